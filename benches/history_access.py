@@ -59,11 +59,19 @@ def compare(name: str, client: atoll.Client, examples: Any, feature_count: int, 
     )
 
 
-def to_spark(examples: pd.DataFrame) -> Any:
+def to_spark(examples: pd.DataFrame, jars: Path, endpoint: str | None) -> Any:
     from pyspark.sql import SparkSession
 
     os.environ["PYSPARK_PYTHON"] = sys.executable
     settings = {"spark.ui.enabled": False, "spark.driver.memory": "3g", "spark.sql.shuffle.partitions": 4}
+    settings |= {
+        "spark.driver.extraClassPath": f"{jars.absolute()}/*",
+        "spark.hadoop.fs.s3a.endpoint": endpoint or "",
+        "spark.hadoop.fs.s3a.endpoint.region": CREDENTIALS["AWS_REGION"],
+        "spark.hadoop.fs.s3a.access.key": CREDENTIALS["AWS_ACCESS_KEY_ID"],
+        "spark.hadoop.fs.s3a.secret.key": CREDENTIALS["AWS_SECRET_ACCESS_KEY"],
+        "spark.hadoop.fs.s3a.path.style.access": True,
+    }
     return (
         SparkSession.Builder().master("local[*]").config(map=settings).getOrCreate().createDataFrame(examples)
     )
@@ -75,7 +83,7 @@ def main() -> None:
     )
     parser.add_argument("--changes", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--spark", action="store_true", help="also measure Spark, on the folder")
+    parser.add_argument("--spark", type=Path, metavar="JARS", help="also measure Spark; this folder has hadoop-aws and its dependencies")
     options = parser.parse_args()
 
     random = np.random.default_rng(1)
@@ -99,8 +107,9 @@ def main() -> None:
             client.backfill("changes", changes, known_after="0s", timeout=600)
             for feature_count in (len(FEATURES), 2):
                 compare(f"{store}, DuckDB", client, examples, feature_count, options.rounds)
-            if options.spark and store == "folder":
-                compare(f"{store}, Spark", client, to_spark(examples), len(FEATURES), options.rounds)
+            if options.spark:
+                frame = to_spark(examples, options.spark, server.store_endpoint)
+                compare(f"{store}, Spark", client, frame, len(FEATURES), options.rounds)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ mod history;
 mod leaders;
 mod memory;
 mod older_volumes;
+mod rate_quota;
 mod read_replicas;
 mod reads;
 mod slow_requests;

@@ -3,6 +3,7 @@
 //! product's code.
 
 mod admin_calls;
+mod alerts;
 mod articles;
 mod backup;
 mod bad_files;

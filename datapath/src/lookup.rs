@@ -162,7 +162,11 @@ impl LookupExecutor {
             time: EventTime::saturating(before_plan.wall_micros),
             token: request.token.clone(),
             max_staleness: request.max_staleness_us.map(Duration::from_micros),
-            replacement_age: selection.complete_at_millis.map(age_of),
+            replacement_ages: selection
+                .complete_at_millis
+                .iter()
+                .map(|(view, millis)| (*view, age_of(*millis)))
+                .collect(),
             deadline,
             trace,
             memory: LookupMemory::new(&self.pending_responses),
@@ -219,6 +223,7 @@ impl LookupExecutor {
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
         if selection.log.includes(lookup_number as u64)
             && let (Some(log), Some(Select::Service(service))) = (&self.log, &request.select)
+            && log.is_enabled()
         {
             let keys = fetch_request.groups.iter().enumerate().map(|(index, group)| LoggedKeys {
                 keys: group.keys.clone(),

@@ -14,6 +14,8 @@ mod status;
 
 pub use status::to_status;
 
+pub use server::ConnectionPolicy;
+
 use crate::{ClientTraffic, Gateway, Readiness, access::AccessGuard};
 use datapath::admission::AdmissionController;
 use middleware::Middleware;
@@ -85,14 +87,14 @@ fn add_reflection(routes: &mut RoutesBuilder) {
         .add_service(builder().build_v1alpha().expect(expectation));
 }
 
-/// Serves at most `max_connections` at a time until `shutdown`, then waits for the calls in
+/// Serves connections until `shutdown`, then waits for the calls in
 /// progress. `guard` checks every call, and `admission` limits lookups and writes.
 pub async fn serve<Connection, Fault>(
     mut services: GrpcServices,
     guard: AccessGuard,
     admission: Arc<AdmissionController>,
     connections: impl Stream<Item = Result<Connection, Fault>>,
-    max_connections: usize,
+    policy: ConnectionPolicy,
     shutdown: impl Future<Output = ()>,
 ) where
     Connection: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -101,5 +103,5 @@ pub async fn serve<Connection, Fault>(
     let limiter = admission.start_limiter().clone();
     services.routes = services.routes.prepare();
     let service = Middleware::new(services, guard, admission);
-    server::serve(service, connections, max_connections, pending, limiter, shutdown).await;
+    server::serve(service, connections, policy, pending, limiter, shutdown).await;
 }

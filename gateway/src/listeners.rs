@@ -86,14 +86,14 @@ impl SharedListener {
         services: GrpcServices,
         guard: AccessGuard,
         admission: Arc<AdmissionController>,
-        max_connections: usize,
+        policy: crate::grpc::ConnectionPolicy,
         stop: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, ()> {
         let connections = stream::unfold(self.clone(), |mut listener| async move {
             let accepted = ServerConnection(accept_next(&mut listener).await.0);
             Some((io::Result::Ok(accepted), listener))
         });
-        Box::pin(crate::grpc::serve(services, guard, admission, connections, max_connections, stop))
+        Box::pin(crate::grpc::serve(services, guard, admission, connections, policy, stop))
     }
 
     /// Serves HTTP until `stop` completes, and then waits for the running calls.

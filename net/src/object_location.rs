@@ -66,11 +66,31 @@ pub enum ObjectStoreError {
 /// the outer errors omit.
 fn describe(error: &object_store::Error) -> String {
     let text = error.to_string();
+    // The XML of a refusal can have kilobytes of signatures around the reason.
+    if let Some(code) = find_element(&text, "Code") {
+        let status = text
+            .split_once("status code: ")
+            .and_then(|(_, rest)| rest.get(..4))
+            .unwrap_or_default();
+        return format!(
+            "the store answered {status}{code}: {}",
+            find_element(&text, "Message").unwrap_or("no reason given")
+        );
+    }
+    if text.contains("/latest/api/token") {
+        return "the environment has no credentials, and the machine's metadata service gave none"
+            .into();
+    }
     let innermost = iter::successors(error.source(), |&cause| cause.source()).last();
     match innermost.map(ToString::to_string) {
         Some(reason) if !text.contains(&reason) => format!("{text}: {reason}"),
         Some(_) | None => text,
     }
+}
+
+fn find_element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once(&format!("</{name}>"))?.0)
 }
 
 /// Names the settings that decide how a store is reached.

@@ -18,6 +18,7 @@ pub mod lag_collector;
 mod node_actions;
 mod node_operations;
 mod nodes;
+pub mod object_store;
 mod recover;
 mod recover_group;
 pub mod region_health;

@@ -10,7 +10,7 @@ use datapath::{
     routing::{other_regions::OtherRegions, region_view::RegionView},
     write::primaries::confirmations::Confirmations,
 };
-use history::History;
+use history::RegionHistory;
 use metadata::{
     group::MetadataGroup, region_directory::RegionDirectory, registry_client::RegistryClient,
 };
@@ -69,8 +69,7 @@ pub struct Node {
     pub streams: StreamStatusCache,
     /// The entries of this node's shards that other regions have confirmed.
     pub confirmations: Confirmations,
-    /// `None` if the region has no object store.
-    pub history: Option<Arc<History>>,
+    pub history: Arc<RegionHistory>,
 }
 
 impl Node {

@@ -140,7 +140,7 @@ async fn run(
     let (placements, placement) = watch::channel(groups.regional.latest());
     let shard_status_table = ShardStatusTable::default();
     let me = mesh.local_node().clone();
-    let mut node = Node {
+    let node = Arc::new_cyclic(|node| Node {
         call_memory: new_call_memory(&memory, &clock),
         workers: workers.table(),
         is_stopping: watch::Sender::new(false),
@@ -181,7 +181,7 @@ async fn run(
         snapshot_progress: Default::default(),
         streams: Default::default(),
         confirmations: Default::default(),
-        history: None,
+        history: history_startup::create(node.clone(), groups.region, Arc::clone(&global), &memory),
         quotas: Arc::default(),
         settings,
         components,
@@ -193,9 +193,7 @@ async fn run(
         store,
         shard_events,
         shard_status_table,
-    };
-    node.history = history_startup::create(&node).map(Arc::new);
-    let node = Arc::new(node);
+    });
 
     // 4. Let other nodes join, and register this node in its region.
     let survey = membership_startup::start(&node, &storage, &workers)?;
@@ -292,6 +290,13 @@ pub fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
     if settings.node.roles.is_empty() {
         return Err(StartError::Setting(anyhow!(
             "node.roles is empty; set it to one or more of \"node\", \"gateway\" and \"voter\""
+        )));
+    }
+    if let Some(age) =
+        settings.listen.max_connection_age.filter(|age| age.0 < Duration::from_secs(1))
+    {
+        return Err(StartError::Setting(anyhow!(
+            "listen.max_connection_age is {age}; choose 1s or more, or leave it out"
         )));
     }
     let HistorySection { interval, compact_every, url_lifetime } = settings.history;

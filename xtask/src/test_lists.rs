@@ -127,6 +127,7 @@ const LONG_TESTS: TestList = &[
         &[
             "backup_with_a_customer_key",
             "deleted_rows_and_rows_before_since",
+            "each_broken_worker",
             "exports_and_backups_in_each_object_store",
             "interrupted_backup",
             "interrupted_export",

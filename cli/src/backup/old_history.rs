@@ -8,7 +8,7 @@ use super::{last_events, open::Backup};
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
-use history::{ErasureFile, RegionRecord, ViewRecord, successors};
+use history::{ErasureFile, RegionRecord, ViewRecord, store_move, successors};
 use net::object_location::ObjectLocation;
 use proto::{
     format::ClusterFormat,
@@ -117,6 +117,20 @@ fn relocate(folder: HistoryFolder, moves: &[MovedHistory]) -> HistoryFolder {
     }
 }
 
+/// Follows the moves that the operator has named, and then those that the regions have made themselves. A folder that
+/// cannot be read stays as it is, and the error is reported when its tables are needed.
+async fn find_present_places(
+    folders: impl IntoIterator<Item = HistoryFolder>,
+    moves: &[MovedHistory],
+) -> BTreeSet<HistoryFolder> {
+    let mut places = BTreeSet::new();
+    for folder in folders {
+        let folder = relocate(folder, moves);
+        places.insert(store_move::follow_moves(&folder).await.unwrap_or(folder));
+    }
+    places
+}
+
 #[derive(Default)]
 pub struct OldHistory {
     /// The folders of the backup's own cluster that exist.
@@ -152,9 +166,10 @@ impl OldHistory {
         let own = list_folders(&registry, &manifest.cluster.id, &manifest.history_url);
         let mut earlier = describe_backup(backup, &registry);
         let mut original_places = &own | &earlier.related;
-        let relocate = |folder| relocate(folder, moves);
-        let own: BTreeSet<_> = own.into_iter().map(relocate).collect();
-        earlier.related = earlier.related.into_iter().map(relocate).collect();
+
+        let own = find_present_places(own, moves).await;
+        earlier.related =
+            earlier.related.into_iter().map(|folder| relocate(folder, moves)).collect();
         let mut found = Self { earlier, ..Self::default() };
         let mut seen = own.clone();
         let mut unread: Vec<_> = own.iter().cloned().collect();
@@ -168,9 +183,9 @@ impl OldHistory {
                 Ok(successors) => {
                     original_places.extend(successors.iter().cloned());
                     unread.extend(
-                        successors
+                        find_present_places(successors, moves)
+                            .await
                             .into_iter()
-                            .map(relocate)
                             .filter(|next| seen.insert(next.clone())),
                     );
                 }
@@ -257,11 +272,17 @@ impl OldHistory {
         catalog: &Catalog,
     ) -> anyhow::Result<Vec<HistoryFolder>> {
         let root = history::open_folder(folder)?;
+        store_move::check_not_moved(&root).await?;
         if !history::exists(&root).await? {
             return Ok(Vec::new());
         }
         // The old cluster may be running. The views are read later, so they have all switches up to this record.
         let record = RegionRecord::read(&root, folder.region).await?;
+        if let Some(url) = record.as_ref().and_then(|record| record.other_store.as_ref())
+            && !folder.url.starts_with(&format!("{}/history/", url.trim_end_matches('/')))
+        {
+            self.warnings.push(format!("region {} was moving its history, and may have left a second copy in {url}; if its cluster has stopped for good, delete that copy, because no erasure reaches it", folder.region_name));
+        }
         let views = ViewRecord::read_all(&root, folder.region).await?;
         self.parts.extend(
             views

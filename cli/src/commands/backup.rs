@@ -9,11 +9,12 @@ use crate::{
     output::{Output, PartProgress},
 };
 use clap::{Args, Subcommand};
-use client::value_text::format_micros;
+use client::{calls::CHANGE_DEADLINE, value_text::format_micros};
 use net::object_location::ObjectLocation;
 use serde::Serialize;
 use shards::backup::manifest::BackupManifest;
 use std::time::Instant;
+use wire::v1::RecordBackupRequest;
 
 /// The arguments of `atoll backup`.
 #[derive(Debug, Args)]
@@ -27,6 +28,10 @@ pub struct BackupArguments {
     /// Maximum number of rows to read per second
     #[arg(long, value_name = "N")]
     pub rows_per_second: Option<f64>,
+
+    /// Read the backup back afterwards, and record in the cluster that it is undamaged
+    #[arg(long)]
+    pub verify: bool,
 
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
@@ -69,6 +74,11 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
     .await;
     progress.end();
     let create::BackupSummary { manifest, resumed_parts } = summary?;
+    record_in_cluster(context, &manifest, false).await;
+    if arguments.verify {
+        open_and_verify(output, &to).await?;
+        record_in_cluster(context, &manifest, true).await;
+    }
     let seconds = started.elapsed().as_secs_f64();
     let text = || {
         let mut text = format!(
@@ -76,6 +86,9 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
             describe_backup(&manifest),
             format_time(manifest.began_at_us),
         );
+        if arguments.verify {
+            text.push_str("\nthe backup is complete and undamaged");
+        }
         if resumed_parts > 0 {
             text.push_str(&format!("\n{resumed_parts} parts were read by an earlier run"));
         }
@@ -89,7 +102,21 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
     Ok(())
 }
 
-async fn verify(output: Output, url: &str) -> anyhow::Result<()> {
+/// A backup is good even if this fails, as it does during an upgrade from release 0.2.0.
+async fn record_in_cluster(context: &CommandContext, manifest: &BackupManifest, is_verified: bool) {
+    let request = RecordBackupRequest {
+        cluster_id: manifest.cluster.id.clone(),
+        began_at_us: manifest.began_at_us,
+        is_verified,
+    };
+    if let Err(error) = context.gateways.record_backup(request, CHANGE_DEADLINE).await {
+        context.output.print_note(&format!(
+            "the backup is complete, but the cluster's metrics do not show it: {error}"
+        ));
+    }
+}
+
+async fn open_and_verify(output: Output, url: &str) -> anyhow::Result<Backup> {
     let backup = Backup::open(ObjectLocation::parse(url)?).await?;
     let mut progress = PartProgress::new(output, "parts");
     let verified = backup
@@ -97,6 +124,11 @@ async fn verify(output: Output, url: &str) -> anyhow::Result<()> {
         .await;
     progress.end();
     verified?;
+    Ok(backup)
+}
+
+async fn verify(output: Output, url: &str) -> anyhow::Result<()> {
+    let backup = open_and_verify(output, url).await?;
     let manifest = &backup.manifest;
     let text = || {
         format!(

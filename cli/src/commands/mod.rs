@@ -41,6 +41,7 @@ pub mod size;
 pub mod explain;
 pub mod lag;
 pub mod node;
+mod object_store;
 pub mod recover;
 pub mod region;
 mod region_config;

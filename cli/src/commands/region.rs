@@ -1,7 +1,10 @@
 //! `atoll region`: lists, adds, drains and removes regions.
 
 use super::{
-    arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
+    arguments::SubcommandAccessArguments,
+    context::CommandContext,
+    exit_status::UsageError,
+    object_store::{self, SetObjectStoreArguments},
     region_config::AddRegionArguments,
 };
 use crate::output::{confirm_cluster_name, format_table};
@@ -35,6 +38,8 @@ pub enum RegionCommand {
     List,
     /// Add a region; it becomes active once its nodes run and have copied the data
     Add(AddRegionArguments),
+    /// Give a region an object store, or move its history to another one
+    SetObjectStore(SetObjectStoreArguments),
     /// Stop writes in a region; lookups continue
     Drain(RegionOperationArguments),
     /// Drain a region, and stop lookups too once the other regions have all its writes
@@ -74,6 +79,7 @@ pub struct RegionOperationArguments {
 pub async fn run(context: &CommandContext, arguments: RegionArguments) -> anyhow::Result<()> {
     match arguments.command {
         RegionCommand::List => list(context).await,
+        RegionCommand::SetObjectStore(arguments) => object_store::run(context, arguments).await,
         RegionCommand::Add(arguments) => add(context, arguments).await,
         RegionCommand::Drain(region_operation_arguments) => {
             run_operation(context, "drain", region_operation_arguments).await

@@ -134,6 +134,8 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "RemoveNode"
         | "AddRegion"
         | "OperateRegion"
+        | "SetObjectStore"
+        | "RecordBackup"
         | "Status"
         | "Shards"
         | "Lag"

@@ -297,7 +297,7 @@ fn missing_store_and_missing_permission_are_reported_and_writes_go_on() {
         return;
     };
     let store = server.region_settings("lab");
-    for (store, problem) in [("", "see `object_store` in cluster.toml"), (&store, "403")] {
+    for (store, problem) in [("", "atoll region set-object-store"), (&store, "403")] {
         let nodes = &ClusterBuilder::default().nodes[..1];
         let builder = ClusterBuilder { nodes, copies: 1, ..Default::default() };
         let mut cluster = builder.build().unwrap();

@@ -13,7 +13,7 @@ const SECTIONS: [(&str, &[&str]); 8] = [
         "Calls",
         &["_requests", "_lookup_", "_served_", "_write_", "_calls", "_admission_", "_pending_"],
     ),
-    ("Store", &["_store_", "_cache_", "atoll_view_"]),
+    ("Store", &["_store_", "_cache_", "atoll_view_", "_backup_"]),
     ("History", &["_history_", "_erasure_", "_window_"]),
     ("Kafka topics that feed views", &["_ingest_"]),
     ("Replication within the region", &["_shard", "_in_sync_", "_catch_up_", "_divergent_"]),
@@ -23,8 +23,8 @@ const SECTIONS: [(&str, &[&str]); 8] = [
 ];
 
 /// Only a series shows labels. These metrics may have none on a single node: they need other nodes,
-/// other regions, a topic, a certificate, a window build or a `freshness`.
-const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 17] = [
+/// other regions, a topic, a certificate, a backup, a window build or a `freshness`.
+const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 18] = [
     ("atoll_certificate_expiry_timestamp_seconds", &[]),
     ("atoll_clock_offset_seconds", &["peer"]),
     ("atoll_ingest_lag_seconds", &["source"]),
@@ -41,6 +41,7 @@ const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 17] = [
     ("atoll_shard_messages_ignored", &["reason"]),
     ("atoll_view_event_age_seconds", &["project", "view"]),
     ("atoll_view_freshness_seconds", &["project", "view"]),
+    ("atoll_backup_age_seconds", &["state"]),
     ("atoll_window_build_age_seconds", &["project", "view"]),
 ];
 

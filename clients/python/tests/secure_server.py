@@ -29,6 +29,7 @@ class SecureServer:
     address: str
     admin_token: str
     folder: Path
+    store_endpoint: str | None
 
     def run(self, *arguments: str) -> str:
         """Runs the `atoll` command as the administrator."""
@@ -87,6 +88,7 @@ def run_secure_server(folder: Path, store: str, url_lifetime: str = "5m") -> Ite
             'name = "eu"',
             "copies = 1",
         ]
+        endpoint = None
         if store == "folder":
             cluster.append(f'object_store.url = "{(folder / "objects").as_uri()}"')
         else:
@@ -106,4 +108,4 @@ def run_secure_server(folder: Path, store: str, url_lifetime: str = "5m") -> Ite
         wait_for("the cluster", lambda: _succeeds(*init))
         wait_until_ready(process, port)
         [token_file] = (folder / "data").rglob("*admin*token*")
-        yield SecureServer(addresses["grpc"], token_file.read_text().strip(), folder)
+        yield SecureServer(addresses["grpc"], token_file.read_text().strip(), folder, endpoint)

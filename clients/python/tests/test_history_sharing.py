@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import os
+import subprocess
+import sys
 import tempfile
 import urllib.error
 import urllib.request
@@ -29,6 +33,24 @@ EXPECTED = [[id * 3, *VECTORS[id].tolist()] for id in (7, 1_999)]
 FEATURES = ["items:price", "items:embedding"]
 
 STORES = ["folder", "s3", pytest.param("seaweedfs", marks=pytest.mark.long)]
+
+
+# This program trains on both engines, and prints the two results.
+READER = """
+import json, os, sys
+import atoll, pandas
+from pyspark.sql import SparkSession
+
+address, token, server_folder, time, *features = sys.argv[1:]
+assert os.listdir(server_folder) == []
+examples = pandas.DataFrame({"id": [7, 1_999], "event_time": pandas.Timestamp(time)})
+settings = {"spark.ui.enabled": False, "spark.sql.shuffle.partitions": 1}
+spark = SparkSession.Builder().master("local[1]").config(map=settings).getOrCreate()
+with atoll.Client(address, project="shop", token=token) as client:
+    on_duckdb = client.training_set(examples, features=features).to_arrow()
+    on_spark = client.training_set(spark.createDataFrame(examples), features=features).to_spark().toArrow()
+print(json.dumps([table.sort_by("id").select(features).to_pylist() for table in (on_duckdb, on_spark)]))
+"""
 
 
 def add_items(server: SecureServer, project: str) -> None:
@@ -84,6 +106,30 @@ def test_token_gives_what_direct_access_gives_and_is_audited(
     assert list(tmp_path.iterdir()) == []
     entries = [line for line in server.run("audit-log").splitlines() if token.split("_")[1] in line]
     assert any("ShareHistoryTable" in entry and "views/shop/items" in entry for entry in entries)
+
+
+@pytest.mark.long
+def test_process_without_credentials_and_without_the_disk_trains_on_both_engines(
+    server: SecureServer, tmp_path: Path
+) -> None:
+    # In a mount namespace of its own, an empty file system hides the files of the server and of its store.
+    hide_folder = [
+        "unshare",
+        "--map-root-user",
+        "--mount",
+        "sh",
+        "-ec",
+        'mount -t tmpfs empty "$0"; exec "$@"',
+        server.folder,
+    ]
+    arguments = [server.address, server.create_token("shop"), server.folder, str(JANUARY + DAY), *FEATURES]
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+    variables |= {"PYSPARK_PYTHON": sys.executable, "SPARK_LOCAL_IP": "127.0.0.1"}
+    output = subprocess.check_output(
+        [*hide_folder, sys.executable, "-c", READER, *arguments], env=variables, cwd=tmp_path
+    )
+    expected = [{"items:price": price, "items:embedding": embedding} for price, *embedding in EXPECTED]
+    assert json.loads(output.splitlines()[-1]) == [expected, expected]
 
 
 def test_only_the_columns_of_the_query_are_downloaded_and_only_once(

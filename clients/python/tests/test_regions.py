@@ -81,10 +81,10 @@ def run_regions(
     seeds = [f"127.0.0.1:{port + LISTENERS.index('peer')}" for port in ports]
     cluster = '[cluster]\nname = "lab"\n' + cluster_settings
     for name, store in stores.items():
-        (tmp_path / store).mkdir(exist_ok=True)
-        cluster += (
-            f'[[region]]\nname = "{name}"\ncopies = 1\nobject_store.url = "{(tmp_path / store).as_uri()}"\n'
-        )
+        cluster += f'[[region]]\nname = "{name}"\ncopies = 1\n'
+        if store:
+            (tmp_path / store).mkdir(exist_ok=True)
+            cluster += f'object_store.url = "{(tmp_path / store).as_uri()}"\n'
     (tmp_path / "cluster.toml").write_text(cluster)
     with ExitStack() as cleanup:
         regions = []

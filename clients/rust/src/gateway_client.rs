@@ -169,11 +169,19 @@ impl GatewayClient {
         let mut last_error = None;
         for attempt in 0..self.connections.len() {
             let index = (first + attempt) % self.connections.len();
-            let request = self.build_request(message.clone(), deadline).await?;
-            let response = send(self.connections[index].channel.clone(), request);
-            let result = tokio::time::timeout(deadline + DEADLINE_MARGIN, response)
-                .await
-                .unwrap_or_else(|_| Err(deadline_exceeded(deadline)));
+            // A connection that has reached its maximum age can close just before a call. The channel then opens another.
+            let mut may_resend = true;
+            let result = loop {
+                let request = self.build_request(message.clone(), deadline).await?;
+                let response = send(self.connections[index].channel.clone(), request);
+                match tokio::time::timeout(deadline + DEADLINE_MARGIN, response).await {
+                    Ok(Err(status)) if may_resend && was_closed_before_sending(&status) => {
+                        may_resend = false
+                    }
+                    Ok(result) => break result,
+                    Err(_) => break Err(deadline_exceeded(deadline)),
+                }
+            };
             match result {
                 Ok(response) => {
                     self.preferred.store(index, Ordering::Relaxed);

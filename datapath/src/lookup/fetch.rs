@@ -12,7 +12,7 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
-    id::{EntityId, NodeId, ProjectId, Revision, ShardId},
+    id::{EntityId, NodeId, ProjectId, Revision, RowSetId, ShardId},
     key::{EntityKey, KeyHash},
     reason::RequestError,
     time::EventTime,
@@ -44,9 +44,9 @@ pub struct FetchRequest {
     pub token: Bytes,
     /// The staleness limit.
     pub max_staleness: Option<Duration>,
-    /// How long ago the newest replacement among the views became complete. A replica that is staler may lack
+    /// For each view that was replaced, how long ago that became complete. A replica that is staler may lack
     /// some of its rows. Only the gateway of the lookup checks that.
-    pub replacement_age: Option<Duration>,
+    pub replacement_ages: Vec<(RowSetId, Duration)>,
     pub deadline: Deadline,
     pub trace: Option<TraceContext>,
     /// Counts the rows as they are read.
@@ -227,6 +227,20 @@ impl NodeRows {
             rows.keys.retain(|_| *remaining_flags.next().expect("one for each key"));
             for staging in &mut rows.views {
                 staging.retain_rows(&flags_by_row);
+            }
+        }
+    }
+
+    /// Makes the rows of one view unavailable in some shards, whose indexes are in ascending order.
+    pub fn withhold_view(&mut self, request: &FetchRequest, view: RowSetId, shard_indexes: &[u16]) {
+        for (rows, group) in self.groups.iter_mut().zip(&request.groups) {
+            let is_withheld = |row: usize| {
+                shard_indexes.binary_search(&group.shard_indexes[rows.keys[row] as usize]).is_ok()
+            };
+            for (staged, layout) in rows.views.iter_mut().zip(&group.views) {
+                if layout.row_set() == view {
+                    staged.withhold_rows(is_withheld);
+                }
             }
         }
     }

@@ -13,7 +13,7 @@ use std::{
     mem,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 use tokio::sync::Notify;
@@ -59,13 +59,29 @@ pub struct LookupLog {
     buffer: Mutex<(Vec<LoggedLookup>, usize)>,
     max_bytes: usize,
     half_full: Notify,
+    is_enabled: AtomicBool,
     /// Lookups that were sampled, and are not in the history.
     pub dropped: AtomicU64,
 }
 
 impl LookupLog {
     pub fn new(max_bytes: usize) -> Self {
-        Self { buffer: Mutex::default(), max_bytes, half_full: Notify::new(), dropped: 0.into() }
+        Self {
+            buffer: Mutex::default(),
+            max_bytes,
+            half_full: Notify::new(),
+            dropped: 0.into(),
+            is_enabled: false.into(),
+        }
+    }
+
+    /// Lookups are only logged once the region has a history.
+    pub fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Relaxed)
     }
 
     pub(super) fn push(&self, lookup: LoggedLookup) {

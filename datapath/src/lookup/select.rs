@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use proto::{
     hourly_count::HourlyCount,
-    id::{FeatureId, ProjectId, Revision, SourceId, ViewId},
+    id::{FeatureId, ProjectId, Revision, RowSetId, SourceId, ViewId},
     limits::FEATURES_PER_LOOKUP,
     name::Name,
     reason::ErrorReason,
@@ -44,8 +44,8 @@ pub struct FeatureSelection {
     pub columns: Vec<SelectedColumn>,
     /// The share of its lookups that the history keeps. Zero unless it is a service with `log`.
     pub log: Percentage,
-    /// The latest [`CatalogView::complete_at_millis`] of the views.
-    pub complete_at_millis: Option<u64>,
+    /// The [`CatalogView::complete_at_millis`] of each view that was replaced.
+    pub complete_at_millis: BTreeMap<RowSetId, u64>,
     /// The sources of the aggregate views, each with the name of the region that reads it.
     pub event_sources: BTreeMap<SourceId, Name>,
     /// Count the lookups of its views, each view once.
@@ -250,7 +250,9 @@ impl FeatureSelection {
             log: Percentage::default(),
             lookup_counts: vec![],
             served_counts: vec![],
-            complete_at_millis: views().filter_map(CatalogView::complete_at_millis).max(),
+            complete_at_millis: views()
+                .filter_map(|view| Some((view.row_set, view.complete_at_millis()?)))
+                .collect(),
             event_sources: views()
                 .filter_map(CatalogView::as_aggregate)
                 .flat_map(|aggregate| &aggregate.definition.sources)

@@ -8,11 +8,11 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# `cluster` and `region` are read once, when the region is created. Later changes have no effect.
+# `cluster` and `region` are read once, when the region is created. Only `region.objectStore` can be changed later.
 cluster:
   # The same in all regions.
   name: atoll
-  # Four more are added for reference views.
+  # Use 1024 if a region may grow beyond 16 nodes. Four more are added for reference views.
   shards: 256
   # How regions exchange writes: direct or kafka.
   transport: direct

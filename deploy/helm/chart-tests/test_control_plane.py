@@ -14,7 +14,7 @@ import pytest
 from control_plane import ADDRESS, ISSUER, KUBECTL, start_control_plane
 from kubelet import Kubelet, start_kubelet
 from programs import ATOLL, CHART, ENVIRONMENT, HELM, HELM_FOLDER, run, try_run, wait_for
-from release import DEFINITIONS, CheckedWriter, Release
+from release import DEFINITIONS, ROWS_PER_WRITE, CheckedWriter, Release
 
 pytestmark = pytest.mark.long
 
@@ -111,7 +111,6 @@ def test_api_server_accepts_all_options(eu: Release, values: Path) -> None:
     ("change", "reason"),
     [
         ("cluster.shards=32", "cannot be changed after the first install"),
-        ("region.objectStore.url=s3://history/eu", "cannot be changed after the first install"),
         ("nodes.replicas=1,region.copies=1,region.minInSync=1", "do not shrink"),
     ],
 )
@@ -288,16 +287,67 @@ def test_first_pod_creates_no_second_cluster_when_its_volume_and_the_secret_are_
         wait_for("the recovery", is_recovered)
 
 
-def test_scheduled_backup_is_complete(eu: Release, writer: CheckedWriter) -> None:
+@pytest.fixture(scope="module")
+def buckets(eu: Release) -> Path:
+    """Starts an S3 server, and returns the folder of its buckets."""
     folder = eu.kubelet.folder / "objects"
-    (folder / "backups").mkdir(parents=True)
+    for bucket in "backups", "first", "second":
+        (folder / bucket).mkdir(parents=True)
     server = run(HELM_FOLDER.parent / "dev/object-store.sh", "path", "s3", HOME=str(Path.home())).strip()
     account = "--access", S3["AWS_ACCESS_KEY_ID"], "--secret", S3["AWS_SECRET_ACCESS_KEY"]
     eu.kubelet.plane.start("s3", server, *account, "--port", f"{ADDRESS}:9000", "posix", folder)
+    return folder
+
+
+def test_region_gets_an_object_store_and_then_another(eu: Release, writer: CheckedWriter, buckets: Path) -> None:
+    def set_store(url: str, expected_status: str) -> None:
+        eu.values["region"]["objectStore"] = {"url": url}
+        eu.apply()
+        wait_for(expected_status, lambda: expected_status in eu.atoll("status"))
+
+    def list_data_files(bucket: str) -> set[str]:
+        eu.atoll("history", "flush")
+        return {file.name for file in (buckets / bucket).rglob("views/shop/state-*/*.parquet")}
+
+    with writer.check("a bucket that does not exist"):
+        set_store("s3://missing/eu", "the worker kubernetes-object-store")
+        assert "region.objectStore is not in effect" in eu.atoll("status", "--workers")
+    with writer.check("the first object store"):
+        set_store("s3://first/eu", "the history is in s3://first/eu")
+        files = list_data_files("first")
+        assert files
+    with writer.check("a move to another object store, during a rolling update"):
+        eu.values["nodes"]["podAnnotations"] = {"credentials": "new"}
+        set_store("s3://second/eu", "the history is in s3://second/eu")
+    assert list_data_files("second") > files
+
+
+def test_scheduled_backup_is_complete(eu: Release, writer: CheckedWriter, buckets: Path) -> None:
     with writer.check("a backup"):
         eu.kubectl("create", "job", "now", "--from", "cronjob/atoll-backup")
         eu.kubectl("wait", "job/now", "--for", "condition=Complete", "--timeout", "5m")
     run(ATOLL, "backup", "verify", "s3://backups/atoll/now", **S3)
+
+
+def test_interrupted_restore_is_named_and_continues_through_a_pod(kubelet: Kubelet, buckets: Path) -> None:
+    values = {"cluster": {"shards": 8}, "region": {"name": "eu"}, "gateways": {"replicas": 1}, "settings": SMALL}
+    restored = Release(kubelet, "restored", values)
+    restored.apply("--wait")
+    restored.connect()
+    pod = "https://atoll-0.atoll-nodes.restored.svc.cluster.local:6570"
+    command = ATOLL, "--gateway", pod, "--ca-file", restored.authority_file
+    restore = "restore", "--from", buckets / "backups/atoll/now", "--skip-old-history"
+    # The restore fails when it gets to this part.
+    part = max(file for file in (buckets / "backups/atoll/now/rows").rglob("*") if file.is_file())
+    hidden = part.rename(kubelet.folder / "hidden-part")
+    assert try_run(*command, *restore, ATOLL_TOKEN=restored.token).returncode != 0
+    assert "atoll restore" in run(*command, "status", ATOLL_TOKEN=restored.token)
+
+    hidden.rename(part)
+    run(*command, *restore, ATOLL_TOKEN=restored.token)
+    restored.wait_until_settled()
+    assert restored.has_rows(ROWS_PER_WRITE)
+    restored.helm("uninstall", "atoll")
 
 
 def test_pods_log_in_with_their_service_accounts(eu: Release, writer: CheckedWriter) -> None:

@@ -144,6 +144,7 @@ const ENDPOINTS: &[Endpoint] = &[
     audited_grpc_endpoint("/atoll.v1.AdminService/RemoveNode", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/AddRegion", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/OperateRegion", InCluster(Administer)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/SetObjectStore", InCluster(Administer)),
     // An administrator of a project manages the tokens of that project only.
     audited_grpc_endpoint("/atoll.v1.AdminService/CreateToken", InProject(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/RevokeToken", InProject(Administer)),
@@ -160,6 +161,7 @@ const ENDPOINTS: &[Endpoint] = &[
     grpc_endpoint("/atoll.v1.AdminService/DebugBundle", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BackUpRegistry", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BackUpPart", InCluster(Administer)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/RecordBackup", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BeginRestore", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/RestoreRows", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/ReportRestoreProgress", InCluster(Administer)),

@@ -15,7 +15,10 @@ use super::{
 };
 use axum::http::{Request, Response};
 use datapath::admission::{PendingRequests, StartLimiter};
-use futures::{TryFutureExt as _, future::BoxFuture};
+use futures::{
+    TryFutureExt as _,
+    future::{BoxFuture, OptionFuture},
+};
 use http_body_util::BodyExt as _;
 use hyper::{
     body::{Body as _, Incoming},
@@ -31,7 +34,7 @@ use std::{convert::Infallible, future::Future, pin::pin, sync::Arc, time::Durati
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, sink},
     sync::watch,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::body::Body;
@@ -50,12 +53,27 @@ const MAX_CALLS_PER_CONNECTION: u32 = 1_024;
 /// How long a client that does not speak HTTP/2 has to read its response and close the connection.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves at most `max_connections` at a time until `shutdown`, then waits for the calls in
+/// How many connections are served at a time, and for how long each one is.
+#[derive(Debug, Clone, Copy)]
+pub struct ConnectionPolicy {
+    pub max_connections: usize,
+    /// After about this time, a client is asked to open a new connection, which a load balancer can give to another
+    /// gateway. Its running calls and streams continue on the old one.
+    pub max_age: Option<Duration>,
+}
+
+impl ConnectionPolicy {
+    pub const fn without_max_age(max_connections: usize) -> Self {
+        Self { max_connections, max_age: None }
+    }
+}
+
+/// Serves connections until `shutdown`, then waits for the calls in
 /// progress.
 pub(super) async fn serve<S, Connection, Fault>(
     service: S,
     connections: impl Stream<Item = Result<Connection, Fault>>,
-    max_connections: usize,
+    ConnectionPolicy { max_connections, max_age }: ConnectionPolicy,
     pending_requests: PendingRequests,
     start_limiter: StartLimiter,
     shutdown: impl Future<Output = ()>,
@@ -70,7 +88,8 @@ pub(super) async fn serve<S, Connection, Fault>(
     {
         let mut connections = pin!(connections);
         let mut shutdown = pin!(shutdown);
-        loop {
+        // Clients that have connected together, as after a restart, should not all reconnect together.
+        for age_percent in (90..=110).cycle() {
             let accepted = tokio::select! {
                 () = &mut shutdown => break,
                 accepted = connections.next() => accepted,
@@ -98,7 +117,8 @@ pub(super) async fn serve<S, Connection, Fault>(
                     inline_lookups: InlineLookups::default(),
                     chunks: ResponseChunks::default(),
                 };
-                serve_connection(service, connection, limiter, stop_receiver)
+                let max_age = max_age.map(|age| age / 100 * age_percent);
+                serve_connection(service, connection, limiter, max_age, stop_receiver)
             });
         }
     }
@@ -112,6 +132,7 @@ async fn serve_connection<S, Connection>(
     service: ConnectionService<S>,
     connection: Connection,
     start_limiter: StartLimiter,
+    max_age: Option<Duration>,
     mut stop_receiver: watch::Receiver<()>,
 ) where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
@@ -158,12 +179,12 @@ async fn serve_connection<S, Connection>(
     let connection_future = async {
         let mut connection = pin!(connection);
         tokio::select! {
-            result = connection.as_mut() => result,
-            _ = stop_receiver.changed() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
+            result = connection.as_mut() => return result,
+            _ = stop_receiver.changed() => {}
+            Some(()) = OptionFuture::from(max_age.map(sleep)) => {}
         }
+        connection.as_mut().graceful_shutdown();
+        connection.await
     };
     let runner = InlineRunner::new(&inline_lookups, &start_limiter);
     match sender.drive(connection_future, runner).await {

@@ -294,7 +294,12 @@ impl Archiver {
         // The log is read afterwards, so it has all rows that these views got back.
         let recovered_views = repair.list_recovered_views(candidate.incarnation);
         let is_new_log = from.is_some_and(|from| from.incarnation != candidate.incarnation);
-        let read = if is_new_log {
+        // If the region gets its first store late, the log may lack writes that were lost. Its part in memory may also
+        // have values whose erasure is complete, and which must not return to any file.
+        let must_skip_log = from.is_none()
+            && history.store_epoch > 0
+            && (candidate.incarnation > Incarnation(1) || collector.store.may_have_erasures(shard));
+        let read = if is_new_log || must_skip_log {
             Ok(LogRead::Gap)
         } else {
             let start = from.map(|from| LogPosition { epoch: from.epoch, position: from.position });

@@ -24,7 +24,7 @@ pub const LOG_FOLDER: &str = "_delta_log";
 const CHECKPOINT_INTERVAL: u64 = 100;
 /// Older commits and checkpoints are deleted. It is a multiple of the interval.
 const KEPT_VERSIONS: u64 = 1_000;
-/// How long checkpoints list a removed file. It is Delta's default, and longer than any grace period.
+/// How long checkpoints list a removed file at most. It is Delta's default, and longer than any grace period.
 pub(crate) const TOMBSTONE_MILLIS: u64 = 7 * 86_400_000;
 
 /// The state of a table at one version.
@@ -169,9 +169,12 @@ impl DeltaTable {
     }
 
     async fn write_checkpoint(&mut self, version: u64, now_millis: u64) -> anyhow::Result<()> {
-        self.snapshot
-            .removed
-            .retain(|_, file| file.deletion_timestamp + TOMBSTONE_MILLIS > now_millis);
+        // A tombstone only says when its file may be deleted. With a short `history.interval`, those of a whole week
+        // would make up most of each checkpoint.
+        let stored: BTreeSet<_> = self.folder.list().await?.into_iter().collect();
+        self.snapshot.removed.retain(|name, file| {
+            stored.contains(name) && file.deletion_timestamp + TOMBSTONE_MILLIS > now_millis
+        });
         let rows: Vec<_> = self.snapshot.to_actions().map(|action| json!(action)).collect();
         let batch = json_arrow::to_batch(&actions::checkpoint_schema(), &rows)?;
         let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None)?;
@@ -184,6 +187,14 @@ impl DeltaTable {
         let first_kept = format!("{:020}", version.saturating_sub(KEPT_VERSIONS));
         for name in log.list().await?.iter().filter(|name| **name < first_kept) {
             log.join(name).delete().await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn check_files_exist(&self) -> anyhow::Result<()> {
+        let stored = self.folder.list_with_sizes().await?;
+        for name in self.snapshot.files.keys() {
+            ensure!(stored.contains_key(name), "{} is missing", self.folder.join(name).url());
         }
         Ok(())
     }
@@ -286,6 +297,20 @@ mod tests {
         assert_eq!(table.log().list().await.unwrap()[0], checkpoint_name(100));
         outdated.refresh().await.unwrap();
         assert_eq!((outdated.snapshot.files.len(), &outdated.snapshot), (23, &table.snapshot));
+    }
+
+    #[tokio::test]
+    async fn checkpoint_lists_a_removed_file_only_until_it_is_deleted() {
+        let mut table = create().await;
+        table.folder.join("7.parquet").put("rows".into()).await.unwrap();
+        for number in 1..=CHECKPOINT_INTERVAL {
+            let mut actions = vec![add(number)];
+            let previous = table.snapshot.files.values();
+            actions.extend(previous.map(|file| Action::Remove(file.to_removal(number, false))));
+            assert!(table.commit("WRITE", actions, number).await.unwrap());
+        }
+        let reopened = DeltaTable::open(table.folder).await.unwrap();
+        assert!(reopened.snapshot.removed.keys().eq(["7.parquet"]));
     }
 
     #[tokio::test]

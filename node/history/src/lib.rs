@@ -7,6 +7,7 @@
 //! publisher     on the group's leader: commits the accepted batches to their tables, each once
 //! maintenance   on the group's leader: erases keys, folds old changes, compacts, and deletes files
 //!               After a restore of the cluster, it first copies the old tables
+//! store_move    on the group's leader: moves the files when the region gets another object store
 //! restore       on request: reads the rows that a view had at a time
 //! window_build  on request: reads the earlier events for the new windows of an aggregate view
 //! ```
@@ -44,8 +45,10 @@ mod lookups;
 mod maintenance;
 mod publisher;
 mod reading;
+mod region_history;
 mod region_record;
 mod restore;
+pub mod store_move;
 pub mod successors;
 pub mod table;
 #[cfg(test)]
@@ -58,7 +61,9 @@ pub use data_file::read_rows;
 pub use disk_share::NoSpaceError;
 pub use erasure_list::ErasureFile;
 pub use maintenance::{copy::copy_transaction_id, erasure::ErasureProgress};
+pub use publisher::check_put_if_absent;
 pub use reading::has_lost_writes;
+pub use region_history::RegionHistory;
 pub use region_record::RegionRecord;
 pub use restore::{PastRows, RestoreError};
 pub use view_record::ViewRecord;
@@ -71,7 +76,7 @@ use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
 use proto::{
     environment::{Clock, Entropy},
-    id::{NodeId, RegionId},
+    id::{ClusterId, NodeId, RegionId},
     injected_bug::BugInjection,
 };
 use raft::placement::{
@@ -79,8 +84,8 @@ use raft::placement::{
     archive::{ArchiveCommand, CopyState},
     command::PlacementError,
 };
-use registry::{Catalog, earlier_history::HistoryFolder};
-use runtime::{BlockingExecutor, workers::Workers};
+use registry::{Catalog, earlier_history::HistoryFolder, region::ObjectStoreConfig};
+use runtime::BlockingExecutor;
 use shards::{
     local_reads::LocalShardReader, maintenance::store_maintenance::lower_thread_priority,
     shard::ShardStatusTable,
@@ -128,7 +133,7 @@ impl HistoryConfig {
     }
 }
 
-/// Totals since the process started.
+/// Totals since the process began to use the store.
 #[derive(Debug, Default)]
 pub struct HistoryCounters {
     /// Rows in accepted batches.
@@ -137,12 +142,17 @@ pub struct HistoryCounters {
     pub gaps: AtomicU64,
 }
 
-/// A node's part in the history of its region.
+/// A node's part in the history of its region, as long as that is in one object store.
 pub struct History {
+    pub cluster: ClusterId,
     pub node: NodeId,
     pub region: RegionId,
     /// The folder of this cluster's history, or why the store's settings cannot be used.
     pub root: Result<ObjectLocation, String>,
+    /// See [`registry::region::Region::store_epoch`].
+    pub store_epoch: u32,
+    /// The store of a region whose settings name none, such as the data directory of `atoll serve --single`.
+    pub default_store: Option<ObjectLocation>,
     /// Whether the folder is in the data directory, where it competes with the rows for space.
     pub shares_disk: bool,
     pub config: HistoryConfig,
@@ -152,7 +162,7 @@ pub struct History {
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     pub blocking: BlockingExecutor,
-    /// When this process started, in milliseconds since 1970.
+    /// When this process began to use the store, in milliseconds since 1970.
     pub started_at_millis: u64,
     pub lookup_log: Arc<LookupLog>,
     /// Held while lookups are on their way from that buffer to the regional group.
@@ -164,15 +174,6 @@ pub struct History {
 }
 
 impl History {
-    /// Starts the workers. Call it before the store's maintenance starts, which may delete the log.
-    pub fn start(self: &Arc<Self>, workers: &Workers) {
-        workers.spawn_consumer("history-retention", log_hold::hold_log(Arc::clone(self)));
-        workers.spawn("history-archiver", Arc::clone(self), archiver::run);
-        workers.spawn("history-lookups", Arc::clone(self), lookups::run);
-        workers.spawn("history-publisher", Arc::clone(self), publisher::run);
-        workers.spawn("history-maintenance", Arc::clone(self), maintenance::run);
-    }
-
     /// Lets the region archive now, and waits until the tables with these paths are complete through a time. No paths
     /// stand for all tables. Returns false if that took longer than `max_wait`.
     pub async fn flush(
@@ -205,6 +206,14 @@ impl History {
             }
         };
         timeout(max_wait, flush).await.unwrap_or(Ok(false))
+    }
+
+    /// Whether the region has ever stored changes. It has not if its store has never worked.
+    pub fn has_files(&self) -> bool {
+        let archive = &self.regional.latest().archive;
+        archive.published_through_millis > 0
+            || !archive.tables.is_empty()
+            || archive.waiting.values().any(|batch| batch.manifest.is_some())
     }
 
     /// Whether the cluster was restored, and this region has not copied all of its earlier history yet.
@@ -277,7 +286,10 @@ impl History {
         &self,
         command: ArchiveCommand,
     ) -> anyhow::Result<Result<Arc<Placement>, PlacementError>> {
-        let command = PlacementCommand::Archive(command);
+        let command = PlacementCommand::Archive(match self.store_epoch {
+            0 => command,
+            epoch => ArchiveCommand::InStore { epoch, command: Box::new(command) },
+        });
         let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await;
         let (revision, refusal) =
             match applied.context("the regional group did not answer")?.outcome {
@@ -297,6 +309,19 @@ impl History {
 /// Opens the history of a region. Sends no request yet.
 pub fn open_folder(folder: &HistoryFolder) -> anyhow::Result<ObjectLocation> {
     Ok(ObjectLocation::open_with_endpoint(&folder.url, folder.endpoint.as_deref())?)
+}
+
+/// Opens the folder of a cluster's history in `store`, or else in `default_store`. Sends no request yet.
+pub fn open_root(
+    store: Option<&ObjectStoreConfig>,
+    default_store: Option<&ObjectLocation>,
+    cluster: ClusterId,
+) -> anyhow::Result<ObjectLocation> {
+    let store = match store {
+        Some(store) => ObjectLocation::open_with_endpoint(&store.url, store.endpoint.as_deref())?,
+        None => default_store.context("the region has no object store")?.clone(),
+    };
+    Ok(store.join(&HistoryFolder::path_of(cluster)))
 }
 
 /// Whether a region has ever published to the history in this folder.

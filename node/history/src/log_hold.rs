@@ -1,22 +1,30 @@
 //! Keeps the log that is not archived yet. Every replica does, because any of them may become the primary.
 
-use crate::History;
+use crate::{History, RegionHistory};
 use proto::id::{Position, ShardId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use store::LogReader;
 use tokio::time::timeout;
 
 /// Holds the log from now on, and returns the task that releases it as the archive advances.
-pub(crate) fn hold_log(history: Arc<History>) -> impl Future<Output = ()> + Send {
-    let mut placements = history.regional.watch();
+pub(crate) fn hold_log(region: Arc<RegionHistory>) -> impl Future<Output = ()> + Send {
     let mut holds = BTreeMap::new();
-    update_holds(&history, &mut holds);
+    if let Some(history) = region.current() {
+        update_holds(&history, &mut holds);
+    }
     async move {
-        while !matches!(
-            timeout(history.config.erase_within / 16, placements.changed()).await,
-            Ok(Err(_))
-        ) {
+        // The holds do not depend on which store the region has, so the first one will do.
+        let Ok(history) = region.wait_for_epoch(0).await else {
+            return;
+        };
+        let mut placements = history.regional.watch();
+        loop {
             update_holds(&history, &mut holds);
+            if let Ok(Err(_)) =
+                timeout(history.config.erase_within / 16, placements.changed()).await
+            {
+                return;
+            }
         }
     }
 }

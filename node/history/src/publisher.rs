@@ -9,6 +9,7 @@ use crate::{
     History, RegionRecord, ViewRecord,
     batch::{MANIFESTS, Manifest},
     delta::{Action, AddFile, DeltaTable, Metadata, Transaction},
+    store_move,
     table::TableId,
     view_record,
 };
@@ -82,7 +83,8 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
 impl<'a> Publisher<'a> {
     async fn new(history: &'a History) -> anyhow::Result<Self> {
         let root = history.root()?;
-        check_put_if_absent(root).await?;
+        store_move::prepare_publishing(history).await?;
+        check_put_if_absent(&root.join(MANIFESTS).join("put-if-absent")).await?;
         Ok(Self {
             history,
             root,
@@ -229,7 +231,13 @@ impl<'a> Publisher<'a> {
         let history = self.history;
         let mut archive = Archive::clone(&history.regional.latest().archive);
         archive.record_publication(publication.clone());
+        let table_versions = self.tables.values().filter_map(|table| {
+            let path = table.folder.url().strip_prefix(self.root.url())?.trim_start_matches('/');
+            Some((path.to_owned(), table.snapshot.version?))
+        });
         let record = RegionRecord {
+            table_versions: table_versions.collect(),
+            last_batch_with_rows: archive.last_batch_with_rows,
             written_at_millis: history.now_millis(),
             interval_millis: history.config.batch_interval().as_millis() as u64,
             complete_through_millis: archive.published_through_millis,
@@ -241,6 +249,7 @@ impl<'a> Publisher<'a> {
             has_erasure_lists: catalog.registry().has_erasure_lists(),
             region_count: catalog.registry().regions.len(),
             is_copying: history.lacks_earlier_history(),
+            other_store: history.store_move().map(|unfinished| unfinished.other_url().to_owned()),
         };
         record.write(self.root, history.region).await
     }
@@ -350,14 +359,13 @@ impl<'a> Publisher<'a> {
 }
 
 /// Some S3 servers accept the condition and ignore it. Two leaders could then overwrite each other's commits.
-async fn check_put_if_absent(root: &ObjectLocation) -> anyhow::Result<()> {
-    let probe = root.join(MANIFESTS).join("put-if-absent");
+pub async fn check_put_if_absent(probe: &ObjectLocation) -> anyhow::Result<()> {
     let put = || probe.put_if_absent("Atoll checks that this object cannot be replaced.\n".into());
     ensure!(
         !(put().await? && put().await?),
         "the object store of {} ignores put-if-absent (If-None-Match), without which commits to a table can be \
          lost; use a store that supports it",
-        root.url()
+        probe.url()
     );
     Ok(())
 }

@@ -40,6 +40,7 @@ pub(crate) async fn list_files(
     let mut files = Vec::new();
     for root in roots {
         let DeltaTable { folder, snapshot } = DeltaTable::open(root.join(&table.path)).await?;
+        crate::store_move::check_not_moved(root).await?;
         files.extend(snapshot.files.into_values().map(|file| (folder.clone(), file)));
     }
     Ok(files)

@@ -1,9 +1,11 @@
 //! Says in the object store how complete a region's tables are. The regional group knows that too, but a restore needs
 //! it when that group is gone.
 
-use anyhow::Context as _;
+use crate::delta::DeltaTable;
+use anyhow::{Context as _, ensure};
 use net::object_location::ObjectLocation;
 use proto::id::RegionId;
+use raft::placement::archive::Archive;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -22,6 +24,15 @@ pub struct RegionRecord {
     pub region_count: usize,
     /// Whether its tables still lack the history from before a restore.
     pub is_copying: bool,
+    /// The URL of another object store that has copies of its files, because a move is not finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_store: Option<String>,
+    /// See [`Archive::last_batch_with_rows`].
+    #[serde(default)]
+    pub last_batch_with_rows: Option<u64>,
+    /// The version that each table had at least, by its path.
+    #[serde(default)]
+    pub table_versions: BTreeMap<String, u64>,
 }
 
 impl RegionRecord {
@@ -30,6 +41,31 @@ impl RegionRecord {
         let location = locate(root, region);
         let record = location.get().await?.map(|bytes| serde_json::from_slice(&bytes)).transpose();
         record.with_context(|| format!("{} is damaged", location.url()))
+    }
+
+    /// Fails unless the folder has all that the region has published. A copy of a bucket can lag in any of its tables.
+    pub async fn check_store_is_current(
+        root: &ObjectLocation,
+        region: RegionId,
+        archive: &Archive,
+    ) -> anyhow::Result<()> {
+        let is_current = |record: &Self| {
+            record.complete_through_millis >= archive.published_through_millis
+                && record.last_batch_with_rows >= archive.last_batch_with_rows
+        };
+        let record = Self::read(root, region)
+            .await?
+            .filter(is_current)
+            .context("it lacks the region's last publication")?;
+        for (path, version) in record.table_versions {
+            let table = DeltaTable::open(root.join(&path)).await?;
+            ensure!(
+                table.snapshot.version >= Some(version),
+                "its table {path} lacks version {version}"
+            );
+            table.check_files_exist().await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn write(

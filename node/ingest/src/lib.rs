@@ -44,7 +44,7 @@ use raft::{
 };
 use registry::Catalog;
 use replication::PrimaryId;
-use runtime::workers::Workers;
+use runtime::workers::{Workers, record_error};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use supervisor::supervise_source;
 use tokio::{
@@ -163,6 +163,7 @@ impl IngestService {
                     error = error.to_string(),
                     "the checkpoints of sources were not stored; trying again"
                 );
+                record_error(error);
             }
         }
     }

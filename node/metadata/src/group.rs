@@ -32,7 +32,10 @@ use raft::{
     placement::Placement,
 };
 use registry::Registry;
-use runtime::{wait_for_next_period, workers::Workers};
+use runtime::{
+    wait_for_next_period,
+    workers::{Workers, record_error},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -478,6 +481,7 @@ impl<S: StateMachine> MetadataGroup<S> {
             }
             Err(error) => {
                 tracing::warn!(%node, %error, "the metadata from a peer cannot be decoded");
+                record_error(error);
                 None
             }
         }

@@ -1,10 +1,10 @@
 //! Workers: the tasks that run in the background until the node stops. Each has a name, a state and its last
 //! error, which `atoll status --workers` shows.
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::{fmt::Display, sync::Arc, time::Duration};
+use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     task::JoinHandle,
@@ -81,6 +81,14 @@ pub fn record_error(error: impl Display) {
 pub fn as_part_of_worker(work: impl FnOnce() + Send) -> impl FnOnce() + Send {
     let worker = CURRENT.with(Arc::clone);
     move || CURRENT.sync_scope(worker, work)
+}
+
+/// Like [`tokio::spawn`], but the errors that the task records count for the calling worker, if there is one.
+pub fn spawn_subtask(task: impl Future<Output = ()> + Send + 'static) {
+    match CURRENT.try_with(Arc::clone) {
+        Ok(worker) => tokio::spawn(CURRENT.scope(worker, task)),
+        Err(_) => tokio::spawn(task),
+    };
 }
 
 fn set_state(state: WorkerState) {
@@ -231,7 +239,25 @@ type Task = BoxFuture<'static, anyhow::Result<()>>;
 
 /// Gives all tasks one type, so that the code that runs them is compiled once.
 fn erase(task: impl Future<Output: WorkerOutput> + Send + 'static) -> Task {
-    Box::pin(async { task.await.into_result() })
+    fail_on_demand(Box::pin(async { task.await.into_result() }))
+}
+
+/// Lets a test break any worker of a debug build. The worker fails while the folder in `ATOLL_FAILPOINT_WORKERS` has a
+/// file with its name.
+fn fail_on_demand(task: Task) -> Task {
+    let Some(folder) =
+        std::env::var_os("ATOLL_FAILPOINT_WORKERS").filter(|_| cfg!(debug_assertions))
+    else {
+        return task;
+    };
+    let failure = Box::pin(async move {
+        let file = CURRENT.with(|worker| Path::new(&folder).join(&worker.lock().name));
+        while !file.exists() {
+            sleep(MIN_BACKOFF).await;
+        }
+        anyhow::bail!("a test has broken this worker")
+    });
+    Box::pin(async { select(failure, task).await.factor_first().0 })
 }
 
 async fn restart_until_stop(start: Box<dyn Fn() -> Task + Send>, stop: watch::Receiver<bool>) {

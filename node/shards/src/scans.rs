@@ -11,7 +11,7 @@ mod computed_rows;
 mod handler;
 mod region_copy;
 mod snapshot_uploader;
-mod stored_snapshot;
+pub mod stored_snapshot;
 
 use crate::local_reads::LocalShardReader;
 use async_trait::async_trait;

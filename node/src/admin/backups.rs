@@ -34,7 +34,7 @@ impl AdminHandler {
         let of_lists = registry.erasure_lists.values().map(|_| ALL_REGIONS);
         let residencies: BTreeSet<ResidencyId> =
             registry.views.values().map(|view| view.residency).chain(of_lists).collect();
-        let history = self.node.history.as_ref().and_then(|history| history.root.as_ref().ok());
+        let history = self.node.history.current().and_then(|history| history.root.clone().ok());
         // A clock is at most this far ahead, so no row of the backup has a later write time.
         let now_millis = self.node.components.clock.now().wall_millis();
         let latest_millis = now_millis + record.max_offset_millis;
@@ -50,6 +50,24 @@ impl AdminHandler {
             latest_hlc: Hlc::from_millis(latest_millis).0,
             history_url: history.map(|root| root.url().to_owned()).unwrap_or_default(),
         })
+    }
+
+    pub(super) async fn record_backup(
+        &self,
+        author: &str,
+        request: &v1::RecordBackupRequest,
+    ) -> Result<(), ApiError> {
+        if request.cluster_id != self.node.cluster.to_string() {
+            let message =
+                format!("the backup is not of this cluster, whose id is {}", self.node.cluster);
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "cluster_id", message));
+        }
+        // A time in the future would keep the alert silent.
+        let began_at_millis =
+            (request.began_at_us / 1_000).min(self.node.clock().now().wall_millis());
+        let request =
+            RegistryRequest::RecordBackup { began_at_millis, is_verified: request.is_verified };
+        self.node.global.change(author, None, request).await.map(drop)
     }
 
     pub(super) async fn backup_part(

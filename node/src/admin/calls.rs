@@ -312,6 +312,22 @@ impl AdminCallHandler<v1::OperateRegionRequest> for AdminHandler {
     }
 }
 
+impl AdminCallHandler<v1::RecordBackupRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RecordBackupRequest,
+    ) -> Result<v1::RecordBackupResponse> {
+        context.note.write(if request.is_verified {
+            "record a verified backup"
+        } else {
+            "record a complete backup"
+        });
+        self.record_backup(&context.caller.author(), &request).await?;
+        Ok(v1::RecordBackupResponse {})
+    }
+}
+
 impl AdminCallHandler<v1::BackUpRegistryRequest> for AdminHandler {
     async fn handle(
         &self,

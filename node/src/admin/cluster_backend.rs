@@ -69,11 +69,12 @@ impl ClusterBackend for AdminHandler {
         let placement = self.node.region.placement();
         let identity = self.identity()?;
         let alive = self.present_members(&placement);
-        let (freshness, unvalidated, blocked_streams, moves) = tokio::join!(
+        let (freshness, unvalidated, blocked_streams, moves, failed_workers) = tokio::join!(
             self.check_freshness(),
             self.find_unvalidated_replicas(&placement, &alive),
             self.describe_blocked_streams(&placement, &alive),
-            self.replica_moves(&placement)
+            self.replica_moves(&placement),
+            self.node.describe_failed_workers(&alive)
         );
         let counts = ShardCounts::without_replicas(&placement, &alive, &unvalidated);
         Ok(v1::StatusResponse {
@@ -92,7 +93,7 @@ impl ClusterBackend for AdminHandler {
                 .collect(),
             warnings: [
                 self.warnings(&placement, unvalidated, blocked_streams),
-                self.node.describe_failed_workers(),
+                failed_workers,
                 self.describe_late_history(),
                 self.describe_incomplete_data(),
                 self.describe_open_upgrade(),

@@ -171,7 +171,7 @@ impl AdminHandler {
         });
         let confirmed = join_all(waits).await.into_iter().flatten().collect();
         let mut is_archived = false;
-        if let Some(history) = &self.node.history
+        if let Some(history) = self.node.history.current()
             && regions.contains(&self.node.region.name())
             && let Some(list) = catalog.view(request.entries.list)
         {
@@ -274,7 +274,7 @@ impl AdminHandler {
         report: &mut ErasureReport,
     ) -> anyhow::Result<()> {
         let catalog = self.node.global.catalog();
-        report.removed_from_history = self.node.history.as_ref().map(|_| 0);
+        report.removed_from_history = self.node.history.current().map(|_| 0);
         let keys = self.find_entries(&request.entries, &catalog).await?;
         let erased_at = |key: &ListedKey| key.erased_at(&catalog).micros();
         report.listed = keys.len() as u64;
@@ -365,7 +365,7 @@ impl AdminHandler {
     async fn check_local_files(&self, request: CheckErasedFiles) -> anyhow::Result<Vec<FileCheck>> {
         let store = Arc::clone(&self.node.store);
         let catalog = self.node.global.catalog();
-        let history = self.node.history.as_ref().and_then(|history| history.erasure_progress());
+        let history = self.node.history.current().and_then(|history| history.erasure_progress());
         let check = move || {
             let views = catalog.views().filter(|view| {
                 view.erasure_list.as_ref().is_some_and(|list| list.row_set() == request.list)

@@ -46,7 +46,7 @@ const COMPLETE_WAIT: Duration = Duration::from_mins(1);
 const FLUSH_PAUSE: Duration = Duration::from_millis(200);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const NO_OBJECT_STORE: &str =
-    "the region has no object store; see `object_store` in cluster.toml";
+    "the region has no object store; give it one with `atoll region set-object-store`";
 
 /// Asks for the state of some tables in the callee's region, after a flush through this time if there is one.
 #[derive(Serialize, Deserialize)]
@@ -271,7 +271,7 @@ impl Node {
     }
 
     async fn report_archive(&self, request: &ReportArchive) -> ArchiveReport {
-        let Some(history) = &self.history else {
+        let Some(history) = &self.history.current() else {
             return ArchiveReport::with_problem(NO_OBJECT_STORE);
         };
         let url = match &history.root {
@@ -287,18 +287,26 @@ impl Node {
                 .map(|error| Problem::public(format!("{error:#}")));
         }
         let archive = &self.regional.latest().archive;
-        let complete_through_millis = archive.complete_through_millis(&request.tables);
+        // The archive may describe a later store than `url` by now.
+        let is_closed = archive.first_open_store_epoch > history.store_epoch;
+        let complete_through_millis =
+            if is_closed { 0 } else { archive.complete_through_millis(&request.tables) };
+        let store_move = history.store_move();
         problem = problem.or_else(|| {
             let (path, table) = archive.list_stuck(&request.tables).next()?;
             let audience = project_of_path(path)
                 .map_or(Audience::WholeCluster, |project| Audience::Project(project.into()));
             Some(Problem { text: table.reason.clone(), audience })
         });
-        let is_late = Some(complete_through_millis) < request.flush_through_millis.or(Some(1));
-        if problem.is_none() && (is_late || history.is_behind()) {
+        let is_late = complete_through_millis
+            < request.flush_through_millis.unwrap_or_else(|| archive.flush_through_millis.max(1));
+        if problem.is_none() && (is_late || history.is_behind() || store_move.is_some()) {
             problem = self.find_history_error().await.map(Problem::of_any_project);
         }
-        let problem = problem.or_else(|| describe_missing_changes(history)).unwrap_or_default();
+        let problem = problem
+            .or_else(|| describe_missing_changes(history))
+            .or_else(|| Some(Problem::public(store_move?.describe())))
+            .unwrap_or_default();
         let is_copying = history.lacks_earlier_history() && archive.copy.is_none();
         let has_kept_all_writes =
             self.regional.latest().shards.values().all(|shard| shard.incarnation <= Incarnation(1));
@@ -498,6 +506,7 @@ impl AdminHandler {
                 .filter(|micros| *micros > 0),
             problem: report.problem.describe_to(caller).to_owned(),
             is_copying: report.is_copying,
+            store_epoch: regions[&id].store_epoch,
             arrived_through_us: arrived_through(regions[&id].settings.name.as_str()),
         };
         let regions = reports.into_iter().map(describe).collect();
@@ -511,7 +520,7 @@ impl AdminHandler {
 
     /// The line of `atoll status` about the history.
     pub(super) fn describe_history(&self) -> String {
-        match self.node.history.as_ref().map(|history| &history.root) {
+        match self.node.history.current().as_ref().map(|history| &history.root) {
             None => format!("there is no history for training sets: {NO_OBJECT_STORE}"),
             Some(Ok(root)) => format!("the history is in {}", root.url()),
             Some(Err(problem)) => format!("the history cannot be written: {problem}"),
@@ -519,25 +528,24 @@ impl AdminHandler {
     }
 
     pub(super) fn describe_late_history(&self) -> Vec<String> {
-        let late = self.node.history.iter().filter(|history| history.is_behind());
-        let minutes = late.map(|history| history.lag().as_secs() / 60);
-        minutes
-            .map(|minutes| {
-                format!("the history is {minutes} minutes behind; see `atoll history status`")
-            })
-            .chain(
-                self.node
-                    .history
-                    .as_deref()
-                    .and_then(describe_missing_changes)
-                    .map(|problem| problem.text),
-            )
-            .collect()
+        let Some(history) = self.node.history.current() else {
+            return Vec::new();
+        };
+        let mut warnings = Vec::new();
+        if history.is_behind() {
+            let minutes = history.lag().as_secs() / 60;
+            warnings.push(format!(
+                "the history is {minutes} minutes behind; see `atoll history status`"
+            ));
+        }
+        warnings.extend(describe_missing_changes(&history).map(|problem| problem.text));
+        warnings.extend(history.store_move().map(|unfinished| unfinished.describe()));
+        warnings
     }
 
     /// Returns the number of rows whose keys were erased.
     pub(super) async fn add_to_history(&self, batch: BackfillBatch) -> Result<u64, ApiError> {
-        let Some(history) = &self.node.history else {
+        let Some(history) = self.node.history.current() else {
             let message = format!("there is no history to add the rows to: {NO_OBJECT_STORE}");
             return Err(ApiError::new(ErrorReason::InvalidRequest, message));
         };

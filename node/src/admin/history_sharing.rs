@@ -26,7 +26,7 @@ use proto::{
     id::{NodeId, RegionId},
     reason::ErrorReason,
 };
-use registry::{Catalog, definition::RemoteReads, earlier_history::HistoryFolder, region::Region};
+use registry::{Catalog, earlier_history::HistoryFolder, region::Region};
 use serde::{Deserialize, Serialize};
 use std::{ops::Range, time::Duration};
 use tokio::{
@@ -202,9 +202,7 @@ impl AdminHandler {
                 let message = format!("project {project} has no view with the table {path:?}; it may have been removed");
                 ApiError::for_field(ErrorReason::UnknownView, "table.path", message)
             })?;
-        if !view.regions.contains(&self.node.region.id())
-            && view.definition.settings.remote_reads == RemoteReads::Refuse
-        {
+        if !view.is_readable_in(self.node.region.id()) {
             let message = format!(
                 "region {} does not hold view {}; train through a gateway of a region that does, or set remote_reads: fetch on the view",
                 self.node.region.name(),
@@ -251,7 +249,10 @@ impl AdminHandler {
             let folder = root.join(&access.path);
             Ok(match &access.operation {
                 Operation::ReadLog => {
-                    let log = read_log(&folder).await?;
+                    let (log, ()) = tokio::try_join!(
+                        read_log(&folder),
+                        history::store_move::check_not_moved(&root)
+                    )?;
                     // A folder on another machine looks empty from here, which must not pass for a table without rows.
                     ensure!(
                         !log.is_empty() || is_own || history::exists(&root).await?,
@@ -285,7 +286,7 @@ impl AdminHandler {
 
     fn open_history_of(&self, owner: RegionId) -> anyhow::Result<ObjectLocation> {
         if owner == self.node.region.id() {
-            let history = self.node.history.as_ref().context(NO_OBJECT_STORE)?;
+            let history = self.node.history.current().context(NO_OBJECT_STORE)?;
             return history.root.clone().map_err(anyhow::Error::msg);
         }
         let catalog = self.node.global.catalog();

@@ -98,7 +98,7 @@ impl AdminHandler {
         catalog: &Catalog,
     ) -> Result<(), ApiError> {
         let is_copying =
-            self.node.history.as_ref().is_some_and(|history| history.lacks_earlier_history());
+            self.node.history.current().is_some_and(|history| history.lacks_earlier_history());
         let option = if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
             "was loaded with --known-after"
         } else if view.definition.has_replaced_backfills {
@@ -127,7 +127,7 @@ impl AdminHandler {
     /// region is then asked whether any of its shards has ever lost writes.
     async fn may_have_lost_writes_in(&self, region: &Region, view: &CatalogView) -> bool {
         let root = if region.id == self.node.region.id() {
-            self.node.history.as_ref().map(|history| history.root.clone().ok())
+            self.node.history.current().map(|history| history.root.clone().ok())
         } else {
             HistoryFolder::of_region(region, self.node.cluster)
                 .map(|folder| history::open_folder(&folder).ok())

@@ -125,7 +125,7 @@ async fn copy_past_rows(
         }
     }
     view.history().ok_or_else(|| without_history("it has `history: none`"))?;
-    let history = node.history.as_ref().ok_or_else(|| without_history(NO_OBJECT_STORE))?;
+    let history = &node.history.current().ok_or_else(|| without_history(NO_OBJECT_STORE))?;
     let own = history.root.as_ref().map_err(|problem| without_history(problem))?;
     let roots = node.complete_history_of(&view, own, &caller).await?;
     let catalog = node.global.catalog();

@@ -8,7 +8,11 @@ use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::NodeId;
 use runtime::workers::{WorkerState, WorkerStatus, WorkerTable};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use wire::v1;
+
+/// An election is enough to make a worker restart once or twice.
+const RESTARTS_BEFORE_WARNING: u64 = 3;
 
 /// Asks for the state of the callee's workers.
 #[derive(Serialize, Deserialize)]
@@ -50,9 +54,29 @@ impl Node {
         response
     }
 
-    /// The warnings of `atoll status` about this node's workers.
-    pub(super) fn describe_failed_workers(&self) -> Vec<String> {
-        self.workers.statuses().iter().filter(|worker| worker.state == WorkerState::Failed).map(|worker| format!("the worker {} of the node that answers has failed; see `atoll status --workers`, and restart the node", worker.name)).collect()
+    /// The warnings of `atoll status` about the workers of these nodes. They lack the errors, which can name any project.
+    pub(super) async fn describe_failed_workers(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
+        let placement = self.region.placement();
+        let members: Vec<_> =
+            placement.nodes.values().filter(|member| nodes.contains(&member.node)).collect();
+        let reports = join_all(members.iter().map(|member| self.fetch_workers(member.node))).await;
+        let mut warnings = Vec::new();
+        for (member, workers) in members.iter().zip(reports) {
+            for worker in workers.unwrap_or_default() {
+                let problem = match worker.state {
+                    WorkerState::Failed => {
+                        "has failed; see `atoll status --workers`, and restart the node"
+                    }
+                    WorkerState::Backoff if worker.restart_count >= RESTARTS_BEFORE_WARNING => {
+                        "keeps failing; `atoll status --workers` says why"
+                    }
+                    WorkerState::Backoff | WorkerState::Running | WorkerState::Done => continue,
+                };
+                warnings
+                    .push(format!("the worker {} of node {} {problem}", worker.name, member.name));
+            }
+        }
+        warnings
     }
 
     async fn fetch_workers(&self, node: NodeId) -> Option<Vec<WorkerStatus>> {

@@ -29,7 +29,8 @@ pub struct ClusterConfig {
 pub struct ClusterSection {
     /// The name of the cluster.
     pub name: String,
-    /// Number of shards in every region; 1,024 are advised in production. Cannot be changed later.
+    /// Number of shards in every region. In production, use 256, or 1,024 if a region may grow beyond 16 nodes.
+    /// Cannot be changed later.
     #[serde(default = "default_shards")]
     pub shards: u16,
     /// How regions exchange writes: `"direct"` or `"kafka"`.
@@ -77,7 +78,7 @@ pub struct RegionSection {
     /// The region's Kafka. Required if `cluster.transport` is `"kafka"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kafka: Option<KafkaSection>,
-    /// The object store for snapshots, which regions copy when they join or were away.
+    /// The object store for the history, and for the snapshots that regions copy when they join or were away.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object_store: Option<ObjectStoreSection>,
 }

@@ -318,6 +318,10 @@ pub struct ListenSection {
     /// process on. Default: none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probes: Option<SocketAddr>,
+    /// After about this time, a gRPC client is asked to reconnect, so that a load balancer can give it a gateway that was
+    /// added since. Running calls and streams continue. At least 1 s. Default: no limit; the Helm chart sets 30 minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_connection_age: Option<ConfigDuration>,
     /// Allows addresses other than loopback without TLS and access control.
     pub allow_insecure: bool,
 }
@@ -339,6 +343,7 @@ impl ListenSection {
             link: address_at(3),
             gossip: address_at(4),
             probes: None,
+            max_connection_age: None,
             allow_insecure: false,
         }
     }

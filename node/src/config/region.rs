@@ -172,7 +172,7 @@ impl KafkaSection {
 impl ObjectStoreSection {
     /// Checks the rules that types do not express. The error says what to change, without the
     /// region's name.
-    pub(super) fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         let rest = SCHEMES.iter().find_map(|scheme| self.url.strip_prefix(scheme));
         if rest.is_none_or(str::is_empty) {
             bail!(

@@ -95,7 +95,7 @@ pub async fn restore_lost(node: Arc<Node>, writer: RestoreWriter) -> anyhow::Res
         if shards.is_empty() {
             continue;
         }
-        let Some(root) = node.history.as_ref().and_then(|history| history.root.as_ref().ok())
+        let Some(root) = &node.history.current().and_then(|history| history.root.clone().ok())
         else {
             statuses.record_restored_erasures(shards);
             continue;
@@ -108,6 +108,7 @@ pub async fn restore_lost(node: Arc<Node>, writer: RestoreWriter) -> anyhow::Res
                 write_entries(&writer, list, lost).await?;
             }
         }
+        history::store_move::check_not_moved(root).await?;
         statuses.record_restored_erasures(shards);
     }
 }

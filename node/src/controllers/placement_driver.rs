@@ -26,7 +26,10 @@ use raft::{
 };
 use registry::Registry;
 use replication::{ConfigProposal, ReplicaSetConfig};
-use runtime::{wait_for_next_period, workers::Workers};
+use runtime::{
+    wait_for_next_period,
+    workers::{Workers, record_error, spawn_subtask},
+};
 use serde::{Deserialize, Serialize};
 use shards::{
     region_link::stream_status::StreamStatusCache,
@@ -234,7 +237,7 @@ impl PlacementDriver {
             };
             let changes: Vec<ShardUpdate> = queued.drain(..).filter_map(to_update).collect();
             if !changes.is_empty() {
-                tokio::spawn(propose_changes(self.group.clone(), changes));
+                spawn_subtask(propose_changes(self.group.clone(), changes));
             }
         }
     }
@@ -344,10 +347,11 @@ impl PlacementDriver {
             return;
         };
         let group = self.group.clone();
-        tokio::spawn(async move {
+        spawn_subtask(async move {
             let result = group.propose(&PlacementCommand::SetPolicy(policy), PROPOSE_TIMEOUT).await;
             if let Err(error) = result {
                 tracing::debug!(%error, "the region's placement policy could not be updated from the registry; retrying");
+                record_error(error);
             }
         });
     }
@@ -365,7 +369,7 @@ impl PlacementDriver {
                 ControllerEffect::SetVoters(voters) => {
                     let group = self.group.clone();
                     let completion_sender = completion_sender.clone();
-                    tokio::spawn(async move {
+                    spawn_subtask(async move {
                         let peers = peer_addresses(&group.latest(), &voters);
                         change_voters(&group, peers).await;
                         // The controller stops only with the process.
@@ -380,7 +384,7 @@ impl PlacementDriver {
         }
         let group = self.group.clone();
         let completion_sender = completion_sender.clone();
-        tokio::spawn(async move {
+        spawn_subtask(async move {
             let shards: Vec<ShardId> = changes.iter().map(|update| update.shard).collect();
             propose_changes(group, changes).await;
             for shard in shards {
@@ -515,6 +519,7 @@ pub async fn set_voters<S: StateMachine>(
         }
         Ok(Err(error)) => {
             tracing::warn!(group = %group.id(), %error, "the voters of a metadata group could not be changed");
+            record_error(error);
         }
         Err(_) => {
             tracing::warn!(group = %group.id(), "the change of voters in a metadata group timed out");
@@ -537,6 +542,7 @@ pub async fn maintain_voters<S: StateMachine>(
     };
     if let Ok(Err(error)) = timeout(CHANGE_VOTERS_TIMEOUT, update).await {
         tracing::debug!(group = %group.id(), %error, "the voters could not be updated; retrying");
+        record_error(error);
     }
 }
 
@@ -554,6 +560,7 @@ async fn propose_changes(group: MetadataGroup<Placement>, changes: Vec<ShardUpda
     let command = PlacementCommand::ChangeMany { changes };
     if let Err(error) = group.propose(&command, PROPOSE_TIMEOUT).await {
         tracing::debug!(count, %error, "changes of shard configurations have no known outcome");
+        record_error(error);
     }
 }
 

@@ -6,6 +6,7 @@ use metadata::group::MetadataGroup;
 use proto::{environment::Clock, id::RegionId};
 use raft::placement::Placement;
 use registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest, region::RegionState};
+use runtime::workers::record_error;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -69,6 +70,9 @@ async fn activate(region: RegionId, global: &MetadataGroup<Registry>, clock: &dy
                 tracing::info!(?refusals, "the registry refused to activate the region; retrying");
             }
         },
-        Err(error) => tracing::info!(%error, "the region could not be activated yet; retrying"),
+        Err(error) => {
+            tracing::info!(%error, "the region could not be activated yet; retrying");
+            record_error(error);
+        }
     }
 }

@@ -19,7 +19,10 @@ use registry::{
         evaluate_progress,
     },
 };
-use runtime::{wait_for_next_period, workers::Workers};
+use runtime::{
+    wait_for_next_period,
+    workers::{Workers, record_error},
+};
 use serde::{Deserialize, Serialize};
 use shards::{region_link::RegionLinkEvent, shard::LogThreadEvent};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -172,6 +175,7 @@ impl RegionOperationDriver {
             }
             Err(error) => {
                 tracing::info!(%name, target, %error, "an operation on a region could not be completed yet; retrying");
+                record_error(error);
             }
         }
     }

@@ -127,7 +127,7 @@ impl BuildJob {
         writer: &RestoreWriter,
         catalog: &Catalog,
     ) -> anyhow::Result<()> {
-        let progress = match &node.history {
+        let progress = match &node.history.current() {
             Some(history) => self.build(history, writer, catalog).await?,
             None => {
                 let lacks_before_millis = node.clock().now().wall_millis();

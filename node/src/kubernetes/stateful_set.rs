@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     admin::AdminHandler,
-    config::{ClusterConfig, NodeConfig, StatefulSetSection},
+    config::{ClusterConfig, NodeConfig, ObjectStoreSection, StatefulSetSection},
     membership::{
         cluster_init::{InitOptions, InitRequest, check_can_init, probe},
         departures,
@@ -33,6 +33,10 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
 };
+use wire::v1::SetObjectStoreRequest;
+
+/// The annotation of the `StatefulSet` that has the keys of `[region.object_store]`, as JSON.
+const OBJECT_STORE_ANNOTATION: &str = "atoll/object-store";
 
 /// How often the region's leader reads the Secret.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -82,6 +86,7 @@ impl StatefulSet {
         workers.spawn_job("cluster-founder", async move {
             while let Err(error) = set.found_cluster(&founder).await {
                 tracing::warn!(%error, "the cluster cannot be created yet; retrying");
+                record_error(error);
                 sleep(RETRY_INTERVAL).await;
             }
         });
@@ -125,6 +130,11 @@ impl StatefulSet {
         let state = (self.clone(), Arc::clone(admin), Arc::downgrade(storage));
         workers
             .spawn("kubernetes", state, |(set, admin, storage)| set.run_on_leader(admin, storage));
+        workers.spawn(
+            "kubernetes-object-store",
+            (self.clone(), Arc::clone(admin)),
+            |(set, admin)| set.follow_object_store(admin),
+        );
         workers.spawn_job(
             "drain-end",
             end_drain(admin.node.regional.clone(), admin.node.me().clone()),
@@ -153,6 +163,39 @@ impl StatefulSet {
             }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// Gives the region the object store that the chart's values name. They are read from the API server, because with a
+    /// mounted file, a leader that still had the old values would cancel the move.
+    async fn follow_object_store(self, admin: Arc<AdminHandler>) -> anyhow::Result<()> {
+        loop {
+            admin.node.regional.wait_until_leader().await;
+            let set = self.api.get(&self.api_path()).await?;
+            if let Some(wanted) = set["metadata"]["annotations"][OBJECT_STORE_ANNOTATION].as_str() {
+                let ObjectStoreSection { url, endpoint } = serde_json::from_str(wanted)
+                    .with_context(|| {
+                        format!("the annotation {OBJECT_STORE_ANNOTATION} is invalid")
+                    })?;
+                let request = SetObjectStoreRequest {
+                    region: admin.node.region.name(),
+                    url,
+                    endpoint,
+                    ..Default::default()
+                };
+                admin
+                    .set_object_store("kubernetes", request)
+                    .await
+                    .context("the chart's region.objectStore is not in effect")?;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn api_path(&self) -> String {
+        format!(
+            "/apis/apps/v1/namespaces/{}/statefulsets/{}",
+            self.api.namespace, self.settings.name
+        )
     }
 
     async fn remove_surplus_nodes(&self, admin: &AdminHandler) -> anyhow::Result<()> {
@@ -199,13 +242,7 @@ impl StatefulSet {
 
     /// The number of pods that the set should have; 0 if it is gone.
     async fn count_replicas(&self) -> Result<u64, ApiServerError> {
-        let namespace = &self.api.namespace;
-        let name = &self.settings.name;
-        match self
-            .api
-            .get(&format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"))
-            .await
-        {
+        match self.api.get(&self.api_path()).await {
             Ok(set) if set["metadata"]["deletionTimestamp"].is_null() => {
                 Ok(set["spec"]["replicas"].as_u64().unwrap_or(0))
             }

@@ -8,6 +8,7 @@ use proto::{environment::Clock, id::NodeId};
 use raft::placement::Placement;
 use registry::{Registry, RegistryCommand, RegistryRequest};
 use runtime::wait_for_next_period;
+use runtime::workers::record_error;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// How often the removals are checked. A change of voters changes no state that could be watched.
@@ -58,6 +59,7 @@ impl RemovalEnforcer {
         };
         if let Err(error) = self.global.propose(&command, PROPOSE_TIMEOUT).await {
             tracing::info!(%node, %error, "the other regions could not be told of a removed node yet; retrying");
+            record_error(error);
         }
     }
 }

@@ -24,9 +24,13 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A silent voter of another region may only be restarting. After this time its region is taken to be down, and a stop no
+/// longer waits for it. Without the global group's majority, definitions cannot change, but lookups and writes continue.
+const OTHER_REGION_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The pause between two attempts is a random multiple of this, so that they do not meet again.
 const RETRY_UNIT: Duration = Duration::from_millis(50);
@@ -93,10 +97,11 @@ impl SafeStop {
 
     /// Waits until all shards accept writes, and both groups keep their majority, without this node.
     pub async fn wait_until_safe(&self) {
+        let started = Instant::now();
         let mut logged = None;
         loop {
             self.mark_as_leaving();
-            let Some(reason) = self.find_obstacle().await else {
+            let Some(reason) = self.find_obstacle(started.elapsed()).await else {
                 return;
             };
             self.is_leaving.store(false, Ordering::SeqCst);
@@ -107,7 +112,7 @@ impl SafeStop {
         }
     }
 
-    async fn find_obstacle(&self) -> Option<&'static str> {
+    async fn find_obstacle(&self, waited: Duration) -> Option<&'static str> {
         use RegionState::{Evacuated, Lost, Removed};
         let me = self.mesh.local_node().node;
         let placement = self.regional.latest();
@@ -136,6 +141,7 @@ impl SafeStop {
             voters: voters.map(|voters| voters.into_keys().collect()),
             intentions: intentions.into_iter().flatten().collect(),
             validated,
+            waited,
         };
         situation.find_obstacle()
     }
@@ -155,6 +161,8 @@ struct Situation<'a> {
     intentions: BTreeMap<NodeId, Intention>,
     /// The shards of which each of them has all acknowledged writes.
     validated: BTreeMap<NodeId, BTreeSet<ShardId>>,
+    /// How long this node has wanted to stop.
+    waited: Duration,
 }
 
 impl Situation<'_> {
@@ -203,6 +211,15 @@ impl Situation<'_> {
             let candidates =
                 self.placement.nodes.values().filter(|member| self.placement.may_vote(member));
             return candidates.filter(|member| self.staying(member.node).is_some()).count() >= 2;
+        }
+        let may_be_there_soon = |voter: &&NodeId| {
+            self.waited < OTHER_REGION_PATIENCE
+                || self.placement.nodes.contains_key(voter)
+                || self.intentions.contains_key(voter)
+        };
+        let others = voters.iter().filter(|voter| **voter != self.me);
+        if others.filter(may_be_there_soon).count() <= voters.len() / 2 {
+            return false;
         }
         let answering = voters.iter().filter(|voter| self.intentions.contains_key(voter)).count();
         let remaining = voters.iter().filter_map(|voter| self.staying(*voter));

@@ -21,7 +21,7 @@ impl Collector for ErasureMetrics {
         let Node { store, history, region, regional, .. } = &*self.0;
         let has_erasures =
             region.placement().shards.keys().any(|shard| store.may_have_erasures(*shard));
-        let history = history.as_ref().filter(|_| regional.status().is_leader);
+        let history = history.current().filter(|_| regional.status().is_leader);
         let now_millis = self.0.clock().now().wall_millis();
         let help = "By how long erased data may have outlived store.erase_within, on this node's disk or in the history that it maintains";
         let mut family = encoder.encode_descriptor(

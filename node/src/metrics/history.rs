@@ -1,6 +1,6 @@
 //! Metrics of the history. In a region without one, they have no samples.
 
-use history::History;
+use history::RegionHistory;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-pub struct HistoryMetrics(pub Option<Arc<History>>);
+pub struct HistoryMetrics(pub Arc<RegionHistory>);
 
 impl fmt::Debug for HistoryMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -21,7 +21,8 @@ impl fmt::Debug for HistoryMetrics {
 
 impl Collector for HistoryMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let history = self.0.as_deref();
+        let current = self.0.current();
+        let history = current.as_deref();
         for (name, help, value) in [
             (
                 "atoll_history_lag_seconds",

@@ -7,7 +7,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 use runtime::workers::WorkerState;
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 pub struct WorkerMetrics(pub Arc<AdminHandler>);
 
@@ -27,6 +27,7 @@ impl fmt::Debug for WorkerMetrics {
 impl Collector for WorkerMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_workers(&mut encoder)?;
+        self.encode_backups(&mut encoder)?;
         self.encode_builds(&mut encoder)
     }
 }
@@ -52,6 +53,25 @@ impl WorkerMetrics {
         for (name, totals) in &workers {
             ConstGauge::new(i64::from(totals.has_failed))
                 .encode(family.encode_family(&[("worker", name.as_str())])?)?;
+        }
+        Ok(())
+    }
+
+    fn encode_backups(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let node = &self.0.node;
+        let backups = node.global.catalog().registry().last_backups;
+        let help = "The time since the start of the cluster's last backup that is complete, or that is also verified. Absent before the first one";
+        let mut family =
+            encoder.encode_descriptor("atoll_backup_age_seconds", help, None, MetricType::Gauge)?;
+        for (state, began_at_millis) in
+            [("complete", backups.complete_millis), ("verified", backups.verified_millis)]
+        {
+            if let Some(millis) = began_at_millis {
+                let age =
+                    Duration::from_millis(node.clock().now().wall_millis().saturating_sub(millis));
+                ConstGauge::new(age.as_secs_f64())
+                    .encode(family.encode_family(&[("state", state)])?)?;
+            }
         }
         Ok(())
     }

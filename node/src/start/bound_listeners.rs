@@ -147,8 +147,13 @@ impl PreJoinServers {
         let clock = Arc::clone(&components.clock);
         let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());
         let guard = AccessGuard::new(clock);
-        let grpc =
-            listeners.grpc.serve_grpc(services, guard, admission, max_connections, stopping());
+        let grpc = listeners.grpc.serve_grpc(
+            services,
+            guard,
+            admission,
+            gateway::grpc::ConnectionPolicy::without_max_age(max_connections),
+            stopping(),
+        );
         let servers = [http, grpc].map(tokio::spawn);
         Self { readiness, stop, servers }
     }

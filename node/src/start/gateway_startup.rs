@@ -10,6 +10,7 @@ use crate::{
         history::{ArchiveReporter, ErasureFinder, ReportArchive, ReportWholeArchive},
         history_sharing::AccessTable,
         lag_collector::LagCollector,
+        object_store::ProbeStore,
         region_health::ReportRegion,
         registry_handler::RegistryHandler,
         replacements::{ReportStaleness, ReportStalenessWithout},
@@ -94,7 +95,7 @@ pub(super) fn start(
     let (guard, admin) = start_admin(node, liveness, survey, storage, workers)?;
     let hedges = HedgeMetrics::default();
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
-        lookup_log: node.history.as_ref().map(|history| Arc::clone(&history.lookup_log)),
+        lookup_log: Some(Arc::clone(&node.history.lookup_log)),
         lookup_counts: Arc::clone(&admin.lookup_counts),
         source_watermarks: start_source_watermarks(node, &admin, workers),
         traffic: Arc::clone(&admin.traffic),
@@ -127,9 +128,11 @@ pub(super) fn start(
     let ClientListeners { grpc, http, max_connections, .. } = listeners;
     let services = gateway::grpc::services(&gateway);
     let admission = Arc::clone(gateway.admission());
+    let max_age = node.settings.listen.max_connection_age.map(|age| age.0);
+    let policy = gateway::grpc::ConnectionPolicy { max_connections, max_age };
     workers.spawn_server(
         "grpc-server",
-        grpc.serve_grpc(services, guard, admission, max_connections, workers.wait_for_stop()),
+        grpc.serve_grpc(services, guard, admission, policy, workers.wait_for_stop()),
     );
     let scheme = if node.settings.tls.is_some() { Scheme::Https } else { Scheme::Http };
     let router = gateway::http::router(&gateway).merge(web_console::router(&gateway, scheme));
@@ -272,6 +275,7 @@ fn start_history_readers(admin: &Arc<AdminHandler>, workers: &Workers) {
     node.peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
     node.peers.register::<ReportWholeArchive>(ArchiveReporter(Arc::downgrade(node)));
     node.peers.register(ErasureFinder(Arc::downgrade(node)));
+    node.peers.register::<ProbeStore>(AdminPeerHandler(Arc::downgrade(admin)));
     node.peers.register::<AccessTable>(AdminPeerHandler(Arc::downgrade(admin)));
     let state = (Arc::clone(node), admin.restore_writer.clone());
     workers.spawn("window-fill", state, |(node, writer)| window_build::run(node, writer));

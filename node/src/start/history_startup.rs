@@ -1,27 +1,37 @@
-//! Chooses where the region keeps its history.
+//! Gives the history the parts of the node that it needs.
 
-use crate::node::Node;
+use crate::{config::MemoryBudget, node::Node};
 use datapath::lookup::log::LookupLog;
-use history::{History, HistoryConfig};
-use net::object_location::ObjectLocation;
-use registry::earlier_history::HistoryFolder;
-use std::sync::Arc;
+use history::{History, HistoryConfig, RegionHistory};
+use metadata::registry_client::RegistryClient;
+use proto::id::RegionId;
+use registry::region::Region;
+use std::sync::{Arc, Weak};
+
+pub(super) fn create(
+    node: Weak<Node>,
+    region: RegionId,
+    global: Arc<RegistryClient>,
+    memory: &MemoryBudget,
+) -> Arc<RegionHistory> {
+    let lookup_log = Arc::new(LookupLog::new(memory.history_batch_bytes()));
+    let open = Box::new(move |region: &Region| open(&*node.upgrade()?, region));
+    Arc::new(RegionHistory::new(region, global, lookup_log, open))
+}
 
 /// Returns `None` if the region has no place for a history. A store that cannot be used does not stop
 /// the node: the workers of the history report it.
-pub(super) fn create(node: &Node) -> Option<History> {
-    let catalog = node.global.catalog();
+fn open(node: &Node, region: &Region) -> Option<History> {
     let components = &node.components;
-    let region = catalog.registry().regions.get(&node.region.id());
-    let objects = region.and_then(|region| region.settings.objects.as_ref());
-    let store = match objects {
-        Some(objects) => {
-            ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref())
-        }
-        None => Ok(components.history_store.clone()?),
-    };
-    let root = store.map(|store| store.join(&HistoryFolder::path_of(node.cluster)));
+    let objects = region.settings.objects.as_ref();
+    if objects.is_none() && components.history_store.is_none() {
+        return None;
+    }
+    let root = history::open_root(objects, components.history_store.as_ref(), node.cluster);
     Some(History {
+        cluster: node.cluster,
+        store_epoch: region.store_epoch,
+        default_store: components.history_store.clone(),
         lookup_archiving: tokio::sync::Mutex::default(),
         node: node.region.node_id(),
         region: node.region.id(),
@@ -41,7 +51,7 @@ pub(super) fn create(node: &Node) -> Option<History> {
         entropy: Arc::clone(&components.entropy),
         blocking: components.blocking,
         started_at_millis: components.clock.now().wall_millis(),
-        lookup_log: Arc::new(LookupLog::new(node.memory.history_batch_bytes())),
+        lookup_log: Arc::clone(&node.history.lookup_log),
         erasure_progress: Default::default(),
         counters: Default::default(),
         injected_bug: components.injected_bug,

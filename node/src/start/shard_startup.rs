@@ -132,9 +132,7 @@ pub(super) async fn start(
     ));
     peers.register(node.new_scan_handler());
 
-    if let Some(history) = &node.history {
-        history.start(workers);
-    }
+    node.history.start(workers);
     store_maintenance::start(Arc::clone(store), node.shard_status_table.clone(), blocking, workers);
     peers.register(RepairHandler::new(Arc::clone(store), blocking));
     let view = node.region.clone();
@@ -169,10 +167,11 @@ async fn start_links(node: &Node, workers: &Workers) -> Result<RegionLinkDepende
         kafka,
     );
     fetcher.start(copy_queue, workers);
+    let history = Arc::clone(&node.history);
     Ok(RegionLinkDependencies {
         counters: node.shard_status_table.replication_counters().clone(),
         injected_bug: node.components.injected_bug,
-        archive: node.history.as_ref().map(|_| node.regional.watch()),
+        archive: Arc::new(move || Some(Arc::clone(&history.current()?.regional.latest().archive))),
         cluster: node.cluster,
         logs: Some(logs),
         own_streams,

@@ -37,6 +37,7 @@ impl Registry {
         let is_regular = matches!(
             command.request,
             RegistryRequest::RecordRestoreProgress { .. }
+                | RegistryRequest::RecordBackup { .. }
                 | RegistryRequest::ChangeGeneration {
                     change: GenerationChange::Renew { .. } | GenerationChange::Expire,
                     ..
@@ -204,6 +205,12 @@ impl Registry {
             RegistryRequest::RecordReplacedBackfill { view } => {
                 Ok(self.record_replaced_backfill(view))
             }
+            RegistryRequest::ChangeStore { region, store_epoch, change } => {
+                self.change_store(region, store_epoch, change, at_millis)
+            }
+            RegistryRequest::RecordBackup { began_at_millis, is_verified } => {
+                Ok(self.last_backups.record(began_at_millis, is_verified))
+            }
             RegistryRequest::RecordInheritedErasures => Ok(self.record_inherited_erasures()),
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {
@@ -280,6 +287,7 @@ impl Registry {
             return Err(RequestError::for_field(ErrorReason::InvalidDefinition, "region", message));
         }
         let id = self.next_ids.region;
+        self.check_store_is_not_moving(id, settings.objects.as_ref())?;
         self.next_ids.region = RegionId(id.0 + 1);
         self.regions.insert(
             id,
@@ -290,6 +298,8 @@ impl Registry {
                 group: None,
                 state_revision: Revision(self.revision.0 + 1),
                 operation: None,
+                store_epoch: 0,
+                store_move: None,
             }),
         );
         Ok(vec![format!("add region {name}")])

@@ -34,6 +34,7 @@ impl Registry {
             history: VecDeque::new(),
             proposals: BTreeMap::new(),
             restore_progress: None,
+            last_backups: Default::default(),
             ..self.clone()
         };
         let mut text = String::new();

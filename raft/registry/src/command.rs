@@ -13,6 +13,7 @@ use super::{
     region::{ClusterSettings, RegionConfig, RegionState},
     restore::RestoreSource,
     state::{Registry, View},
+    store_change::StoreChange,
     window_build::BuildProgress,
 };
 use proto::{
@@ -204,6 +205,15 @@ pub enum RegistryRequest {
     RecordReplacedBackfill { view: ViewId },
     /// Records that the erasure lists have all erasures that older tombstones knew. Since version 13.
     RecordInheritedErasures,
+    /// Takes one step in the change of a region's object store. Since version 13.
+    ChangeStore {
+        region: RegionId,
+        /// The command is refused if the region has another one by now.
+        store_epoch: u32,
+        change: StoreChange,
+    },
+    /// Records a complete backup, for the metrics. Since version 13.
+    RecordBackup { began_at_millis: u64, is_verified: bool },
 }
 
 impl RegistryRequest {
@@ -224,6 +234,8 @@ impl RegistryRequest {
             Self::CreateProposal { .. }
             | Self::ManageProject { .. }
             | Self::RecordInheritedErasures
+            | Self::ChangeStore { .. }
+            | Self::RecordBackup { .. }
             | Self::RecordEventLoad { .. }
             | Self::RecordWindowBuild { .. }
             | Self::RecordReplacedBackfill { .. }
@@ -297,7 +309,9 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 .max()
                 .unwrap_or(ClusterFormat::PACKED_ROWS),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
-            RegistryRequest::RecordInheritedErasures => ClusterFormat::ERASURE_LISTS,
+            RegistryRequest::RecordInheritedErasures
+            | RegistryRequest::ChangeStore { .. }
+            | RegistryRequest::RecordBackup { .. } => ClusterFormat::ERASURE_LISTS,
             RegistryRequest::RecordEventLoad { known_after_micros: Some(_), .. }
             | RegistryRequest::RecordReplacedBackfill { .. } => {
                 ClusterFormat::REPRODUCIBLE_TRAINING

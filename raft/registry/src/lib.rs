@@ -33,6 +33,7 @@ pub mod restore;
 pub mod search;
 pub mod source;
 pub mod state;
+pub mod store_change;
 pub mod window_build;
 
 mod columns;

@@ -2,6 +2,7 @@
 //!
 //! They come from `cluster.toml` and `atoll region …`, not from definition files.
 
+use crate::{source::is_default, store_change::StoreMove};
 use proto::{
     id::{ClusterId, NodeId, RegionId, Revision},
     limits,
@@ -52,6 +53,12 @@ pub struct Region {
     /// The operation that is in progress or led to the present state; `None` if no operation did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<StartedRegionOperation>,
+    /// Rises whenever the object store changes, so that the regional group can refuse the batches of a node that still
+    /// writes to an earlier one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub store_epoch: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_move: Option<StoreMove>,
 }
 
 /// An operation that an operator started on a region. It stays recorded until the region is active
@@ -80,7 +87,7 @@ pub struct RegionConfig {
     /// The Kafka cluster, if entries travel through Kafka.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kafka: Option<KafkaConfig>,
-    /// The object store for snapshots and backups.
+    /// The object store for the history and for snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub objects: Option<ObjectStoreConfig>,
 }

@@ -105,8 +105,26 @@ pub struct Registry {
     /// Set if the cluster was restored, and the history of the backup's cluster was found.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier_history: Option<Arc<EarlierHistory>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_backups: LastBackups,
     /// The most recent changes, in the order in which they were applied.
     pub history: VecDeque<Arc<HistoryEntry>>,
+}
+
+/// When the newest backups began, in milliseconds since 1970. A backup has all writes that were acknowledged before it began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct LastBackups {
+    pub complete_millis: Option<u64>,
+    pub verified_millis: Option<u64>,
+}
+
+impl LastBackups {
+    pub(super) fn record(&mut self, began_at_millis: u64, is_verified: bool) -> Vec<String> {
+        let before = *self;
+        self.complete_millis = self.complete_millis.max(Some(began_at_millis));
+        self.verified_millis = self.verified_millis.max(is_verified.then_some(began_at_millis));
+        if *self == before { Vec::new() } else { vec!["record a backup".into()] }
+    }
 }
 
 /// The next free id of each kind.

@@ -7,6 +7,7 @@ use super::{
     restore::RestoreProgress,
     state::{HistoryEntry, NextIds, Registry},
 };
+use crate::{source::is_default, state::LastBackups};
 use proto::{
     format::ClusterFormat,
     id::{
@@ -44,6 +45,8 @@ struct RegistryHeader {
     format: ClusterFormat,
     #[serde(default, skip_serializing_if = "AuthorityRotation::is_unused")]
     rotation: AuthorityRotation,
+    #[serde(default, skip_serializing_if = "is_default")]
+    last_backups: LastBackups,
 }
 
 impl StateMachine for Registry {
@@ -72,6 +75,7 @@ impl StateMachine for Registry {
                 restore_progress: next.restore_progress.clone(),
                 removed_nodes: next.access.removed_nodes.clone(),
                 format: next.format,
+                last_backups: next.last_backups,
                 rotation: next.access.rotation.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
@@ -195,6 +199,7 @@ impl StateMachine for Registry {
                 tokens: decode_family(entries, "token", |id| Some(TokenId(id)))?,
             },
             restore_progress: head.restore_progress,
+            last_backups: head.last_backups,
             earlier_history: entries
                 .get(EARLIER_HISTORY)
                 .map(|json| decode_entry(EARLIER_HISTORY, json))

@@ -43,6 +43,16 @@ pub struct Archive {
     /// How the last attempt to copy the history from before a restore has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyState>,
+    /// Commands about the object stores of earlier epochs are refused, because those stores are being left.
+    #[serde(default, skip_serializing_if = "is_first_epoch")]
+    pub first_open_store_epoch: u32,
+    /// The last batch of the last publication that added rows to a view. A copy of the store must have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_batch_with_rows: Option<u64>,
+}
+
+const fn is_first_epoch(epoch: &u32) -> bool {
+    *epoch == 0
 }
 
 /// Batches are published to the tables in this order, so a reader that sees a baseline also sees its gap.
@@ -159,6 +169,10 @@ pub enum ArchiveCommand {
     RecordSizes { bytes: BTreeMap<ViewId, u64> },
     /// Since version 7.
     RecordCopy(CopyState),
+    /// Ends the proposer's store epoch, so that the last files of its object store can be copied. Since version 7.
+    CloseStore,
+    /// A command of a node whose object store has this epoch. All other commands have epoch 0. Since version 7.
+    InStore { epoch: u32, command: Box<ArchiveCommand> },
 }
 
 impl ArchiveCommand {
@@ -175,7 +189,10 @@ impl ArchiveCommand {
                 !publication.stuck_tables.is_empty() || !publication.added_bytes.is_empty()
             }
             Self::Flush { .. } | Self::RefuseBefore { .. } | Self::Rebuild { .. } => false,
-            Self::RecordSizes { .. } | Self::RecordCopy(_) => true,
+            Self::RecordSizes { .. }
+            | Self::RecordCopy(_)
+            | Self::CloseStore
+            | Self::InStore { .. } => true,
         }
     }
 }
@@ -223,6 +240,28 @@ impl Archive {
         shards: &BTreeMap<ShardId, Arc<ShardConfig>>,
     ) -> Result<(), PlacementError> {
         match command {
+            ArchiveCommand::InStore { epoch, command } => {
+                self.execute_in_store(epoch, *command, shards)
+            }
+            command => self.execute_in_store(0, command, shards),
+        }
+    }
+
+    fn execute_in_store(
+        &mut self,
+        epoch: u32,
+        command: ArchiveCommand,
+        shards: &BTreeMap<ShardId, Arc<ShardConfig>>,
+    ) -> Result<(), PlacementError> {
+        let needs_open_store =
+            !matches!(command, ArchiveCommand::Flush { .. } | ArchiveCommand::CloseStore);
+        if needs_open_store && epoch < self.first_open_store_epoch {
+            return Err(PlacementError::StoreClosed);
+        }
+        let mut first_open_epoch = epoch;
+        match command {
+            ArchiveCommand::CloseStore => first_open_epoch = epoch.saturating_add(1),
+            ArchiveCommand::InStore { .. } => return self.execute(command, shards),
             ArchiveCommand::Accept { manifest, began_at_millis, ranges } => {
                 let continues = |range: &ArchiveRange| {
                     self.positions.get(&range.shard) == range.from.as_ref()
@@ -262,6 +301,7 @@ impl Archive {
                 self.require_baselines(&views);
             }
         }
+        self.first_open_store_epoch = self.first_open_store_epoch.max(first_open_epoch);
         Ok(())
     }
 
@@ -280,6 +320,9 @@ impl Archive {
         };
         self.stuck_tables = publication.stuck_tables.into_iter().map(to_stuck_table).collect();
         self.published_through_millis = last.complete_through_millis;
+        if !publication.added_bytes.is_empty() {
+            self.last_batch_with_rows = Some(publication.through_batch);
+        }
         for (view, added) in publication.added_bytes {
             let bytes = self.table_bytes.entry(view).or_default();
             *bytes = bytes.saturating_add(added);
@@ -350,6 +393,27 @@ mod tests {
     fn batch(shard: u16, from: Option<u64>, to: ArchivePosition) -> ArchiveCommand {
         let ranges = vec![ArchiveRange { shard: ShardId(shard), from: from.map(at), to }];
         ArchiveCommand::Accept { manifest: Some("files".into()), began_at_millis: 50, ranges }
+    }
+
+    #[test]
+    fn closed_store_gets_no_batch_and_no_publication_and_the_next_one_continues() {
+        let in_store =
+            |epoch, command| ArchiveCommand::InStore { epoch, command: Box::new(command) };
+        let mut archive = Archive::default();
+        execute(&mut archive, batch(0, None, at(1))).unwrap();
+        execute(&mut archive, ArchiveCommand::CloseStore).unwrap();
+        for command in [batch(0, Some(1), at(2)), published(1)] {
+            assert_eq!(execute(&mut archive, command.clone()), Err(PlacementError::StoreClosed));
+            // A former leader that repeats its step does not close the new store.
+            execute(&mut archive, ArchiveCommand::CloseStore).unwrap();
+            execute(&mut archive, in_store(1, command)).unwrap();
+        }
+        // A store that is replaced without a move is closed by the first batch in its successor.
+        execute(&mut archive, in_store(2, batch(1, None, at(1)))).unwrap();
+        assert_eq!(
+            execute(&mut archive, in_store(1, published(2))),
+            Err(PlacementError::StoreClosed)
+        );
     }
 
     fn published(through_batch: u64) -> ArchiveCommand {

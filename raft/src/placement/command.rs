@@ -253,6 +253,8 @@ pub enum PlacementError {
     ArchiveAdvanced,
     #[error("too many batches wait for their tables; see `atoll history status`")]
     TooManyWaitingBatches,
+    #[error("the history is switching to another object store; try again")]
+    StoreClosed,
     /// The request id belongs to another request.
     #[error("{0}")]
     RequestIdReused(String),

@@ -134,20 +134,28 @@ pub fn build_view_rows(view: &str, features: &[&str], rows: &[(i64, i64, i64)]) 
 /// Decodes the values of each row. `None` for a row's value means that it was not found; the result
 /// is `None` if any value is unavailable.
 pub fn decode_values(response: &v1::LookupResponse) -> Option<Vec<Vec<Option<i64>>>> {
-    let value = |column: &v1::Column, row: usize| -> Option<Option<i64>> {
-        let status = match (column.statuses as usize).checked_sub(1) {
-            None => v1::ValueStatus::Present as i32,
-            Some(index) => i32::from(*response.statuses.get(index)?.get(row)?),
-        };
-        match v1::ValueStatus::try_from(status).ok()? {
-            v1::ValueStatus::Present => Some(Some(*column.i64.get(row)?)),
-            v1::ValueStatus::NotFound => Some(None),
-            _ => None,
-        }
+    let decode_row = |row: usize| {
+        (0..response.columns.len()).map(|column| decode_value(response, column, row)).collect()
     };
-    let decode_row =
-        |row: usize| response.columns.iter().map(|column| value(column, row)).collect();
     (0..response.row_count as usize).map(decode_row).collect()
+}
+
+/// Returns `None` if the value is unavailable, and `Some(None)` if its row does not exist.
+pub fn decode_value(
+    response: &v1::LookupResponse,
+    column: usize,
+    row: usize,
+) -> Option<Option<i64>> {
+    let column = response.columns.get(column)?;
+    let status = match (column.statuses as usize).checked_sub(1) {
+        None => v1::ValueStatus::Present as i32,
+        Some(index) => i32::from(*response.statuses.get(index)?.get(row)?),
+    };
+    match v1::ValueStatus::try_from(status).ok()? {
+        v1::ValueStatus::Present => Some(Some(*column.i64.get(row)?)),
+        v1::ValueStatus::NotFound => Some(None),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! A job replaces a view night after night, and undoes some nights. Each response must have all rows of one night, and
-//! none of another.
+//! none of another. Another view of the same lookup must stay available.
 
 use super::{HOST_COUNT, gateway_address};
 use crate::{
@@ -27,10 +27,16 @@ use wire::v1::{
 pub const DEFINITIONS: &str = "
 project: nightly
 entities: [{ name: item, keys: [{ name: id, type: int64 }] }]
-views: [{ name: sales, entity: item, features: [{ name: night, type: int64 }] }]
+views:
+  - { name: sales, entity: item, features: [{ name: night, type: int64 }] }
+  - { name: stock, entity: item, features: [{ name: count, type: int64 }] }
 ";
 const PROJECT: &str = "nightly";
 const VIEW: &str = "sales";
+const REPLACED_FEATURE: &str = "sales:night";
+const OTHER_FEATURE: &str = "stock:count";
+/// Like the deadline of a model server, this is shorter than a failover.
+const SHORT_DEADLINE: Duration = Duration::from_millis(50);
 const KEYS: i64 = 24;
 const PAUSE: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -124,34 +130,79 @@ async fn write_night(gateway: &Channel, night: i64) -> anyhow::Result<String> {
 pub async fn run_reader(workload: Arc<ConflictWorkload>) -> anyhow::Result<()> {
     let mut random = workload.random_for("nightly reader");
     while !workload.is_load_over() {
-        look_up_night(&workload, connect(&mut random)?).await;
+        let gateway = connect(&mut random)?;
+        check_other_view(&workload, &gateway).await;
+        look_up_night(&workload, gateway).await;
         workload.pause(PAUSE).await;
     }
     Ok(())
 }
 
-/// Returns `None` if some value is unavailable. Reports a response that is not one whole night.
+/// Reports a view that is available alone, but not together with the replaced one. A fault can begin or end between two
+/// lookups, so that must happen several times in a row.
+async fn check_other_view(workload: &ConflictWorkload, gateway: &Channel) {
+    for _ in 0..3 {
+        let Some(together) =
+            look_up(gateway, &[REPLACED_FEATURE, OTHER_FEATURE], Some(SHORT_DEADLINE)).await
+        else {
+            return;
+        };
+        check_night(workload, &together);
+        if is_column_available(&together, 1) {
+            return;
+        }
+        let alone = look_up(gateway, &[OTHER_FEATURE], Some(SHORT_DEADLINE / 2)).await;
+        if !alone.is_some_and(|response| is_column_available(&response, 0)) {
+            return;
+        }
+    }
+    workload.report_violation(
+        "a view is unavailable only because the same lookup reads a replaced view".into(),
+    );
+}
+
+fn is_column_available(response: &v1::LookupResponse, column: usize) -> bool {
+    (0..KEYS as usize).all(|row| calls::decode_value(response, column, row).is_some())
+}
+
+/// Returns `None` if some value is unavailable.
 async fn look_up_night(workload: &ConflictWorkload, gateway: Channel) -> Option<i64> {
-    let request = v1::LookupRequest {
-        project: PROJECT.into(),
-        select: Some(Select::Features(v1::Features { names: vec![format!("{VIEW}:night")] })),
-        rows: vec![calls::build_key_column((0..KEYS).collect())],
-        ..Default::default()
-    };
-    let response = timeout(CALL_TIMEOUT, FeatureServiceClient::new(gateway).lookup(request))
-        .await
-        .ok()?
-        .ok()?
-        .into_inner();
-    let values = calls::decode_values(&response)?.concat();
-    let night = values.iter().flatten().next().copied().unwrap_or(0);
-    if values
-        != (0..KEYS).map(|key| keys_of(night).contains(&key).then_some(night)).collect::<Vec<_>>()
-    {
+    let response = look_up(&gateway, &[REPLACED_FEATURE], None).await?;
+    let night = check_night(workload, &response);
+    is_column_available(&response, 0).then_some(night)
+}
+
+/// Returns the night in the first column, and reports available values that do not belong to it.
+fn check_night(workload: &ConflictWorkload, response: &v1::LookupResponse) -> i64 {
+    let values: Vec<_> = (0..KEYS)
+        .filter_map(|key| Some((key, calls::decode_value(response, 0, key as usize)?)))
+        .collect();
+    let night = values.iter().find_map(|(_, value)| *value).unwrap_or(0);
+    if values.iter().any(|(key, value)| *value != keys_of(night).contains(key).then_some(night)) {
         workload.report_violation(format!(
             "region {} returned rows of no single night: {values:?}",
             response.region
         ));
     }
-    Some(night)
+    night
+}
+
+async fn look_up(
+    gateway: &Channel,
+    features: &[&str],
+    deadline: Option<Duration>,
+) -> Option<v1::LookupResponse> {
+    let names = features.iter().map(|name| (*name).to_owned()).collect();
+    let mut request = tonic::Request::new(v1::LookupRequest {
+        project: PROJECT.into(),
+        select: Some(Select::Features(v1::Features { names })),
+        rows: vec![calls::build_key_column((0..KEYS).collect())],
+        ..Default::default()
+    });
+    if let Some(deadline) = deadline {
+        request.set_timeout(deadline);
+    }
+    let response =
+        timeout(CALL_TIMEOUT, FeatureServiceClient::new(gateway.clone()).lookup(request)).await;
+    Some(response.ok()?.ok()?.into_inner())
 }

@@ -1336,7 +1336,7 @@ class HistoryStatusResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
-    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying")
+    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_WRITING_FIELD_NUMBER: _ClassVar[int]
@@ -1347,6 +1347,7 @@ class HistoryRegion(_message.Message):
     ARRIVED_THROUGH_US_FIELD_NUMBER: _ClassVar[int]
     IS_REMOVED_FIELD_NUMBER: _ClassVar[int]
     IS_COPYING_FIELD_NUMBER: _ClassVar[int]
+    STORE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     is_writing: bool
@@ -1357,7 +1358,8 @@ class HistoryRegion(_message.Message):
     arrived_through_us: int
     is_removed: bool
     is_copying: bool
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ...) -> None: ...
+    store_epoch: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ..., store_epoch: _Optional[int] = ...) -> None: ...
 
 class HistoryTable(_message.Message):
     __slots__ = ("project", "view", "version", "url", "regions")
@@ -1858,6 +1860,20 @@ class BackUpRegistryResponse(_message.Message):
     latest_hlc: int
     history_url: str
     def __init__(self, cluster_id: _Optional[str] = ..., cluster_name: _Optional[str] = ..., revision: _Optional[int] = ..., shards: _Optional[int] = ..., residencies: _Optional[_Iterable[int]] = ..., registry: _Optional[bytes] = ..., latest_hlc: _Optional[int] = ..., history_url: _Optional[str] = ...) -> None: ...
+
+class RecordBackupRequest(_message.Message):
+    __slots__ = ("cluster_id", "began_at_us", "is_verified")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_AT_US_FIELD_NUMBER: _ClassVar[int]
+    IS_VERIFIED_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    began_at_us: int
+    is_verified: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., began_at_us: _Optional[int] = ..., is_verified: _Optional[bool] = ...) -> None: ...
+
+class RecordBackupResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class BackUpPartRequest(_message.Message):
     __slots__ = ("shard", "residency")
@@ -2744,6 +2760,30 @@ class OperateRegionRequest(_message.Message):
     accept_loss: bool
     request_id: bytes
     def __init__(self, region: _Optional[str] = ..., operation: _Optional[str] = ..., reason: _Optional[str] = ..., dry_run: _Optional[bool] = ..., accept_loss_of: _Optional[str] = ..., accept_loss: _Optional[bool] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class SetObjectStoreRequest(_message.Message):
+    __slots__ = ("region", "url", "endpoint", "accept_loss", "dry_run")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    ENDPOINT_FIELD_NUMBER: _ClassVar[int]
+    ACCEPT_LOSS_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    url: str
+    endpoint: str
+    accept_loss: bool
+    dry_run: bool
+    def __init__(self, region: _Optional[str] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., accept_loss: _Optional[bool] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+
+class SetObjectStoreResponse(_message.Message):
+    __slots__ = ("summary", "is_copying", "store_epoch")
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
+    IS_COPYING_FIELD_NUMBER: _ClassVar[int]
+    STORE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    summary: str
+    is_copying: bool
+    store_epoch: int
+    def __init__(self, summary: _Optional[str] = ..., is_copying: _Optional[bool] = ..., store_epoch: _Optional[int] = ...) -> None: ...
 
 class RegionOperation(_message.Message):
     __slots__ = ("name", "state", "goal", "steps", "notes", "dry_run", "revision", "cluster_name")

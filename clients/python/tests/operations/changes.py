@@ -224,6 +224,20 @@ def flush(test: Experiment) -> None:
 
 
 @operation
+def move(test: Experiment) -> None:
+    """Moves the history to another object store. Several regions share their tables here, which cannot move."""
+    if test.setup.region_count == 1:
+        _wait_for_end_of_move(test)
+        test.cluster.run("region", "set-object-store", "r0", (test.bucket / test.new_path().name).as_uri())
+
+
+def _wait_for_end_of_move(test: Experiment) -> None:
+    wait_for_success(
+        "the deletion of the old files", lambda: "not deleted yet" not in test.cluster.run("status")
+    )
+
+
+@operation
 def crash(test: Experiment) -> None:
     test.cluster.kill()
     wait_until(time.time() + CLOCK_BOUND_SECONDS)
@@ -249,6 +263,8 @@ def recover(test: Experiment) -> None:
         original.has_loaded_events and not in_backup.has_loaded_events for in_backup, original in saved.views
     ):
         test.cluster.run("history", "flush")
+    # Otherwise the restore would ask the operator to delete the old files.
+    _wait_for_end_of_move(test)
     test.cluster.kill()
     test.cluster = Cluster(test.new_path(), test.bucket, test.setup)
     test.cluster.create()

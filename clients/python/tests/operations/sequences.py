@@ -57,6 +57,7 @@ TEMPLATES = {
     "recover": 1,
     "train {view}": 1,
     "skew {view}": 1,
+    "move": 1,
 }
 KAFKA_TEMPLATES = {"produce {key} {age}": 12, "replay": 3}
 

@@ -37,7 +37,7 @@ fn fetch() -> FetchRequest {
         deadline: Deadline(0),
         memory: LookupMemory::default(),
         trace: None,
-        replacement_age: None,
+        replacement_ages: Vec::new(),
         time: Default::default(),
     }
 }

@@ -195,7 +195,7 @@ pub fn decode_request(
         deadline: Deadline(u64::MAX),
         trace,
         memory: LookupMemory::default(),
-        replacement_age: None,
+        replacement_ages: Vec::new(),
     });
     Ok(DecodedRequest {
         request: NodeFetchRequest::all(&fetch, &token, token_wait),

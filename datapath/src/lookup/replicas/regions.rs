@@ -91,7 +91,7 @@ pub fn own_region_has_all_rows(
 
 /// A replacement does not wait for a region that is out of service.
 fn may_lack_replacement(fetch: &FetchRequest, registry: &Registry, region: RegionId) -> bool {
-    fetch.replacement_age.is_some()
+    !fetch.replacement_ages.is_empty()
         && registry.regions.get(&region).is_some_and(|region| !region.state.serves_lookups())
 }
 
@@ -150,9 +150,7 @@ fn check_readable(
     registry: &Registry,
     own_region_id: RegionId,
 ) -> Result<(), RequestError> {
-    if view.regions.contains(&own_region_id)
-        || view.definition.settings.remote_reads != RemoteReads::Refuse
-    {
+    if view.is_readable_in(own_region_id) {
         return Ok(());
     }
     let names: Vec<&str> = view

@@ -13,7 +13,7 @@
 //! - If a response was behind, the shard is retried until the deadline, because the missing entries
 //!   are already being replicated.
 //! - If a replica has not caught up with a recent replacement, the shard is retried until the
-//!   deadline too, but that response is no fallback.
+//!   deadline too. Its response has only the views that were not replaced, so it is the last resort.
 //! - If no node could read the shard, it is retried once, because the shard map may just have
 //!   changed. If the token names the shard, it is retried until the deadline, because the lookup
 //!   cannot be answered without it.
@@ -56,8 +56,8 @@ pub enum ResponseQuality {
     Behind,
     /// Some rows could not be read.
     Damaged,
-    /// A view was replaced a moment ago, and the replica may not have all new rows yet.
-    BeforeReplacement,
+    /// The response lacks a view that was replaced, because the replica may not have all new rows yet.
+    BeforeReplacement { is_recent: bool },
     /// The response has no usable rows of the shard.
     Refused,
 }
@@ -321,6 +321,8 @@ struct ShardFetch {
     is_behind: bool,
     /// Whether a replica has answered that had not caught up with a recent replacement.
     awaits_replacement: bool,
+    /// The latest attempt whose response lacks a replaced view.
+    last_resort: Option<usize>,
     rounds: u32,
     /// When the next round starts.
     retry_at_micros: Option<u64>,
@@ -354,6 +356,7 @@ impl ShardFetch {
             fallback: None,
             is_behind: false,
             awaits_replacement: false,
+            last_resort: None,
             rounds: 0,
             retry_at_micros: None,
             is_given_up: false,
@@ -395,7 +398,10 @@ impl ShardFetch {
         match quality {
             ResponseQuality::Good => self.good_attempt = Some(attempt),
             ResponseQuality::Refused => {}
-            ResponseQuality::BeforeReplacement => self.awaits_replacement = true,
+            ResponseQuality::BeforeReplacement { is_recent } => {
+                self.awaits_replacement |= is_recent;
+                self.last_resort = Some(attempt);
+            }
             ResponseQuality::Behind => {
                 self.is_behind = true;
                 // Of two responses that are behind, the later one is fresher.
@@ -442,7 +448,7 @@ impl ShardFetch {
     }
 
     fn best_attempt(&self) -> Option<usize> {
-        self.good_attempt.or_else(|| self.fallback.map(|(attempt, _)| attempt))
+        self.good_attempt.or_else(|| self.fallback.map(|(attempt, _)| attempt)).or(self.last_resort)
     }
 }
 

@@ -69,6 +69,11 @@ const UNKNOWN_STALENESS: Duration = Duration::from_hours(1);
 /// probably cut off, and waiting would only delay the rest of the response.
 const RECENT_REPLACEMENT: Duration = Duration::from_secs(30);
 
+/// Such a replica would answer `NOT_FOUND` for rows that exist.
+fn may_lack_replacement(shard: &ShardReadStatus, replacement_age: Duration) -> bool {
+    shard.staleness.unwrap_or(UNKNOWN_STALENESS) > replacement_age
+}
+
 /// The status of a shard that no node read.
 const UNREAD: ShardReadStatus = ShardReadStatus {
     is_read: false,
@@ -125,6 +130,7 @@ impl AttemptResponse {
         }
         shards.resize(attempt_response.request.shard_indexes.len(), UNREAD);
         attempt_response.damaged_shards.sort_unstable();
+        attempt_response.withhold_replaced_views();
         attempt_response
     }
 
@@ -161,6 +167,8 @@ impl AttemptResponse {
     /// within the limit.
     pub fn evaluate(&self, origins: &OriginRegions, now_micros: u64) -> Vec<ResponseQuality> {
         let limit = self.request.fetch.max_staleness;
+        let newest_replacement =
+            self.request.fetch.replacement_ages.iter().map(|(_, age)| *age).min();
         let quality_of = |(index, shard): (&u16, &ShardReadStatus)| {
             let exceeds_limit = |limit: Duration| {
                 let mut complete_times = complete_times(shard, self.started_at_micros, origins);
@@ -172,11 +180,10 @@ impl AttemptResponse {
             let is_too_stale = limit.is_some_and(exceeds_limit);
             if !shard.is_read {
                 ResponseQuality::Refused
-            } else if self.may_lack_replacement(shard) {
-                match self.request.fetch.replacement_age {
-                    Some(age) if age < RECENT_REPLACEMENT => ResponseQuality::BeforeReplacement,
-                    _ => ResponseQuality::Refused,
-                }
+            } else if let Some(age) =
+                newest_replacement.filter(|age| may_lack_replacement(shard, *age))
+            {
+                ResponseQuality::BeforeReplacement { is_recent: age < RECENT_REPLACEMENT }
             } else if shard.coverage == TokenCoverage::NotYet || is_too_stale {
                 ResponseQuality::Behind
             } else if self.damaged_shards.binary_search(index).is_ok() {
@@ -190,10 +197,22 @@ impl AttemptResponse {
         self.request.shard_indexes.iter().zip(&self.shards).map(quality_of).collect()
     }
 
-    /// Such a replica would answer `NOT_FOUND` for rows that exist.
-    fn may_lack_replacement(&self, shard: &ShardReadStatus) -> bool {
-        let assumed_staleness = shard.staleness.unwrap_or(UNKNOWN_STALENESS);
-        self.request.fetch.replacement_age.is_some_and(|age| assumed_staleness > age)
+    /// Makes a replaced view unavailable in the shards that may lack its new rows. The other views are not affected.
+    fn withhold_replaced_views(&mut self) {
+        let NodeFetchRequest { fetch, shard_indexes, .. } = &self.request;
+        for (view, age) in &fetch.replacement_ages {
+            let lacking: Vec<_> = shard_indexes
+                .iter()
+                .zip(&self.shards)
+                .filter(|(_, shard)| may_lack_replacement(shard, *age))
+                .map(|(index, _)| *index)
+                .collect();
+            if !lacking.is_empty() {
+                for part in &mut self.parts {
+                    part.withhold_view(fetch, *view, &lacking);
+                }
+            }
+        }
     }
 
     /// Whether the response satisfies the request for every shard.

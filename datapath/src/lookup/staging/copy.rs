@@ -53,6 +53,20 @@ impl StagedRows {
         });
     }
 
+    /// Makes some rows unavailable, and drops their values.
+    pub fn withhold_rows(&mut self, is_withheld: impl Fn(usize) -> bool) {
+        let mut kept = Self::with_capacity(Arc::clone(&self.layout), self.row_count());
+        for row in 0..self.row_count() {
+            if is_withheld(row) {
+                kept.push_unavailable();
+            } else {
+                kept.push_copy(self, row);
+            }
+        }
+        kept.is_truncated |= self.is_truncated;
+        *self = kept;
+    }
+
     fn push_copy(&mut self, other: &Self, source_index: usize) {
         let layout = Arc::clone(&self.layout);
         let new_index = self.push_empty_row();

@@ -328,6 +328,19 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The new windows of view {{ $labels.project }}/{{ $labels.view }} in {{ $labels.cluster }} have counted too few events for {{ $value | humanizeDuration }}"
+      - alert: AtollBackupOld
+        # This suits daily backups. The age counts from the start of a backup, so it leaves six hours for the next one.
+        expr: min by (cluster, state) (atoll_backup_age_seconds) > 30 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "The last {{ $labels.state }} backup of {{ $labels.cluster }} began {{ $value | humanizeDuration }} ago"
+      - alert: AtollNoBackup
+        expr: >-
+          time() - min by (cluster) (process_start_time_seconds and on (cluster, instance) atoll_build_info) > 30 * 3600
+          unless on (cluster) atoll_backup_age_seconds
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster }} has never had a backup"
 
   # These rules need kube-state-metrics. Each name that the Helm chart makes contains "atoll".
   - name: atoll-kubernetes

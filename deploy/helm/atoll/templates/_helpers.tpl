@@ -61,10 +61,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 {{- $installed := dig "data" "cluster.toml" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) | trim }}
 {{- if and $installed (dig "data" "cluster-id" "" (lookup "v1" "Secret" .Release.Namespace $name)) }}
-  {{- $fixed := "(?m)^(name|shards|transport|copies|min_in_sync|(kafka|object_store)[.][a-z_]+) = .*$" }}
+  {{- $fixed := "(?m)^(name|shards|transport|copies|min_in_sync|kafka[.][a-z_]+) = .*$" }}
   {{- $before := regexFindAll $fixed $installed -1 | join ", " }}
   {{- if ne $before (regexFindAll $fixed (include "atoll.clusterSettings" .) -1 | join ", ") }}
-    {{- fail (printf "cluster.* and region.* cannot be changed after the first install; pass the values that gave: %s" $before) }}
+    {{- fail (printf "cluster.* and region.* cannot be changed after the first install, except for region.objectStore; pass the values that gave: %s" $before) }}
   {{- end }}
 {{- end }}
 {{- if gt (int $v.region.minInSync) (int $v.region.copies) }}

@@ -1,6 +1,7 @@
 {{/* node.toml for the component "node" or "gateway". It must not depend on the number of replicas, or scaling would restart all pods. */}}
 {{- define "atoll.nodeSettings" -}}
 {{- $component := .component }}
+{{- $isForOldPods := .isForOldPods }}
 {{- with .root }}
 {{- $v := .Values }}
 {{- $name := include "atoll.name" . }}
@@ -15,6 +16,10 @@
   "listen" (dict "grpc" "0.0.0.0:6570" "http" "0.0.0.0:6571" "peer" "0.0.0.0:6572" "link" "0.0.0.0:6573" "gossip" "0.0.0.0:6574" "probes" "0.0.0.0:6575")
   "log" (dict "format" "json" "audit" true)
 }}
+
+{{- if not $isForOldPods }}
+  {{- $_ := set $settings.listen "max_connection_age" "30m" }}
+{{- end }}
 
 {{- if eq $component "node" }}
   {{- $_ := set $settings.cluster "seeds" (concat $seeds $v.join.seeds) }}

@@ -1,7 +1,7 @@
 {{- if .Values.backup.schedule }}
 {{- $name := include "atoll.name" . }}
 {{- $folder := printf "%s/$(JOB_NAME)" (trimSuffix "/" .Values.backup.url) }}
-{{- $command := list "sh" "-ec" `atoll backup --to "$1"; atoll backup verify "$1"` "backup" $folder }}
+{{- $command := list "atoll" "backup" "--to" $folder "--verify" }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:

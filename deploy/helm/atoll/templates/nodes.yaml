@@ -6,6 +6,11 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "atoll.labels" $ | nindent 4 }}
+  {{- with .Values.region.objectStore }}
+  annotations:
+    # The region's leader follows this, and moves the history when it changes.
+    atoll/object-store: {{ toJson . | quote }}
+  {{- end }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ int .Values.nodes.replicas }}

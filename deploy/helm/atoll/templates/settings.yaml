@@ -13,7 +13,7 @@ data:
   # Pods have their own copy of these two files. Only those of chart 0.2.0 read them here, until they are replaced.
   {{- range list "node" "gateway" }}
   {{ . }}.toml: |
-    {{- include "atoll.nodeSettings" (dict "root" $ "component" .) | nindent 4 }}
+    {{- include "atoll.nodeSettings" (dict "root" $ "component" . "isForOldPods" true) | nindent 4 }}
   {{- end }}
 ---
 # The region's leader writes tokens and the authority's certificate into it. So the chart has no secret and no

@@ -29,6 +29,10 @@ struct TestConnection {
 
 impl TestConnection {
     fn new() -> (Self, DuplexStream) {
+        Self::with_max_age(None)
+    }
+
+    fn with_max_age(max_age: Option<Duration>) -> (Self, DuplexStream) {
         let (ours, theirs) = duplex(1 << 20);
         let release = Arc::<Notify>::default();
         let stop = Arc::<Notify>::default();
@@ -47,8 +51,15 @@ impl TestConnection {
         let connections = iter([Ok::<_, io::Error>(theirs)]).chain(tokio_stream::pending());
         let server_task = tokio::spawn(async move {
             let pending = PendingRequests::default();
-            serve(service, connections, 1, pending, StartLimiter::default(), stopped.notified())
-                .await;
+            serve(
+                service,
+                connections,
+                ConnectionPolicy { max_connections: 1, max_age },
+                pending,
+                StartLimiter::default(),
+                stopped.notified(),
+            )
+            .await;
         });
         (Self { release, stop, server_task }, ours)
     }
@@ -101,7 +112,14 @@ async fn lookup_that_waits_for_its_turn_ends_with_its_connection() {
     let connections = iter([Ok::<_, io::Error>(theirs)]).chain(tokio_stream::pending());
     let pending = PendingRequests::default();
     let never = std::future::pending();
-    tokio::spawn(serve(service, connections, 1, pending, limiter, never));
+    tokio::spawn(serve(
+        service,
+        connections,
+        ConnectionPolicy::without_max_age(1),
+        pending,
+        limiter,
+        never,
+    ));
 
     let (mut calls, connection) = client::handshake(connection).await.unwrap();
     let client_task = tokio::spawn(connection);
@@ -183,4 +201,17 @@ async fn inline_lookups_do_not_overtake_calls_that_wait_for_a_permit() {
     let mut runner = InlineRunner::new(&lookups, &limiter);
     poll_fn(|context| if runner.run(context) { Poll::Ready(()) } else { Poll::Pending }).await;
     assert!(ran.try_iter().eq([99, 0, 1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_connection_takes_no_new_calls_and_completes_its_running_ones() {
+    let (server, connection) = TestConnection::with_max_age(Some(Duration::from_secs(100)));
+    let mut calls = connect(connection).await;
+    let slow = call(&mut calls, "/later");
+    sleep(Duration::from_secs(89)).await;
+    assert!(call(&mut calls, "/now").await.is_ok());
+    sleep(Duration::from_secs(22)).await;
+    assert!(calls.ready().await.unwrap_err().is_go_away());
+    server.release.notify_one();
+    assert_eq!(slow.await.unwrap().status(), StatusCode::OK);
 }

@@ -32,7 +32,9 @@ impl GatewayHarness {
             self.gateway.guard().clone(),
             Arc::clone(self.gateway.admission()),
             connections,
-            net::connection_limits::MAX_CONNECTIONS,
+            gateway::grpc::ConnectionPolicy::without_max_age(
+                net::connection_limits::MAX_CONNECTIONS,
+            ),
             std::future::pending(),
         ));
         let connector = service_fn(move |_: Uri| {

@@ -205,7 +205,9 @@ impl<'a> Repair<'a> {
 
     fn was_just_removed(&self, region: RegionId) -> bool {
         let earlier = self.collector.catalog.registry().earlier_history.as_ref();
-        self.from.is_some_and(|from| !from.removed_regions.contains(&region))
+        // A region that gets its first store late may have outlived others by then.
+        let is_first_store_late = self.history.store_epoch > 0;
+        self.from.map_or(is_first_store_late, |from| !from.removed_regions.contains(&region))
             && !earlier.is_some_and(|earlier| earlier.is_only_in_backup(region))
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct Protocol {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Metadata {
-    id: String,
+    pub id: String,
     format: Value,
     schema_string: String,
     partition_columns: Vec<String>,

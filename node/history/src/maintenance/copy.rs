@@ -18,10 +18,10 @@ use crate::{
     data_file::{DataFile, DataFileWriter, FileName, FileTag},
     delta::{Action, AddFile, DeltaTable, Metadata, Transaction},
     gap::{Baseline, Gap},
-    open_folder,
     publisher::{MAX_COMMIT_ATTEMPTS, complete_through_id},
     reading::read_gaps,
     run_in_background,
+    store_move::open_present_folder,
     table::{TableDefinition, list_paths_to_read},
 };
 use anyhow::{Context as _, bail, ensure};
@@ -165,7 +165,7 @@ impl TableCopy<'_> {
         let Some(folder) = &self.region.folder else {
             return Ok(None);
         };
-        let root = open_folder(folder)?;
+        let root = open_present_folder(folder).await?;
         // `atoll restore` has found the folder, so it may be on a volume that this node lacks.
         ensure!(crate::exists(&root).await?, "this node finds no history in {}", folder.url);
         let table = DeltaTable::open(root.join(&definition.path)).await?;
@@ -281,8 +281,10 @@ impl TableCopy<'_> {
         for list in super::find_erasure_lists(self.view, self.catalog) {
             files.extend(ErasureFile::list(self.history.root()?, list, self.catalog).await?);
             for folder in folders.values() {
-                related_files
-                    .extend(ErasureFile::list(&open_folder(folder)?, list, self.catalog).await?);
+                related_files.extend(
+                    ErasureFile::list(&open_present_folder(folder).await?, list, self.catalog)
+                        .await?,
+                );
             }
         }
         related_files.sort_by_key(|entries| archived_at(&entries.file));
@@ -340,7 +342,10 @@ impl TableCopy<'_> {
         source: &Source,
         last_deletion_millis: u64,
     ) -> anyhow::Result<Vec<Gap>> {
-        let roots = self.region.folder.iter().map(open_folder).collect::<Result<Vec<_>, _>>()?;
+        let roots = match &self.region.folder {
+            Some(folder) => vec![open_present_folder(folder).await?],
+            None => Vec::new(),
+        };
         let old_gaps = read_gaps(&roots, self.view_id()).await?;
         let mut gaps: Vec<_> =
             old_gaps.into_iter().filter_map(|gap| self.translate_gap(gap)).collect();

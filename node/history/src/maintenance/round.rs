@@ -13,8 +13,8 @@ use crate::{
     ErasureFile, History,
     data_file::FileName,
     gap::Gap,
-    open_folder,
     reading::read_gaps,
+    store_move::open_present_folder,
     successors,
     table::{TableDefinition, view_path},
     view_record,
@@ -104,7 +104,8 @@ pub(super) async fn maintain_all(
             round.report(&folder.url, error);
         }
     }
-    if round.progress.is_some() {
+    // During a move, the other store may still have the keys.
+    if round.progress.is_some() && history.store_move().is_none() {
         history.erasure_progress.send_replace(round.progress.take());
     }
     for table in plain_tables {
@@ -216,7 +217,7 @@ impl Round<'_> {
 
     /// Applies this cluster's erasures to the history of a related cluster that has stopped.
     async fn erase_in_related(&mut self, folder: &HistoryFolder) -> anyhow::Result<()> {
-        let root = open_folder(folder)?;
+        let root = open_present_folder(folder).await?;
         let activity =
             related::read_activity(self.history, &root, folder.region, self.catalog.registry())
                 .await?;

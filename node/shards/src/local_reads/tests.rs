@@ -189,7 +189,7 @@ fn response_has_the_staleness_relative_to_each_region() {
         deadline: Deadline(u64::MAX),
         memory: LookupMemory::default(),
         trace: None,
-        replacement_age: None,
+        replacement_ages: Vec::new(),
         time: Default::default(),
     });
     let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);

@@ -33,7 +33,7 @@ use proto::{
     id::{ClusterId, RegionId, ResidencyId, ShardId, StreamKey},
     injected_bug::BugInjection,
 };
-use raft::placement::Placement;
+use raft::placement::archive::Archive;
 use remote_log::RemoteLog;
 use replication::{
     MonotonicMicros,
@@ -44,8 +44,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tombstone_collectors::TombstoneCollectorMap;
+
+/// Returns how far the region's writes are archived, or `None` while the region has no history.
+pub type ReadArchive = Arc<dyn Fn() -> Option<Arc<Archive>> + Send + Sync>;
 
 /// Links receive a tick once per this many ticks of the driver.
 const LINK_TICK_INTERVAL: u64 = 4;
@@ -65,8 +68,7 @@ pub struct RegionLinkDependencies {
     pub confirmations: Confirmations,
     /// Counts the entries that are sent and received.
     pub counters: ReplicationCounters,
-    /// Says how far the region's writes are archived. `None` if the region has no history.
-    pub archive: Option<watch::Receiver<Arc<Placement>>>,
+    pub archive: ReadArchive,
     /// The bug that a test injects.
     pub injected_bug: BugInjection,
 }
@@ -86,7 +88,7 @@ pub struct RegionLinks {
     copy_commands: mpsc::Sender<RegionCopyCommand>,
     confirmations: Confirmations,
     counters: ReplicationCounters,
-    archive: Option<watch::Receiver<Arc<Placement>>>,
+    archive: ReadArchive,
     injected_bug: BugInjection,
     heartbeats: HeartbeatProtocol,
     streams: StreamMap,

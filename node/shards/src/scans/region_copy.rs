@@ -28,7 +28,10 @@ use proto::{
 };
 use registry::Catalog;
 use replication::link::{AppliedWatermark, RegionCopy};
-use runtime::{BlockingExecutor, workers::Workers};
+use runtime::{
+    BlockingExecutor,
+    workers::{Workers, record_error, spawn_subtask},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -128,7 +131,7 @@ impl RegionCopyFetcher {
                 continue;
             }
             let fetcher = self.clone();
-            tokio::spawn(async move {
+            spawn_subtask(async move {
                 fetcher.fetch(command).await;
                 fetcher.in_progress.lock().remove(&command);
             });
@@ -157,6 +160,7 @@ impl RegionCopyFetcher {
             sleep(COPY_RETRY_DELAY).await;
         }
         tracing::warn!(%shard, source_region, reason = last_error, "copying rows from another region failed; the region link tries again later");
+        record_error(last_error);
         // Nobody receives this if the node no longer leads the shard.
         let _ = self.send_event(command, RegionCopyEvent::Failed).await;
     }

@@ -71,14 +71,19 @@ impl SnapshotUploader {
     async fn run(&self) {
         // When the newest known snapshot of each shard and residency began, in microseconds.
         let mut newest = BTreeMap::new();
+        let mut store = None;
         let mut last_error = String::new();
         loop {
             let plan = self.plan_uploads();
             let check_interval = plan.as_ref().map_or(CHECK_INTERVAL, |plan| plan.interval / 4);
             sleep(check_interval.min(CHECK_INTERVAL)).await;
-            let Some(plan) = plan else {
+            let Some(plan) = self.plan_uploads() else {
                 continue;
             };
+            if store.as_ref() != Some(&plan.objects) {
+                store = Some(plan.objects.clone());
+                newest.clear();
+            }
             match self
                 .upload_due_snapshots(&plan, &mut newest)
                 .await

@@ -68,9 +68,17 @@ pub fn folder(
     shard: ShardId,
     residency: ResidencyId,
 ) -> Result<ObjectLocation, ObjectStoreError> {
-    let location = ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref())?;
-    let name = format!("snapshots/{cluster}/{region}/{:05}-{:05}", shard.0, residency.0);
-    Ok(location.join(&name))
+    Ok(region_folder(objects, cluster, region)?.join(&format!("{:05}-{:05}", shard.0, residency.0)))
+}
+
+/// The folder with all snapshots of a region.
+pub fn region_folder(
+    objects: &ObjectStoreConfig,
+    cluster: ClusterId,
+    region: &str,
+) -> Result<ObjectLocation, ObjectStoreError> {
+    let store = ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref())?;
+    Ok(store.join(&format!("snapshots/{cluster}/{region}")))
 }
 
 /// Returns the prefix of all object names of the snapshot that began at this time.

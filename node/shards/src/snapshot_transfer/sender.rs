@@ -13,6 +13,7 @@ use bytes::Bytes;
 use peer::{Mesh, PeerCallError};
 use replication::codec::encode_checkpoint;
 use runtime::BlockingExecutor;
+use runtime::workers::{record_error, spawn_subtask};
 use std::{sync::Arc, time::Duration};
 use store::ScanError;
 use tokio::{
@@ -79,7 +80,7 @@ impl SnapshotSender {
             let permit = Arc::clone(&self.concurrency_limit).acquire_owned().await;
             let permit = permit.expect("the semaphore is never closed");
             let sender = self.clone();
-            tokio::spawn(async move {
+            spawn_subtask(async move {
                 let result = sender.send(request).await;
                 sender.progress.remove(request.snapshot.shard, request.to.node);
                 drop(permit);
@@ -95,6 +96,7 @@ impl SnapshotSender {
             Ok(bytes) => tracing::info!(%shard, %node, bytes, "a snapshot was sent"),
             Err(error) => {
                 tracing::warn!(%shard, %node, %error, "a snapshot could not be sent and will be started again");
+                record_error(error);
                 sleep(PAUSE_AFTER_ERROR).await;
             }
         }

@@ -18,6 +18,7 @@ fn healthy(placement: &Placement) -> Situation<'_> {
     let voters: BTreeSet<_> = placement.nodes.keys().copied().take(3).collect();
     Situation {
         me: NodeId(1),
+        waited: Duration::ZERO,
         placement,
         voters: [voters.clone(), voters],
         intentions: others().map(|node| (node, STAYING)).collect(),
@@ -77,4 +78,19 @@ fn only_voter_waits_for_a_group_that_can_grow() {
         situation.voters[0] = BTreeSet::from([NodeId(1)]);
         assert_eq!(situation.has_needed_vote(0), waits);
     }
+}
+
+#[test]
+fn voter_waits_only_briefly_for_another_region_but_always_for_its_own() {
+    let placement = three_copies(3, &[]);
+    let mut situation = healthy(&placement);
+    let of_other_region = NodeId(9);
+    situation.voters[1] = [NodeId(1), NodeId(2), of_other_region].into();
+    assert!(situation.has_needed_vote(1));
+    situation.waited = OTHER_REGION_PATIENCE;
+    assert!(!situation.has_needed_vote(1));
+
+    situation.intentions.insert(of_other_region, STAYING);
+    situation.intentions.remove(&NodeId(2));
+    assert!(situation.has_needed_vote(1));
 }

@@ -60,6 +60,12 @@ pub struct AggregateView {
 }
 
 impl CatalogView {
+    /// Whether the view's residency lets the gateways of a region return its values, in lookups and in training sets.
+    pub fn is_readable_in(&self, region: RegionId) -> bool {
+        self.regions.contains(&region)
+            || self.definition.settings.remote_reads != crate::definition::RemoteReads::Refuse
+    }
+
     pub(super) fn new(
         registry: &Registry,
         definition: &Arc<View>,

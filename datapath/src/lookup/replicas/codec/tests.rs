@@ -73,7 +73,7 @@ fn fetch() -> Arc<FetchRequest> {
         deadline: Deadline(u64::MAX),
         memory: LookupMemory::default(),
         trace: Some(TraceContext::from_bytes(*b"0123456789abcdefghijklmno")),
-        replacement_age: None,
+        replacement_ages: Vec::new(),
         time: Default::default(),
     })
 }

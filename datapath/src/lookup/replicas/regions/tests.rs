@@ -118,7 +118,7 @@ fn fetch(views: &[RowSetId]) -> FetchRequest {
         deadline: Deadline(0),
         memory: crate::admission::LookupMemory::default(),
         trace: None,
-        replacement_age: None,
+        replacement_ages: Vec::new(),
         time: Default::default(),
     }
 }
@@ -288,9 +288,9 @@ fn regions_of_a_new_cluster_answer_for_themselves() {
 #[test]
 fn lost_region_does_not_answer_for_a_replaced_view() {
     let catalog = catalog(&REGIONS, &[(1, &[]), (2, &[]), (3, &[Lost])]);
-    let replacement_age = Some(std::time::Duration::ZERO);
+    let replacement_ages = vec![(RowSetId(1), std::time::Duration::ZERO)];
     let fetch = Arc::new(FetchRequest {
-        replacement_age,
+        replacement_ages,
         ..FetchRequest::clone(&fetch_with_keys(&catalog, &["all"]))
     });
     for (region, expected) in [(RegionId(2), true), (RegionId(3), false)] {

@@ -90,7 +90,7 @@ fn fetch(customers: std::ops::Range<i64>) -> Arc<FetchRequest> {
         deadline: Deadline(u64::MAX),
         memory: crate::admission::LookupMemory::default(),
         trace: None,
-        replacement_age: None,
+        replacement_ages: Vec::new(),
         time: Default::default(),
     })
 }

@@ -109,8 +109,8 @@ fn shard_named_by_a_token_is_retried_until_the_deadline() {
 }
 
 #[test]
-fn lookup_waits_for_a_recent_replacement_and_never_uses_the_rows_from_before_it() {
-    let too_early = ResponseQuality::BeforeReplacement;
+fn lookup_waits_for_a_recent_replacement_and_then_takes_the_other_views() {
+    let too_early = ResponseQuality::BeforeReplacement { is_recent: true };
     let mut region = region(&[&[1], &[1]]);
     let (mut selector, _) = start_lookup(&mut region);
     let mut now = MS;
@@ -123,13 +123,15 @@ fn lookup_waits_for_a_recent_replacement_and_never_uses_the_rows_from_before_it(
 
     // Only the first shard catches up.
     selector.handle_response(4, &[GOOD, too_early], now);
+    let mut last_attempt = 4;
     while !selector.is_settled() {
         now = selector.next_timeout();
         assert!(now < DEADLINE);
         let retries = selector.handle_timeout(now, &mut region);
-        selector.handle_response(retries[0].attempt, &[too_early], now);
+        last_attempt = retries[0].attempt;
+        selector.handle_response(last_attempt, &[too_early], now);
     }
-    assert_eq!(selector.best_attempts(), [Some(4), None]);
+    assert_eq!(selector.best_attempts(), [Some(4), Some(last_attempt)]);
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn fetch(max_staleness_micros: Option<u64>) -> Arc<FetchRequest> {
         deadline: Deadline(u64::MAX),
         memory: crate::admission::LookupMemory::default(),
         trace: None,
-        replacement_age: None,
+        replacement_ages: Vec::new(),
         time: Default::default(),
     })
 }
@@ -312,17 +312,21 @@ fn merged_response_has_the_largest_staleness_relative_to_each_origin() {
 }
 
 #[test]
-fn replica_that_may_lack_rows_of_a_replacement_is_not_used() {
-    use ResponseQuality::{BeforeReplacement, Good, Refused};
+fn replica_that_may_lack_rows_of_a_replacement_is_not_good_enough() {
+    use ResponseQuality::{BeforeReplacement, Good};
+    let awaited = BeforeReplacement { is_recent: true };
+    let cut_off = BeforeReplacement { is_recent: false };
     let shards = [Some(Duration::from_secs(1)), Some(Duration::from_hours(3)), None]
         .map(|staleness| ShardReadStatus { staleness, ..READ });
     for (replacement_age, expected) in [
         (None, [Good, Good, Good]),
-        (Some(Duration::from_secs(2)), [Good, BeforeReplacement, BeforeReplacement]),
-        (Some(Duration::from_mins(1)), [Good, Refused, Refused]),
-        (Some(Duration::from_hours(2)), [Good, Refused, Good]),
+        (Some(Duration::from_secs(2)), [Good, awaited, awaited]),
+        (Some(Duration::from_mins(1)), [Good, cut_off, cut_off]),
+        (Some(Duration::from_hours(2)), [Good, cut_off, Good]),
     ] {
-        let fetch = Arc::new(FetchRequest { replacement_age, ..FetchRequest::clone(&fetch(None)) });
+        let replacement_ages = replacement_age.map(|age| (RowSetId(1), age)).into_iter().collect();
+        let fetch =
+            Arc::new(FetchRequest { replacement_ages, ..FetchRequest::clone(&fetch(None)) });
         assert_eq!(
             response_with(&fetch, &[0, 1, 2], &shards, 7).evaluate(&single_region(), 1_000),
             expected

@@ -88,6 +88,7 @@ impl ConsistencyChecker {
         if let Err(error) = self.merge_rows(divergent_rows, hashes, shard_repair).await {
             let error = error.to_string();
             tracing::warn!(shard = %shard_repair.shard, error, "repairing differing rows failed");
+            runtime::workers::record_error(&error);
             shard_repair.error = Some(error);
         }
     }

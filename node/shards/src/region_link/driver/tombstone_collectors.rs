@@ -85,8 +85,8 @@ impl RegionLinks {
         };
         let now = shards.monotonic();
         // The history is like a region that lags: a baseline would miss a collected deletion for ever.
-        let archived = self.archive.as_ref().map_or(Hlc(u64::MAX), |placements| {
-            let millis = placements.borrow().archive.published_through_millis;
+        let archived = (self.archive)().map_or(Hlc(u64::MAX), |archive| {
+            let millis = archive.published_through_millis;
             Hlc::from_millis(millis.saturating_sub(shards.max_offset().as_millis() as u64))
         });
         let shard_ids: Vec<ShardId> = self.tombstone_collectors.shards.keys().copied().collect();
@@ -124,8 +124,8 @@ impl RegionLinks {
     /// After a data loss, the history tells lost deletions from collected ones by the tombstone watermark. So the
     /// watermark must not pass the lost ones before the archiver has read it.
     fn history_awaits_recovery(&self, shards: &ShardDriver, shard: ShardId) -> bool {
-        self.archive.as_ref().zip(shards.replica(shard)).is_some_and(|(placements, replica)| {
-            placements.borrow().archive.awaits_recovery(shard, replica.fence().incarnation)
+        (self.archive)().zip(shards.replica(shard)).is_some_and(|(archive, replica)| {
+            archive.awaits_recovery(shard, replica.fence().incarnation)
         })
     }
 

@@ -279,7 +279,7 @@ impl TestNode {
             copy_commands: self.environment.copy_commands.clone(),
             confirmations: Confirmations::default(),
             counters: table.replication_counters().clone(),
-            archive: None,
+            archive: Arc::new(|| None),
             injected_bug: BugInjection::NONE,
         }
     }

@@ -1,0 +1,97 @@
+//! `atoll region set-object-store`: gives a region an object store, or moves its history to another one.
+
+use super::{context::CommandContext, exit_status::UsageError};
+use anyhow::{bail, ensure};
+use clap::Args;
+use client::calls::COMMAND_DEADLINE;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use wire::v1;
+
+/// The nodes try both stores before they answer.
+const CHECK_DEADLINE: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The arguments of `atoll region set-object-store`.
+#[derive(Debug, Args)]
+pub struct SetObjectStoreArguments {
+    /// Name of the region, which must be that of the gateway
+    pub region: String,
+    /// URL of the store: s3://, az://, gs:// (untested) or file://; credentials come from the environment of the nodes
+    pub url: String,
+    /// URL of the store's server, if it is not the provider's own
+    #[arg(long, value_name = "URL")]
+    pub endpoint: Option<String>,
+    /// The old store is gone for good: give up the files in it
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Only try the store, and show what would happen
+    #[arg(long)]
+    pub dry_run: bool,
+    /// How long to wait for the copy of the history; after that it continues in the background
+    #[arg(long, value_name = "DURATION", default_value = "10m")]
+    pub timeout: String,
+}
+
+pub async fn run(
+    context: &CommandContext,
+    arguments: SetObjectStoreArguments,
+) -> anyhow::Result<()> {
+    let SetObjectStoreArguments { region, url, endpoint, accept_loss, dry_run, timeout } =
+        arguments;
+    let timeout = client::duration::parse(&timeout)
+        .map_err(|error| UsageError(format!("--timeout {timeout}: {error}")))?;
+    let request = v1::SetObjectStoreRequest { region, url, endpoint, accept_loss, dry_run };
+    let response = context.gateways.set_object_store(request.clone(), CHECK_DEADLINE).await?;
+    let prefix = if dry_run { "dry run: " } else { "" };
+    context.output.print_response(&response, |response| format!("{prefix}{}", response.summary))?;
+    if response.is_copying && !dry_run {
+        wait_for_switch(context, &request, response.store_epoch, timeout).await?;
+        context.output.print_note(
+            "the history has moved; make a new backup before you delete the old bucket",
+        );
+    }
+    Ok(())
+}
+
+async fn wait_for_switch(
+    context: &CommandContext,
+    request: &v1::SetObjectStoreRequest,
+    old_epoch: u32,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let deadline = Instant::now() + timeout;
+    let new_folder = format!("{}/history/", request.url.trim_end_matches('/'));
+    loop {
+        let problem = match context
+            .gateways
+            .history_status(v1::HistoryStatusRequest::default(), COMMAND_DEADLINE)
+            .await
+        {
+            Ok(status) => {
+                let region = status
+                    .regions
+                    .into_iter()
+                    .find(|region| region.name == request.region)
+                    .unwrap_or_default();
+                if region.store_epoch > old_epoch && !region.url.is_empty() {
+                    ensure!(
+                        region.url.starts_with(&new_folder)
+                            && region.endpoint == request.endpoint(),
+                        "the move was cancelled, and the history is in {}; with the Helm chart, change region.objectStore instead",
+                        region.url
+                    );
+                    return Ok(());
+                }
+                region.problem
+            }
+            Err(error) => error.to_string(),
+        };
+        if Instant::now() >= deadline {
+            bail!(
+                "the history has not moved after {timeout:?}: {problem}. The move continues; follow it with `atoll history status`"
+            );
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

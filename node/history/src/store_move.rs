@@ -1,0 +1,358 @@
+//! Moves a region's history to another object store, on the leader of the regional group.
+//!
+//! 1. The leader copies the data files, which never change, while the region goes on archiving.
+//! 2. The regional group closes the old store: it refuses further batches and publications there.
+//! 3. The leader copies everything else, and the registry switches to the new store.
+//! 4. The old folder gets the address of the new one, and is emptied after the grace period for readers.
+//!
+//! Each step can be repeated by the next leader. A former leader that wakes up does no harm, because a copy never replaces
+//! or deletes a commit, and a folder that was left is never used again.
+
+use crate::{
+    History,
+    batch::MANIFESTS,
+    data_file::FileName,
+    delta::{DeltaTable, LOG_FOLDER},
+    open_folder,
+};
+use anyhow::{Context as _, bail, ensure};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::registry_client::{RegistryClient, outcome_to_revision};
+use net::object_location::ObjectLocation;
+use raft::placement::archive::ArchiveCommand;
+use registry::{
+    RegistryRequest,
+    earlier_history::HistoryFolder,
+    region::{ObjectStoreConfig, Region},
+    store_change::{StoreChange, StoreMove},
+};
+use runtime::wait_for_next_period;
+use shards::scans::stored_snapshot;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::sync::Semaphore;
+
+/// The only object that stays in a folder which a region has left. It says where the history is now.
+pub const FORWARDING_ADDRESS: &str = "moved-to.json";
+const MAX_FOLLOWED_ADDRESSES: usize = 100;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const FLUSH_WAIT: Duration = Duration::from_secs(5);
+const REQUESTS_IN_FLIGHT: usize = 16;
+/// Nodes stop writing within moments after a store is closed, so a second pass normally finds nothing new.
+const MAX_PASSES: usize = 10;
+
+/// The size of each object, by its path below the root of a history.
+type Listing = BTreeMap<String, u64>;
+
+pub(crate) async fn run(history: &History, global: &RegistryClient) -> anyhow::Result<()> {
+    loop {
+        wait_for_next_period(CHECK_INTERVAL).await;
+        let Some(store_move) = history.store_move().filter(|_| history.regional.status().is_leader)
+        else {
+            continue;
+        };
+        let lose_leadership = async {
+            while history.regional.status().is_leader {
+                wait_for_next_period(CHECK_INTERVAL).await;
+            }
+        };
+        let next_step = tokio::select! {
+            biased;
+            () = lose_leadership => None,
+            result = advance(history, &store_move) => result.with_context(|| store_move.describe())?,
+        };
+        if let Some(change) = next_step {
+            tracing::info!(?change, "a step of the move of the history is complete");
+            let request = RegistryRequest::ChangeStore {
+                region: history.region,
+                store_epoch: history.store_epoch,
+                change,
+            };
+            outcome_to_revision(global.propose("atoll", None, request).await?)?;
+        }
+    }
+}
+
+/// Does the work of the present state. Returns `None` if it is too early for that.
+async fn advance(history: &History, store_move: &StoreMove) -> anyhow::Result<Option<StoreChange>> {
+    match store_move {
+        StoreMove::Copying { target } => {
+            let copy = FolderCopy {
+                source: history.root()?.clone(),
+                target: history.open_root_in(Some(target))?,
+                max_bytes: history.config.batch_bytes,
+            };
+            ensure!(
+                crate::exists(&copy.source).await?,
+                "this node finds no history in {}",
+                copy.source.url()
+            );
+            // This names the target in the region's record, so that a restore can tell of an unfinished copy.
+            history.flush(u64::MAX, &[], FLUSH_WAIT).await?;
+            copy.copy_data_files().await?;
+            // The first pass may have taken hours, and the store should be closed only briefly.
+            copy.copy_data_files().await?;
+            history.propose(ArchiveCommand::CloseStore).await??;
+            copy.complete().await?;
+            Ok(Some(StoreChange::Switch))
+        }
+        StoreMove::Switched { at_millis, .. }
+            if history.age_of(*at_millis) < history.config.grace_period() =>
+        {
+            Ok(None)
+        }
+        StoreMove::Switched { source, .. } => {
+            check_tables_have_survived(&history.open_root_in(source.as_ref())?, history.root()?).await.context(
+"they may be the only complete copy, so they stay; to take care of them yourself, set the present store again with --accept-loss")?;
+            empty_store(history, source.as_ref()).await?;
+            Ok(Some(StoreChange::EndMove))
+        }
+        StoreMove::Cancelled { target } => {
+            empty_store(history, Some(target)).await?;
+            Ok(Some(StoreChange::EndMove))
+        }
+    }
+}
+
+/// The publisher calls this before its first commit. So a reader that still uses the old folder either finds complete
+/// tables there, or the forwarding address.
+pub(crate) async fn prepare_publishing(history: &History) -> anyhow::Result<()> {
+    // A publication after the switch shows that this was done. From then on, the old store may be gone.
+    let margin_millis = 2 * history.shards.catalog().max_offset().as_millis() as u64;
+    if let Some(StoreMove::Switched { source, at_millis }) = history.store_move()
+        && history.regional.latest().archive.published_through_millis <= at_millis + margin_millis
+    {
+        leave_address(history, &history.open_root_in(source.as_ref())?).await.context("the old store needs the address of the new one; if it is gone, set the present store again with --accept-loss")?;
+    }
+    check_not_moved(history.root()?).await
+}
+
+async fn leave_address(history: &History, old_root: &ObjectLocation) -> anyhow::Result<()> {
+    let region = history.own_region().context("the object store has changed again")?;
+    let folder = HistoryFolder {
+        endpoint: region.settings.objects.as_ref().and_then(|store| store.endpoint.clone()),
+        ..HistoryFolder::new(&region, history.root()?.url().to_owned())
+    };
+    Ok(old_root.join(FORWARDING_ADDRESS).put(serde_json::to_vec(&folder)?.into()).await?)
+}
+
+/// Fails if the new store has lost files since the switch. A table that was begun again has another id.
+async fn check_tables_have_survived(
+    old_root: &ObjectLocation,
+    new_root: &ObjectLocation,
+) -> anyhow::Result<()> {
+    // The manifests are deleted first. Without them, an earlier attempt has passed this check and damaged the old tables.
+    if !crate::exists(old_root).await? {
+        return Ok(());
+    }
+    let log_folder = format!("/{LOG_FOLDER}/");
+    let objects = old_root.list().await?;
+    let paths: BTreeSet<_> =
+        objects.iter().filter_map(|path| Some(path.split_once(&log_folder)?.0)).collect();
+    let id_of =
+        |table: &DeltaTable| table.snapshot.metadata.as_ref().map(|metadata| metadata.id.clone());
+    for path in paths {
+        let old = DeltaTable::open(old_root.join(path)).await?;
+        let new = DeltaTable::open(new_root.join(path)).await?;
+        ensure!(id_of(&old) == id_of(&new), "the new store has lost the table {path}");
+        new.check_files_exist().await?;
+    }
+    Ok(())
+}
+
+/// Deletes the region's tables and snapshots, which no erasure would reach any more.
+async fn empty_store(history: &History, store: Option<&ObjectStoreConfig>) -> anyhow::Result<()> {
+    let root = history.open_root_in(store)?;
+    leave_address(history, &root).await?;
+    check_not_moved(history.root()?)
+        .await
+        .context("the two stores seem to be the same, so nothing is deleted")?;
+    empty_folder(&root.join(MANIFESTS)).await?;
+    empty_folder(&root).await?;
+    if let (Some(store), Some(region)) = (store, history.own_region()) {
+        empty_folder(&stored_snapshot::region_folder(
+            store,
+            history.cluster,
+            region.settings.name.as_str(),
+        )?)
+        .await?;
+    }
+    Ok(())
+}
+
+async fn empty_folder(folder: &ObjectLocation) -> anyhow::Result<()> {
+    let mut names = folder.list().await?;
+    names.retain(|name| name != FORWARDING_ADDRESS);
+    let deletions =
+        stream::iter(names).map(|name| async move { folder.join(&name).delete().await });
+    Ok(deletions.buffer_unordered(REQUESTS_IN_FLIGHT).try_collect().await?)
+}
+
+async fn read_address(root: &ObjectLocation) -> anyhow::Result<Option<HistoryFolder>> {
+    let location = root.join(FORWARDING_ADDRESS);
+    let folder = location.get().await?.map(|bytes| serde_json::from_slice(&bytes)).transpose();
+    folder.with_context(|| format!("{} is damaged", location.url()))
+}
+
+/// Fails for a folder that its region has left, since its tables lack the newer writes.
+pub async fn check_not_moved(root: &ObjectLocation) -> anyhow::Result<()> {
+    match read_address(root).await? {
+        Some(folder) => bail!("the history in {} has moved to {}", root.url(), folder.url),
+        None => Ok(()),
+    }
+}
+
+/// Returns where a history is now. A backup, for example, names the folder of its own time.
+pub async fn follow_moves(folder: &HistoryFolder) -> anyhow::Result<HistoryFolder> {
+    let mut present = folder.clone();
+    for _ in 0..MAX_FOLLOWED_ADDRESSES {
+        match read_address(&open_folder(&present)?).await? {
+            Some(HistoryFolder { url, endpoint, .. }) => {
+                present = HistoryFolder { url, endpoint, ..present }
+            }
+            None => return Ok(present),
+        }
+    }
+    bail!("the files {FORWARDING_ADDRESS} that begin in {} lead in a circle", folder.url)
+}
+
+/// Opens the history of another cluster, wherever that cluster has moved it.
+pub(crate) async fn open_present_folder(folder: &HistoryFolder) -> anyhow::Result<ObjectLocation> {
+    open_folder(&follow_moves(folder).await?)
+}
+
+impl History {
+    /// The unfinished move into or out of this store.
+    pub fn store_move(&self) -> Option<StoreMove> {
+        self.own_region()?.store_move.clone()
+    }
+
+    /// Returns `None` once the region has a later store.
+    fn own_region(&self) -> Option<Arc<Region>> {
+        let catalog = self.shards.catalog();
+        catalog
+            .registry()
+            .regions
+            .get(&self.region)
+            .filter(|region| region.store_epoch == self.store_epoch)
+            .cloned()
+    }
+
+    fn open_root_in(&self, store: Option<&ObjectStoreConfig>) -> anyhow::Result<ObjectLocation> {
+        crate::open_root(store, self.default_store.as_ref(), self.cluster)
+    }
+
+    pub(crate) async fn wait_until_closed(&self) {
+        let mut placements = self.regional.watch();
+        // The channel only closes when the node stops.
+        let _ = placements
+            .wait_for(|placement| placement.archive.first_open_store_epoch > self.store_epoch)
+            .await;
+    }
+}
+
+struct FolderCopy {
+    source: ObjectLocation,
+    target: ObjectLocation,
+    /// The most bytes in memory at once, unless a single file is larger.
+    max_bytes: usize,
+}
+
+impl FolderCopy {
+    async fn copy_data_files(&self) -> anyhow::Result<()> {
+        self.copy_missing(&self.source.list_with_sizes().await?, is_data_file).await
+    }
+
+    /// Copies until a pass has seen no change. The target then has the state of one moment, as after a crash. It may also
+    /// have data files that were dropped meanwhile, which the next vacuum deletes.
+    async fn complete(&self) -> anyhow::Result<()> {
+        let mut listing = self.source.list_with_sizes().await?;
+        for _ in 0..MAX_PASSES {
+            self.copy_missing(&listing, is_data_file).await?;
+            self.copy_missing(&listing, |path| !is_data_file(path)).await?;
+            let latest = self.source.list_with_sizes().await?;
+            if latest == listing {
+                return Ok(());
+            }
+            listing = latest;
+        }
+        bail!("somebody keeps writing to {}", self.source.url())
+    }
+
+    async fn copy_missing(
+        &self,
+        listing: &Listing,
+        is_selected: fn(&str) -> bool,
+    ) -> anyhow::Result<()> {
+        let present = self.target.list_with_sizes().await?;
+        let mut missing = listing.clone();
+        missing.retain(|path, size| is_selected(path) && present.get(path) != Some(size));
+        let max_bytes = u32::try_from(self.max_bytes).unwrap_or(u32::MAX);
+        let memory = &Semaphore::new(max_bytes as usize);
+        let copies = stream::iter(missing).map(|(path, size)| async move {
+            let _bytes = memory.acquire_many(size.min(max_bytes.into()) as u32).await?;
+            self.copy_object(&path).await
+        });
+        copies.buffer_unordered(REQUESTS_IN_FLIGHT).try_collect().await
+    }
+
+    async fn copy_object(&self, path: &str) -> anyhow::Result<()> {
+        // A vacuum may have deleted the file since it was listed.
+        let Some(bytes) = self.source.join(path).get().await? else {
+            return Ok(());
+        };
+        let copy = self.target.join(path);
+        if is_data_file(path) {
+            copy.put(bytes).await?;
+        } else {
+            copy.put_if_absent(bytes).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Data files and manifests are written once, under a name that is never used again.
+fn is_data_file(path: &str) -> bool {
+    path.rsplit('/').next().and_then(FileName::parse).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use object_store::memory::InMemory;
+
+    const DATA: &str = "gaps/part-1-5-0000000000000007.parquet";
+    const COMMIT: &str = "gaps/_delta_log/00000000000000000000.json";
+
+    async fn new_copy() -> FolderCopy {
+        let store = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://");
+        let copy =
+            FolderCopy { source: store.join("old"), target: store.join("new"), max_bytes: 2 };
+        copy.source.join(DATA).put("rows".into()).await.unwrap();
+        copy.source.join(COMMIT).put("old commit".into()).await.unwrap();
+        copy
+    }
+
+    #[tokio::test]
+    async fn files_that_can_change_are_copied_only_at_the_end() {
+        let copy = new_copy().await;
+        copy.copy_data_files().await.unwrap();
+        assert_eq!(copy.target.list().await.unwrap(), [DATA]);
+        copy.complete().await.unwrap();
+        assert_eq!(
+            copy.target.list_with_sizes().await.unwrap(),
+            copy.source.list_with_sizes().await.unwrap()
+        );
+    }
+
+    #[tokio::test]
+    async fn former_leader_does_not_replace_a_commit_in_the_new_store() {
+        let copy = new_copy().await;
+        copy.target.join(COMMIT).put("a later commit".into()).await.unwrap();
+        copy.complete().await.unwrap();
+        assert_eq!(copy.target.join(COMMIT).get().await.unwrap().unwrap(), "a later commit");
+    }
+}
