@@ -83,7 +83,12 @@ def main() -> None:
     )
     parser.add_argument("--changes", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--spark", type=Path, metavar="JARS", help="also measure Spark; this folder has hadoop-aws and its dependencies")
+    parser.add_argument(
+        "--spark",
+        type=Path,
+        metavar="JARS",
+        help="also measure Spark; this folder has hadoop-aws and its dependencies",
+    )
     options = parser.parse_args()
 
     random = np.random.default_rng(1)

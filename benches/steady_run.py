@@ -34,7 +34,12 @@ MIB = 1 << 20
 DEFINITIONS = {
     "entities": [{"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}],
     "views": [
-        {"name": "profile", "entity": "user", "history": "20m", "features": [{"name": "score", "type": "float64"}]},
+        {
+            "name": "profile",
+            "entity": "user",
+            "history": "20m",
+            "features": [{"name": "score", "type": "float64"}],
+        },
         {
             "name": "clicks",
             "entity": "user",
@@ -64,7 +69,12 @@ def run_region(folder: Path) -> Iterator[tuple[str, list[int]]]:
     first_port = find_port(NODE_COUNT * len(LISTENERS))
     ports = range(first_port, first_port + NODE_COUNT * len(LISTENERS), len(LISTENERS))
     seeds = [f"127.0.0.1:{port + LISTENERS.index('peer')}" for port in ports]
-    cluster = ['cluster = { name = "lab", shards = 8, secure = false }', "[[region]]", 'name = "eu"', "copies = 3"]
+    cluster = [
+        'cluster = { name = "lab", shards = 8, secure = false }',
+        "[[region]]",
+        'name = "eu"',
+        "copies = 3",
+    ]
     cluster.append(f'object_store.url = "{(folder / "objects").as_uri()}"')
     (folder / "cluster.toml").write_text("\n".join(cluster))
 
@@ -72,9 +82,13 @@ def run_region(folder: Path) -> Iterator[tuple[str, list[int]]]:
         nodes = []
         for number, port in enumerate(ports):
             name = f"eu-{number}"
-            settings = [f'node = {{ name = "{name}", region = "eu", data_dir = "{folder / name}", memory = "1GiB" }}']
+            settings = [
+                f'node = {{ name = "{name}", region = "eu", data_dir = "{folder / name}", memory = "1GiB" }}'
+            ]
             settings += [f"cluster.seeds = {seeds}", 'history = { interval = "2s", compact_every = "2m" }']
-            settings += [f'listen.{listener} = "127.0.0.1:{at}"' for at, listener in enumerate(LISTENERS, port)]
+            settings += [
+                f'listen.{listener} = "127.0.0.1:{at}"' for at, listener in enumerate(LISTENERS, port)
+            ]
             (folder / f"{name}.toml").write_text("\n".join(settings))
             log = cleanup.enter_context((folder / f"{name}.log").open("wb"))
             serve = [find_binary(), "serve", "--config", folder / f"{name}.toml"]
@@ -106,7 +120,9 @@ def take_sample(folder: Path, process_ids: list[int]) -> dict[str, float]:
     sample = {}
     for number, process_id in enumerate(process_ids):
         node = f"eu-{number}"
-        status = dict(line.split(":", 1) for line in Path(f"/proc/{process_id}/status").read_text().splitlines())
+        status = dict(
+            line.split(":", 1) for line in Path(f"/proc/{process_id}/status").read_text().splitlines()
+        )
         sample[f"memory in MiB: {node}"] = round(int(status["RssAnon"].split()[0]) / 1024, 1)
         sample[f"open files: {node}"] = len(os.listdir(f"/proc/{process_id}/fd"))
         sample[f"data folder in MiB: {node}"] = measure_mib(list_files(folder / node))
@@ -138,12 +154,18 @@ def retry(call: Callable[[], object]) -> None:
 
 def send_one_second(client: atoll.Client, random: np.random.Generator, rate: int) -> None:
     keys = random.integers(KEY_COUNT, size=rate)
-    events = pd.DataFrame({"user_id": keys, "price": random.random(rate), "event_time": pd.Timestamp.now("UTC")})
+    events = pd.DataFrame(
+        {"user_id": keys, "price": random.random(rate), "event_time": pd.Timestamp.now("UTC")}
+    )
     retry(partial(client.write, "clicks", events, timeout=30))
     retry(partial(client.write, "visits", events, timeout=30))
     retry(partial(client.write, "profile", {"user_id": keys, "score": random.random(rate)}, timeout=30))
     for _ in range(5):
-        retry(partial(client.lookup, "ranker", rows={"user_id": random.integers(KEY_COUNT, size=20)}, timeout=10))
+        retry(
+            partial(
+                client.lookup, "ranker", rows={"user_id": random.integers(KEY_COUNT, size=20)}, timeout=10
+            )
+        )
 
 
 def report(output: Path) -> None:
@@ -163,10 +185,14 @@ def report(output: Path) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("output", type=Path, help="the path of the results, without a suffix")
     parser.add_argument("--minutes", type=float, default=120)
-    parser.add_argument("--rate", type=int, default=100, help="rows or events per second, for each of three views")
+    parser.add_argument(
+        "--rate", type=int, default=100, help="rows or events per second, for each of three views"
+    )
     options = parser.parse_args()
 
     random = np.random.default_rng(1)

@@ -694,3 +694,21 @@ tests:
           - { labels: '{alertname="AtollPodPending", namespace="eu"}', value: 1 }
           - { labels: '{alertname="AtollBackupFailed", namespace="failed"}', value: 1 }
           - { labels: '{alertname="AtollBackupFailed", namespace="never"}', value: 1 }
+  - name: of four clusters, one has an old backup, and one has run for two days without any
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="good",instance="a",job="atoll"}', values: '1x8' }
+      - { series: 'atoll_build_info{cluster="good",instance="a"}', values: '1x8' }
+      - { series: 'process_start_time_seconds{cluster="good",instance="a"}', values: '-172800x8' }
+      - { series: 'atoll_backup_age_seconds{cluster="good",instance="a",state="verified"}', values: '90000x8' }
+      - { series: 'atoll_backup_age_seconds{cluster="old",instance="a",state="verified"}', values: '172800x8' }
+      - { series: 'atoll_build_info{cluster="new",instance="a"}', values: '1x8' }
+      - { series: 'process_start_time_seconds{cluster="new",instance="a"}', values: '0x8' }
+      - { series: 'atoll_build_info{cluster="never",instance="a"}', values: '1x8' }
+      - { series: 'process_start_time_seconds{cluster="never",instance="a"}', values: '-172800x8' }
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="AtollBackupOld", cluster="old"}', value: 1 }
+          - { labels: '{alertname="AtollNoBackup", cluster="never"}', value: 1 }

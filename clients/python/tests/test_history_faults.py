@@ -31,6 +31,7 @@ from test_erasure import (
     wait_until_removed,
     write_all,
 )
+from test_regions import run_regions
 
 import atoll
 
@@ -155,6 +156,23 @@ def test_stuck_table_stops_nothing_else_and_loses_nothing(tmp_path: Path) -> Non
             Path(file).unlink()
         wait_until_removed(client)
         assert find_in_files(bucket, ERASED) == set()
+
+
+def test_table_whose_last_commit_is_deleted_is_stuck_until_that_is_put_back(tmp_path: Path) -> None:
+    with run_regions(tmp_path, stores={"eu": "bucket"}) as [region]:
+        client = region.client
+        define(client, VIEWS)
+        for text in "first", "second":
+            write_all(client, VIEWS, time=now(), text=text)
+            succeed(region, "history", "flush")
+        region.kill()
+        commit = max(tmp_path.rglob("views/shop/profile-*/_delta_log/*.json"))
+        hidden = commit.rename(tmp_path / "hidden")
+        region.start()
+        wait_until_ready(region.process, region.port)
+        wait_for("the problem", lambda: "the last commits" in succeed(region, "history", "status"))
+        hidden.rename(commit)
+        assert train(client, ["profile"], KEPT, now()) == [f"second of {KEPT}"]
 
 
 @pytest.mark.long

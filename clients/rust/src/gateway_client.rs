@@ -176,7 +176,7 @@ impl GatewayClient {
                 let response = send(self.connections[index].channel.clone(), request);
                 match tokio::time::timeout(deadline + DEADLINE_MARGIN, response).await {
                     Ok(Err(status)) if may_resend && was_closed_before_sending(&status) => {
-                        may_resend = false
+                        may_resend = false;
                     }
                     Ok(result) => break result,
                     Err(_) => break Err(deadline_exceeded(deadline)),

@@ -299,7 +299,9 @@ def buckets(eu: Release) -> Path:
     return folder
 
 
-def test_region_gets_an_object_store_and_then_another(eu: Release, writer: CheckedWriter, buckets: Path) -> None:
+def test_region_gets_an_object_store_and_then_another(
+    eu: Release, writer: CheckedWriter, buckets: Path
+) -> None:
     def set_store(url: str, expected_status: str) -> None:
         eu.values["region"]["objectStore"] = {"url": url}
         eu.apply()
@@ -330,7 +332,12 @@ def test_scheduled_backup_is_complete(eu: Release, writer: CheckedWriter, bucket
 
 
 def test_interrupted_restore_is_named_and_continues_through_a_pod(kubelet: Kubelet, buckets: Path) -> None:
-    values = {"cluster": {"shards": 8}, "region": {"name": "eu"}, "gateways": {"replicas": 1}, "settings": SMALL}
+    values = {
+        "cluster": {"shards": 8},
+        "region": {"name": "eu"},
+        "gateways": {"replicas": 1},
+        "settings": SMALL,
+    }
     restored = Release(kubelet, "restored", values)
     restored.apply("--wait")
     restored.connect()

@@ -193,10 +193,34 @@ impl DeltaTable {
 
     pub(crate) async fn check_files_exist(&self) -> anyhow::Result<()> {
         let stored = self.folder.list_with_sizes().await?;
-        for name in self.snapshot.files.keys() {
-            ensure!(stored.contains_key(name), "{} is missing", self.folder.join(name).url());
+        for (name, file) in &self.snapshot.files {
+            ensure!(
+                stored.get(name) == Some(&file.size),
+                "{} is missing or incomplete",
+                self.folder.join(name).url()
+            );
         }
         Ok(())
+    }
+
+    /// Whether this table is a copy of `original`, with all of its commits and perhaps with later ones.
+    pub(crate) async fn continues(&self, original: &Self) -> anyhow::Result<bool> {
+        let Some(version) = original.snapshot.version else {
+            return Ok(true);
+        };
+        let id_of =
+            |table: &Self| table.snapshot.metadata.as_ref().map(|metadata| metadata.id.clone());
+        if id_of(self) != id_of(original) || self.snapshot.version < Some(version) {
+            return Ok(false);
+        }
+        // The number of a lost commit is used again. A commit that is absent here was cleaned up after a checkpoint.
+        let last_commit = original.read_log_file(&commit_name(version)).await?;
+        Ok(self
+            .log()
+            .join(&commit_name(version))
+            .get()
+            .await?
+            .is_none_or(|copy| copy == last_commit))
     }
 
     fn log(&self) -> ObjectLocation {

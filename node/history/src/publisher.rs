@@ -50,6 +50,8 @@ struct Publisher<'a> {
     created_at: Instant,
     /// The last change of each view or its entity that its record in the store has.
     recorded_revisions: BTreeMap<ViewId, Revision>,
+    /// See [`RegionRecord::committed_batches`].
+    committed_batches: BTreeMap<String, u64>,
 }
 
 /// The transaction in the table of gaps whose version is the millisecond through which a region is archived.
@@ -85,9 +87,12 @@ impl<'a> Publisher<'a> {
         let root = history.root()?;
         store_move::prepare_publishing(history).await?;
         check_put_if_absent(&root.join(MANIFESTS).join("put-if-absent")).await?;
+        // A damaged record must not stop the history, and the next publication replaces it.
+        let record = RegionRecord::read(root, history.region).await.ok().flatten();
         Ok(Self {
             history,
             root,
+            committed_batches: record.map(|record| record.committed_batches).unwrap_or_default(),
             tables: BTreeMap::new(),
             created_at: Instant::now(),
             recorded_revisions: BTreeMap::new(),
@@ -237,6 +242,7 @@ impl<'a> Publisher<'a> {
         });
         let record = RegionRecord {
             table_versions: table_versions.collect(),
+            committed_batches: self.committed_batches.clone(),
             last_batch_with_rows: archive.last_batch_with_rows,
             written_at_millis: history.now_millis(),
             interval_millis: history.config.batch_interval().as_millis() as u64,
@@ -346,11 +352,23 @@ impl<'a> Publisher<'a> {
         let history = self.history;
         let definition = commit.definition;
         let table = self.tables.get_mut(&definition.id).expect("it was opened");
+        let last_batch_in =
+            |table: &DeltaTable| table.snapshot.transactions.get(&commit.writer).copied();
+        let committed = self
+            .committed_batches
+            .entry(format!("{}/{}", commit.writer, definition.path))
+            .or_default();
+        ensure!(
+            last_batch_in(table).is_none_or(|batch| batch >= *committed),
+            "the last commits of {} are missing; put them back, or move the table's folder away, so that Atoll begins a new one",
+            table.folder.url()
+        );
         for _ in 0..MAX_COMMIT_ATTEMPTS {
             let new_metadata =
                 || Metadata::new(definition, history.entropy.bits(), history.now_millis());
             let actions = commit.plan(&table.snapshot, new_metadata, history.injected_bug);
             if actions.is_empty() || table.commit("WRITE", actions, history.now_millis()).await? {
+                *committed = last_batch_in(table).unwrap_or(0);
                 return Ok(());
             }
         }

@@ -33,6 +33,9 @@ pub struct RegionRecord {
     /// The version that each table had at least, by its path.
     #[serde(default)]
     pub table_versions: BTreeMap<String, u64>,
+    /// The last batch that was committed to each table, by the writer's id and the table's path.
+    #[serde(default)]
+    pub committed_batches: BTreeMap<String, u64>,
 }
 
 impl RegionRecord {

@@ -106,7 +106,7 @@ async fn advance(history: &History, store_move: &StoreMove) -> anyhow::Result<Op
         }
         StoreMove::Switched { source, .. } => {
             check_tables_have_survived(&history.open_root_in(source.as_ref())?, history.root()?).await.context(
-"they may be the only complete copy, so they stay; to take care of them yourself, set the present store again with --accept-loss")?;
+"they may be the only complete copy; put back what the new store lacks, or, to take care of them yourself, set the present store again with --accept-loss")?;
             empty_store(history, source.as_ref()).await?;
             Ok(Some(StoreChange::EndMove))
         }
@@ -139,7 +139,7 @@ async fn leave_address(history: &History, old_root: &ObjectLocation) -> anyhow::
     Ok(old_root.join(FORWARDING_ADDRESS).put(serde_json::to_vec(&folder)?.into()).await?)
 }
 
-/// Fails if the new store has lost files since the switch. A table that was begun again has another id.
+/// Fails if the new store has lost files since the switch.
 async fn check_tables_have_survived(
     old_root: &ObjectLocation,
     new_root: &ObjectLocation,
@@ -152,12 +152,13 @@ async fn check_tables_have_survived(
     let objects = old_root.list().await?;
     let paths: BTreeSet<_> =
         objects.iter().filter_map(|path| Some(path.split_once(&log_folder)?.0)).collect();
-    let id_of =
-        |table: &DeltaTable| table.snapshot.metadata.as_ref().map(|metadata| metadata.id.clone());
     for path in paths {
         let old = DeltaTable::open(old_root.join(path)).await?;
         let new = DeltaTable::open(new_root.join(path)).await?;
-        ensure!(id_of(&old) == id_of(&new), "the new store has lost the table {path}");
+        ensure!(
+            new.continues(&old).await?,
+            "the new store has lost the table {path}, or some of its commits"
+        );
         new.check_files_exist().await?;
     }
     Ok(())

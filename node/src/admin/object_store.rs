@@ -187,10 +187,8 @@ impl AdminHandler {
                 "{url} is a folder of this cluster's history, and not a store; the store around it is {outer}"
             );
         }
-        let has_endpoint =
-            region.settings.objects.as_ref().is_some_and(|present| present.endpoint.is_some());
-        let hint = if has_endpoint && store.endpoint.is_none() {
-            ". Unlike the present store, this one has no --endpoint"
+        let hint = if store.endpoint.is_none() && !url.starts_with("file:") {
+            ". For a server of your own, add --endpoint"
         } else {
             ""
         };
@@ -296,12 +294,17 @@ impl AdminHandler {
                 .with_context(|| {
                     format!("node {name} cannot try the store; start or remove that node first")
                 })?
-                .map_err(|problem| anyhow!("node {name} cannot use {} with the credentials in its own environment: {problem}", store.url))
+                .map_err(|problem| {
+                    anyhow!(
+                        "node {name} cannot use {} from its own environment: {problem}",
+                        store.url
+                    )
+                })
         });
         let check = in_time(history::check_put_if_absent(&object)).await;
         check.with_context(|| {
             format!(
-                "node {} cannot use {} with the credentials in its own environment",
+                "node {} cannot use {} from its own environment",
                 self.node.settings.node.name, store.url
             )
         })?;

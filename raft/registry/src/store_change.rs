@@ -56,7 +56,7 @@ impl StoreMove {
             Self::Copying { .. } => format!("the history is being copied to {url}"),
             Self::Switched { .. } => {
                 format!(
-                    "the history has moved, and its old files in {url} are not deleted yet, which the region does after history.compact_every at the latest"
+                    "the history has moved, and its old files in {url} are not deleted yet (normally, history.compact_every after the switch)"
                 )
             }
             Self::Cancelled { .. } => format!(

@@ -225,7 +225,7 @@ def flush(test: Experiment) -> None:
 
 @operation
 def move(test: Experiment) -> None:
-    """Moves the history to another object store. Several regions share their tables here, which cannot move."""
+    """Moves the history to another object store. With several regions, the tables are shared and stay."""
     if test.setup.region_count == 1:
         _wait_for_end_of_move(test)
         test.cluster.run("region", "set-object-store", "r0", (test.bucket / test.new_path().name).as_uri())
