@@ -110,6 +110,7 @@ const GROUPS: [CommandGroup; 4] = [
                 &[
                     "atoll region list",
                     "atoll region add ap --copies 2",
+                    "atoll region set-object-store us s3://features/us",
                     "atoll region drain us",
                     "atoll region evacuate us",
                     "atoll region rejoin us",

@@ -11,9 +11,9 @@ use crate::{
             rpc::{
                 WriteClient, WriteForwarder,
                 tests::{
-                    CLUSTER, DEFINITIONS, FakeNode, LONG, PartWriteRequest, SHORT, batch_with,
-                    catalog_with_regions, describe_outcomes, local_node, placement, shard_writer,
-                    written,
+                    CLUSTER, DEFINITIONS, FakeNode, LONG, PartWriteRequest, RuntimeClock, SHORT,
+                    batch_with, catalog_with_regions, describe_outcomes, local_node, placement,
+                    shard_writer, use_simulated_time, written,
                 },
             },
         },
@@ -26,7 +26,6 @@ use proto::{
     id::{RegionId, ShardId},
     token::ConsistencyToken,
 };
-use runtime::clock::SystemClock;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::mpsc;
 
@@ -57,7 +56,7 @@ impl ForwardingTestRegion {
             view.clone(),
             shard_writer(inputs),
             WriteClient(Arc::clone(&mesh)),
-            Arc::new(SystemClock),
+            Arc::new(RuntimeClock),
             MAX_OFFSET,
         );
         Self { write_router, shards, mesh, peers, view }
@@ -82,7 +81,7 @@ impl ForwardingTest {
         let handler = ForwardedWriteHandler::new(
             Arc::new(us.write_router),
             catalogs.clone(),
-            Arc::new(SystemClock),
+            Arc::new(RuntimeClock),
         );
         us.peers.register(handler);
         let listener = TcpNetwork.listen("127.0.0.1:0".parse().unwrap()).await;
@@ -93,7 +92,7 @@ impl ForwardingTest {
         let eu = ForwardingTestRegion::new(EU, "eu", 1, 2);
         let known_addresses = primary.map(|address| (NodeId(2), address.to_owned()));
         eu.mesh.set_addresses(known_addresses.into_iter().collect());
-        let other_regions = OtherRegions::new(Arc::clone(&eu.mesh), Arc::new(SystemClock));
+        let other_regions = OtherRegions::new(Arc::clone(&eu.mesh), Arc::new(RuntimeClock));
         other_regions.set_nodes(US, &BTreeMap::from([(NodeId(9), address)]));
         let cross_region = CrossRegionWrites {
             catalogs: catalogs.clone(),
@@ -103,7 +102,7 @@ impl ForwardingTest {
                 confirmations: Confirmations::default(),
                 mesh: eu.mesh,
                 catalogs,
-                clock: Arc::new(SystemClock),
+                clock: Arc::new(RuntimeClock),
             },
         };
         Self {
@@ -163,6 +162,7 @@ async fn write_without_reachable_primary_is_forwarded() {
 
 #[tokio::test]
 async fn write_that_a_primary_may_have_is_not_forwarded() {
+    use_simulated_time();
     let mut primary = FakeNode::start(2).await;
     let mut test = ForwardingTest::start(DEFINITIONS, Some(&primary.address)).await;
     let (_, write) = test.write(SHORT);
@@ -175,6 +175,7 @@ async fn write_that_a_primary_may_have_is_not_forwarded() {
 
 #[tokio::test]
 async fn region_without_primary_refuses_forwarded_write_in_time() {
+    use_simulated_time();
     let definitions = DEFINITIONS.replace("entity: customer,", "entity: customer, regions: [us],");
     let mut test = ForwardingTest::start(&definitions, None).await;
     let (_, write) = test.write(SHORT);

@@ -15,6 +15,7 @@ use crate::{
 use net::network::{Network, TcpNetwork};
 use peer::{ClusterMembership, Dispatcher, LocalNode, serve};
 use proto::{
+    environment::ClockReading,
     hlc::Hlc,
     id::{
         ClusterId, Epoch, FeatureId, Incarnation, Position, ProcessRunId, ProjectId, RegionId,
@@ -34,8 +35,10 @@ use replication::{
     deduplication::WriteReceipt,
     write::{Copies, WriteOutcome},
 };
-use runtime::clock::SystemClock;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+};
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(1);
@@ -50,6 +53,33 @@ views:
 ";
 pub(crate) const LONG: Duration = Duration::from_secs(20);
 pub(crate) const SHORT: Duration = Duration::from_millis(300);
+
+static STARTED_AT: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
+
+/// Follows the time of the runtime, also when that is simulated.
+pub(crate) struct RuntimeClock;
+
+impl Clock for RuntimeClock {
+    fn now(&self) -> ClockReading {
+        let elapsed = tokio::time::Instant::from_std(*STARTED_AT).elapsed();
+        ClockReading::new(
+            Duration::from_secs(100) + elapsed,
+            1_795_000_000_000_000 + elapsed.as_micros() as u64,
+        )
+    }
+}
+
+/// Lets time pass only while the test is idle, so that a busy machine cannot use up a short deadline. Time advances in
+/// small steps, because the runtime would otherwise jump to the deadline while a message is on its way.
+pub(crate) fn use_simulated_time() {
+    LazyLock::force(&STARTED_AT);
+    tokio::time::pause();
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
+}
 
 fn founding(regions: &[&str]) -> RegistryRequest {
     let region = |name: &&str| region::RegionConfig {
@@ -114,7 +144,7 @@ pub(crate) fn local_node(node: u64) -> LocalNode {
 }
 
 fn system_clock() -> Arc<dyn Clock> {
-    Arc::new(SystemClock)
+    Arc::new(RuntimeClock)
 }
 
 /// A part that has reached the shards, for which the test answers.
@@ -203,7 +233,7 @@ impl TestGatewayNode {
             region,
             shard_writer(inputs),
             WriteClient(mesh),
-            Arc::new(SystemClock),
+            Arc::new(RuntimeClock),
             Duration::from_millis(500),
         );
         Self { write_router: Arc::new(write_router), placements }
@@ -269,11 +299,11 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
     WriteBatch {
         project: view.project,
         revision: Revision(2),
-        id: RequestId::from_parts(SystemClock.now().wall_millis(), 5),
+        id: RequestId::from_parts(RuntimeClock.now().wall_millis(), 5),
         ack: AckLevel::Region,
         token: Bytes::new(),
         value_region: RegionId(1),
-        deadline: Deadline(SystemClock.now().monotonic_micros() + timeout_micros),
+        deadline: Deadline(RuntimeClock.now().monotonic_micros() + timeout_micros),
         trace: None,
         kind: BatchKind::Request,
         parts: (0..parts).map(part).collect(),
@@ -319,7 +349,7 @@ pub(crate) fn describe_outcomes(outcome: &WriteBatchOutcome) -> Vec<String> {
 async fn part_and_token_reach_primary_on_another_node() {
     let mut primary = FakeNode::start(2).await;
     let gateway = TestGatewayNode::new(&[(2, &primary.address)], 2);
-    let after_hlc = Hlc::from_millis(SystemClock.now().wall_millis());
+    let after_hlc = Hlc::from_millis(RuntimeClock.now().wall_millis());
     let mut batch = batch(1, LONG);
     let shard = batch.parts[0].shard;
     let stream = StreamId { origin: RegionId(1), shard, residency: ResidencyId(0) };
@@ -378,6 +408,7 @@ async fn refusal_after_unanswered_attempt_is_unknown() {
 
 #[tokio::test]
 async fn parts_after_unknown_part_of_same_shard_are_not_sent() {
+    use_simulated_time();
     let mut primary = FakeNode::start(2).await;
     let gateway = TestGatewayNode::new(&[(2, &primary.address)], 2);
     let write = gateway.write(batch(3, SHORT));
@@ -404,6 +435,7 @@ async fn parts_after_temporary_refusal_are_not_sent() {
 
 #[tokio::test]
 async fn unreachable_primary_is_reported_as_refusal() {
+    use_simulated_time();
     let unknown_address = TestGatewayNode::new(&[], 2);
     let outcome = unknown_address.write(batch(1, SHORT)).await.unwrap();
     assert_eq!(describe_outcomes(&outcome), ["NO_PRIMARY"]);
@@ -417,6 +449,7 @@ async fn unreachable_primary_is_reported_as_refusal() {
 
 #[tokio::test]
 async fn part_waits_until_primary_has_definitions() {
+    use_simulated_time();
     let mut primary = FakeNode::start(2).await;
     primary.catalogs.send_replace(Arc::default());
     let gateway = TestGatewayNode::new(&[(2, &primary.address)], 2);
@@ -475,7 +508,7 @@ async fn hlc_far_ahead_does_not_move_clock_of_primary() {
     let (inputs, _shards) = mpsc::channel(1);
     let (_catalogs, catalog_receiver) = watch::channel(eu_catalog(DEFINITIONS));
     let handler = WriteHandler::new(shard_writer(inputs), catalog_receiver, None, &system_clock());
-    let ahead = Hlc::from_millis(SystemClock.now().wall_millis() + 60_000);
+    let ahead = Hlc::from_millis(RuntimeClock.now().wall_millis() + 60_000);
     let payload = encode_part(&batch(1, LONG), 0, FencingToken::default(), ahead, LONG);
     let response = handler.call(NodeId(1), WritePartCall(payload.unwrap())).await.unwrap();
     let WriteOutcome::Refused { error, .. } = response else { panic!("the part must be refused") };
