@@ -54,11 +54,13 @@ views:
 pub(crate) const LONG: Duration = Duration::from_secs(20);
 pub(crate) const SHORT: Duration = Duration::from_millis(300);
 
+#[expect(clippy::disallowed_methods, reason = "this is the clock of these tests")]
 static STARTED_AT: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
 
 /// Follows the time of the runtime, also when that is simulated.
 pub(crate) struct RuntimeClock;
 
+#[expect(clippy::disallowed_methods, reason = "this is the clock of these tests")]
 impl Clock for RuntimeClock {
     fn now(&self) -> ClockReading {
         let elapsed = tokio::time::Instant::from_std(*STARTED_AT).elapsed();
