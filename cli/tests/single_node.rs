@@ -32,4 +32,5 @@ mod roles;
 mod routine_changes;
 mod slow_grpc;
 mod stored_rows;
+mod stream_commands;
 mod ttl;

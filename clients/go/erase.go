@@ -26,6 +26,8 @@ type ErasureReceipt struct {
 	Regions  []ErasedRegion
 	// EntitiesNotErased are other entities that contain these join keys, and whose rows stay because they lack part_of.
 	EntitiesNotErased []string
+	// ViewsAwaitingBuild are views of streams that serve erased values until their next build, within store.erase_within.
+	ViewsAwaitingBuild []string
 }
 
 // ErasedRegion is what one region promises. A time is zero if the region has not confirmed, or has no such place.
@@ -64,12 +66,13 @@ func (c *Client) Erase(ctx context.Context, entity string, keys Columns) (*Erasu
 		return nil, err
 	}
 	receipt := &ErasureReceipt{
-		RequestID:         id,
-		Keys:              int(response.Keys),
-		Views:             int(response.Views),
-		Archived:          response.IsArchived,
-		Regions:           convert(response.Regions, newErasedRegion),
-		EntitiesNotErased: response.EntitiesNotErased,
+		RequestID:          id,
+		Keys:               int(response.Keys),
+		Views:              int(response.Views),
+		Archived:           response.IsArchived,
+		Regions:            convert(response.Regions, newErasedRegion),
+		EntitiesNotErased:  response.EntitiesNotErased,
+		ViewsAwaitingBuild: response.ViewsAwaitingBuild,
 	}
 	for _, region := range receipt.Regions {
 		if region.UnreadableSince.IsZero() {

@@ -70,6 +70,7 @@ CLASSES = [
     atoll.SkewReport,
     atoll.WriteResult,
     atoll.LoadResult,
+    atoll.BuildStatus,
     atoll.RejectedRow,
     atoll.Writer,
     atoll.AsyncWriter,

@@ -24,8 +24,8 @@ use axum::{
 use gateway::Gateway;
 use page::{PageResult, Section};
 use pages::{
-    catalog, editor, explain, lookup, operations, overview, proposals, revisions, service, streams,
-    view,
+    catalog, editor, event_stream, explain, lookup, operations, overview, proposals, revisions,
+    service, streams, view,
 };
 use request::PageRequest;
 use shared_calls::SharedCalls;
@@ -62,6 +62,7 @@ pub fn router(gateway: &Arc<Gateway>, scheme: Scheme) -> Router {
         .route("/console/catalog", show(Catalog, catalog::search))
         .route("/console/projects/{project}/entities/{name}", show(Catalog, catalog::show_entity))
         .route("/console/projects/{project}/views/{name}", show(Catalog, view::show))
+        .route("/console/projects/{project}/streams/{name}", show(Catalog, event_stream::show))
         .route("/console/projects/{project}/services/{name}", show(Catalog, service::show))
         .route("/console/projects/{project}/sources/{name}", show(Streams, streams::show_source))
         .route("/console/lookup", show(Lookup, lookup::show))

@@ -2,6 +2,7 @@
 
 pub mod catalog;
 pub mod editor;
+pub mod event_stream;
 pub mod explain;
 pub mod lookup;
 pub mod operations;

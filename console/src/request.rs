@@ -104,6 +104,10 @@ impl PageRequest {
         let request =
             v1::GetRequest { project: project.into(), object: kind.into(), name: name.into() };
         let object = self.client.get(request).await?;
+        if object.object != kind {
+            let message = format!("{name} is a {} and not a {kind}", object.object);
+            return Err(ApiError::new(ErrorReason::UnknownView, message));
+        }
         let definition = serde_json::from_str(&object.definition).map_err(|error| {
             ApiError::internal(format!("the definition of {name} cannot be read: {error}"))
         })?;

@@ -12,12 +12,6 @@ pub mod source_watermarks;
 pub mod staging;
 mod staleness;
 
-pub use select::{
-    EntityGroup, FeatureSelection, LookupCounts, SelectedColumn, SelectedView, SelectionCache,
-    ServedValues,
-};
-pub use select::{check_feature_count, type_number};
-
 use crate::{
     admission::{LookupMemory, PendingResponses},
     deadline::Deadline,
@@ -32,6 +26,10 @@ use plan::{LookupPlan, MatrixLayout, response_too_large_error};
 use prost::Message as _;
 use proto::{environment::Clock, id::Revision, limits::MESSAGE_BYTES, time::EventTime};
 use registry::Catalog;
+pub use select::{
+    EntityGroup, FeatureSelection, LookupCounts, SelectedColumn, SelectedView, SelectionCache,
+    ServedValues, check_feature_count, type_number,
+};
 use source_watermarks::SourceWatermarks;
 use std::{
     sync::{
@@ -218,6 +216,7 @@ impl LookupExecutor {
             row_count: plan.row_count,
             max_staleness: fetch_request.max_staleness,
             has_event_sources: !selection.event_sources.is_empty(),
+            awaits_recovery: staleness::awaits_recovery(&self.source_watermarks, &selection),
             now_micros: assemble_ended,
         };
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
@@ -225,17 +224,11 @@ impl LookupExecutor {
             && let (Some(log), Some(Select::Service(service))) = (&self.log, &request.select)
             && log.is_enabled()
         {
-            let keys = fetch_request.groups.iter().enumerate().map(|(index, group)| LoggedKeys {
-                keys: group.keys.clone(),
-                rows: plan
-                    .rows_of_keys(index)
-                    .map_or_else(|| (0..).take(group.keys.len()).collect(), Vec::from),
-            });
             log.push(LoggedLookup {
                 service: service.clone(),
                 time: now,
                 selection: Arc::clone(&selection),
-                keys: keys.collect(),
+                keys: list_logged_keys(&fetch_request, &plan),
                 is_shared: plan.is_shared.clone(),
                 node_rows: rows.node_rows,
                 response: response.clone(),
@@ -252,6 +245,16 @@ impl LookupExecutor {
     }
 }
 
+fn list_logged_keys(fetch: &FetchRequest, plan: &LookupPlan) -> Vec<LoggedKeys> {
+    let logged = fetch.groups.iter().enumerate().map(|(index, group)| {
+        let keys = plan.unread_keys.get(&index).unwrap_or(&group.keys);
+        let all_rows = || (0..).take(keys.len()).collect();
+        let rows = plan.rows_of_keys(index).map_or_else(all_rows, Vec::from);
+        LoggedKeys { keys: keys.clone(), rows }
+    });
+    logged.collect()
+}
+
 /// The memory that the assemble step needs besides the values: statuses, event times and the matrix.
 fn count_added_bytes(
     request: &packed::LookupRequest,
@@ -260,7 +263,11 @@ fn count_added_bytes(
 ) -> usize {
     let bytes_per_value = 1 + usize::from(request.event_times) * size_of::<EventTime>();
     let matrix_bytes = plan.matrix.as_ref().map_or(0, MatrixLayout::byte_count);
-    selection.columns.len() * plan.row_count * bytes_per_value + matrix_bytes
+    // Rows with unbuilt features are copied, and the fetch has not planned those columns.
+    let views = selection.views.iter();
+    let widened = views.filter(|view| view.built_column_count() < view.layout.columns().len());
+    let widened_bytes: usize = widened.map(|view| 2 * view.layout.row_bytes()).sum();
+    (selection.columns.len() * bytes_per_value + widened_bytes) * plan.row_count + matrix_bytes
 }
 
 /// The size of the flag and the length that precede a message in gRPC.
@@ -313,6 +320,8 @@ struct ResponseContext<'a> {
     max_staleness: Option<Duration>,
     /// Whether the staleness includes the lag of sources.
     has_event_sources: bool,
+    /// See [`staleness::awaits_recovery`].
+    awaits_recovery: bool,
     /// The current time of the monotonic clock, to which the instants in [`FetchResponse`] refer.
     now_micros: u64,
 }
@@ -321,9 +330,12 @@ struct ResponseContext<'a> {
 fn respond(
     on_stale: packed::OnStale,
     columns: EncodedColumns,
-    fetch_response: FetchResponse,
+    mut fetch_response: FetchResponse,
     context: ResponseContext<'_>,
 ) -> Result<EncodedResponse, ApiError> {
+    if context.awaits_recovery {
+        fetch_response.complete_as_of.iter_mut().for_each(|(_, moment)| *moment = None);
+    }
     let is_stale = staleness::check_limit(on_stale, &fetch_response, &context)?;
     let region = fetch_response.regions.first();
     let region = region.map_or(context.region, String::as_str).to_owned();

@@ -10,6 +10,7 @@ pub mod group;
 pub mod merge;
 pub mod primaries;
 pub mod rows;
+pub mod stream;
 pub mod writer;
 
 use crate::{deadline::Deadline, error::ApiError, trace::TraceContext};
@@ -19,7 +20,7 @@ use proto::{
     id::{RegionId, SourcePartition},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     panic_guard::catch_async_decoder_panic,
-    reason::ErrorReason,
+    reason::{ErrorReason, RequestError},
     request::{RequestId, RowRejection},
 };
 use registry::{
@@ -100,7 +101,7 @@ impl WriteExecutor {
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
         for (write_index, view_rows) in (0..).zip(&request.writes) {
-            let parse = parser.parse_writes(write_index, view_rows, &mut rows);
+            let parse = parser.parse_writes(Some(context.id), write_index, view_rows, &mut rows);
             catch_async_decoder_panic(parse).await??;
         }
         if let Some(past_events) = &request.past_events {
@@ -122,7 +123,7 @@ impl WriteExecutor {
     ) -> Result<CompletedWrite, ApiError> {
         let project = catalog.project(&request.project)?;
         let views = find_views_to_delete(project, request.what.as_ref())?;
-        views.iter().try_for_each(|view| view.check_not_being_replaced())?;
+        views.iter().try_for_each(|view| check_can_delete(view))?;
         let context = WriteContext {
             id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: parse_ack(request.ack)?,
@@ -249,6 +250,20 @@ fn find_views_to_delete<'a>(
             Ok(views.collect())
         }
     }
+}
+
+/// Refuses a deletion in a stream, or in a view whose next generation would undo it.
+pub fn check_can_delete(view: &CatalogView) -> Result<(), RequestError> {
+    if view.is_stream() {
+        let message = format!(
+            "{} is a stream, whose events cannot be deleted by key; load their period again \
+             without them, or use `atoll erase` to remove a person",
+            view.definition.name
+        );
+        return Err(RequestError::for_field(ErrorReason::InvalidRequest, "view", message));
+    }
+    view.check_is_not_fed_by_stream()?;
+    view.check_not_being_replaced()
 }
 
 /// Parses the request's id, or creates one if the caller gave none.

@@ -56,6 +56,7 @@ pub fn build_receipt(
         views: u32::try_from(erasure.view_count).unwrap_or(u32::MAX),
         is_archived: settled.is_archived,
         entities_not_erased: erasure.entities_not_erased.clone(),
+        views_awaiting_build: erasure.views_awaiting_build.clone(),
         regions: retentions.iter().map(new_erased_region).collect(),
     }
 }
@@ -77,6 +78,7 @@ mod tests {
             confirmed: confirmed.clone(),
             entries: None,
             entities_not_erased: Vec::new(),
+            views_awaiting_build: Vec::new(),
         };
         build_receipt(
             &erasure,

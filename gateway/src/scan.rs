@@ -68,6 +68,8 @@ impl ShardScan {
     ) -> Result<Self, ApiError> {
         let project = catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
+        view.definition.check_has_features()?;
+        view.check_is_built(view.features.iter().map(|(id, _)| id))?;
         let shards = find_shards(catalog.sharding()?, view.entity.distribution);
         let shard = shards.get(request.part as usize).ok_or_else(|| {
             let message = format!("the scan has parts 0 to {}", shards.len() - 1);
@@ -192,6 +194,7 @@ fn read_rows(
             ViewKind::Aggregate(_) => Some(&*view.features.schema)
                 .filter(|schema| schema.version() == record.schema_version()),
             ViewKind::Rows => schemas.schema(view.row_set, record.schema_version()),
+            ViewKind::Stream(_) => None,
         };
         let schema = schema.ok_or_else(|| unreadable_row("its schema is not known here yet"))?;
         staging.push_record(&record, schema).map_err(unreadable_row)?;

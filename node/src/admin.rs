@@ -32,6 +32,8 @@ pub mod row_explainer;
 mod shard_counts;
 mod shard_status;
 mod sources;
+mod stream_builds;
+mod stream_loads;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
 pub mod tokens;
@@ -117,6 +119,7 @@ pub struct AdminHandler {
     pub position_collector: PositionCollector,
     pub sharing_limits: history_sharing::RequestLimits,
     pub flush_limit: flush_limit::FlushLimit,
+    pub load_checks: stream_loads::LoadChecks,
     pub running_builds: RunningBuilds,
 }
 
@@ -211,6 +214,7 @@ impl AdminHandler {
         if let Some(progress) = &registry.restore_progress {
             warnings.push(progress.describe());
         }
+        warnings.extend(self.warn_of_streams(&catalog));
         warnings.extend(
             catalog
                 .current_views()

@@ -5,5 +5,6 @@ pub mod erasure_recovery;
 pub mod placement_driver;
 pub mod region_activation;
 pub mod region_operations;
+pub mod stream_build;
 pub mod voter_manager;
 pub mod window_build;

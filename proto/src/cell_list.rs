@@ -4,7 +4,11 @@
 //! The buffer contains for each cell, in the order of the features' ids: the feature 2 | the length 4
 //! | the value. A null has the length `u32::MAX`.
 
-use crate::{id::FeatureId, row::CellValue};
+use crate::{
+    codec::{ByteReader, DecodeError},
+    id::FeatureId,
+    row::CellValue,
+};
 use bytes::{Bytes, BytesMut};
 
 const NULL: u32 = u32::MAX;
@@ -27,6 +31,23 @@ impl CellList {
         let has_null = cells.iter().any(|(_, value)| value.is_none());
         cells.has_null = has_null;
         cells
+    }
+
+    /// Like [`Self::from_checked_bytes`], but fails unless the bytes are exactly `count` cells.
+    pub fn decode(count: u16, bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = ByteReader::new(&bytes, "cells");
+        let mut has_null = false;
+        for _ in 0..count {
+            reader.u16()?;
+            let length = reader.u32()?;
+            if length == NULL {
+                has_null = true;
+            } else {
+                reader.take(length as usize)?;
+            }
+        }
+        reader.finish()?;
+        Ok(Self { count, has_null, bytes })
     }
 
     /// The encoded cells.

@@ -25,6 +25,8 @@ impl ClusterFormat {
     pub const REPRODUCIBLE_TRAINING: Self = Self(5);
     /// Adds erasure lists, entities with `part_of`, and changes of a TTL that can be undone.
     pub const ERASURE_LISTS: Self = Self(6);
+    /// Adds event streams. They are released together with erasure lists, and share their number.
+    pub const EVENT_STREAMS: Self = Self::ERASURE_LISTS;
 
     /// For `skip_serializing_if`: such metadata is stored without the field.
     pub fn is_unnamed(&self) -> bool {

@@ -109,13 +109,40 @@ pub enum InjectedBug {
     WritesIgnoreErasures,
     /// A primary merges the rows of other regions without asking the erasure list.
     LinksIgnoreErasures,
+    /// A follower leaves the events that are dated before a build to that build, even if they
+    /// arrive later.
+    CutByEventTime,
+    /// A build also adds up the events that the followers send to its generation.
+    BuildReadsPastCut,
+    /// A build reads the stream's table without flushing the history first.
+    BuildWithoutFlush,
+    /// A build writes no barriers, so a primary with old definitions can still append to its past.
+    BuildWithoutBarrier,
+    /// A follower delivers a chunk before it knows the definitions of the chunk's revision.
+    UnknownRevisionIgnored,
+    /// A write to a stream is acknowledged before the views have counted its events.
+    AcknowledgedBeforeCounted,
+    /// The events of a load count even where a newer load covers their time.
+    OverlappingLoadsAddUp,
+    /// A follower delivers live events even where a load covers their time.
+    LiveEventsIgnoreLoads,
+    /// A stream goes through no recovery after a data loss, so its views are not built again.
+    NoBuildAfterLoss,
+    /// After a data loss, a stream accepts Kafka records that its table already contains.
+    ArchivedOffsetsIgnored,
+    /// A build counts the events of erased keys.
+    BuildIgnoresErasures,
+    /// An erasure removes the whole events of a key, so a build changes the totals of other keys.
+    ErasureDeletesEvents,
+    /// A region archives only its own events, and no copies of those of other regions.
+    CopiesNotArchived,
 }
 
 /// The injected bugs, if any.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BugInjection {
     /// One bit for each [`InjectedBug`].
-    bugs: u64,
+    bugs: u128,
 }
 
 impl BugInjection {

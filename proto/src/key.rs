@@ -15,7 +15,7 @@ use crate::{
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
-const TAG_NUMBER: u8 = 1;
+pub(crate) const TAG_NUMBER: u8 = 1;
 const TAG_STRING: u8 = 2;
 const TAG_BYTES: u8 = 3;
 /// Begins a [`KeyDigest`], so that no key can be taken for one.
@@ -90,6 +90,23 @@ impl EntityKey {
     /// Adds a join key of type bytes.
     pub fn push_bytes(&mut self, bytes: &[u8]) -> Result<(), KeyError> {
         self.push_variable_length(TAG_BYTES, bytes)
+    }
+
+    /// Adds a join key of type `scalar` from the stored bytes of a cell.
+    pub fn push_stored(&mut self, scalar: ScalarType, bytes: &[u8]) -> Result<(), KeyError> {
+        let wrong_type = || KeyError::WrongType { expected: scalar.as_str(), given: "bytes" };
+        match scalar {
+            ScalarType::Bool => self.push_number(i64::from(bytes != [0])),
+            ScalarType::Int32 => self.push_number(
+                i32::from_le_bytes(*bytes.first_chunk().ok_or_else(wrong_type)?).into(),
+            ),
+            ScalarType::Int64 | ScalarType::Timestamp => {
+                self.push_number(i64::from_le_bytes(*bytes.first_chunk().ok_or_else(wrong_type)?))
+            }
+            ScalarType::String => self.push_variable_length(TAG_STRING, bytes),
+            ScalarType::Bytes => self.push_bytes(bytes),
+            ScalarType::Float32 | ScalarType::Float64 => Err(wrong_type()),
+        }
     }
 
     /// Adds a join key of type `scalar`.

@@ -34,6 +34,7 @@ pub mod shard;
 
 pub mod cell_list;
 pub mod erasure;
+pub mod event_stream;
 pub mod merge;
 pub mod row;
 pub mod schema;

@@ -14,14 +14,13 @@ pub mod expected_state;
 mod probing;
 mod writing;
 
-pub use probing::{ProbeOutcome, TokenReadOutcome};
-
 use crate::{client::HistoryClock, history::HistoryTime, random::Random};
 use anyhow::Result;
 use calls::RegionGateways;
 use counting::JobCounts;
 use expected_state::{ExpectedState, FEATURES};
 use parking_lot::Mutex;
+pub use probing::{ProbeOutcome, TokenReadOutcome};
 use proto::request::RequestId;
 use std::{
     future::Future,
@@ -56,6 +55,11 @@ const REQUEST_ID_OFFSET: Duration = Duration::from_secs(20);
 const ROWS_PER_READ: usize = 2_000;
 /// The maximum number of reported errors per region.
 const MAX_REPORTED_ERRORS: usize = 5;
+
+pub(crate) fn new_request_id(wall_micros: u64, random: &mut Random) -> Vec<u8> {
+    let millis = (wall_micros - REQUEST_ID_OFFSET.as_micros() as u64) / 1_000;
+    RequestId::from_parts(millis, random.next_u128()).as_bytes().to_vec()
+}
 
 /// The size of the workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -178,9 +182,7 @@ impl ConflictWorkload {
     }
 
     pub(crate) fn next_request_id(&self, random: &mut Random) -> Vec<u8> {
-        let offset = REQUEST_ID_OFFSET.as_micros() as u64;
-        let millis = (self.wall_micros() - offset) / 1_000;
-        RequestId::from_parts(millis, random.next_u128()).as_bytes().to_vec()
+        new_request_id(self.wall_micros(), random)
     }
 
     fn count_acknowledged_rows(&self, row_count: usize) {

@@ -62,6 +62,9 @@ struct RegionsArguments {
     /// Sends only the events of an aggregate view, with a backfill and this operation.
     #[arg(long)]
     events: Option<regions::EventOperation>,
+    /// Sends only the events of a stream, whose views are built again and again.
+    #[arg(long, conflicts_with = "events", num_args = 0..=1, default_missing_value = "builds")]
+    streams: Option<regions::StreamOperation>,
     /// Prints the fault schedule of each seed and runs nothing.
     #[arg(long)]
     show: bool,
@@ -216,6 +219,19 @@ enum LinkBugArgument {
     DeletionHidesByVersion,
     DeletedEventsAccepted,
     NoClockMargin,
+    CutByEventTime,
+    BuildReadsPastCut,
+    BuildWithoutFlush,
+    BuildWithoutBarrier,
+    UnknownRevisionIgnored,
+    AcknowledgedBeforeCounted,
+    OverlappingLoadsAddUp,
+    LiveEventsIgnoreLoads,
+    NoBuildAfterLoss,
+    ArchivedOffsetsIgnored,
+    BuildIgnoresErasures,
+    ErasureDeletesEvents,
+    CopiesNotArchived,
 }
 
 impl LinkBugArgument {
@@ -245,6 +261,19 @@ impl LinkBugArgument {
             Self::DeletionHidesByVersion => InjectedBug::DeletionHidesByVersion,
             Self::DeletedEventsAccepted => InjectedBug::DeletedEventsAccepted,
             Self::NoClockMargin => InjectedBug::NoClockMargin,
+            Self::CutByEventTime => InjectedBug::CutByEventTime,
+            Self::BuildReadsPastCut => InjectedBug::BuildReadsPastCut,
+            Self::BuildWithoutFlush => InjectedBug::BuildWithoutFlush,
+            Self::BuildWithoutBarrier => InjectedBug::BuildWithoutBarrier,
+            Self::UnknownRevisionIgnored => InjectedBug::UnknownRevisionIgnored,
+            Self::AcknowledgedBeforeCounted => InjectedBug::AcknowledgedBeforeCounted,
+            Self::OverlappingLoadsAddUp => InjectedBug::OverlappingLoadsAddUp,
+            Self::LiveEventsIgnoreLoads => InjectedBug::LiveEventsIgnoreLoads,
+            Self::NoBuildAfterLoss => InjectedBug::NoBuildAfterLoss,
+            Self::ArchivedOffsetsIgnored => InjectedBug::ArchivedOffsetsIgnored,
+            Self::BuildIgnoresErasures => InjectedBug::BuildIgnoresErasures,
+            Self::ErasureDeletesEvents => InjectedBug::ErasureDeletesEvents,
+            Self::CopiesNotArchived => InjectedBug::CopiesNotArchived,
         }
     }
 }
@@ -444,6 +473,7 @@ fn build_multi_region_scenario(
             .seconds
             .map_or(default_scenario.fault_duration, Duration::from_secs),
         event_operation: arguments.events,
+        stream_operation: arguments.streams,
         injected_bug: arguments.inject_bug.map(LinkBugArgument::injected_bug),
         ..default_scenario
     }

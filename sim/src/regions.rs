@@ -10,9 +10,7 @@ mod faults;
 mod operator;
 mod replacement;
 mod residency;
-
-pub use coverage::MultiRegionCoverage;
-pub use events::EventOperation;
+mod streams;
 
 use crate::{
     conflicts::{
@@ -32,8 +30,10 @@ use crate::{
     },
 };
 use changelog::Changelog;
+pub use coverage::MultiRegionCoverage;
+pub use events::EventOperation;
 use events::{EventFeed, EventFeedConfig, SimulatedTopics};
-use faults::DataLoss;
+use faults::{DataLoss, RegionLoss};
 use net::object_location::ObjectLocation;
 use operator::MultiRegionOperator;
 use peer::links::PlainLinkNetwork;
@@ -51,6 +51,8 @@ use std::{
     },
     time::Duration,
 };
+use streams::StreamClients;
+pub use streams::StreamOperation;
 use tokio::sync::watch;
 
 /// The number of nodes and of replicas per shard, by region. The first region continues when it
@@ -92,6 +94,8 @@ pub struct MultiRegionScenario {
     pub fault_duration: Duration,
     /// If set, only the aggregate view has clients, and it gets a backfill and this operation.
     pub event_operation: Option<EventOperation>,
+    /// If set, only an event stream has clients, and it goes through this operation.
+    pub stream_operation: Option<StreamOperation>,
     /// The injected bug, if any.
     pub injected_bug: Option<InjectedBug>,
 }
@@ -103,17 +107,21 @@ impl MultiRegionScenario {
             seed,
             fault_duration: Duration::from_secs(25),
             event_operation: None,
+            stream_operation: None,
             injected_bug: None,
         }
     }
 
     /// Generates the faults of this scenario without running it.
     pub fn schedule(&self) -> FaultSchedule {
-        let has_loss = self.event_operation == Some(EventOperation::DataLoss);
+        let has_loss = self.event_operation == Some(EventOperation::DataLoss)
+            || self.stream_operation == Some(StreamOperation::DataLoss);
         let loss = has_loss.then(|| DataLoss::from_seed(self.seed));
         let schedule = faults::generate(self.seed, &self.fault_period(), loss.as_ref());
         if self.event_operation == Some(EventOperation::Skew) {
             faults::with_fast_clocks(&schedule, &self.fault_period())
+        } else if self.stream_operation == Some(StreamOperation::RegionLoss) {
+            RegionLoss::from_seed(self.seed).add_to(&schedule)
         } else {
             schedule
         }
@@ -121,6 +129,22 @@ impl MultiRegionScenario {
 
     fn fault_period(&self) -> Range<Duration> {
         FORMATION_TIME..FORMATION_TIME + self.fault_duration
+    }
+
+    /// The object store of each region. The regions share one, unless a region is lost with its own.
+    fn create_history_stores(&self) -> [Option<ObjectLocation>; REGIONS.len()] {
+        let create = |index: usize| {
+            let seed = self.seed.wrapping_add(index as u64);
+            let store = SimulatedObjectStore::new(seed, self.fault_period());
+            ObjectLocation::in_store(Arc::new(store), "simulated:/")
+        };
+        if self.stream_operation == Some(StreamOperation::RegionLoss) {
+            return std::array::from_fn(|region| Some(create(region)));
+        }
+        let has_history =
+            self.stream_operation.is_some() || self.event_operation == Some(EventOperation::Fill);
+        let shared = has_history.then(|| create(0));
+        REGIONS.map(|_| shared.clone())
     }
 
     fn max_future(&self) -> Duration {
@@ -204,10 +228,7 @@ fn simulate(
     let changelog = Changelog::new();
     let events = EventFeed::new(scenario.event_feed_config());
     add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog);
-    let switches = Arc::<AtomicUsize>::default();
-    let workload = add_clients(scenario, &mut simulation, &changelog, &events, &switches);
-    let schedule = scenario.schedule();
-    let result = simulation.run(&schedule, |fault| match fault {
+    let on_fault = |fault: HostFault| match fault {
         HostFault::Crash(host) => drop(machines[host.0].crash()),
         HostFault::LoseStore(host) => {
             machines[host.0].crash();
@@ -215,7 +236,18 @@ fn simulate(
         }
         HostFault::SetClock(host, millis) => clocks[host.0].set_offset_micros(millis * 1_000),
         _ => {}
-    });
+    };
+    if scenario.stream_operation.is_some() {
+        let topics = SimulatedTopics::create(&changelog.topics);
+        let clients = StreamClients::new(scenario, topics, trace.clone());
+        let mut coverage = simulate_stream(scenario, simulation, &clients, on_fault)?;
+        coverage += MultiRegionCoverage::from_log(&node_log.lines());
+        return Ok(MultiRegionOutcome { hash: trace.hash(), coverage });
+    }
+    let switches = Arc::<AtomicUsize>::default();
+    let workload = add_clients(scenario, &mut simulation, &changelog, &events, &switches);
+    let schedule = scenario.schedule();
+    let result = simulation.run(&schedule, on_fault);
     // Dropping the simulation makes the nodes release their disks.
     drop(simulation);
     let lines = node_log.lines();
@@ -243,6 +275,22 @@ fn simulate(
     };
     coverage.add_to_trace(&workload, &trace);
     Ok(MultiRegionOutcome { hash: trace.hash(), coverage })
+}
+
+fn simulate_stream(
+    scenario: &MultiRegionScenario,
+    mut simulation: Simulation,
+    clients: &Rc<StreamClients>,
+    on_fault: impl FnMut(HostFault),
+) -> Result<MultiRegionCoverage, MultiRegionError> {
+    simulation.add_client("clients", Rc::clone(clients).run());
+    let schedule = scenario.schedule();
+    let result = simulation.run(&schedule, on_fault);
+    let violations = clients.violation().into_iter().collect();
+    match MultiRegionError::from_run(scenario.seed, result.err(), violations, schedule) {
+        Some(failure) => Err(failure),
+        None => Ok(clients.coverage()),
+    }
 }
 
 /// Finds a link that reported a gap or needed a snapshot. The streams come from the logs of other
@@ -293,10 +341,7 @@ fn add_nodes(
     if scenario.event_operation == Some(EventOperation::Skew) {
         cluster_config.cluster.max_offset.0 = faults::MAX_CLOCK_SKEW;
     }
-    let history_store = (scenario.event_operation == Some(EventOperation::Fill)).then(|| {
-        let store = SimulatedObjectStore::new(scenario.seed, scenario.fault_period());
-        ObjectLocation::in_store(Arc::new(store), "simulated:/")
-    });
+    let history_stores = scenario.create_history_stores();
     for (index, machine) in machines.iter().enumerate() {
         let host = node_name(index);
         let storage = Arc::new(machine.clone());
@@ -304,7 +349,7 @@ fn add_nodes(
         node_components.network = inspector.network(&host);
         node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
         node_components.topics = Arc::new(changelog.topics.clone());
-        node_components.history_store.clone_from(&history_store);
+        node_components.history_store.clone_from(&history_stores[region_of_host(Host(index))]);
         node_components.injected_bug =
             scenario.injected_bug.map_or(BugInjection::NONE, BugInjection::with);
         let machine = machine.clone();

@@ -6,3 +6,4 @@ mod histories;
 mod programs;
 mod region;
 mod regions;
+mod streams;

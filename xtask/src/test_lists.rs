@@ -171,6 +171,7 @@ const LONG_TESTS: TestList = &[
             "no_seed_violates",
         ],
     ),
+    ("sim::simulations", "streams", &["equal_seeds", "every_injected_bug", "no_seed_violates"]),
     ("store::engine", "crashes", &["disk_error_at_any_operation"]),
 ];
 

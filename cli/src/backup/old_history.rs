@@ -208,7 +208,8 @@ impl OldHistory {
             let place = own.first().map(|folder| format!(" in {}", folder.url)).unwrap_or_default();
             found.warnings.push(format!(
                 "the old cluster has no history{place}, so erasures that were made after the backup are NOT restored; repeat them. \
-                 Training sets begin at the restore, and for an aggregate view one window later. If the history \
+                 Training sets begin at the restore, and for an aggregate view one window later. The views \
+                 of a stream cannot be built again until you load its events. If the history \
                  is now in another place, restore into a new cluster with --moved-history"
             ));
         } else {
@@ -355,7 +356,11 @@ impl OldHistory {
             return false;
         }
         let mut earlier = self.earlier.clone();
-        for view in registry.views.values().filter(|view| view.history().is_some()) {
+        for view in registry
+            .views
+            .values()
+            .filter(|view| view.history().is_some() && view.stream_id().is_none())
+        {
             let record = self.views.get(&view.id);
             let last = record.map_or(view, |record| &record.view);
             let began_millis = earlier.backup_began_millis;

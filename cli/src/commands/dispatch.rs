@@ -100,7 +100,7 @@ pub enum Command {
     /// Choose the features with --service or --features, and the entities with --rows. To rank
     /// items for a customer, pass the customer with --shared and the items with --rows.
     Get(GetArguments),
-    /// Write rows or events to a view, from JSON lines.
+    /// Write rows to a view or events to a stream, from JSON lines.
     ///
     /// A row may contain only some of the view's features, and the other features keep their
     /// values. The command prints a consistency token, which you can pass to `atoll get
@@ -116,19 +116,23 @@ pub enum Command {
     /// receipt with each region's deadlines for removing the data from disks, Kafka topics and the
     /// history. Use --status to check the progress.
     Erase(EraseArguments),
-    /// Load Parquet, CSV or JSON lines files into a view.
+    /// Load Parquet, CSV or JSON lines files into a view or a stream.
     ///
     /// By default, the rows are merged into the view, and you can resume an interrupted load by
     /// running the same command again. Use --replace to replace all of the view's rows at once, or
     /// --backfill to add past values for training only. For an aggregate view, the command loads
     /// past events.
-    Load(LoadArguments),
+    ///
+    /// With --stream, the events replace a period of the stream, and the command returns when
+    /// lookups include them. You can repeat or correct such a load at any time, and no event counts
+    /// twice. Every row must be a valid event, and an interrupted load starts over.
+    Load(Box<LoadArguments>),
     /// Monitor, pause and replay ingestion from Kafka.
     ///
     /// These commands act on sources. A source is a Kafka topic that Atoll reads to keep views up
     /// to date.
     Ingest(IngestArguments),
-    /// Inspect a view's rows, or restore earlier rows
+    /// Inspect a view's rows and builds, or restore earlier rows
     View(ViewArguments),
     /// Check or flush the history (the offline store).
     ///
@@ -243,7 +247,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Write(arguments) => super::write::run(&context()?, arguments).await,
         Command::Delete(arguments) => super::delete::run(&context()?, arguments).await,
         Command::Erase(arguments) => super::erase::run(&context()?, arguments).await,
-        Command::Load(arguments) => super::load::run(&context()?, arguments).await,
+        Command::Load(arguments) => super::load::run(&context()?, *arguments).await,
         Command::Ingest(arguments) => super::ingest::run(&context()?, arguments).await,
         Command::View(arguments) => super::view::run(&context()?, arguments).await,
         Command::History(arguments) => super::history::run(&context()?, arguments).await,
@@ -294,7 +298,7 @@ impl Command {
             Self::Node(arguments) => return arguments.access.token.as_deref(),
             Self::Region(arguments) => return arguments.access.token.as_deref(),
             Self::Ingest(arguments) => return arguments.access.token.as_deref(),
-            Self::View(arguments) => &arguments.named_view().access,
+            Self::View(arguments) => arguments.access(),
             Self::History(arguments) => return arguments.access.token.as_deref(),
             Self::Write(arguments) => &arguments.access,
             Self::Delete(arguments) => &arguments.access,

@@ -11,14 +11,14 @@ use super::{
 use crate::output::format_table;
 use anyhow::bail;
 use clap::Args;
-use client::{definition::LoadDefinitionError, key_column::KeyColumnBuilder, key_file};
 use client::{
-    definition::{self, ClientJoinKey},
-    duration, request_id,
+    definition::{self, ClientJoinKey, LoadDefinitionError},
+    duration,
+    key_column::KeyColumnBuilder,
+    key_file, request_id,
     value_text::format_micros,
 };
-use proto::request::RequestId;
-use proto::{limits::KEYS_PER_ERASURE, plural::counted, reason::ErrorReason};
+use proto::{limits::KEYS_PER_ERASURE, plural::counted, reason::ErrorReason, request::RequestId};
 use serde::Serialize;
 use std::{
     path::{Path, PathBuf},
@@ -182,6 +182,13 @@ fn format_receipt(receipt: &EraseResponse) -> String {
         "removed from history by",
     ];
     let mut notes = describe_not_erased(&receipt.entities_not_erased);
+    if !receipt.views_awaiting_build.is_empty() {
+        notes += &format!(
+            "awaiting a build: {} may serve erased values until the next build, which Atoll runs \
+             within `store.erase_within`\n",
+            receipt.views_awaiting_build.join(", ")
+        );
+    }
     if !receipt.is_archived {
         notes.push_str(
             "not archived: this erasure is not in the history yet, so restoring an older backup \
@@ -205,6 +212,7 @@ struct ReceiptJson {
     revision: u64,
     views: u32,
     entities_not_erased: Vec<String>,
+    views_awaiting_build: Vec<String>,
     keys: u64,
     complete: bool,
     archived: bool,
@@ -235,6 +243,7 @@ fn to_json(receipt: &EraseResponse) -> ReceiptJson {
         keys: receipt.keys,
         archived: receipt.is_archived,
         entities_not_erased: receipt.entities_not_erased.clone(),
+        views_awaiting_build: receipt.views_awaiting_build.clone(),
         complete: unconfirmed(receipt).next().is_none(),
         regions: receipt.regions.iter().map(region).collect(),
     }
@@ -260,6 +269,7 @@ mod tests {
             keys: 1,
             is_archived: true,
             entities_not_erased: Vec::new(),
+            views_awaiting_build: Vec::new(),
             regions: vec![eu, us],
         };
         assert_eq!(unconfirmed(&receipt).collect::<Vec<_>>(), ["us"]);

@@ -134,9 +134,10 @@ fn format_row(cell: &ExplainedCell) -> [String; 6] {
     [
         feature,
         cell.value.clone(),
-        format_micros(version.event_time_us),
-        format_write_time(&version),
-        version.origin.clone(),
+        // A feature that is not built has no version.
+        cell.version.as_ref().map_or_else(String::new, |known| format_micros(known.event_time_us)),
+        cell.version.as_ref().map_or_else(String::new, format_write_time),
+        version.origin,
         cell.status.clone(),
     ]
 }

@@ -29,10 +29,19 @@ const GROUPS: [CommandGroup; 4] = [
                     "atoll get --project shop --features customer_activity:* --rows customer_id=17850",
                 ],
             ),
-            ("write", &["atoll write --project shop --view customer_activity --file rows.jsonl"]),
+            (
+                "write",
+                &[
+                    "atoll write --project shop --view customer_activity --file rows.jsonl",
+                    "atoll write --project shop --stream orders --file events.jsonl",
+                ],
+            ),
             (
                 "load",
-                &["atoll load --project shop --view customer_activity --file activity.parquet"],
+                &[
+                    "atoll load --project shop --view customer_activity --file activity.parquet",
+                    "atoll load --project shop --stream orders --file november.parquet --event-time ts --period 2026-11-01/2026-12-01",
+                ],
             ),
             (
                 "ingest",
@@ -49,6 +58,7 @@ const GROUPS: [CommandGroup; 4] = [
                 &[
                     "atoll view stats item_sales --project shop",
                     "atoll view sample item_sales --project shop --rows 3",
+                    "atoll view builds orders --project shop --wait",
                     "atoll view undo item_sales --project shop",
                     "atoll view restore item_sales --project shop --as-of 2026-12-01T02:00:00Z",
                     "atoll view cancel item_sales --project shop",

@@ -167,7 +167,8 @@ fn format_sources(sources: &[SourceStatus]) -> String {
             text.push_str(&format!(
                 "\nThe superseded rows of {} were ignored because the view already had a newer \
                  event or a deletion. If the last record for a key should always win, as with \
-                 the output of a Top-N query, remove from.event_time from the view.",
+                 the output of a Top-N query, remove from.event_time from the view. In a stream, \
+                 a record is superseded if it was read before, or if a load covers its time.",
                 source.name
             ));
         }

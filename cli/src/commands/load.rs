@@ -1,4 +1,6 @@
-//! `atoll load`: loads a file of rows into a view.
+//! `atoll load`: loads a file of rows into a view, or a file of events into a stream.
+
+mod stream;
 
 use super::{
     arguments::AccessArguments,
@@ -7,10 +9,10 @@ use super::{
 };
 use anstream::eprintln;
 use anyhow::{Context as _, bail};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use client::{
     calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
-    definition::{self, ClientFeature},
+    definition::{self, ClientFeature, ClientView},
     duration,
     load::{
         column_binding::{ColumnBinding, ColumnMapping, PartitionColumn},
@@ -40,7 +42,8 @@ use std::{
 use wire::{
     packed::Backfill,
     v1::{
-        BackfillEventsRequest, CompleteReplacementResponse, GetClusterRequest, ListRegionsRequest,
+        BackfillEventsRequest, CompleteReplacementResponse, EventPeriod, GetClusterRequest,
+        ListRegionsRequest,
     },
 };
 
@@ -57,14 +60,30 @@ const DATES_ADVICE: &str = "A training example from the morning would then see t
 
 /// The arguments of `atoll load`.
 #[derive(Debug, Clone, Args)]
+#[command(group = ArgGroup::new("replacing").multiple(true).args(["replace", "stream"]))]
 pub struct LoadArguments {
-    /// Project that contains the view
+    /// Project that contains the view or the stream
     #[arg(long)]
     pub project: String,
 
     /// Name of the view. Use VIEW@VERSION to choose a version
-    #[arg(long)]
-    pub view: String,
+    #[arg(long, required_unless_present = "stream")]
+    pub view: Option<String>,
+
+    /// Name of a stream. The events in the file replace all of the stream's events in their period.
+    /// If the load fails, the stream is unchanged
+    #[arg(long, conflicts_with_all = ["view", "rejects", "state"])]
+    pub stream: Option<String>,
+
+    /// Period of the stream to replace, such as 2026-11-01/2026-12-01, which includes FROM but not
+    /// TO. Defaults to the time from the file's first event through its last one, in which case the
+    /// load may replace only an earlier load of the same period
+    #[arg(long, value_name = "FROM/TO", conflicts_with = "view", value_parser = stream::parse_period)]
+    pub period: Option<EventPeriod>,
+
+    /// Return as soon as the stream contains the events, without waiting until lookups include them
+    #[arg(long, conflicts_with = "view")]
+    pub no_wait: bool,
 
     /// File or folder to load, in the format .parquet, .csv (with a header) or .jsonl. Give a local
     /// path, or an s3://, az://, gs:// (untested) or file:// URL. Credentials come from the
@@ -88,16 +107,16 @@ pub struct LoadArguments {
     #[arg(long, conflicts_with = "backfill")]
     pub replace: bool,
 
-    /// Let --replace accept a file that is empty, or that contains fewer than half as many rows as
-    /// the view
-    #[arg(long, requires = "replace")]
+    /// Let --replace or --stream accept a file that is empty, or that contains fewer than half as
+    /// many rows as it replaces
+    #[arg(long, requires = "replacing")]
     pub allow_smaller: bool,
 
-    /// How long --replace waits for all regions to receive the new rows
-    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "replace", value_parser = duration::parse)]
+    /// How long --replace and --stream wait for all regions to receive the new rows
+    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "replacing", value_parser = duration::parse)]
     pub wait: Duration,
 
-    /// The replacement that gets the rows instead of the view.
+    /// The replacement or the load that gets the rows instead of the view or the stream.
     #[arg(skip)]
     pub target: Option<String>,
 
@@ -116,7 +135,8 @@ pub struct LoadArguments {
     pub known_time: Option<String>,
 
     /// Typical delay between an event and its availability to lookups, such as 5s for a stream or
-    /// 26h for a nightly job. Applies to --backfill and to the past events of an aggregate view
+    /// 26h for a nightly job. Applies to --stream, to --backfill, and to the past events of an
+    /// aggregate view
     #[arg(long, value_name = "DURATION", group = "known", conflicts_with = "replace", value_parser = duration::parse)]
     pub known_after: Option<Duration>,
 
@@ -148,6 +168,13 @@ pub struct LoadArguments {
     pub access: AccessArguments,
 }
 
+impl LoadArguments {
+    /// The name of the view or the stream.
+    fn name(&self) -> &str {
+        self.view.as_deref().or(self.stream.as_deref()).expect("the parser requires one of them")
+    }
+}
+
 fn parse_batch_rows(text: &str) -> anyhow::Result<usize> {
     parse_up_to(text, ROWS_PER_WRITE)
 }
@@ -170,10 +197,16 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
         let message = "--rejects and --state apply to a single file; leave them out for a folder";
         return Err(UsageError(message.to_owned()).into());
     }
+    let schema =
+        definition::load_write_schema(&context.gateways, &arguments.project, arguments.name())
+            .await?;
+    if schema.view.is_stream || arguments.stream.is_some() {
+        return stream::run(context, arguments, &schema.view, &files).await;
+    }
     if arguments.replace {
         return replace(context, arguments, &files).await;
     }
-    let event_load = begin_event_load(context, &mut arguments, &files).await?;
+    let event_load = begin_event_load(context, &mut arguments, &schema.view, &files).await?;
     let load = load_all(context, arguments.clone(), &files).await?;
     print_summary(context, &load, None)?;
     if load.summary.interrupted {
@@ -197,12 +230,12 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
 async fn begin_event_load(
     context: &CommandContext,
     arguments: &mut LoadArguments,
+    definition: &ClientView,
     files: &[InputFile],
 ) -> anyhow::Result<Option<BackfillEventsRequest>> {
     let project = arguments.project.clone();
-    let view = arguments.view.clone();
-    let schema = definition::load_view_schema(&context.gateways, &project, &view).await?;
-    let Some(events) = schema.view.events else {
+    let view = arguments.name().to_owned();
+    let Some(events) = &definition.events else {
         if arguments.known_after.is_some() && !arguments.backfill {
             let message = format!(
                 "view {view} stores rows, so --known-after needs --backfill; leave it out to load current rows"
@@ -217,14 +250,50 @@ async fn begin_event_load(
         );
         return Err(UsageError(message).into());
     }
+    // A view has only one event load, so a mistake in the options must not begin it.
+    let CheckedEvents { fingerprint, period } =
+        check_events(context, arguments, definition, files).await?;
+    let oldest = period.map_or(i64::MAX, |period| period.start_us);
+    if let Some(since) = &events.since
+        && since.parse::<jiff::Timestamp>()?.as_microsecond() <= oldest
+    {
+        bail!(
+            "the files have no event before the view's `events.since`, {since}; check them and \
+             --event-time"
+        );
+    }
+    let known_after_us = arguments.known_after.map(|delay| delay.as_micros() as u64);
+    let request =
+        BackfillEventsRequest { project, view, fingerprint, sent_with: None, known_after_us };
+    let incarnations =
+        context.gateways.backfill_events(request.clone(), CHANGE_DEADLINE).await?.incarnations;
+    arguments.past_events = Some(EventFile { fingerprint, incarnations, index: 0 });
+    Ok(Some(BackfillEventsRequest { sent_with: Some(incarnations), ..request }))
+}
+
+/// Files in which every row is an event.
+struct CheckedEvents {
+    fingerprint: u32,
+    /// From the first event through the last one. `None` if there are no events.
+    period: Option<EventPeriod>,
+}
+
+/// Reads all files without sending anything, and fails unless they contain complete events.
+async fn check_events(
+    context: &CommandContext,
+    arguments: &LoadArguments,
+    definition: &ClientView,
+    files: &[InputFile],
+) -> anyhow::Result<CheckedEvents> {
     let mut descriptions = Vec::new();
     let mut oldest = i64::MAX;
+    let mut newest: Option<i64> = None;
     // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
-    let mut unseen_fields: Vec<_> = events.fields.iter().map(|field| field.name.clone()).collect();
+    let mut unseen_fields: Vec<_> =
+        definition.written_columns().iter().map(|field| field.name.clone()).collect();
     let mut is_all_at_midnight = true;
     for file in files {
         let local_file = file.fetch().await?;
-        // A view has only one event load, so a mistake in the options must not begin it.
         let options = build_load_options(
             context,
             LoadArguments { file: local_file.path.clone(), ..arguments.clone() },
@@ -241,33 +310,25 @@ async fn begin_event_load(
         }
         is_all_at_midnight &= summary.is_all_at_midnight;
         oldest = oldest.min(summary.oldest_micros.unwrap_or(oldest));
+        newest = newest.max(summary.newest_micros);
         unseen_fields.retain(|field| summary.unseen_fields.contains(field));
         descriptions.push(format!("{} {}", options.identity.fingerprint, options.identity.options));
     }
-    if let Some(since) = events.since
-        && since.parse::<jiff::Timestamp>()?.as_microsecond() <= oldest
-    {
-        bail!(
-            "the files have no event before the view's `events.since`, {since}; check them and --event-time"
-        );
-    }
+    let fingerprint = state::combine_fingerprints(&descriptions);
+    let Some(newest) = newest else {
+        return Ok(CheckedEvents { fingerprint, period: None });
+    };
     if !unseen_fields.is_empty() {
         return Err(LoadError::MissingEventFields { fields: unseen_fields.join(", ") }.into());
     }
-    let fingerprint = state::combine_fingerprints(&descriptions);
     if is_all_at_midnight && arguments.known_after.is_none() {
         let note = format!(
             "all events have the same time of day, so their times may be only dates. {DATES_ADVICE}"
         );
         context.output.print_note(&note);
     }
-    let known_after_us = arguments.known_after.map(|delay| delay.as_micros() as u64);
-    let request =
-        BackfillEventsRequest { project, view, fingerprint, sent_with: None, known_after_us };
-    let incarnations =
-        context.gateways.backfill_events(request.clone(), CHANGE_DEADLINE).await?.incarnations;
-    arguments.past_events = Some(EventFile { fingerprint, incarnations, index: 0 });
-    Ok(Some(BackfillEventsRequest { sent_with: Some(incarnations), ..request }))
+    let period = EventPeriod { start_us: oldest, end_us: newest.saturating_add(1) };
+    Ok(CheckedEvents { fingerprint, period: Some(period) })
 }
 
 /// Makes the files the whole view, or changes nothing.
@@ -277,13 +338,13 @@ async fn replace(
     files: &[InputFile],
 ) -> anyhow::Result<()> {
     let replacement =
-        Replacement::begin(&context.gateways, &arguments.project, &arguments.view).await?;
+        Replacement::begin(&context.gateways, &arguments.project, arguments.name()).await?;
     let job = async {
         let target = Some(replacement.target.clone());
         let load =
             load_all(context, LoadArguments { target, restart: true, ..arguments.clone() }, files)
                 .await
-                .with_context(|| format!("view {} was not replaced", arguments.view))?;
+                .with_context(|| format!("view {} was not replaced", arguments.name()))?;
         load.remove_progress()?;
         let LoadSummary { interrupted, counts, absent_features, unseen_features, .. } =
             &load.summary;
@@ -315,7 +376,7 @@ async fn replace(
             },
         };
         print_summary(context, &load, None)?;
-        bail!("view {} was not replaced: {problem}", arguments.view)
+        bail!("view {} was not replaced: {problem}", arguments.name())
     };
     let result = replacement.keep_alive(job).await;
     if result.is_err() {
@@ -365,7 +426,7 @@ async fn load_all(
         }
     }
     let project = &arguments.project;
-    let view = &arguments.view;
+    let view = arguments.name();
     let count = load.summary.counts.expired;
     load.expired = definition::describe_expired_rows(&context.gateways, project, view, count).await;
     Ok(load)
@@ -423,9 +484,9 @@ async fn build_load_options(
     let fingerprint = state::fingerprint(&arguments.file);
     let (file_bytes, fingerprint) =
         fingerprint.with_context(|| format!("cannot read {}", arguments.file.display()))?;
+    let name = arguments.name().to_owned();
     let mut schema =
-        definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
-            .await?;
+        definition::load_write_schema(&context.gateways, &arguments.project, &name).await?;
     if let Some(column) = arguments.known_time {
         // It is read and sent like a feature.
         let ty = FeatureType::Scalar(ScalarType::Timestamp);
@@ -448,7 +509,7 @@ async fn build_load_options(
         binding.has_other_regions = listed.regions.len() > 1;
     }
     let sidecar = |ending: &str| append_extension(&local_file.sidecar_path, ending);
-    let view = arguments.target.unwrap_or(arguments.view);
+    let view = arguments.target.unwrap_or(name);
     Ok(LoadOptions {
         binding,
         rejects_path: arguments.rejects.unwrap_or_else(|| sidecar("rejects.jsonl")),

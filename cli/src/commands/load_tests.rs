@@ -29,7 +29,7 @@ async fn load(gateway: &TestGateway, folder: &Path) -> anyhow::Result<()> {
         token: None,
         output: Output::new(OutputFormat::Json, true),
     };
-    run(&context, arguments).await
+    run(&context, *arguments).await
 }
 
 fn list_files(folder: &Path) -> Vec<String> {

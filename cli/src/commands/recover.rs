@@ -12,11 +12,12 @@ use proto::plural::counted;
 use serde_json::{Value as Json, json};
 use wire::v1::{RecoverRequest, RecoverResponse, RecoveredGroup, RecoveredShard};
 
-const WHAT_TO_REPEAT: &str = "Recovery can lose deletions, like any other write. Aggregate views would then count the \
+const WHAT_TO_REPEAT: &str = "Recovery can lose deletions, like any other write. Views with `events` would then count the \
      deleted events again, because their Kafka sources are read again from the start. Erasures \
      are restored from the history within seconds, if the region keeps a history.\nRun `atoll \
      ingest pause` for those sources first, and repeat the deletions before you resume them. \
-     Afterwards, repeat the `atoll load` of each aggregate view.";
+     Afterwards, repeat the `atoll load` of each such view. The views of a stream are built again \
+     automatically, which `atoll view builds` shows.";
 
 /// The arguments of `atoll recover`.
 #[derive(Debug, Args)]

@@ -16,6 +16,7 @@ use client::{
     value_text,
 };
 use gateway::registry::json;
+use proto::plural::counted;
 use wire::v1::{
     GetRequest, HistoryRequest, ListRequest, ManageProjectRequest, RegistryObject, RollbackRequest,
     SearchRequest, SearchResponse,
@@ -125,6 +126,8 @@ pub enum ObjectKind {
     Entity,
     /// A Kafka topic that feeds views.
     Source,
+    /// An event stream.
+    Stream,
     /// A feature view.
     View,
     /// A feature service.
@@ -137,6 +140,7 @@ impl ObjectKind {
             Self::Project => "project",
             Self::Entity => "entity",
             Self::Source => "source",
+            Self::Stream => "stream",
             Self::View => "view",
             Self::Service => "service",
         }
@@ -199,6 +203,7 @@ async fn list(
     object: Option<ObjectKind>,
 ) -> anyhow::Result<()> {
     let request = ListRequest {
+        include_streams: true,
         project: project.unwrap_or_default(),
         object: object.map_or("", ObjectKind::as_str).to_owned(),
         at_revision: None,
@@ -283,6 +288,19 @@ fn format_object(object: &RegistryObject) -> String {
     }
     if !object.columns.is_empty() {
         heading += &format!("\n# columns: {}", object.columns.join(", "));
+    }
+    if !object.views.is_empty() {
+        heading += &format!("\n# views: {}", object.views.join(", "));
+    }
+    for load in &object.loads {
+        heading += &format!(
+            "\n# load at revision {}: {} from {} to {}, {}",
+            load.revision,
+            counted(load.events, "event"),
+            value_text::format_micros(load.start_us),
+            value_text::format_micros(load.end_us),
+            load.state
+        );
     }
     let definition = registry_export::json_to_yaml(&object.definition)
         .unwrap_or_else(|| object.definition.clone());

@@ -18,6 +18,8 @@ struct ProjectDefinitions {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sources: Vec<Json>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    streams: Vec<Json>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     views: Vec<Json>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     services: Vec<Json>,
@@ -43,7 +45,12 @@ pub async fn run(
     };
     let mut documents = Vec::new();
     for project in projects {
-        let request = ListRequest { project: project.clone(), object: String::new(), at_revision };
+        let request = ListRequest {
+            project: project.clone(),
+            object: String::new(),
+            at_revision,
+            include_streams: true,
+        };
         let response = context.gateways.list(request, COMMAND_DEADLINE).await?;
         documents.extend(collect_definitions(&project, &response.objects)?);
     }
@@ -75,16 +82,24 @@ fn collect_definitions(
     let kinds = [
         parse_definitions("entity")?,
         parse_definitions("source")?,
+        parse_definitions("stream")?,
         parse_definitions("view")?,
         parse_definitions("service")?,
     ];
     let most_objects = kinds.iter().map(Vec::len).max().unwrap_or_default();
     let document = |index: usize| {
-        let [entities, sources, views, services] = kinds.each_ref().map(|definitions| {
+        let [entities, sources, streams, views, services] = kinds.each_ref().map(|definitions| {
             let mut parts = definitions.chunks(OBJECTS_PER_FILE);
             parts.nth(index).unwrap_or_default().to_vec()
         });
-        ProjectDefinitions { project: project.to_owned(), entities, sources, views, services }
+        ProjectDefinitions {
+            project: project.to_owned(),
+            entities,
+            sources,
+            streams,
+            views,
+            services,
+        }
     };
     let count = most_objects.div_ceil(OBJECTS_PER_FILE).max(1);
     Ok((0..count).map(document).collect())

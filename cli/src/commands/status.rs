@@ -1,6 +1,6 @@
 //! `atoll status`: shows nodes, Raft groups, replicas and warnings.
 
-use super::{arguments::AccessArguments, context::CommandContext};
+use super::{arguments::AccessArguments, context::CommandContext, view::builds};
 use crate::output::format_table;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, duration};
@@ -8,8 +8,8 @@ use gateway::cluster::json;
 use proto::plural::counted;
 use std::time::Duration;
 use wire::v1::{
-    GroupStatus, ListWorkersRequest, ListWorkersResponse, NodeStatus, ReplicaMove, StatusRequest,
-    StatusResponse, ViewFreshness, WorkerStatus,
+    GroupStatus, ListBuildsRequest, ListWorkersRequest, ListWorkersResponse, NodeStatus,
+    ReplicaMove, StatusRequest, StatusResponse, ViewFreshness, WorkerStatus,
 };
 
 /// The arguments of `atoll status`.
@@ -30,8 +30,13 @@ pub async fn run(context: &CommandContext, arguments: &StatusArguments) -> anyho
         return Ok(context.output.print_response(&response, format_workers)?);
     }
     let status = context.gateways.status(StatusRequest {}, COMMAND_DEADLINE).await?;
+    let running_builds = if context.output.is_json() {
+        None
+    } else {
+        builds::describe_running(context, ListBuildsRequest::default()).await
+    };
     context.output.print_result(
-        || format_status(&status),
+        || format_status(&status, running_builds),
         || json::ClusterStatusJson::from_response(&status),
     )?;
     Ok(())
@@ -60,7 +65,7 @@ fn format_workers(response: &ListWorkersResponse) -> String {
     std::iter::once(table).chain(warnings).collect::<Vec<_>>().join("\n")
 }
 
-fn format_status(status: &StatusResponse) -> String {
+fn format_status(status: &StatusResponse, running_builds: Option<String>) -> String {
     let mut parts = vec![
         format!(
             "cluster {} ({}), region {}, revisions {} global, {} regional",
@@ -105,6 +110,7 @@ fn format_status(status: &StatusResponse) -> String {
             status.freshness.iter().map(freshness_row),
         ));
     }
+    parts.extend(running_builds);
     if !status.moves.is_empty() {
         parts.push(format_moves(&status.moves));
     }
@@ -228,7 +234,7 @@ mod tests {
             warnings: vec!["region eu has 2 voters".to_owned()],
             ..Default::default()
         };
-        let text = format_status(&status);
+        let text = format_status(&status, None);
         assert!(text.contains("64 shards: 0 without a primary, 3 under-replicated"), "{text}");
         assert!(text.contains("1.5 GiB"), "{text}");
         assert!(text.ends_with("! region eu has 2 voters"), "{text}");

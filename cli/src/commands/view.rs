@@ -1,15 +1,19 @@
 //! `atoll view`: describes the rows of a view, restores them, and undoes or cancels their replacement.
 
+pub(super) mod builds;
 mod restore;
 
 use super::{arguments::AccessArguments, context::CommandContext, status::format_bytes};
 use crate::output::format_table;
 use clap::{Args, Subcommand};
-use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
+use client::{
+    calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
+    definition,
+};
 use proto::{conversion::value_text::format_micros, plural::counted};
 use wire::v1::{
-    CancelReplacementRequest, FeatureStats, PurgeViewRequest, UndoReplacementRequest,
-    ViewStatsRequest, ViewStatsResponse,
+    CancelReplacementRequest, FeatureStats, ListBuildsRequest, PurgeViewRequest,
+    UndoReplacementRequest, ViewStatsRequest, ViewStatsResponse,
 };
 
 /// The arguments of `atoll view`.
@@ -33,10 +37,19 @@ pub enum ViewCommand {
         #[arg(long, default_value_t = 10)]
         rows: u32,
     },
-    /// Bring back the rows from before the view's last replacement.
+    /// Show which views of streams are being built, and from when their totals are complete.
+    ///
+    /// Atoll builds a view from its stream's history when you add or change the view, and after
+    /// each load. Lookups return the previous totals until the build is done.
+    Builds(builds::BuildsArguments),
+    /// Undo a view's last replacement or correction, or a stream's last load.
     ///
     /// `atoll load --replace` and `atoll view restore` replace all of a view's rows. Atoll keeps
     /// the previous rows for one day, so you can undo a replacement only during that day.
+    ///
+    /// For a view of a stream, the command restores the definitions that the features had before
+    /// their last correction. With the name of a stream, it takes back the stream's last load, which
+    /// is also possible for one day.
     Undo(NamedView),
     /// Cancel an unfinished replacement of a view's rows, without affecting lookups
     Cancel(NamedView),
@@ -63,14 +76,16 @@ pub struct NamedView {
 }
 
 impl ViewArguments {
-    pub const fn named_view(&self) -> &NamedView {
-        let (ViewCommand::Stats(named)
-        | ViewCommand::Sample { named, .. }
-        | ViewCommand::Undo(named)
-        | ViewCommand::Restore(restore::RestoreViewArguments { named, .. })
-        | ViewCommand::Purge(named)
-        | ViewCommand::Cancel(named)) = &self.command;
-        named
+    pub const fn access(&self) -> &AccessArguments {
+        match &self.command {
+            ViewCommand::Builds(arguments) => &arguments.access,
+            ViewCommand::Stats(named)
+            | ViewCommand::Sample { named, .. }
+            | ViewCommand::Undo(named)
+            | ViewCommand::Restore(restore::RestoreViewArguments { named, .. })
+            | ViewCommand::Purge(named)
+            | ViewCommand::Cancel(named) => &named.access,
+        }
     }
 }
 
@@ -89,11 +104,8 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
                 lines.iter().map(|line| serde_json::from_str(line)).collect::<Result<_, _>>()?;
             return Ok(context.output.print_records(|| lines.join("\n"), records)?);
         }
-        ViewCommand::Undo(NamedView { view, project, .. }) => {
-            let text = format!("view {view} is back to the rows from before its last replacement");
-            let request = UndoReplacementRequest { project, view, ..Default::default() };
-            (context.gateways.undo_replacement(request, CHANGE_DEADLINE).await?, text)
-        }
+        ViewCommand::Builds(arguments) => return builds::run(context, arguments).await,
+        ViewCommand::Undo(named) => return undo(context, named).await,
         ViewCommand::Restore(arguments) => return restore::run(context, &arguments).await,
         ViewCommand::Purge(NamedView { view, project, .. }) => {
             let text = format!(
@@ -115,6 +127,40 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
         }
     };
     Ok(context.output.print_response(&response, |_| text.clone())?)
+}
+
+async fn undo(context: &CommandContext, named: NamedView) -> anyhow::Result<()> {
+    let NamedView { view: name, project, .. } = named;
+    let view = definition::load_view_or_stream(&context.gateways, &project, &name).await?.view;
+    let request = UndoReplacementRequest {
+        project: project.clone(),
+        view: name.clone(),
+        ..Default::default()
+    };
+    let response = context.gateways.undo_replacement(request, CHANGE_DEADLINE).await?;
+    let text = if view.is_stream {
+        format!(
+            "the last load of stream {name} is undone, so the events that it replaced count again"
+        )
+    } else if view.stream.is_some() {
+        format!(
+            "the last correction of view {name} is undone; change your definition files too, or the \
+             next `atoll apply` repeats the correction"
+        )
+    } else {
+        format!("view {name} is back to the rows from before its last replacement")
+    };
+    context.output.print_response(&response, |_| text)?;
+    if view.is_stream || view.stream.is_some() {
+        let request = ListBuildsRequest { project, name, min_revision: response.revision };
+        if let Some(table) = builds::describe_running(context, request).await {
+            context.output.print_note(&format!(
+                "lookups change when these builds are done, which `atoll view builds --wait` waits \
+                 for:\n{table}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn format_stats(stats: &ViewStatsResponse) -> String {

@@ -39,12 +39,13 @@ const ROWS_PER_REQUEST: usize = 1_000;
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").required(true).args(["file", "input"]))]
 pub struct WriteArguments {
-    /// Project that contains the view
+    /// Project that contains the view or the stream
     #[arg(long)]
     pub project: String,
 
-    /// Name of the view. Use VIEW@VERSION to choose a version
-    #[arg(long)]
+    /// Name of the view, or of a stream, for which you can also write --stream. Use VIEW@VERSION to
+    /// choose a version
+    #[arg(long, alias = "stream")]
     pub view: String,
 
     /// File with one JSON object per line, containing the join keys, features and event_time. Use -
@@ -113,7 +114,7 @@ impl From<AckArgument> for v1::Ack {
 pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow::Result<()> {
     let reader = open(&arguments)?;
     let schema =
-        definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
+        definition::load_write_schema(&context.gateways, &arguments.project, &arguments.view)
             .await?;
     let binding = ColumnBinding::new(&schema, Vec::new(), None)?;
     let mut source = JsonlSource::open(reader, binding, 0).map_err(input_error)?;
@@ -141,6 +142,12 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
     )
     .await;
     let mut text = total.to_text();
+    if schema.view.is_stream && total.superseded() > 0 {
+        text.push_str(
+            "\nthe superseded events do not count, because a load has replaced their period; to \
+             add them, load that period again with these events",
+        );
+    }
     if let Some(expired) = expired {
         text.push('\n');
         text.push_str(&expired);

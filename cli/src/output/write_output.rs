@@ -78,6 +78,10 @@ impl WriteSummary {
         &self.token
     }
 
+    pub const fn superseded(&self) -> u64 {
+        self.superseded
+    }
+
     /// The number of rows that are too old to be served.
     pub const fn expired(&self) -> u64 {
         self.expired

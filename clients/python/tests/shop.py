@@ -34,6 +34,9 @@ class Shop(atoll.Client):
         super().__init__(address, project=self.project)
         self.apply({"entities": [{"name": "customer", "keys": [{"name": "id", "type": "int64"}]}]})
 
+    def __enter__(self) -> Shop:
+        return self
+
     def define(self, text: str, **options: Any) -> None:
         """Applies definitions, in which SINCE stands for a time ten days ago."""
         content = yaml.safe_load(text.replace("SINCE", repr((PAST + 30 * DAY).isoformat())))

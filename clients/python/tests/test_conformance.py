@@ -14,12 +14,14 @@ from typing import Any
 import pyarrow as pa
 import pytest
 import test_aggregate_sql
+import test_stream_sql
 import test_training_sql
 import yaml
 
 import atoll
 from atoll import _aggregate_sql, _stored_sql
 from atoll._sql import DUCKDB, SPARK
+from atoll._stream_history import plan_scan
 
 CASES = sorted((Path(__file__).parents[3] / "conformance").glob("*.yaml"))
 assert CASES
@@ -88,7 +90,11 @@ def test_sql_matches_the_golden_files(engine: str) -> None:
     events = replace(test_aggregate_sql.new_read("available"), dialect=dialect)
     events = replace(events, columns={position: events.columns[position] for position in (0, 3, 5, 7, 8)})
     event_survey = _aggregate_sql.EventSurvey(1_000, 3_000, 2_000, {}, {"price": range(-1, 1)}, set(), set())
+    stream = replace(test_stream_sql.new_read("served"), dialect=dialect)
+    stream = replace(stream, columns={1: stream.columns[1]})
+    scan = replace(plan_scan(stream, [], 0, test_stream_sql.at(900)), copied=(4_000, 5_000))
     queries = {
+        "stream": [_aggregate_sql.write_query(stream, replace(event_survey, stream=scan)).sql],
         "rows": [_stored_sql.write_survey(rows), _stored_sql.write_queries(rows, change_survey)[0].sql],
         "events": [_aggregate_sql.write_survey(events), _aggregate_sql.write_query(events, event_survey).sql],
     }

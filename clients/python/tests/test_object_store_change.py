@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pyarrow as pa
 import pytest
+import test_streams as streams
 from secure_server import CREDENTIALS, run_object_store
 from server import wait_for, wait_until_ready
+from shop import Shop
 from test_erasure import (
     ERASED,
     KEPT,
@@ -82,6 +84,23 @@ def test_region_without_a_store_gets_one_while_it_runs(tmp_path: Path) -> None:
         lookups.check(client)
         client.lookup("search", shared={"user_id": KEPT, "query": "logged query"}, rows={"item_id": [1]})
         wait_for("the logged lookup", lambda: bool(find_in_files(tmp_path / "bucket", "logged query")))
+
+
+def test_stream_without_a_store_refuses_loads_and_corrections(tmp_path: Path) -> None:
+    with (
+        start_regions(tmp_path, eu="") as [region],
+        Shop(region.client._config.addresses[0], tmp_path) as shop,
+    ):
+        shop.define(streams.STREAM + streams.VIEWS)
+        events = streams.new_events(0, 1)
+        shop.write("activity", events, event_time="ts")
+        with pytest.raises(atoll.Error, match=r"object.store"):
+            shop.load("activity", events, event_time="ts", period=streams.days(0, 1))
+        with pytest.raises(atoll.Error, match=r"object.store"):
+            shop.define(streams.VIEWS.replace("action: click", "action: view"))
+        later = shop.definitions().content["views"][0] | {"name": "later"}
+        assert "empty" in str(shop.plan({"views": [later]}))
+        streams.check_totals(shop, events)
 
 
 def test_two_moves_keep_each_event_once_and_an_older_backup_finds_the_history(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,8 @@ import pytest
 import test_aggregate_sql
 import test_history_sharing as sharing
 import test_requests
+import test_stream_sql
+import test_streams as streams
 from pyspark.sql import SparkSession
 from secure_server import run_secure_server
 from shop import Shop, now
@@ -103,6 +106,14 @@ def test_windows_equal_the_plain_count(spark: SparkSession, tmp_path: Path) -> N
     histories.check(run_queries(engine, read, histories.history), "available")
 
 
+def test_windows_of_a_stream_equal_the_plain_count(spark: SparkSession, tmp_path: Path) -> None:
+    histories = test_stream_sql.StreamHistories(tmp_path)
+    read = test_stream_sql.new_read("served")
+    read = replace(read, columns={position: read.columns[position] for position in (1, 2)})
+    engine = SparkEngine(spark.createDataFrame(histories.examples), to_plan(read), "at:us")
+    histories.check(run_queries(engine, read, histories.history), "served")
+
+
 def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -> None:
     with atoll.Client(address, project="on_spark") as client:
         define(client)
@@ -183,6 +194,21 @@ def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_p
             writer.save()
         assert look_up().to_dict()["pair:clicks"] == [7, 5, 6]
         writer.option("on_rejected", "skip").save()
+
+
+def test_overwrite_replaces_a_period_of_a_stream(spark: SparkSession, store: Shop) -> None:
+    store.define(streams.STREAM + streams.VIEWS)
+    events = streams.new_events(0, 4)
+    store.write("activity", streams.new_events(1, 2), event_time="ts")
+    period = "/".join(limit.date().isoformat() for limit in streams.days(0, 4))
+    frame = spark.createDataFrame(pa.Table.from_pandas(events)).repartition(3)
+    writer = frame.write.format("atoll").options(
+        address=store.address, project=store.project, stream="activity", event_time="ts", period=period
+    )
+    with pytest.raises(Exception, match="would count its events twice"):
+        writer.mode("append").save()
+    writer.mode("overwrite").save()
+    streams.check_totals(store, events)
 
 
 @pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::limits::MESSAGE_BYTES;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use tonic::{Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 use wire::{
     admin::AdminCall,
@@ -25,6 +26,23 @@ use wire::{
 pub const COMMAND_DEADLINE: Duration = Duration::from_secs(10);
 /// Deadline of a change to the registry, which needs a majority of the global Raft group.
 pub const CHANGE_DEADLINE: Duration = Duration::from_secs(30);
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Repeats a call that is safe to repeat, until it has a final outcome or `timeout` has passed.
+pub async fn retry_for<T, F>(timeout: Duration, call: impl Fn() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let started = Instant::now();
+    loop {
+        match call().await {
+            Err(error) if error.is_retryable() && started.elapsed() < timeout => {}
+            result => return result,
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
 
 fn features(channel: Channel) -> FeatureServiceClient<Channel> {
     FeatureServiceClient::new(channel)

@@ -34,7 +34,7 @@ pub struct ClientJoinKey {
     pub ty: ScalarType,
 }
 
-/// One version of a feature view.
+/// One version of a feature view, or a stream, which is written like a view without join keys.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct ClientView {
     pub name: String,
@@ -46,12 +46,16 @@ pub struct ClientView {
     #[serde(default)]
     pub order_by: OrderBy,
     pub features: Vec<ClientFeature>,
-    /// Set for an aggregate view.
+    /// Set if writes are events: for a stream, and for an aggregate view that has no stream.
     #[serde(default)]
     pub events: Option<ClientEvents>,
+    /// The stream from which the view is computed.
+    pub stream: Option<String>,
+    #[serde(skip)]
+    pub is_stream: bool,
 }
 
-/// The events of an aggregate view.
+/// The events of a stream or of an aggregate view.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct ClientEvents {
     /// In RFC 3339.
@@ -100,13 +104,23 @@ pub enum LoadDefinitionError {
     /// The registry refused the request, or it could not be reached.
     #[error(transparent)]
     Call(#[from] ClientError),
+    #[error(
+        "{0} is a stream, which has events but no rows or features; name one of its views, which \
+         `atoll registry show {0}` lists"
+    )]
+    IsStream(String),
+    #[error(
+        "view {view} is computed from stream {stream}; write or load the events with --stream \
+         {stream} instead"
+    )]
+    FedByStream { view: String, stream: String },
     /// This version cannot read the definition.
     #[error(
         "the registry's definition of {object} {name} cannot be read ({cause}); install the atoll version that the cluster runs"
     )]
     Unreadable {
-        /// "entity", "view" or "service".
-        object: &'static str,
+        /// "entity", "stream", "view" or "service".
+        object: String,
         name: String,
         /// The error of the JSON parser.
         cause: String,
@@ -123,8 +137,48 @@ pub async fn load_view_schema(
     project: &str,
     view: &str,
 ) -> Result<ViewSchema, LoadDefinitionError> {
-    let (view, created_revision): (ClientView, u64) =
-        load_definition(gateways, project, "view", view).await?;
+    let schema = load_view_or_stream(gateways, project, view).await?;
+    if schema.view.is_stream {
+        return Err(LoadDefinitionError::IsStream(schema.view.name));
+    }
+    Ok(schema)
+}
+
+/// Loads what a write can name: a stream, or a view that is not computed from a stream.
+pub async fn load_write_schema(
+    gateways: &GatewayClient,
+    project: &str,
+    name: &str,
+) -> Result<ViewSchema, LoadDefinitionError> {
+    let schema = load_view_or_stream(gateways, project, name).await?;
+    if let Some(stream) = schema.view.stream {
+        return Err(LoadDefinitionError::FedByStream { view: schema.view.name, stream });
+    }
+    Ok(schema)
+}
+
+/// Like [`load_view_schema`], but also accepts the name of a stream.
+pub async fn load_view_or_stream(
+    gateways: &GatewayClient,
+    project: &str,
+    name: &str,
+) -> Result<ViewSchema, LoadDefinitionError> {
+    let object = fetch_object(gateways, project, "view", name).await?;
+    let created_revision = object.revision;
+    let view = if object.object == "stream" {
+        ClientView {
+            name: object.name.clone(),
+            version: first_version(),
+            entity: None,
+            order_by: OrderBy::EventTime,
+            features: Vec::new(),
+            events: Some(parse_definition(&object)?),
+            stream: None,
+            is_stream: true,
+        }
+    } else {
+        parse_definition(&object)?
+    };
     let keys = match &view.entity {
         Some(entity) => load_entity_keys(gateways, project, entity).await?,
         None => Vec::new(),
@@ -138,8 +192,7 @@ pub async fn load_entity_keys(
     project: &str,
     entity: &str,
 ) -> Result<Vec<ClientJoinKey>, LoadDefinitionError> {
-    let (entity, _): (ClientEntity, u64) =
-        load_definition(gateways, project, "entity", entity).await?;
+    let entity: ClientEntity = load_definition(gateways, project, "entity", entity).await?;
     Ok(entity.keys)
 }
 
@@ -185,7 +238,7 @@ pub async fn load_service_views(
         #[serde(default)]
         request: Vec<ClientJoinKey>,
     }
-    let (service, _): (Service, u64) = load_definition(gateways, project, "service", name).await?;
+    let service: Service = load_definition(gateways, project, "service", name).await?;
     let views =
         service.columns.unwrap_or(service.features).into_iter().map(|reference| match reference {
             Reference::Plain(features) => ViewRead::new(&features, BTreeMap::new()),
@@ -211,7 +264,7 @@ pub async fn describe_expired_rows(
     }
     // The rows are written, so the message must appear even if the registry does not answer.
     let loaded = load_definition::<ViewTtl>(gateways, project, "view", view).await;
-    let view = loaded.ok().map(|(view, _)| view);
+    let view = loaded.ok();
     if view.as_ref().is_some_and(|view| view.events.is_some()) {
         return Some(format!(
             "{} older than all windows of the view will not be served. Training sets include \
@@ -224,26 +277,37 @@ pub async fn describe_expired_rows(
     Some(format!("{} older than the view's ttl{ttl} will not be served", counted(count, "row")))
 }
 
-/// Loads a definition, and the revision that created the object.
 async fn load_definition<T: for<'a> Deserialize<'a>>(
     gateways: &GatewayClient,
     project: &str,
     object: &'static str,
     name: &str,
-) -> Result<(T, u64), LoadDefinitionError> {
+) -> Result<T, LoadDefinitionError> {
+    parse_definition(&fetch_object(gateways, project, object, name).await?)
+}
+
+async fn fetch_object(
+    gateways: &GatewayClient,
+    project: &str,
+    object: &str,
+    name: &str,
+) -> Result<v1::RegistryObject, ClientError> {
     let request = v1::GetRequest {
         project: project.to_owned(),
         object: object.to_owned(),
         name: name.to_owned(),
     };
-    let registry_object = gateways.get(request, COMMAND_DEADLINE).await?;
-    let definition = serde_json::from_str(&registry_object.definition);
-    let definition = definition.map_err(|error| LoadDefinitionError::Unreadable {
-        object,
-        name: name.to_owned(),
+    gateways.get(request, COMMAND_DEADLINE).await
+}
+
+fn parse_definition<T: for<'a> Deserialize<'a>>(
+    object: &v1::RegistryObject,
+) -> Result<T, LoadDefinitionError> {
+    serde_json::from_str(&object.definition).map_err(|error| LoadDefinitionError::Unreadable {
+        object: object.object.clone(),
+        name: object.name.clone(),
         cause: error.to_string(),
-    });
-    Ok((definition?, registry_object.revision))
+    })
 }
 
 #[cfg(test)]

@@ -2,11 +2,11 @@
 //! cancels it.
 
 use crate::{
-    calls::CHANGE_DEADLINE,
+    calls::{CHANGE_DEADLINE, retry_for},
     gateway_client::{ClientError, GatewayClient},
 };
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use wire::v1;
 
 /// If the process is killed, other writes to the view are refused for this long.
@@ -14,7 +14,6 @@ const LEASE_SECONDS: u32 = 60;
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 /// The gateway waits ten seconds for the other regions.
 const COMPLETE_DEADLINE: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A replacement in progress.
 #[derive(Debug)]
@@ -67,16 +66,9 @@ impl<'a> Replacement<'a> {
     ) -> Result<v1::CompleteReplacementResponse, ClientError> {
         let project = self.project.clone();
         let target = self.target.clone();
-        let started = Instant::now();
         let request = v1::CompleteReplacementRequest { project, target, allow_smaller };
-        loop {
-            match self.gateways.complete_replacement(request.clone(), COMPLETE_DEADLINE).await {
-                Err(error) if error.is_retryable() && started.elapsed() < timeout => {
-                    sleep(RETRY_PAUSE).await;
-                }
-                result => return result,
-            }
-        }
+        let complete = || self.gateways.complete_replacement(request.clone(), COMPLETE_DEADLINE);
+        retry_for(timeout, complete).await
     }
 
     /// Drops the new rows, unless the replacement is complete. If that fails, it expires.

@@ -63,6 +63,7 @@ pub async fn search(request: Arc<PageRequest>) -> PageResult {
         ("feature", "Features"),
         ("service", "Services"),
         ("entity", "Entities"),
+        ("stream", "Streams"),
         ("source", "Sources"),
     ];
     let tabs = kinds.map(|(kind, label)| KindTab {

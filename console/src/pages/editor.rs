@@ -55,8 +55,8 @@ pub async fn open(request: Arc<PageRequest>) -> PageResult {
             project = projects.into_iter().next().unwrap_or_else(|| "my_project".into());
         }
         write_example(&request, &project, kind).await
-    } else if !["entity", "view", "service", "source"].contains(&kind) {
-        let message = "kind in this address must be entity, view, service or source";
+    } else if !["entity", "view", "service", "source", "stream"].contains(&kind) {
+        let message = "kind in this address must be entity, view, service, source or stream";
         return Err(ApiError::for_field(ErrorReason::InvalidRequest, "kind", message));
     } else {
         let get = v1::GetRequest {

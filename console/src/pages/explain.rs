@@ -150,7 +150,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         rows: rows.collect(),
         do_replicas_differ: readable.windows(2).any(|pair| !have_same_row(pair[0], pair[1])),
         combines_regions: view.features.iter().any(|feature| feature.combine.is_some()),
-        has_events: view.events.is_some(),
+        has_events: view.events.is_some() || view.stream.is_some(),
         pager,
         now: request.now(),
     };

@@ -71,8 +71,8 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         request.client.call(v1::DescribeTrainingSetRequest {
             project: project.into(),
             service: name.into(),
-            features: Vec::new(),
             plan_version: wire::TRAINING_PLAN_VERSION,
+            ..Default::default()
         }),
         request
             .client

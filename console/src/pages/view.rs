@@ -1,6 +1,6 @@
 //! The page of a view: its rows, its features with their values, where they come from, and who reads them.
 
-use super::revisions::list_changes_of;
+use super::{event_stream::list_builds, revisions::list_changes_of};
 use crate::{
     format::{Now, Number as _, Text as _, Time as _, format_value},
     page::{Page, PageResult, Pager, object_url, to_url},
@@ -14,6 +14,7 @@ use registry::{
         EntityDefinition, FeatureDefinition, KeyDefinition, ViewDefinition, ViewResidency,
     },
     source::SourceDefinition,
+    stream::StreamDefinition,
 };
 use serde_json::value::RawValue;
 use std::{collections::BTreeMap, sync::Arc};
@@ -36,6 +37,8 @@ struct ViewPage<'a> {
     regions: String,
     keys: &'a [KeyDefinition],
     sources: Vec<SourceDefinition>,
+    /// One for a view of a stream, and otherwise none.
+    builds: Result<Vec<v1::ViewBuildStatus>, ApiError>,
     drawn_services: &'a [String],
     other_services: &'a [String],
     stats: &'a Result<v1::ViewStatsResponse, ApiError>,
@@ -76,8 +79,20 @@ struct SampleRow {
 
 pub async fn show(request: Arc<PageRequest>) -> PageResult {
     let project = request.get("project");
-    let (object, view): (_, ViewDefinition) =
-        request.get_object(project, "view", request.get("name")).await?;
+    let name = request.get("name");
+    // The lists of sources and of history tables link to a stream as if it were a view.
+    if let Ok((stream, _)) = request.get_object::<StreamDefinition>(project, "stream", name).await {
+        return Ok(Page::Redirect(object_url(project, "stream", &stream.name)));
+    }
+    let (object, view): (_, ViewDefinition) = request.get_object(project, "view", name).await?;
+    let (regions, builds) = match &view.stream {
+        Some(name) => {
+            let (_, stream): (_, StreamDefinition) =
+                request.get_object(project, "stream", name.as_str()).await?;
+            (stream.regions, list_builds(&request, &object).await)
+        }
+        None => (view.regions.clone(), Ok(Vec::new())),
+    };
     let keys = match &view.entity {
         Some(name) => {
             request.get_object::<EntityDefinition>(project, "entity", name.as_str()).await?.1.keys
@@ -128,12 +143,8 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         object: &object,
         view: &view,
         has_ttl: view.ttl.is_some_and(|ttl| ttl.span().is_some()),
-        regions: match &view.regions {
-            Some(ViewResidency::Only(names)) => {
-                names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-            }
-            Some(ViewResidency::All) | None => "all".into(),
-        },
+        regions: describe_regions(regions.as_ref()),
+        builds,
         keys: &keys,
         sources,
         drawn_services,
@@ -146,6 +157,15 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         now: request.now(),
     };
     Ok(Page::new(&object.name, &page))
+}
+
+pub(super) fn describe_regions(regions: Option<&ViewResidency>) -> String {
+    match regions {
+        Some(ViewResidency::Only(names)) => {
+            names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+        }
+        Some(ViewResidency::All) | None => "all".into(),
+    }
 }
 
 impl Histogram {

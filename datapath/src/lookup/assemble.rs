@@ -10,9 +10,6 @@ mod exceptional_cell;
 mod matrix;
 mod statuses;
 
-pub(super) use encode::EncodedColumns;
-pub use statuses::{DEFAULTED, StatusCounts, ValueCounts, ValueStatus, has_value};
-
 use super::{
     EncodedResponse,
     fetch::{self, ValidatedRows},
@@ -21,6 +18,7 @@ use super::{
     staging::{ExceptionalRow, StagedCell, StagedColumn, StagedRows},
 };
 use crate::error::ApiError;
+pub(super) use encode::EncodedColumns;
 use exceptional_cell::CellResult;
 use proto::time::EventTime;
 use registry::{
@@ -28,6 +26,7 @@ use registry::{
     catalog::{CatalogView, FeatureSource},
 };
 use statuses::{ArrayIndexes, ResponseArrays, SharedArrayTable};
+pub use statuses::{DEFAULTED, StatusCounts, ValueCounts, ValueStatus, has_value};
 use std::time::Duration;
 use wire::packed;
 
@@ -259,16 +258,36 @@ impl ViewResolver<'_, '_> {
         for node in 0..self.rows_by_node.len() {
             self.resolve_rows(node, &mut rows);
         }
-        let array_indexes = if rows.is_empty() && !self.options.include_event_times {
+        let mut array_indexes = if rows.is_empty() && !self.options.include_event_times {
             Vec::new()
         } else {
             self.resolve_columns(&rows, arrays)
         };
+        if self.view.built_column_count() < self.view.layout.columns().len() {
+            self.withhold_unbuilt_columns(&mut array_indexes, arrays);
+        }
         let mut staging = self.rows_by_node.iter().map(|rows| &rows.staging);
         if staging.any(|staging| staging.is_truncated()) {
             return Err(response_too_large_error());
         }
         Ok(array_indexes)
+    }
+
+    /// Makes the features that are not built unavailable in all rows. They are the last columns.
+    fn withhold_unbuilt_columns(
+        &self,
+        array_indexes: &mut Vec<ArrayIndexes>,
+        arrays: &mut ResponseArrays,
+    ) {
+        let all_rows: Vec<usize> = (0..self.row_count).collect();
+        let statuses = arrays.add_unavailable(0, self.row_count, &all_rows);
+        let mut unavailable = ArrayIndexes { statuses, times: 0 };
+        if self.options.include_event_times {
+            let times = vec![EventTime::default(); self.row_count];
+            unavailable.times = SharedArrayTable::default().add_times(&times, arrays);
+        }
+        array_indexes.resize(self.view.built_column_count(), ArrayIndexes::default());
+        array_indexes.resize(self.view.layout.columns().len(), unavailable);
     }
 
     /// Replaces the rows of one node that are absent, unavailable or expired as a whole.
@@ -316,7 +335,7 @@ impl ViewResolver<'_, '_> {
         arrays: &mut ResponseArrays,
     ) -> Vec<ArrayIndexes> {
         let view = self.view;
-        let columns = view.layout.columns();
+        let columns = &view.layout.columns()[..view.built_column_count()];
         let mut table = SharedArrayTable::default();
         let mut statuses = vec![ValueStatus::Present as u8; self.row_count];
         let mut times = self.collect_times();
@@ -401,7 +420,7 @@ impl ViewResolver<'_, '_> {
 /// time later. Both have the default, so that a model does not see a change when that happens.
 fn find_default(view: &SelectedView, column: usize, options: LookupOptions) -> Option<&[u8]> {
     let default = view.feature(column).default.as_deref();
-    default.filter(|_| options.include_defaults)
+    default.filter(|_| options.include_defaults && column < view.built_column_count())
 }
 
 /// Returns the default of a column, if it replaces a value with this status.

@@ -5,11 +5,10 @@
 //! The join keys of a view may come from the request's `shared` keys, which have one value for all
 //! rows (for example the user), and from its rows, by name. If all of them are shared, the entity
 //! is read once for the whole request. Rows with a null key are not read, and request features are not read at all:
-//! the plan has these rows itself.
+//! the plan has these rows itself. Features that are not built yet are not read either, so a lookup
+//! neither waits for them nor asks other replicas.
 
 mod request_features;
-
-pub use request_features::as_request_feature_error;
 
 use super::{
     fetch::{EntityRead, EntityRows, KeyBatch, NodeRows, ValidatedRows},
@@ -30,6 +29,7 @@ use proto::{
     types::{ElementType, FeatureType, ScalarType},
 };
 use registry::{catalog::FeatureSource, state::Entity};
+pub use request_features::as_request_feature_error;
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use wire::packed;
 
@@ -171,6 +171,8 @@ pub struct LookupPlan {
     pub groups: Vec<EntityRead>,
     /// The groups with null keys, each with the rows of the response that have a key, and those that have none.
     null_keys: BTreeMap<usize, NullKeys>,
+    /// The keys of the groups in which no selected feature is built.
+    pub(super) unread_keys: BTreeMap<usize, KeyBatch>,
     /// The values of the request features.
     request_rows: Option<StagedRows>,
     /// For each entity group, whether it is read once for all rows.
@@ -193,8 +195,33 @@ impl LookupPlan {
         self.null_keys.get(&group).map(|nulls| &nulls.rows_with_key[..])
     }
 
+    /// Gives the fetched rows empty columns for the features that are not built.
+    fn add_unbuilt_columns(&self, selection: &FeatureSelection, rows: &mut ValidatedRows) {
+        for node_rows in &mut rows.node_rows {
+            for (entity_rows, group) in node_rows.groups.iter_mut().zip(&selection.groups) {
+                for (index, view) in group.views.iter().enumerate() {
+                    let selected = &selection.views[*view];
+                    let layout = Arc::clone(&selected.layout);
+                    if selected.built_layout.is_none() {
+                        let mut unread = StagedRows::with_capacity(layout, entity_rows.keys.len());
+                        entity_rows.keys.iter().for_each(|_| unread.push_unavailable());
+                        entity_rows.views.insert(index, unread);
+                    } else if selected.built_column_count() < layout.columns().len() {
+                        entity_rows.views[index].append_empty_columns(layout);
+                    }
+                }
+            }
+        }
+        for (group, keys) in &self.unread_keys {
+            rows.missing_keys[*group] = (0..).take(keys.len()).collect();
+        }
+    }
+
     /// Numbers the fetched rows as the response does, and adds those that were not read, as if a node had returned them.
     pub(super) fn complete_rows(&mut self, selection: &FeatureSelection, rows: &mut ValidatedRows) {
+        if selection.has_unbuilt_features {
+            self.add_unbuilt_columns(selection, rows);
+        }
         if self.null_keys.is_empty() && self.request_rows.is_none() {
             return;
         }
@@ -252,6 +279,7 @@ pub fn plan(
     let mut response_bytes = 0;
     let mut is_shared = Vec::with_capacity(selection.groups.len());
     let mut null_keys = BTreeMap::new();
+    let mut unread_keys = BTreeMap::new();
     let mut request_rows = None;
     for (index, group) in selection.groups.iter().enumerate() {
         let first_view = &selection.views[group.views[0]];
@@ -274,6 +302,7 @@ pub fn plan(
         };
         let locator = ShardLocator { project: selection.project, entity, sharding };
         let mut entity_read = new_entity_read(selection, group, entity, row_count);
+        let is_read = !entity_read.views.is_empty();
         let nulls = keys.find_nulls(row_count);
         for key_number in 0..nulls.as_ref().map_or(row_count, |nulls| nulls.rows_with_key.len()) {
             let row =
@@ -281,9 +310,14 @@ pub fn plan(
             let shard = locator.replace_and_locate(&mut key, |key_index, key| {
                 keys.append_to_key(key_index, row, key)
             })?;
-            entity_read.hashes.push(key.hash());
             entity_read.keys.push(&key);
-            entity_read.shard_indexes.push(shards.index_of(shard));
+            if is_read {
+                entity_read.hashes.push(key.hash());
+                entity_read.shard_indexes.push(shards.index_of(shard));
+            }
+        }
+        if !is_read {
+            unread_keys.insert(index, std::mem::take(&mut entity_read.keys));
         }
         groups.push(entity_read);
         null_keys.extend(nulls.map(|nulls| (index, nulls)));
@@ -298,6 +332,7 @@ pub fn plan(
         shards: shards.shards,
         groups,
         null_keys,
+        unread_keys,
         request_rows,
         is_shared,
         row_count: request_keys.row_count,
@@ -393,13 +428,13 @@ fn new_entity_read(
     entity: &Entity,
     row_count: usize,
 ) -> EntityRead {
-    let layout = |view: &usize| Arc::clone(&selection.views[*view].layout);
+    let layout = |view: &usize| selection.views[*view].built_layout.clone();
     EntityRead {
         entity: entity.id,
         keys: KeyBatch::with_capacity(row_count),
         hashes: Vec::with_capacity(row_count),
         shard_indexes: Vec::with_capacity(row_count),
-        views: group.views.iter().map(layout).collect(),
+        views: group.views.iter().filter_map(layout).collect(),
     }
 }
 

@@ -3,7 +3,7 @@
 //! A selection does not depend on the keys. So one selection serves all requests for the same
 //! feature service or the same features, until the definitions change.
 
-use super::{assemble::ValueCounts, staging::RowLayout};
+use super::{assemble::ValueCounts, staging::RowLayout, staleness::may_lack_events};
 use crate::error::ApiError;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -48,6 +48,12 @@ pub struct FeatureSelection {
     pub complete_at_millis: BTreeMap<RowSetId, u64>,
     /// The sources of the aggregate views, each with the name of the region that reads it.
     pub event_sources: BTreeMap<SourceId, Name>,
+    /// The views of streams that are read, by their generation.
+    pub(super) stream_views: BTreeMap<RowSetId, Arc<CatalogView>>,
+    /// Whether one of these views waits for a recovery of its stream, or for the build after it.
+    pub(super) may_lack_events: bool,
+    /// Whether a selected feature waits for its first build.
+    pub(super) has_unbuilt_features: bool,
     /// Count the lookups of its views, each view once.
     pub(super) lookup_counts: Vec<Arc<HourlyCount>>,
     /// For a service: count what it serves of each of `views`.
@@ -156,8 +162,11 @@ impl LookupCounts {
 #[derive(Debug)]
 pub struct SelectedView {
     pub source: FeatureSource,
-    /// The columns to read.
+    /// The selected columns.
     pub layout: Arc<RowLayout>,
+    /// The columns to read from replicas: all of `layout`, or only its first ones if the others are
+    /// [not built](CatalogView::is_built) yet. `None` if no column is built.
+    pub(super) built_layout: Option<Arc<RowLayout>>,
     /// Index into [`FeatureSelection::groups`].
     pub group: usize,
     /// Index into [`EntityGroup::views`].
@@ -204,7 +213,11 @@ pub struct SelectedColumn {
 impl SelectedView {
     /// The largest length of a list, if the feature has one.
     pub fn max_length_of(&self, feature: FeatureId) -> Option<usize> {
-        stored_aggregates(&self.source)?.schema.list_length(feature)
+        self.source.view()?.as_aggregate()?.defined_schema.list_length(feature)
+    }
+
+    pub(super) fn built_column_count(&self) -> usize {
+        self.built_layout.as_ref().map_or(0, |layout| layout.columns().len())
     }
 
     /// The names and types of its features, if they are request features.
@@ -238,7 +251,14 @@ impl FeatureSelection {
                 "no feature is requested; name at least one",
             ));
         }
-        let views = || columns.iter().filter_map(|column| column.source.view()).map(Arc::as_ref);
+        let views = || {
+            let built = columns.iter().filter(|column| is_built(column));
+            built.filter_map(|column| column.source.view())
+        };
+        let stream_views: BTreeMap<_, _> = views()
+            .filter(|view| view.feed().is_some())
+            .map(|view| (view.row_set, Arc::clone(view)))
+            .collect();
         let registry = catalog.registry();
         let region_of = |source| &registry.regions[&registry.sources[&source].region].settings.name;
         let mut selection = Self {
@@ -254,10 +274,15 @@ impl FeatureSelection {
                 .filter_map(|view| Some((view.row_set, view.complete_at_millis()?)))
                 .collect(),
             event_sources: views()
-                .filter_map(CatalogView::as_aggregate)
-                .flat_map(|aggregate| &aggregate.definition.sources)
-                .map(|source| (*source, region_of(*source).clone()))
+                .filter(|view| view.as_aggregate().is_some())
+                .flat_map(|view| {
+                    view.feed().map_or(&view.definition, |feed| &feed.stream).sources()
+                })
+                .map(|source| (source, region_of(source).clone()))
                 .collect(),
+            may_lack_events: stream_views.values().any(|view| may_lack_events(view, registry)),
+            stream_views,
+            has_unbuilt_features: !columns.iter().all(is_built),
         };
         for column in columns {
             if !selection.views.iter().any(|known| known.source.is_same_read(&column.source)) {
@@ -282,12 +307,20 @@ impl FeatureSelection {
     }
 
     fn add_view(&mut self, source: &FeatureSource, columns: &[CatalogColumn]) {
-        let features = columns
-            .iter()
-            .filter(|column| column.source.is_same_read(source))
-            .map(|column| column.feature);
-        let layout = RowLayout::new(Arc::clone(&source.features().schema), features);
-        let layout = Arc::new(layout.with_aggregates(stored_aggregates(source)));
+        let selected = || columns.iter().filter(|column| column.source.is_same_read(source));
+        let schema = &source.features().schema;
+        let built_layout = selected().any(is_built).then(|| {
+            let built = selected().filter(|column| is_built(column));
+            let layout = RowLayout::new(Arc::clone(schema), built.map(|column| column.feature));
+            Arc::new(layout.with_aggregates(stored_aggregates(source)))
+        });
+        let layout =
+            built_layout.clone().filter(|_| selected().all(is_built)).unwrap_or_else(|| {
+                Arc::new(RowLayout::new(
+                    Arc::clone(schema),
+                    selected().map(|column| column.feature),
+                ))
+            });
         let index = self.views.len();
         let has_view =
             |group: &EntityGroup| is_same_group(&self.views[group.views[0]].source, source);
@@ -300,6 +333,7 @@ impl FeatureSelection {
         self.views.push(SelectedView {
             source: source.clone(),
             layout,
+            built_layout,
             group,
             index_in_group: views_of_group.len() - 1,
             copied_columns: vec![],
@@ -340,9 +374,13 @@ impl FeatureSelection {
     }
 }
 
+fn is_built(column: &CatalogColumn) -> bool {
+    column.source.view().is_none_or(|view| view.is_built(column.feature))
+}
+
 fn stored_aggregates(source: &FeatureSource) -> Option<&ViewAggregates> {
     match &source.view()?.kind {
-        ViewKind::Rows => None,
+        ViewKind::Rows | ViewKind::Stream(_) => None,
         ViewKind::Aggregate(aggregate) => Some(&aggregate.stored),
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::deadline::MonotonicInstant;
 use parking_lot::RwLock;
-use proto::id::SourceId;
+use proto::id::{RegionId, SourceId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Enough for the last ten minutes. If a region's writes take longer to arrive, its staleness is unknown.
@@ -22,12 +22,24 @@ pub struct SourceWatermark {
 
 /// The recent watermarks of each source, the oldest first.
 #[derive(Debug, Default)]
-pub struct SourceWatermarks(RwLock<BTreeMap<SourceId, VecDeque<SourceWatermark>>>);
+pub struct SourceWatermarks {
+    sources: RwLock<BTreeMap<SourceId, VecDeque<SourceWatermark>>>,
+    own_losses: RwLock<Option<(RegionId, u64)>>,
+}
 
 impl SourceWatermarks {
+    /// Records how often this node's region has lost data, which also affects streams without sources.
+    pub fn record_own_losses(&self, region: RegionId, losses: u64) {
+        *self.own_losses.write() = Some((region, losses));
+    }
+
+    pub(super) fn own_losses(&self) -> Option<(RegionId, u64)> {
+        *self.own_losses.read()
+    }
+
     pub fn record(&self, source: SourceId, watermark: SourceWatermark) {
         self.observe_incarnations(source, watermark.incarnations);
-        let mut sources = self.0.write();
+        let mut sources = self.sources.write();
         let recent = sources.entry(source).or_default();
         if recent.back().is_none_or(|last| last.complete_as_of < watermark.complete_as_of) {
             recent.drain(..(recent.len() + 1).saturating_sub(MAX_WATERMARKS));
@@ -37,7 +49,7 @@ impl SourceWatermarks {
 
     /// After a data loss, nothing is known about a source until it was read again.
     pub fn observe_incarnations(&self, source: SourceId, incarnations: u64) {
-        if let Some(recent) = self.0.write().get_mut(&source)
+        if let Some(recent) = self.sources.write().get_mut(&source)
             && recent.back().is_some_and(|last| last.incarnations != incarnations)
         {
             recent.clear();
@@ -45,12 +57,12 @@ impl SourceWatermarks {
     }
 
     pub fn newest(&self, source: SourceId) -> Option<SourceWatermark> {
-        self.0.read().get(&source)?.back().copied()
+        self.sources.read().get(&source)?.back().copied()
     }
 
     /// Forgets all other sources.
     pub fn retain(&self, sources: &BTreeSet<SourceId>) {
-        self.0.write().retain(|source, _| sources.contains(source));
+        self.sources.write().retain(|source, _| sources.contains(source));
     }
 
     /// As of when a response has the events of a source, if it has the writes that the source's region
@@ -60,7 +72,7 @@ impl SourceWatermarks {
         source: SourceId,
         writes_as_of: MonotonicInstant,
     ) -> Option<MonotonicInstant> {
-        let sources = self.0.read();
+        let sources = self.sources.read();
         let watermark =
             sources.get(&source)?.iter().rfind(|watermark| watermark.known_at <= writes_as_of)?;
         Some(watermark.complete_as_of)

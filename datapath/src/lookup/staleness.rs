@@ -10,11 +10,36 @@ use super::{
 use crate::{deadline::MonotonicInstant, error::ApiError};
 use proto::{
     duration::format_seconds,
-    id::ShardId,
+    id::{RegionId, ShardId},
     reason::{ErrorReason, RequestError},
 };
+use registry::{Registry, catalog::CatalogView};
 use std::time::Duration;
 use wire::packed;
+
+/// Whether the totals of a stream's view may lack events until a recovery and a build have ended.
+pub(super) fn may_lack_events(view: &CatalogView, registry: &Registry) -> bool {
+    let Some(feed) = view.feed() else { return false };
+    let Some(stream) = &feed.stream.stream else { return false };
+    let owes_recovery = |region: &RegionId| {
+        let recovered = stream.recoveries.get(region).map(|recovery| recovery.disrupted_at);
+        registry.regions[region].state.can_have_unreplicated_writes()
+            && recovered.unwrap_or_default() != stream.disrupted_at
+    };
+    feed.may_lack_events() || view.regions.iter().any(owes_recovery)
+}
+
+/// Whether a lookup reads totals that may lack events of any age, so that its staleness is unknown.
+/// The registry learns of a data loss only with the recovery, but this region knows its own at once.
+pub(super) fn awaits_recovery(watermarks: &SourceWatermarks, selection: &FeatureSelection) -> bool {
+    selection.may_lack_events
+        || selection.stream_views.values().any(|view| {
+            let stream = view.feed().and_then(|feed| feed.stream.stream.as_ref());
+            stream.zip(watermarks.own_losses()).is_some_and(|(stream, (region, losses))| {
+                view.regions.contains(&region) && stream.needs_recovery(region, losses)
+            })
+        })
+}
 
 /// Makes each origin as stale as the sources that it reads for the views of a lookup.
 pub(super) fn add_lag_of_sources(
@@ -56,7 +81,11 @@ pub(super) fn check_limit(
     let is_stale = fetch_response.is_stale || !stale_origins.is_empty();
     if is_stale && on_stale == packed::OnStale::Fail {
         let mut error = stale_error(&stale_origins, &fetch_response.failed_shards);
-        if context.has_event_sources && fetch_response.failed_shards.is_empty() {
+        if context.awaits_recovery {
+            error.message.push_str(
+                "; a view may lack events until its stream has recovered and it is built again",
+            );
+        } else if context.has_event_sources && fetch_response.failed_shards.is_empty() {
             error.message.push_str("; if a source of events lags, `atoll ingest status` says why");
         }
         return Err(error);

@@ -72,7 +72,7 @@ impl WriteExecutor {
             return Err(ApiError::for_field(ErrorReason::InvalidRequest, "deleted_rows", message));
         }
         let mut parsed = ParsedRows::with_deletions(&backfill.deleted_rows);
-        catch_async_decoder_panic(parser.parse_writes(0, &view_rows, &mut parsed)).await??;
+        catch_async_decoder_panic(parser.parse_writes(None, 0, &view_rows, &mut parsed)).await??;
 
         let now = EventTime::saturating(self.clock.now().wall_micros);
         let began_at = backfill.backfill_time_us.map_or(now, EventTime::saturating);

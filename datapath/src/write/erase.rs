@@ -1,4 +1,5 @@
-//! An erasure: tombstones in all views of the entity, and then entries in its erasure list.
+//! An erasure: tombstones in all views of the entity and notices in its streams, and then
+//! entries in its erasure list.
 //!
 //! The tombstones hide the keys at once, also in training sets. The entries make that last, and each region then
 //! removes the tombstones, because those contain the keys. `docs/explanation/erasure.md` has the whole design.
@@ -7,22 +8,26 @@ use super::{
     WriteContext, WriteExecutor, parse_request_id,
     primaries::rpc::shard_of,
     rows::{ParsedRows, ROWS_PER_TURN, RoutedRow, count_rows, measure_row, parse_keys_of},
+    stream::route_stream_row,
     writer::{AckLevel, BatchKind, RowChange, WriteRow},
 };
 use crate::{deadline::Deadline, error::ApiError};
 use bytes::Bytes;
 use proto::{
     erasure::KeyDigest,
+    event_stream::{StreamPartition, StreamRowKey, StreamRowKind},
     id::{ResidencyId, Revision, RowSetId},
     key::EntityKey,
-    limits::KEYS_PER_ERASURE,
+    limits::{KEY_BYTES, KEYS_PER_ERASURE},
     reason::ErrorReason,
     request::RequestId,
+    shard::Sharding,
 };
 use registry::{
     Catalog,
     catalog::{CatalogProject, CatalogView},
     state::{ALL_REGIONS, Entity},
+    stream::ErasureRule,
 };
 use std::collections::BTreeSet;
 use wire::packed;
@@ -38,6 +43,8 @@ pub struct CompletedErasure {
     pub view_count: usize,
     /// See [`ErasedKeys::find_entities_not_erased`].
     pub entities_not_erased: Vec<String>,
+    /// The views of streams that keep values of these keys until their next build.
+    pub views_awaiting_build: Vec<String>,
     /// The residencies of these views.
     pub residencies: BTreeSet<ResidencyId>,
     /// The regions that are known to have the erasure.
@@ -109,10 +116,51 @@ impl<'a> ErasedKeys<'a> {
             .collect()
     }
 
+    fn find_views_awaiting_build(&self) -> Vec<String> {
+        let registry = self.catalog.registry();
+        let views = registry.views.values();
+        views
+            .filter(|view| self.has_own_rule(&registry.erasure_rules_needing_build(view)))
+            .map(|view| view.label())
+            .collect()
+    }
+
+    /// The streams whose events contain the entity's join keys, including removed ones.
+    fn find_streams(&self) -> Vec<&'a CatalogView> {
+        let registry = self.catalog.registry();
+        let streams = self.catalog.views().map(|view| &**view).filter(|view| view.is_stream());
+        streams
+            .filter(|stream| self.has_own_rule(&registry.erasure_rules(&stream.definition)))
+            .collect()
+    }
+
+    fn has_own_rule(&self, rules: &[ErasureRule]) -> bool {
+        rules.iter().any(|rule| Some(rule.list.row_set()) == self.own_list())
+    }
+
+    fn own_list(&self) -> Option<RowSetId> {
+        self.catalog.registry().erasure_list(self.entity).map(|list| list.row_set())
+    }
+
+    /// Returns `None` if the key is too long for a notice. Then only the list erases its events.
+    fn route_notice(
+        &self,
+        stream: &CatalogView,
+        key: &EntityKey,
+        sharding: &Sharding,
+    ) -> Option<RoutedRow> {
+        let notice = StreamRowKey {
+            partition: StreamPartition::for_number(key.hash().0),
+            kind: StreamRowKind::Erasure { list: self.own_list()?, key: key.clone() },
+        };
+        (notice.encode().as_bytes().len() <= KEY_BYTES)
+            .then(|| route_stream_row(stream, &notice, RowChange::Erase.into(), sharding))
+    }
+
     /// The row sets of the entity and of its parts. Those of removed views count, because a rollback can bring
     /// them back, also after their entity was removed and defined again.
     fn find_row_sets(&self) -> impl Iterator<Item = &'a CatalogView> {
-        let own_list = self.catalog.registry().erasure_list(self.entity).map(|list| list.row_set());
+        let own_list = self.own_list();
         self.catalog.views().map(|view| &**view).filter(move |view| {
             let owner = view.erasure_list.as_ref().and_then(|list| list.owner);
             let is_part = owner.is_some() && owner == own_list;
@@ -127,6 +175,14 @@ impl<'a> ErasedKeys<'a> {
         for (write, view) in (0..).zip(row_sets) {
             for (row, key) in (0..).zip(&self.keys) {
                 yield_between_turns(parsed.rows.len()).await;
+                if view.is_stream() {
+                    if let Some(mut notice) = self.route_notice(view, key, sharding) {
+                        notice.row.write = write;
+                        notice.row.row = row;
+                        parsed.rows.push(notice);
+                    }
+                    continue;
+                }
                 let key = if view.is_erasure_list() {
                     view.entity.digest(key.as_bytes(), sharding).to_key()
                 } else {
@@ -236,8 +292,10 @@ impl WriteExecutor {
     ) -> Result<CompletedErasure, ApiError> {
         let id = parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?;
         let keys = ErasedKeys::parse(catalog, request).await?;
-        let (lists, views): (Vec<_>, Vec<_>) =
+        let (lists, mut views): (Vec<_>, Vec<_>) =
             keys.find_row_sets().partition(|view| view.is_erasure_list());
+        let view_ids: BTreeSet<_> = views.iter().map(|view| view.definition.id).collect();
+        views.extend(keys.find_streams());
         let mut writes =
             ErasureWrites { executor: self, keys: &keys, id, batch_count: 0, token: Bytes::new() };
         let confirmed = if lists.is_empty() {
@@ -255,13 +313,13 @@ impl WriteExecutor {
             let entries = writes.send(&lists, AckLevel::All, Deadline(start + 3 * quarter)).await;
             tombstones?.and(entries?)
         };
-        let view_ids: BTreeSet<_> = views.iter().map(|view| view.definition.id).collect();
         let residencies = views.iter().map(|view| view.definition.residency);
         Ok(CompletedErasure {
             id,
             revision: catalog.definitions_revision(),
             key_count: keys.keys.len(),
             entities_not_erased: keys.find_entities_not_erased(),
+            views_awaiting_build: keys.find_views_awaiting_build(),
             view_count: catalog.registry().views.keys().filter(|id| view_ids.contains(id)).count(),
             residencies: residencies.chain(views.is_empty().then_some(ALL_REGIONS)).collect(),
             confirmed: confirmed.unwrap_or_default(),

@@ -2,7 +2,7 @@
 //! this node, to another node or to another region (`rpc`), and `retry_policy` decides where and when
 //! it is tried again. `forwarded_handler` receives the parts of other regions.
 
-mod batch_outcome;
+pub mod batch_outcome;
 pub mod codec;
 pub mod confirmations;
 pub mod forwarded_handler;

@@ -3,6 +3,7 @@
 
 use super::{
     column::{self, FeatureValues},
+    stream,
     writer::{EventWrite, RowChange, WriteContent, WriteRow},
 };
 use crate::{
@@ -16,7 +17,7 @@ use proto::{
     name::{KNOWN_TIME, Name},
     plural::counted,
     reason::{ErrorReason, RequestError},
-    request::RowRejection,
+    request::{RequestId, RowRejection},
     schema::RowSchema,
     suggestion,
     time::{EventTime, NO_EVENT_TIME, TimeUnit},
@@ -95,8 +96,10 @@ enum RowEventTimes {
 
 impl RowParser<'_> {
     /// Parses rows that set features of one view; `write` is the index of the write in the request.
+    /// Only a backfill has no `request` id.
     pub async fn parse_writes(
         &self,
+        request: Option<RequestId>,
         write: u32,
         rows: &packed::ViewRows,
         out: &mut ParsedRows,
@@ -122,6 +125,28 @@ impl RowParser<'_> {
                 self.parse_rows(write, view, &rows.keys, &times, &events, out).await?;
                 // The primary adds the events of a key together if they are adjacent.
                 out.rows[first..].sort_by_key(|routed| routed.row.hash.0);
+            }
+            ViewKind::Stream(_) => {
+                let request = request.ok_or_else(|| {
+                    let name = &view.definition.name;
+                    let message = format!(
+                        "{name} is a stream, so it takes no backfill; load its past events with \
+                         `atoll load --stream {name}` or `client.load`"
+                    );
+                    ApiError::for_field(ErrorReason::InvalidRequest, "view", message)
+                })?;
+                let destination = stream::find_destination(view, &rows.view, &columns, request)?;
+                let first = out.rows.len();
+                let events = RowChanges::Add(columns, count);
+                self.parse_rows(write, view, &rows.keys, &times, &events, out).await?;
+                let shard = destination.partition.shard(view.row_set, self.catalog.sharding()?);
+                let key = destination.encode();
+                let hash = key.hash();
+                for routed in &mut out.rows[first..] {
+                    routed.shard = shard;
+                    routed.row.key.clone_from(&key);
+                    routed.row.hash = hash;
+                }
             }
         }
         Ok(())
@@ -284,6 +309,15 @@ fn parse_join_keys<'a>(
     view: &CatalogView,
     columns: &'a [packed::KeyColumn],
 ) -> Result<Vec<KeyValues<'a>>, ApiError> {
+    if view.is_stream()
+        && let Some(column) = columns.first()
+    {
+        let message = format!(
+            "stream {} has no join keys of its own; send {} like its other fields",
+            view.definition.name, column.name
+        );
+        return Err(ApiError::for_field(ErrorReason::InvalidRequest, column.name.clone(), message));
+    }
     parse_keys_of(&view.entity, "view", &view.definition.name, columns)
 }
 

@@ -30,7 +30,7 @@ pub trait ShardWriter: Send + Sync {
 }
 
 /// When a write is acknowledged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub enum AckLevel {
     /// When it is durable in this region.
     #[default]
@@ -129,7 +129,7 @@ pub struct EventBatch {
 /// The sequence that events are read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventOrigin {
-    /// A partition of a Kafka topic.
+    /// A partition of a Kafka topic, or of a stream that a follower reads.
     Topic {
         topic: EventTopic,
         reader: ReaderToken,

@@ -183,6 +183,9 @@ const ENDPOINTS: &[Endpoint] = &[
     audited_grpc_endpoint("/atoll.v1.AdminService/CancelReplacement", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/UndoReplacement", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BackfillEvents", InProject(Write)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/BeginLoad", InProject(Write)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/CompleteLoad", InProject(Write)),
+    grpc_endpoint("/atoll.v1.AdminService/ListBuilds", InProject(See)),
     audited_grpc_endpoint("/atoll.v1.AdminService/PurgeView", InProject(Define)),
     audited_grpc_endpoint("/atoll.v1.AdminService/RestoreViewFromHistory", InProject(Write)),
     // As in a restore of the cluster, the caller chooses the versions of the rows.

@@ -383,7 +383,7 @@ pub const ERASURES: &[&str] =
     &[r#"{ "project": "shop", "entity": "customer", "keys": [{ "customer_id": 12583 }] }"#];
 pub const RECEIPTS: &[&str] = &[r#"{
     "request_id": "01936f2e-6f00-7000-8000-000000000000", "revision": 7, "keys": 1, "views": 2,
-    "complete": true, "archived": true, "entities_not_erased": [], "regions": [{
+    "complete": true, "archived": true, "entities_not_erased": [], "views_awaiting_build": [], "regions": [{
         "region": "eu", "unreadable_since": "2026-11-02T10:00:00Z", "erased_from_disks_by": "2026-11-09T10:00:00Z",
         "erased_from_topics_by": null, "erased_from_history_by": "2026-11-09T10:00:00Z" }] }"#];
 

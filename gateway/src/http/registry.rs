@@ -138,7 +138,7 @@ async fn list(
 ) -> JsonResult<RegistryListJson> {
     let list = gateway
         .registry()
-        .list(&caller, v1::ListRequest { project, object: String::new(), at_revision: None })
+        .list(&caller, v1::ListRequest { project, include_streams: true, ..Default::default() })
         .await?;
     let objects = list.objects.iter().map(registry_json::object).collect();
     Ok(Json(RegistryListJson { revision: list.revision, objects }))

@@ -8,8 +8,6 @@ pub(super) mod columns;
 pub(super) mod erase;
 mod response;
 
-pub use response::{WriteJsonResponse, WriteResponseBody};
-
 use super::{
     body::{
         JsonObject, RowJson, ShortList, TextBody, count_elements, for_each_element, parse,
@@ -34,6 +32,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     request::{RequestId, RowRejection},
 };
+pub use response::{WriteJsonResponse, WriteResponseBody};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value as Json, value::RawValue};
@@ -190,6 +189,7 @@ fn parse_write(
         row_total += row_count;
         check_row_total(row_total)?;
         let view = project.view(&view_body.view)?;
+        view.check_is_not_fed_by_stream()?;
         let mut columns = ViewRowsBuilder::new(view, row_count);
         for_each_row(view_body.rows, &path, |row, object| {
             let pushed = match object {
@@ -250,7 +250,9 @@ fn parse_deletion(
     let project = catalog.project(&body.project)?;
     let (entity, target, views) = match (body.view, body.entity) {
         (Some(view), None) => {
-            (Arc::clone(&project.view(&view)?.entity), DeleteTarget::View(view), 1)
+            let target = project.view(&view)?;
+            datapath::write::check_can_delete(target)?;
+            (Arc::clone(&target.entity), DeleteTarget::View(view), 1)
         }
         (None, Some(name)) => {
             let entity = Arc::clone(project.entity(&name)?);

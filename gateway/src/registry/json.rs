@@ -42,10 +42,29 @@ pub struct ChangeJson {
     summary: String,
 }
 
+/// A load that has replaced a period of a stream. Times are in microseconds since 1970.
+#[derive(Debug, Serialize, JsonSchema)]
+struct CompletedLoadJson {
+    revision: u64,
+    start_us: i64,
+    end_us: i64,
+    events: u64,
+    known_after_us: u64,
+    state: String,
+}
+
+impl CompletedLoadJson {
+    fn new(load: &v1::CompletedLoad) -> Self {
+        let v1::CompletedLoad { revision, start_us, end_us, events, known_after_us, state } =
+            load.clone();
+        Self { revision, start_us, end_us, events, known_after_us, state }
+    }
+}
+
 /// One object of the registry.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RegistryObjectJson {
-    /// The kind of the object, such as "project", "entity", "view" or "service".
+    /// The kind of the object, such as "project", "entity", "stream", "view" or "service".
     object: String,
     project: String,
     name: String,
@@ -54,6 +73,8 @@ pub struct RegistryObjectJson {
     summary: String,
     read_by: Vec<String>,
     columns: Vec<String>,
+    views: Vec<String>,
+    loads: Vec<CompletedLoadJson>,
     definition: Option<Map<String, Value>>,
 }
 
@@ -106,6 +127,8 @@ pub fn object(object: &v1::RegistryObject) -> RegistryObjectJson {
         summary: object.summary.clone(),
         read_by: object.read_by.clone(),
         columns: object.columns.clone(),
+        views: object.views.clone(),
+        loads: object.loads.iter().map(CompletedLoadJson::new).collect(),
         definition: serde_json::from_str(&object.definition).ok(),
     }
 }

@@ -17,3 +17,4 @@ mod openapi;
 mod other_roles;
 mod registry;
 mod slow_callers;
+mod stream_views;

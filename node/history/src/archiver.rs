@@ -86,6 +86,10 @@ struct Archiver {
     flush_waits_since: Option<Instant>,
     /// The bytes that the node had appended to its log when the last batch began.
     appended_bytes: u64,
+    /// How often the regional group had lost its state when this node last looked.
+    group_losses: u64,
+    /// See [`Collector::forgotten_before_millis`].
+    forgotten_before_millis: u64,
 }
 
 pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
@@ -96,11 +100,14 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
         gaps_since: BTreeMap::new(),
         paused_until: BTreeMap::new(),
         flush_waits_since: None,
+        group_losses: 0,
+        forgotten_before_millis: 0,
         appended_bytes: history.shard_statuses.appended_bytes(),
         history,
     };
     loop {
         archiver.placement = Arc::clone(&placements.borrow_and_update());
+        archiver.notice_group_loss();
         let candidates = archiver.list_candidates();
         if !archiver.placement.archive.is_full() && archiver.is_due(&candidates) {
             // A skew report relies on a flush, so this batch must not overtake the logged lookups.
@@ -129,6 +136,17 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
 }
 
 impl Archiver {
+    /// A group that was recovered without its majority may be back at earlier archive positions. It
+    /// does not record when that happened, but it was before this node first saw it.
+    fn notice_group_loss(&mut self) {
+        let losses = self.placement.archive.count_group_recoveries();
+        if losses != self.group_losses {
+            let margin_millis = 2 * self.history.shards.catalog().max_offset().as_millis() as u64;
+            self.group_losses = losses;
+            self.forgotten_before_millis = self.history.now_millis() + margin_millis;
+        }
+    }
+
     /// Those that are furthest behind come first, because a batch may not have space for all.
     fn list_candidates(&self) -> Vec<Candidate> {
         let statuses = self.history.shard_statuses.read();
@@ -283,12 +301,15 @@ impl Archiver {
         let baseline_micros = from.and_then(|from| from.baseline_micros);
         let collector = Collector {
             store,
+            injected_bug: history.injected_bug,
             catalog,
             clock: Arc::clone(&history.clock),
             region: history.region,
             shard,
             tables,
             baseline_micros,
+            incarnation: candidate.incarnation,
+            forgotten_before_millis: self.forgotten_before_millis,
         };
         let mut repair = Repair::new(&history, collector.clone(), from);
         // The log is read afterwards, so it has all rows that these views got back.

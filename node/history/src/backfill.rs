@@ -74,7 +74,9 @@ impl History {
             batch.catalog.view(first.row.row_set).cloned().context("the view was removed")?;
         match view.kind {
             ViewKind::Rows => {}
-            ViewKind::Aggregate(_) => return Err(BackfillError::Computed(view.definition.label())),
+            ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
+                return Err(BackfillError::Computed(view.definition.label()));
+            }
         }
         if view.history().is_none() {
             return Err(BackfillError::NoHistory(view.definition.label()));

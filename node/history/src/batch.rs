@@ -8,6 +8,7 @@ use crate::{
     delta::AddFile,
     gap::Gap,
     lookups, run_in_background,
+    stream_erasure::{Refresh, StreamErasures},
     table::{TableDefinition, TableId, view_path},
 };
 use anyhow::Context as _;
@@ -21,16 +22,21 @@ use raft::placement::{
     command::PlacementError,
 };
 use registry::Catalog;
+use runtime::workers::record_error;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
+use tokio::time::timeout;
 
 /// The folder of the manifests, below the root of the history.
 pub(crate) const MANIFESTS: &str = "batches";
 const UPLOADS_IN_FLIGHT: usize = 8;
+/// The other tables of a batch wait this long at most for the erasure lists of a stream.
+const ERASURES_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -64,6 +70,7 @@ impl PendingRows {
     fn encode(
         self,
         catalog: &Catalog,
+        erasures: &BTreeMap<RowSetId, StreamErasures>,
         mut name: FileName,
     ) -> anyhow::Result<Vec<(TableId, String, DataFile)>> {
         let mut files = Vec::new();
@@ -80,12 +87,10 @@ impl PendingRows {
             let view = catalog
                 .view_or_successor(id)
                 .expect("the changes were collected with this catalog");
-            let file = changes::encode(&changes, id, view, catalog, name.take())?;
-            files.extend(
-                file.map(|file| {
-                    (TableId::View(view.definition.id), view_path(view, catalog), file)
-                }),
-            );
+            for file in changes::encode(&changes, id, view, erasures.get(&id), catalog, &mut name)?
+            {
+                files.push((TableId::View(view.definition.id), view_path(view, catalog), file));
+            }
         }
         Ok(files)
     }
@@ -122,13 +127,16 @@ impl<'a> BatchWriter<'a> {
         if !rows.lookups.is_empty() {
             self.history.check_space(0)?;
         }
-        // Generations share a folder, so each needs a name.
+        let erasures = self.read_stream_erasures(&rows).await;
         let root = self.history.root()?;
         let catalog = Arc::clone(&self.catalog);
         let name = self.name;
-        self.name.random = name.random.wrapping_add(rows.changes.len().max(1) as u64);
-        let files =
-            run_in_background(self.history.blocking, move || rows.encode(&catalog, name)).await?;
+        // A table can get several files, so each call has its own range of names.
+        self.name.random = name.random.wrapping_add(1 << 32);
+        let files = run_in_background(self.history.blocking, move || {
+            rows.encode(&catalog, &erasures, name)
+        })
+        .await?;
         let uploads: Vec<_> = files
             .into_iter()
             .map(|(table, path, DataFile { add, bytes })| {
@@ -138,6 +146,31 @@ impl<'a> BatchWriter<'a> {
             })
             .collect();
         Ok(stream::iter(uploads).buffered(UPLOADS_IN_FLIGHT).try_collect().await?)
+    }
+
+    /// Uses the lists as they are published, because this very batch may contain their next entries.
+    /// A stream whose lists cannot be read is left out, and maintenance blanks its files later.
+    async fn read_stream_erasures(&self, rows: &PendingRows) -> BTreeMap<RowSetId, StreamErasures> {
+        let mut by_stream = BTreeMap::new();
+        for id in rows.changes.keys() {
+            let Some(stream) = self.catalog.view(*id).filter(|view| view.is_stream()) else {
+                continue;
+            };
+            let read = StreamErasures::read_with(
+                self.history,
+                stream,
+                &self.catalog,
+                Refresh::IfLogHasChanged,
+            );
+            match timeout(ERASURES_TIMEOUT, read).await.unwrap_or_else(|error| Err(error.into())) {
+                Ok(erasures) => drop(by_stream.insert(*id, erasures)),
+                Err(error) => {
+                    let name = &stream.definition.name;
+                    record_error(error.context(format!("read the erasure lists of stream {name}")));
+                }
+            }
+        }
+        by_stream
     }
 
     /// The name of the manifest in [`raft::placement::archive::WaitingBatch`], if the batch has files.

@@ -2,10 +2,12 @@
 
 pub(crate) mod column;
 mod events;
+mod stream;
 
 use crate::{
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName, FileTag},
     erasure_list,
+    stream_erasure::StreamErasures,
     table::{TableDefinition, column_name},
 };
 use anyhow::Context as _;
@@ -54,7 +56,8 @@ pub(crate) enum ChangeSource {
     Baseline(RegionId),
     /// A row that the shard had lost, and has got back from another region. That region has served it all along.
     Recovered,
-    /// A row that was copied from another region. Only its erasure counts.
+    /// A row that was copied from another region. Only its erasure counts, unless it is the
+    /// chunk of a stream.
     Copy,
     /// A past row, with the known time that its backfill has declared.
     Backfill { known_micros: u64, run: BackfillRun },
@@ -84,21 +87,30 @@ impl Change {
     }
 }
 
-/// Encodes changes of one generation as one file. They keep the order of the log, in which their three times take the least space.
+/// Encodes changes of one generation as one file, or those of a stream as a few. They keep the order
+/// of the log, in which their three times take the least space.
 pub(crate) fn encode(
     changes: &[Change],
     generation: RowSetId,
     view: &CatalogView,
+    stream_erasures: Option<&StreamErasures>,
     catalog: &Catalog,
-    name: FileName,
-) -> anyhow::Result<Option<DataFile>> {
-    match &view.kind {
+    name: &mut FileName,
+) -> anyhow::Result<Vec<DataFile>> {
+    let file = match &view.kind {
         ViewKind::Rows if view.is_erasure_list() => {
-            erasure_list::encode(changes, view, catalog, name)
+            erasure_list::encode(changes, view, catalog, name.take())
         }
-        ViewKind::Rows => encode_rows(changes, generation, view, catalog, name),
-        ViewKind::Aggregate(aggregate) => events::encode(changes, view, aggregate, catalog, name),
-    }
+        ViewKind::Rows => encode_rows(changes, generation, view, catalog, name.take()),
+        ViewKind::Aggregate(aggregate) => {
+            events::encode(changes, view, aggregate, catalog, name.take())
+        }
+        ViewKind::Stream(_) => {
+            return stream::encode(changes, view, stream_erasures, catalog, name)
+                .with_context(|| format!("archive events of stream {}", view.definition.name));
+        }
+    };
+    Ok(file?.into_iter().collect())
 }
 
 fn encode_rows(

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
     environment::Clock,
-    id::{LogPosition, RegionId, RowSetId, ShardId, ViewId},
+    event_stream::{LogHead, LogId, StreamRowKey, StreamRowKind, read_cell},
+    id::{Incarnation, LogPosition, RegionId, RowSetId, ShardId, ViewId},
+    injected_bug::{BugInjection, InjectedBug},
     record::{RecordKind, RecordView},
     row::{EventWriter, PartialAggregate},
 };
@@ -39,6 +41,10 @@ pub(crate) struct Collector {
     pub tables: BTreeSet<ViewId>,
     /// The time of the shard's last baseline.
     pub baseline_micros: Option<u64>,
+    pub incarnation: Incarnation,
+    pub injected_bug: BugInjection,
+    /// The regional group may have forgotten batches with the entries from before this time.
+    pub forgotten_before_millis: u64,
 }
 
 pub(crate) enum LogRead {
@@ -92,6 +98,7 @@ impl Collector {
     }
 
     /// Drops all changes except erasures, and returns the generations that have lost some.
+    /// Streams lose nothing, because their chunks would take even more space in the shards.
     pub fn keep_only_erasures(&self, rows: &mut PendingRows) -> BTreeSet<RowSetId> {
         let is_erasure = |change: &Change| {
             RecordView::parse(&change.record).is_ok_and(|record| {
@@ -102,7 +109,8 @@ impl Collector {
         };
         let mut generations = BTreeSet::new();
         for (generation, changes) in &mut rows.changes {
-            if changes.extract_if(.., |change| !is_erasure(change)).count() > 0 {
+            let is_stream = self.catalog.view(*generation).is_some_and(|view| view.is_stream());
+            if !is_stream && changes.extract_if(.., |change| !is_erasure(change)).count() > 0 {
                 generations.insert(*generation);
             }
         }
@@ -129,6 +137,12 @@ impl Collector {
         // The views whose events are in the entry, or that have their gap.
         let mut explained_views = BTreeSet::new();
         for (_, record) in entry.records() {
+            if let Some(stream) =
+                self.catalog.view(record.row_set()).filter(|view| view.is_stream())
+            {
+                self.add_stream_record(stream, bytes.slice_ref(record.bytes()), header, rows)?;
+                continue;
+            }
             let has_events = record.kind() == RecordKind::Events;
             // Each region erases its own files, whichever region accepted the erasure.
             let is_erasure = record.is_erasure() || record.row_set().is_erasure_list();
@@ -184,6 +198,74 @@ impl Collector {
         Ok(())
     }
 
+    /// Adds a chunk or an erasure of a stream, whichever region accepted it.
+    fn add_stream_record(
+        &self,
+        stream: &CatalogView,
+        bytes: Bytes,
+        header: &EntryHeader,
+        rows: &mut PendingRows,
+    ) -> anyhow::Result<()> {
+        let record = RecordView::parse(&bytes)?;
+        if self.find_archived_view(&record).is_none() {
+            return Ok(());
+        }
+        let key = StreamRowKey::decode(record.key())?;
+        let is_write = header.kind == EntryKind::Rows;
+        if !is_write && self.injected_bug.has(InjectedBug::CopiesNotArchived) {
+            return Ok(());
+        }
+        if is_write && self.is_head_without_history(stream, &key, &record)? {
+            let reason = "the cluster was restored without its earlier history";
+            rows.gaps.push(Gap::until(
+                stream.definition.id,
+                self.region,
+                header.hlc.millis(),
+                reason,
+            ));
+        }
+        // A delta only repeats the image that follows it.
+        let is_image = record.kind().is_indexed() && !record.kind().is_tombstone();
+        if record.is_erasure() || is_image && matches!(key.kind, StreamRowKind::Chunk { .. }) {
+            // Readers count every original, so a chunk that the table may already contain is a copy.
+            let source = if is_write && header.hlc.millis() >= self.forgotten_before_millis {
+                ChangeSource::Log { known_micros: header.hlc.micros() }
+            } else {
+                ChangeSource::Copy
+            };
+            let change = Change { shard: self.shard, source, record: bytes, baseline_micros: None };
+            rows.changes.entry(stream.row_set).or_default().push(change);
+        }
+        Ok(())
+    }
+
+    /// Whether a written row is the head of a log from a backup, whose events nobody will copy.
+    fn is_head_without_history(
+        &self,
+        stream: &CatalogView,
+        key: &StreamRowKey,
+        record: &RecordView<'_>,
+    ) -> anyhow::Result<bool> {
+        let StreamRowKind::Head(log) = key.kind else { return Ok(false) };
+        let cluster = self.catalog.cluster_settings().context("there is no cluster yet")?.id;
+        let is_own = (0..=self.incarnation.0).rev().any(|number| {
+            log == LogId::new(cluster, self.region, Incarnation(number), key.partition)
+        });
+        if is_own || self.has_earlier_history(stream.definition.id) {
+            return Ok(false);
+        }
+        let schema =
+            stream.schema(record.schema_version()).context("a row has an unknown schema")?;
+        let head = read_cell(record, schema)?.map(LogHead::decode).transpose()?;
+        Ok(head.is_some_and(|head| head.event_count > 0))
+    }
+
+    /// Whether the table gets the files from before a restore.
+    pub fn has_earlier_history(&self, view: ViewId) -> bool {
+        let earlier = self.catalog.registry().earlier_history.as_ref();
+        earlier.is_some_and(|earlier| earlier.views.contains_key(&view))
+    }
+
     fn gap_before(&self, view: ViewId, header: &EntryHeader) -> Gap {
         let reason =
             "it has totals without their events, from a backup or from a time without history";
@@ -205,9 +287,15 @@ impl Collector {
 
     fn is_defined(&self, record: &RecordView<'_>) -> bool {
         match self.catalog.view_or_successor(record.row_set()) {
+            Some(view) if view.is_stream() && self.is_notice_of_unknown_list(record) => false,
             Some(view) => view.schema(record.schema_version()).is_some(),
             None => self.catalog.was_removed(record.row_set()),
         }
+    }
+
+    fn is_notice_of_unknown_list(&self, record: &RecordView<'_>) -> bool {
+        let kind = StreamRowKey::decode(record.key()).map(|key| key.kind);
+        matches!(kind, Ok(StreamRowKind::Erasure { list, .. }) if self.catalog.view(list).is_none())
     }
 
     /// Whether an entry has totals from a backup. Their events are copied from the earlier history.
@@ -225,8 +313,10 @@ impl Collector {
     fn find_archived_view(&self, record: &RecordView<'_>) -> Option<&CatalogView> {
         let view = self.catalog.view_or_successor(record.row_set())?;
         // The files of a history that was turned off stay for a while, and count again if it is turned on.
-        let erases_old_files =
-            record.is_erasure() && self.tables.contains(&view.definition.id) && !view.is_overlay();
+        let erases_old_files = record.is_erasure()
+            && self.tables.contains(&view.definition.id)
+            && !view.is_overlay()
+            && view.definition.stream_id().is_none();
         (view.history().is_some() || erases_old_files).then_some(&**view)
     }
 
@@ -236,6 +326,7 @@ impl Collector {
         self.catalog.view(record.row_set()).is_some_and(|view| match view.kind {
             ViewKind::Rows => self.catalog.unlisted_erasure(view, record).is_some(),
             ViewKind::Aggregate(_) => record.deletion().is_some() && !record.is_removal(),
+            ViewKind::Stream(_) => false,
         })
     }
 

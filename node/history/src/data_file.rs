@@ -2,7 +2,10 @@
 
 use crate::{
     delta::{AddFile, json_arrow},
-    table::{ERASED, LOOKUP_TIME, OFFSET, ORIGIN, SCHEMA_VERSION, TableDefinition, WRITE_TIME},
+    table::{
+        ARCHIVED_BY, ERASED, IS_COPY, KAFKA_OFFSET, LOAD, LOOKUP_TIME, OFFSET, ORIGIN,
+        SCHEMA_VERSION, TableDefinition, WRITE_TIME,
+    },
 };
 use anyhow::{Context as _, bail};
 use arrow_array::{
@@ -15,7 +18,7 @@ use arrow_schema::{DataType, Field, SchemaRef};
 use bytes::Bytes;
 use parquet::{
     arrow::{
-        ArrowWriter, arrow_reader::ParquetRecordBatchReaderBuilder,
+        ArrowWriter, ProjectionMask, arrow_reader::ParquetRecordBatchReaderBuilder,
         arrow_writer::ArrowWriterOptions,
     },
     basic::{Compression, Encoding},
@@ -91,6 +94,15 @@ pub(crate) enum FileTag {
     },
     SchemaVersion,
     Rows,
+    /// In the table of a stream: the region that accepted its events. Files of notices lack it.
+    EventOrigin,
+    /// The region that archived its events, if they are copies.
+    CopyBy,
+    /// The load to which its events belong, unless they are live events.
+    Load,
+    /// How many entries the region had archived in the stream's erasure lists when those were last
+    /// applied to its events. It is missing if the lists could not be read.
+    AppliedEntries,
 }
 
 impl FileTag {
@@ -105,6 +117,10 @@ impl FileTag {
             Self::Generation => "atoll.generation",
             Self::SchemaVersion => "atoll.schemaVersion",
             Self::Rows => "atoll.rows",
+            Self::EventOrigin => "atoll.eventOrigin",
+            Self::CopyBy => "atoll.copyBy",
+            Self::Load => "atoll.load",
+            Self::AppliedEntries => "atoll.appliedEntries",
         })
     }
 
@@ -136,6 +152,49 @@ pub(crate) struct DataFileWriter {
     first_erasure_micros: Option<i64>,
     /// By origin and schema version.
     last_event_micros: BTreeMap<(i32, i32), i64>,
+    event_class: Option<EventClass>,
+}
+
+/// What all events in one file of a stream's table have in common.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct EventClass {
+    origin: i32,
+    archived_by: i32,
+    is_copy: bool,
+    load: Option<i64>,
+}
+
+impl EventClass {
+    /// Returns `None` for notices, and for the rows of other tables.
+    fn of_first_row(batch: &RecordBatch) -> Option<Self> {
+        let is_copy = batch.column_by_name(IS_COPY)?.as_boolean().iter().next()??;
+        let region = |column: &str| batch[column].as_primitive::<Int32Type>().value(0);
+        (!batch[ERASED].as_boolean().value(0)).then(|| Self {
+            origin: region(ORIGIN),
+            archived_by: region(ARCHIVED_BY),
+            is_copy,
+            load: batch[LOAD].as_primitive::<Int64Type>().iter().next().flatten(),
+        })
+    }
+
+    fn add_statistics(self, values: &mut Value) {
+        values[ORIGIN] = self.origin.into();
+        values[ARCHIVED_BY] = self.archived_by.into();
+        values[IS_COPY] = self.is_copy.into();
+        if let Some(load) = self.load {
+            values[LOAD] = load.into();
+        }
+    }
+
+    fn add_tags(self, file: &mut AddFile) {
+        FileTag::EventOrigin.set(file, self.origin.cast_unsigned().into());
+        if self.is_copy {
+            FileTag::CopyBy.set(file, self.archived_by.cast_unsigned().into());
+        }
+        if let Some(load) = self.load {
+            FileTag::Load.set(file, load.cast_unsigned());
+        }
+    }
 }
 
 /// Whether a column of numbers has too many different values for a dictionary, as ratios and the keys of a load have.
@@ -173,7 +232,7 @@ fn create_writer(
         .set_max_row_group_row_count(Some(ROWS_PER_GROUP));
     for (field, values) in schema.fields().iter().zip(first.columns()) {
         let column = || ColumnPath::from(field.name().as_str());
-        if [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME, WRITE_TIME, OFFSET]
+        if [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME, WRITE_TIME, OFFSET, KAFKA_OFFSET]
             .contains(&field.name().as_str())
         {
             properties = properties
@@ -201,6 +260,7 @@ impl DataFileWriter {
             ranges: BTreeMap::new(),
             first_erasure_micros: None,
             last_event_micros: BTreeMap::new(),
+            event_class: None,
         }
     }
 
@@ -212,7 +272,8 @@ impl DataFileWriter {
 
     pub fn write(&mut self, batch: &RecordBatch) -> anyhow::Result<()> {
         for name in COLUMNS_WITH_STATISTICS {
-            for time in times(batch, name).unwrap_or_default() {
+            let values = times(batch, name).unwrap_or_default();
+            for time in values.iter().min().into_iter().chain(values.iter().max()) {
                 let (min, max) = self.ranges.entry(name).or_insert((*time, *time));
                 *min = *time.min(min);
                 *max = *time.max(max);
@@ -233,6 +294,11 @@ impl DataFileWriter {
                 let last = self.last_event_micros.entry((*origin, schema)).or_default();
                 *last = *known.max(last);
             }
+        }
+        if let Some(class) = EventClass::of_first_row(batch)
+            && *self.event_class.get_or_insert(class) != class
+        {
+            bail!("a file of a stream would mix events of different origins, copies or loads");
         }
         self.rows += batch.num_rows() as u64;
         let writer = match &mut self.writer {
@@ -258,6 +324,10 @@ impl DataFileWriter {
             minima[column] = format_millis(min.div_euclid(1_000))?;
             maxima[column] = format_millis((max + 999).div_euclid(1_000))?;
         }
+        if let Some(class) = self.event_class {
+            class.add_statistics(&mut minima);
+            class.add_statistics(&mut maxima);
+        }
         let bytes = Bytes::from(writer.into_inner()?);
         let mut add = AddFile {
             path: format!("{name}.parquet"),
@@ -271,6 +341,9 @@ impl DataFileWriter {
         FileTag::ArchivedAt.set(&mut add, name.began_at_millis);
         FileTag::SchemaVersion.set(&mut add, self.schema_version.into());
         FileTag::Rows.set(&mut add, self.rows);
+        if let Some(class) = self.event_class {
+            class.add_tags(&mut add);
+        }
         if let Some(micros) = self.first_erasure_micros {
             FileTag::ErasedAt.set(&mut add, micros.cast_unsigned() / 1_000);
         }
@@ -306,7 +379,21 @@ pub(crate) fn read_batches(
     bytes: Bytes,
     schema: &SchemaRef,
 ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<RecordBatch>> + use<>> {
-    let builder = ParquetRecordBatchReaderBuilder::try_new(bytes)?;
+    read_selected_columns(bytes, schema, None)
+}
+
+/// Like [`read_batches`]. If there is a selection, all other columns are null instead of decoded.
+pub(crate) fn read_selected_columns(
+    bytes: Bytes,
+    schema: &SchemaRef,
+    selection: Option<&[String]>,
+) -> anyhow::Result<impl Iterator<Item = anyhow::Result<RecordBatch>> + use<>> {
+    let mut builder = ParquetRecordBatchReaderBuilder::try_new(bytes)?;
+    if let Some(names) = selection {
+        let indexes = names.iter().filter_map(|name| builder.schema().index_of(name).ok());
+        let mask = ProjectionMask::roots(builder.parquet_schema(), indexes);
+        builder = builder.with_projection(mask);
+    }
     let groups = builder.metadata().row_groups().iter();
     let row_bytes = groups.map(|group| group.total_byte_size() / group.num_rows().max(1)).max();
     // A null takes no space in the file, but it does in memory.

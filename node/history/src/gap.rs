@@ -1,6 +1,7 @@
 //! The rows of the table of gaps, and the changes that a baseline takes the place of.
 
 use crate::{
+    archiver::baseline::{DATA_LOSS, REMOVED_REGION},
     data_file::times,
     table::{BACKFILL, BASELINE_TIME, DELETED, ERASED, ORIGIN, SHARD, WRITE_TIME},
 };
@@ -16,6 +17,9 @@ use proto::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{borrow::Cow, collections::BTreeMap};
+
+/// The reason for the gap between the end of an old cluster's history and the restore.
+pub(crate) const RESTORE: &str = "the cluster was restored from a backup";
 
 /// A period in which a table lacks changes of one region. Training sets refuse examples in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +71,14 @@ impl Gap {
             reason,
             baseline: None,
         }
+    }
+
+    /// Whether the events that a stream lacks here are lost for good, so that a build must do without
+    /// them. After any other gap, the served totals still contain them, and a build would lose them.
+    pub fn is_accepted_loss(&self) -> bool {
+        // If the gap reaches back to the beginning, the whole table of that region is missing.
+        let is_tail = self.start_millis > Some(0);
+        self.reason == DATA_LOSS || is_tail && [RESTORE, REMOVED_REGION].contains(&&*self.reason)
     }
 
     pub fn contains(&self, micros: u64) -> bool {
@@ -147,5 +159,21 @@ impl Baselines {
             })
             .map(|(_, end_micros)| *end_micros)
             .min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_tail_is_accepted_but_a_missing_table_is_not() {
+        let is_accepted = |start_millis, reason| {
+            let gap = Gap::until(ViewId(1), RegionId(1), 9, reason);
+            Gap { start_millis: Some(start_millis), ..gap }.is_accepted_loss()
+        };
+        assert!(is_accepted(5, DATA_LOSS) && is_accepted(5, RESTORE));
+        assert!(is_accepted(5, REMOVED_REGION) && !is_accepted(0, REMOVED_REGION));
+        assert!(!is_accepted(5, "the log was deleted"));
     }
 }

@@ -10,6 +10,7 @@
 //! store_move    on the group's leader: moves the files when the region gets another object store
 //! restore       on request: reads the rows that a view had at a time
 //! window_build  on request: reads the earlier events for the new windows of an aggregate view
+//! stream_reader on request: reads a stream's events, for builds, recoveries and the checks of loads
 //! ```
 //!
 //! The decisions about the tables are plain functions without a clock or an object store. The drivers in
@@ -21,6 +22,7 @@
 //! | When are keys erased, and from which files? | `maintenance/erasure.rs` |
 //! | Which files have outlived the `history` of their view? | `maintenance/retention.rs` |
 //! | Which rows survive an erasure or a fold? | `maintenance/rows.rs` |
+//! | Which fields of a stream's events does an erasure blank? | `stream_erasure.rs` |
 //! | Which files are merged? | `maintenance/compaction.rs` |
 //! | Which files may a region touch, and may it still commit their rewrite? | `maintenance/files.rs` |
 //! | Which data files and manifests may be deleted from the store? | `maintenance/vacuum.rs` |
@@ -49,6 +51,8 @@ mod region_history;
 mod region_record;
 mod restore;
 pub mod store_move;
+pub mod stream_erasure;
+mod stream_reader;
 pub mod successors;
 pub mod table;
 #[cfg(test)]
@@ -56,22 +60,14 @@ mod testing;
 mod view_record;
 mod window_build;
 
+use anyhow::{Context as _, anyhow};
 pub use backfill::BackfillError;
 pub use data_file::read_rows;
+use datapath::lookup::log::LookupLog;
+use disk_share::DiskUsage;
 pub use disk_share::NoSpaceError;
 pub use erasure_list::ErasureFile;
 pub use maintenance::{copy::copy_transaction_id, erasure::ErasureProgress};
-pub use publisher::check_put_if_absent;
-pub use reading::has_lost_writes;
-pub use region_history::RegionHistory;
-pub use region_record::RegionRecord;
-pub use restore::{PastRows, RestoreError};
-pub use view_record::ViewRecord;
-pub use window_build::EarlierEvents;
-
-use anyhow::{Context as _, anyhow};
-use datapath::lookup::log::LookupLog;
-use disk_share::DiskUsage;
 use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
 use proto::{
@@ -79,12 +75,17 @@ use proto::{
     id::{ClusterId, NodeId, RegionId},
     injected_bug::BugInjection,
 };
+pub use publisher::check_put_if_absent;
 use raft::placement::{
     Placement, PlacementCommand, PlacementOutcome,
     archive::{ArchiveCommand, CopyState},
     command::PlacementError,
 };
+pub use reading::has_lost_writes;
+pub use region_history::RegionHistory;
+pub use region_record::RegionRecord;
 use registry::{Catalog, earlier_history::HistoryFolder, region::ObjectStoreConfig};
+pub use restore::{PastRows, RestoreError};
 use runtime::BlockingExecutor;
 use shards::{
     local_reads::LocalShardReader, maintenance::store_maintenance::lower_thread_priority,
@@ -95,9 +96,19 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
+pub use stream_reader::{
+    StreamReader,
+    completeness::BuildBlockedError,
+    summaries::{EventCounts, PartSummary},
+};
 use tokio::{
     sync::{oneshot, watch},
     time::{sleep, timeout},
+};
+pub use view_record::ViewRecord;
+pub use window_build::{
+    EarlierEvents,
+    stream::{BuildShare, STREAM_BUILD_VERSION},
 };
 
 /// The names of the workers begin with this.
@@ -167,6 +178,7 @@ pub struct History {
     pub lookup_log: Arc<LookupLog>,
     /// Held while lookups are on their way from that buffer to the regional group.
     pub lookup_archiving: tokio::sync::Mutex<()>,
+    pub erasure_cache: stream_erasure::ErasureCache,
     /// The result of the last maintenance on this node that reached all tables.
     pub erasure_progress: watch::Sender<Option<ErasureProgress>>,
     pub counters: HistoryCounters,

@@ -96,7 +96,7 @@ pub(crate) fn encode(
             request.map(|index| part(index).render_request()).transpose()?.unwrap_or_default();
         for (index, selected) in lookup.selection.views.iter().enumerate() {
             let is_archived = |view: &&Arc<CatalogView>| {
-                view.history().is_some() && view.regions.contains(&name.region)
+                view.definition.history().is_some() && view.regions.contains(&name.region)
             };
             let view =
                 selected.source.view().and_then(|view| catalog.view_or_successor(view.row_set));

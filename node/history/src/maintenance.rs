@@ -7,6 +7,7 @@
 //! This file carries out the steps, and [`round`] shows their order. The other submodules make
 //! the decisions, without IO.
 
+mod blanking;
 mod compaction;
 pub(crate) mod copy;
 pub(crate) mod erasure;
@@ -141,10 +142,12 @@ async fn publish(history: &History, rows: PendingRows) -> anyhow::Result<()> {
     wait_until_published(history, placement.archive.last_batch).await
 }
 
-/// The erasure lists of a view's entity and of its owner.
+/// The erasure lists of a view's entity and of its owner, or all that concern a stream.
 fn find_erasure_lists<'a>(view: &CatalogView, catalog: &'a Catalog) -> Vec<&'a CatalogView> {
     let ids =
         view.erasure_list.iter().flat_map(|list| list.owner.into_iter().chain([list.row_set()]));
+    let rules = catalog.registry().erasure_rules(&view.definition);
+    let ids = ids.chain(rules.into_iter().map(|rule| rule.list.row_set()));
     ids.map(|id| &**catalog.view(id).expect("the registry never drops an erasure list")).collect()
 }
 

@@ -112,6 +112,8 @@ impl<'a> Publisher<'a> {
         }
         let mut files: NewFiles =
             plan::list_required_tables(&views).map(|table| (table, Vec::new())).collect();
+        let stream_views = plan::list_stream_views(&catalog, self.history.region);
+        files.extend(stream_views.iter().map(|view| (TableId::Lookups(*view), Vec::new())));
         for table in archive.stuck_tables.values() {
             files.entry(table.id).or_default();
         }
@@ -146,7 +148,8 @@ impl<'a> Publisher<'a> {
             }
             match self.publish_table(commit.clone(), archive, &views).await {
                 Ok(()) => {
-                    if let TableId::View(view) = id
+                    if let TableId::View(view) | TableId::Lookups(view) = id
+                        && (id == TableId::View(view) || stream_views.contains(&view))
                         && !archive.tables.contains(&view)
                     {
                         publication.new_tables.insert(view);
@@ -267,7 +270,7 @@ impl<'a> Publisher<'a> {
             let id = view.definition.id;
             let revision = ViewRecord::revision_of(view);
             let has_table = archive.tables.contains(&id)
-                || view.history().is_some() && view.regions.contains(&region);
+                || view.definition.history().is_some() && view.regions.contains(&region);
             if has_table
                 && !view.is_erasure_list()
                 && self.recorded_revisions.get(&id) != Some(&revision)

@@ -1,7 +1,7 @@
 //! Reads the tables of the history, for restores and fills.
 
 use crate::{
-    archiver::baseline::DATA_LOSS,
+    archiver::baseline::{DATA_LOSS, REMOVED_REGION},
     copy_transaction_id,
     data_file::{FileTag, read_batches, read_rows},
     delta::{AddFile, DeltaTable},
@@ -94,8 +94,17 @@ pub(crate) fn first_known_micros(file: &AddFile) -> Option<i64> {
 
 /// The smallest value of a column of times, rounded down to milliseconds.
 pub(crate) fn earliest_micros(file: &AddFile, column: &str) -> Option<i64> {
+    read_time_statistic(file, "minValues", column)
+}
+
+/// The largest value of a column of times, rounded up to milliseconds.
+pub(crate) fn latest_micros(file: &AddFile, column: &str) -> Option<i64> {
+    read_time_statistic(file, "maxValues", column)
+}
+
+fn read_time_statistic(file: &AddFile, statistic: &str, column: &str) -> Option<i64> {
     let stats: serde_json::Value = serde_json::from_str(&file.stats).ok()?;
-    Some(stats["minValues"][column].as_str()?.parse::<jiff::Timestamp>().ok()?.as_microsecond())
+    Some(stats[statistic][column].as_str()?.parse::<jiff::Timestamp>().ok()?.as_microsecond())
 }
 
 /// Returns the gaps of a view. Each has a start.
@@ -121,7 +130,9 @@ pub(crate) async fn read_gaps(roots: &[ObjectLocation], view: ViewId) -> anyhow:
                 if row["view_id"] == view.0 {
                     let mut gap = Gap::from_row(row).context("the table of gaps is damaged")?;
                     gap.start_millis.get_or_insert_with(|| end_of_tables(gap.origin));
-                    gaps.push(gap);
+                    if gap.start_millis <= Some(gap.end_millis) || gap.reason != REMOVED_REGION {
+                        gaps.push(gap);
+                    }
                 }
             }
         }

@@ -5,6 +5,7 @@ use proto::{
     name::{EVENT_TIME, KNOWN_TIME, Name},
     types::{ElementType, FeatureType, ScalarType},
 };
+pub use raft::placement::archive::TableId;
 use registry::{
     Catalog,
     aggregation::EventField,
@@ -12,8 +13,6 @@ use registry::{
     state::Feature,
 };
 use std::sync::Arc;
-
-pub use raft::placement::archive::TableId;
 
 pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
 pub(crate) const LOOKUP_ID: &str = "_lookup_id";
@@ -37,6 +36,37 @@ pub(crate) const BASELINE_TIME: &str = "_baseline_time";
 pub(crate) const LOST_TIME: &str = "_lost_time";
 pub(crate) const DIGEST: &str = "digest";
 pub(crate) const IS_INHERITED: &str = "is_inherited";
+pub(crate) const ARCHIVED_BY: &str = "_archived_by";
+pub(crate) const IS_COPY: &str = "_is_copy";
+pub(crate) const LOG: &str = "_log";
+pub(crate) const REVISION: &str = "_revision";
+pub(crate) const SOURCE: &str = "_source";
+pub(crate) const TOPIC: &str = "_topic";
+pub(crate) const KAFKA_PARTITION: &str = "_kafka_partition";
+pub(crate) const KAFKA_OFFSET: &str = "_kafka_offset";
+pub(crate) const LOAD: &str = "_load";
+pub(crate) const LOAD_PART: &str = "_load_part";
+pub(crate) const ERASED_ENTITY: &str = "_erased_entity";
+
+/// What the table of a stream has before its fields.
+pub(crate) const STREAM_COLUMNS: [(&str, ScalarType); 16] = [
+    (EVENT_TIME, ScalarType::Timestamp),
+    (KNOWN_TIME, ScalarType::Timestamp),
+    (ORIGIN, ScalarType::Int32),
+    (ARCHIVED_BY, ScalarType::Int32),
+    (IS_COPY, ScalarType::Bool),
+    (LOG, ScalarType::Int64),
+    (OFFSET, ScalarType::Int64),
+    (REVISION, ScalarType::Int64),
+    (SOURCE, ScalarType::Int64),
+    (TOPIC, ScalarType::Int64),
+    (KAFKA_PARTITION, ScalarType::Int32),
+    (KAFKA_OFFSET, ScalarType::Int64),
+    (LOAD, ScalarType::Int64),
+    (LOAD_PART, ScalarType::Int64),
+    (ERASED, ScalarType::Bool),
+    (ERASED_ENTITY, ScalarType::String),
+];
 
 /// What a table of events has between its join keys and its fields.
 pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 15] = [
@@ -46,8 +76,8 @@ pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 15] = [
     (ORIGIN, ScalarType::Int32),
     (SHARD, ScalarType::Int32),
     (SCHEMA_VERSION, ScalarType::Int32),
-    ("_source", ScalarType::Int64),
-    ("_topic", ScalarType::Int64),
+    (SOURCE, ScalarType::Int64),
+    (TOPIC, ScalarType::Int64),
     ("_partition", ScalarType::Int32),
     (OFFSET, ScalarType::Int64),
     (DELETED_THROUGH, ScalarType::Timestamp),
@@ -111,6 +141,7 @@ impl TableDefinition {
         match &view.kind {
             ViewKind::Rows if view.is_erasure_list() => Self::for_erasures(view, catalog),
             ViewKind::Rows => Self::for_rows(view, catalog),
+            ViewKind::Stream(_) => Self::for_stream(view, catalog),
             ViewKind::Aggregate(aggregate) => {
                 Self::for_events(view, &aggregate.definition.events.fields, catalog)
             }
@@ -173,6 +204,18 @@ impl TableDefinition {
         }
     }
 
+    /// Fields come last, so that a new one is added at the end.
+    fn for_stream(stream: &CatalogView, catalog: &Catalog) -> Self {
+        let mut columns = STREAM_COLUMNS.to_vec();
+        columns.extend(stream_fields(stream).iter().map(|field| (field.name.as_str(), field.ty)));
+        let columns = columns.into_iter().map(|(name, ty)| (name, scalar_type(ty)));
+        let id = TableId::View(stream.definition.id);
+        Self {
+            schema_version: stream.definition.schema.0,
+            ..Self::with_columns(id, &view_path(stream, catalog), columns)
+        }
+    }
+
     pub fn for_lookups(view: &CatalogView, catalog: &Catalog) -> Self {
         let own = [
             (LOOKUP_TIME, time_type()),
@@ -181,7 +224,7 @@ impl TableDefinition {
             ("_service", DataType::Utf8),
             ("_role", DataType::Utf8),
             ("_region", DataType::Int32),
-            ("_revision", DataType::Int64),
+            (REVISION, DataType::Int64),
             ("_staleness_us", DataType::Int64),
             ("_ttl_us", DataType::Int64),
             (REQUEST, DataType::Utf8),
@@ -238,13 +281,22 @@ pub fn view_path(view: &CatalogView, catalog: &Catalog) -> String {
     if view.is_erasure_list() {
         return format!("erasures/{project}/{}-{}", view.entity.name, view.entity.id);
     }
+    if view.is_stream() {
+        return format!("streams/{project}/{}-{}", view.definition.name, view.definition.id);
+    }
     let view = &view.definition;
     format!("views/{project}/{}-v{}-{}", view.name, view.version, view.id)
 }
 
 /// The folder of the table with a view's logged lookups.
 pub fn lookups_path(view: &CatalogView, catalog: &Catalog) -> String {
-    view_path(view, catalog).replacen("views/", "lookups/", 1)
+    let project = &catalog.registry().projects[&view.definition.project];
+    let view = &view.definition;
+    format!("lookups/{project}/{}-v{}-{}", view.name, view.version, view.id)
+}
+
+pub(crate) fn stream_fields(stream: &CatalogView) -> &[EventField] {
+    &stream.definition.events().expect("a stream has events").fields
 }
 
 /// The project to which the table with this path belongs. The tables of gaps and delays belong to none.

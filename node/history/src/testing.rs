@@ -72,3 +72,19 @@ pub fn commit(table: &mut Snapshot, actions: impl IntoIterator<Item = Action>) {
     }
     table.version = Some(table.version.map_or(0, |version| version + 1));
 }
+
+/// A catalog with a stream whose fields `user_id` and `device` are erased with a user, unlike `page`.
+pub fn stream_catalog() -> registry::Catalog {
+    registry::testing::catalog_in_format(
+        proto::format::ClusterFormat::EVENT_STREAMS,
+        &["eu"],
+        "project: lab
+entities: [{ name: user, keys: [{ name: user_id, type: string }] }]
+streams:
+  - name: activity
+    fields:
+      - { name: user_id, type: string }
+      - { name: device, type: string, erase_with: user }
+      - { name: page, type: int64 }",
+    )
+}

@@ -1,11 +1,13 @@
 //! Reads the events that a region had added to an aggregate view before a version gave it new totals or lists, and
-//! computes a partial aggregate of these for each key.
+//! computes a partial aggregate of these for each key. The build of a [stream]'s view works in the same way, but
+//! selects other events.
 //!
 //! A scan of the files [shuffles](shuffle) the events into buckets by their keys, and then the [totals] are computed
 //! bucket by bucket. If the disk cannot hold all buckets at once, several scans each take some of them. If it cannot hold even
 //! one, a scan computes as many keys as fit into memory, which is slow but needs no disk.
 
 mod shuffle;
+pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -47,6 +49,7 @@ use std::{
     time::Duration,
 };
 use store::disk::Disk;
+use stream::StreamSelection;
 use totals::{EventHeader, FieldEncoder, KeyTotals, Pass};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -102,6 +105,8 @@ struct Selection {
     max_future: Duration,
     /// The memory for the totals of one pass. The shuffle and the computed rows take less than that again.
     max_bytes: usize,
+    /// Set for a view of a stream, which has no table of its own.
+    stream: Option<Arc<StreamSelection>>,
 }
 
 impl EarlierEvents {
@@ -148,6 +153,7 @@ impl EarlierEvents {
             origin,
             version,
             time,
+            stream: None,
         };
         let files = files.iter().filter_map(|(_, file)| Some((file, selection.last_millis(file)?)));
         let first_known = files.clone().filter_map(|(file, _)| first_known_micros(file)).min();
@@ -160,12 +166,21 @@ impl EarlierEvents {
             before_millis: files.map(|(_, last)| last + 1).max().unwrap_or(0),
             lacks_before_millis: lacks_before.map_or(0, |micros| micros.cast_unsigned() / 1_000),
         };
+        Self::new(history, disk, selection, progress)
+    }
+
+    fn new(
+        history: &History,
+        disk: Arc<dyn Disk>,
+        selection: Selection,
+        progress: BuildProgress,
+    ) -> anyhow::Result<Self> {
         let store = history.shards.store();
         let (_, total_bytes) = store.free_and_total_bytes();
         Ok(Self {
             progress,
             selection: Arc::new(selection),
-            root,
+            root: history.root()?.clone(),
             blocking: history.blocking,
             disk,
             reserve_bytes: store.reserve_bytes(total_bytes),
@@ -176,6 +191,9 @@ impl EarlierEvents {
 
     /// Computes further keys, and returns a row for each one with events that count. `None` after the last key.
     pub async fn next(&mut self) -> anyhow::Result<Option<Vec<(EntityKey, Row)>>> {
+        if let Some(stream) = &self.selection.stream {
+            self.next_hash = self.next_hash.and_then(|hash| stream.skip_other_slices(hash));
+        }
         let Some(first_hash) = self.next_hash else {
             return Ok(None);
         };
@@ -228,6 +246,9 @@ impl EarlierEvents {
         mut state: State,
         sink: EventSink<State>,
     ) -> anyhow::Result<State> {
+        if let Some(stream) = &self.selection.stream {
+            return stream.scan(Arc::clone(&self.selection), state, sink).await;
+        }
         // The files of an earlier scan may have been compacted.
         let table = &self.selection.table;
         let files = list_files(std::slice::from_ref(&self.root), table).await?;
@@ -312,22 +333,31 @@ impl Selection {
         &self,
         KeyTotals { key, events, deleted_through, .. }: KeyTotals,
     ) -> Option<(EntityKey, Row)> {
+        let (deleted_through, event_time) = match &self.stream {
+            Some(stream) => {
+                // An erasure is dated ahead, and would hide totals whose version is not later.
+                let erased_through = stream.erased_through(&self.view, &key);
+                (erased_through, self.time.max(erased_through.plus(Duration::from_micros(1))))
+            }
+            None => (deleted_through.max(self.view.expiry_watermark), self.time),
+        };
         let partial = PartialAggregate {
             writer: EventWriter::WindowBuild { origin: self.origin, version: self.version },
             // What has read more of the table wins.
-            version: CellVersion {
-                event_time: self.time,
-                write_time: Hlc::ZERO,
-                origin: self.origin,
-            },
-            deleted_through: deleted_through.max(self.view.expiry_watermark),
+            version: CellVersion { event_time, write_time: Hlc::ZERO, origin: self.origin },
+            deleted_through,
             bytes: self.build().finish(events)?.into(),
         };
         Some((key, Row::from_partial(partial)))
     }
 
     fn begin_pass(&self, hashes: RangeInclusive<u128>) -> Pass {
-        Pass::new(hashes, self.max_bytes, self.fields().count())
+        let fields = if self.stream.is_some() {
+            self.schema.used_fields().iter().map(|field| usize::from(field.0)).collect()
+        } else {
+            (0..self.fields().count()).collect()
+        };
+        Pass::new(hashes, self.max_bytes, fields)
     }
 
     fn finish_pass(&self, pass: Pass) -> ComputedRows {

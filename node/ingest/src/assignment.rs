@@ -5,6 +5,7 @@
 use crate::{record::ViewFeature, topic::TopicDescription};
 use datapath::write::writer::ReaderToken;
 use proto::{
+    event_stream::KafkaOffsets,
     id::{RegionId, RowSetId, SchemaVersion, SourceId, SourcePartition},
     injected_bug::{BugInjection, InjectedBug},
     name::Name,
@@ -18,15 +19,17 @@ use raft::placement::{
 use registry::{
     Catalog,
     aggregation::{EventField, EventsStart},
-    catalog::{CatalogView, ViewKind},
+    catalog::CatalogView,
     source::{Source, ViewSourceDefinition},
     state::Feature,
+    stream::Stream,
 };
 use replication::PrimaryId;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A source with the views that it feeds. If any of this changes, its readers start again.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,25 +39,56 @@ pub struct SourceReadPlan {
     pub views: Vec<FedView>,
 }
 
-/// A view that a source feeds.
+/// A view or a stream that a source feeds.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FedView {
     pub id: RowSetId,
     /// `name@version`.
     pub label: String,
+    /// The name in messages, such as `view popularity@1` or `stream activity`.
+    pub object_name: String,
+    pub is_stream: bool,
     pub schema: SchemaVersion,
     pub keys: Vec<(String, ScalarType)>,
     /// The features, in the order of their ids.
     pub features: Vec<ViewFeature>,
     pub mapping: ViewSourceDefinition,
-    /// Set for an aggregate view: the time of its first events. Their fields take the place of `features`.
+    /// Set for a stream or an aggregate view: the time of its first events. Their fields take the place of `features`.
     pub events_since: Option<EventTime>,
 }
 
 impl SourceReadPlan {
-    /// Whether the records are events. A source feeds only aggregate views, or none.
+    /// Whether the records are events. A source never feeds both events and rows.
     pub fn has_events(&self) -> bool {
         self.views.iter().any(|view| view.events_since.is_some())
+    }
+
+    pub fn feeds_stream(&self) -> bool {
+        self.views.iter().any(|view| view.is_stream)
+    }
+
+    /// The stream that the source feeds. Such a source feeds nothing else.
+    pub fn find_stream<'a>(&self, catalog: &'a Catalog) -> Option<&'a Stream> {
+        catalog.view(self.views.first()?.id)?.definition.stream.as_ref()
+    }
+
+    /// Whether the source must not be read, because its stream does not know yet which records it has.
+    pub fn awaits_recovery(&self, catalog: &Catalog, placement: &Placement) -> bool {
+        let Some(stream) = self.find_stream(catalog) else { return false };
+        // If the source has moved here, only the heir of its earlier region may know its last records.
+        let is_heir_recovering = || {
+            let definition = &catalog.view(self.views[0].id)?.definition;
+            let registry = catalog.registry();
+            let heir = registry.builder_of(definition, self.source.value_region)?;
+            let recovered_from =
+                stream.recoveries.get(&heir).map(|last| last.disrupted_at).unwrap_or_default();
+            Some(
+                registry.regions[&heir].state.accepts_writes()
+                    && recovered_from != stream.disrupted_at,
+            )
+        };
+        stream.needs_recovery(self.source.region, placement.losses())
+            || is_heir_recovering() == Some(true)
     }
 
     /// The aggregate views for which no record that has been read by `now` can be an event.
@@ -80,10 +114,9 @@ impl FedView {
         let field_to_feature = |field: &EventField| {
             ViewFeature::new(field.name.as_str(), FeatureType::Scalar(field.ty))
         };
-        let (features, events_since) = match &view.kind {
-            ViewKind::Rows => (view.definition.features.iter().map(to_feature).collect(), None),
-            ViewKind::Aggregate(aggregate) => {
-                let events = &aggregate.definition.events;
+        let (features, events_since) = match view.definition.events() {
+            None => (view.definition.features.iter().map(to_feature).collect(), None),
+            Some(events) => {
                 let since = events.since.map(EventsStart::event_time).unwrap_or_default();
                 (events.fields.iter().map(field_to_feature).collect(), Some(since))
             }
@@ -91,6 +124,8 @@ impl FedView {
         Self {
             id: view.row_set,
             label: view.definition.label(),
+            object_name: view.definition.object_name(),
+            is_stream: view.is_stream(),
             schema: view.definition.schema,
             keys: keys.map(|key| (key.name.to_string(), key.ty)).collect(),
             features,
@@ -141,6 +176,13 @@ pub struct PartitionAssignment {
     pub replay: u32,
     /// Set if the records are events.
     pub events: Option<EventPass>,
+}
+
+impl PartitionAssignment {
+    /// Identifies the topic in the offsets that shards and streams store.
+    pub fn topic_hash(&self) -> u32 {
+        xxh3_64(self.topic.id.as_bytes()) as u32
+    }
 }
 
 /// Lists the partitions that a primary reads, unless the source is paused.
@@ -239,10 +281,32 @@ pub fn start_position(
     }
 }
 
+/// Where the reader of a stream can start if a data loss, a restore or a move has left it without a
+/// valid checkpoint. The primaries would skip all earlier records, because the history has them.
+pub fn start_after_archive<'a>(
+    state: &SourceState,
+    partition: SourcePartition,
+    assignment: &PartitionAssignment,
+    archived: impl IntoIterator<Item = &'a KafkaOffsets>,
+) -> Option<StartPosition> {
+    let can_resume = state.checkpoints.get(&partition).is_some_and(|checkpoint| {
+        checkpoint.topic == assignment.topic && checkpoint.events == assignment.events
+    });
+    if can_resume {
+        return None;
+    }
+    let records = archived.into_iter().filter_map(|offsets| offsets.0.get(&partition));
+    let of_topic = records.filter(|record| record.topic == assignment.topic_hash());
+    of_topic.map(|record| record.offset + 1).max().map(StartPosition::Offset)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::id::{Epoch, Incarnation, ShardId};
+    use proto::{
+        event_stream::KafkaOffset,
+        id::{Epoch, Incarnation, ShardId},
+    };
     use raft::placement::source::SourceReplay;
 
     fn topic(id: &str) -> TopicIdentity {
@@ -320,6 +384,29 @@ mod tests {
         assert_eq!(start_of_pass(&[(1, checkpoint("a", 2))], None, pass(&[5], 8)), from_start);
         let replay = Some(SourceReplay { number: 1, from_millis: 5_000 });
         assert_eq!(start_of_pass(&saved, replay, pass(&[1, 3], 8)), from_start);
+    }
+
+    #[test]
+    fn stream_continues_after_the_archived_records_of_its_topic_unless_its_checkpoint_is_valid() {
+        let partition = SourcePartition(1);
+        let pass = |incarnations| Some(EventPass { views: [RowSetId(1)].into(), incarnations });
+        let assignment = |topic_id, incarnations| PartitionAssignment {
+            token: ReaderToken { shard: ShardId(1), incarnation: Incarnation(1), epoch: Epoch(1) },
+            events: pass(incarnations),
+            topic: topic(topic_id),
+            replay: 0,
+        };
+        let archived = [40, 30].map(|offset| {
+            let record = KafkaOffset { topic: assignment("a", 8).topic_hash(), offset };
+            KafkaOffsets([(partition, record)].into())
+        });
+        let saved = SourceCheckpoint { events: pass(8), ..checkpoint("a", 2) };
+        let state =
+            SourceState { checkpoints: [(partition, saved)].into(), ..SourceState::default() };
+        let find = |assignment| start_after_archive(&state, partition, &assignment, &archived);
+        assert_eq!(find(assignment("a", 8)), None);
+        assert_eq!(find(assignment("a", 9)), Some(StartPosition::Offset(41)));
+        assert_eq!(find(assignment("b", 9)), None);
     }
 
     #[test]

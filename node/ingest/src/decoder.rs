@@ -19,11 +19,13 @@ use datapath::write::{
     event_time_limits::check_event_time,
     primaries::rpc::shard_of,
     rows::{RoutedRow, measure_row},
+    stream::{check_event, route_stream_row},
     writer::{EventOffset, EventWrite, RowChange, RowWrite, WriteContent, WriteRow},
 };
 use parking_lot::RwLock;
 use proto::{
     cell_list::CellListBuilder,
+    event_stream::{StreamPartition, StreamRowKey, StreamRowKind},
     hlc::Hlc,
     id::{RowSetId, SchemaVersion, SourcePartition},
     key::EntityKey,
@@ -62,6 +64,7 @@ struct ViewDecoder {
     /// The schema whose types the cells have. The view may have a newer one by now.
     schema: SchemaVersion,
     label: String,
+    object_name: String,
     /// Identifies the view with the settings that decide whether the Kafka key is its join key.
     key_check_id: String,
     decoder: RecordDecoder,
@@ -124,6 +127,7 @@ impl SourceDecoder {
                 view: view.id,
                 schema: view.schema,
                 label: view.label.clone(),
+                object_name: view.object_name.clone(),
                 key_check_id: key_check_id(plan, view),
                 decoder,
                 upsert_order: Arc::default(),
@@ -197,7 +201,7 @@ impl SourceDecoder {
                 view.decoder
                     .warnings()
                     .into_iter()
-                    .map(|warning| format!("view {}: {warning}", view.label))
+                    .map(|warning| format!("{}: {warning}", view.object_name))
             })
             .collect()
     }
@@ -416,6 +420,7 @@ fn view_mapping(view: &FedView) -> ViewMapping {
         nulls: definition.nulls,
         tombstones: definition.tombstones,
         events_since: view.events_since,
+        is_stream: view.is_stream,
     }
 }
 
@@ -486,10 +491,12 @@ impl DecodedBatch {
             IngestOutcome::Write(row) => {
                 let content = match view.kind {
                     ViewKind::Rows => to_row(RowChange::Set(row.cells)),
-                    ViewKind::Aggregate(_) => WriteContent::Event(EventWrite {
-                        fields: row.cells,
-                        offset: Some(EventOffset { partition, offset: position.offset }),
-                    }),
+                    ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
+                        WriteContent::Event(EventWrite {
+                            fields: row.cells,
+                            offset: Some(EventOffset { partition, offset: position.offset }),
+                        })
+                    }
                 };
                 add(row.key, row.event_time, content, RecordResult::Written)?;
                 row.previous_key.map_or(Ok(()), |key| {
@@ -536,6 +543,7 @@ fn check_row(
             event.map_err(|error| view.definition.describe_event_error(error))?;
             WriteContent::Event(EventWrite { fields: row.cells, offset: None })
         }
+        ViewKind::Stream(_) => WriteContent::Event(EventWrite { fields: row.cells, offset: None }),
     };
     let uses_event_time = content.is_event() || view.definition.order_by == OrderBy::EventTime;
     route_row(view, schema, catalog, row.key, row.event_time, content)?;
@@ -547,6 +555,30 @@ fn check_row(
     }
 }
 
+/// Validates an event, and sends it to the partition of the stream that takes its Kafka partition.
+fn route_stream_event(
+    stream: &CatalogView,
+    catalog: &Catalog,
+    event_time: Option<EventTime>,
+    event: EventWrite,
+) -> Result<RoutedRow, RequestError> {
+    if event_time.is_none() {
+        let message = "the record has no timestamp; name a field in the stream's event_time";
+        return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
+    }
+    check_event(stream, &event.fields, catalog)?;
+    // Only a record that is explained, and never written, has no offset.
+    let partition = event.offset.map_or(SourcePartition(0), |offset| offset.partition);
+    let key = StreamRowKey {
+        partition: StreamPartition::for_kafka(partition),
+        kind: StreamRowKind::LiveEvent,
+    };
+    let mut routed =
+        route_stream_row(stream, &key, WriteContent::Event(event), catalog.sharding()?);
+    routed.row.event_time = event_time;
+    Ok(routed)
+}
+
 fn route_row(
     view: &CatalogView,
     schema: &RowSchema,
@@ -555,6 +587,12 @@ fn route_row(
     event_time: Option<EventTime>,
     content: WriteContent,
 ) -> Result<RoutedRow, RequestError> {
+    let content = match content {
+        WriteContent::Event(event) if view.is_stream() => {
+            return route_stream_event(view, catalog, event_time, event);
+        }
+        other => other,
+    };
     let cluster = catalog.cluster_settings();
     let project = view.definition.project;
     let entity = &view.entity;

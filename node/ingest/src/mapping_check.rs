@@ -138,7 +138,7 @@ fn check_start(plan: &SourceReadPlan, fed_views: &[FedView], now: EventTime) -> 
 }
 
 fn refuse_since(view: &FedView, plan: &SourceReadPlan, problem: &str) -> RequestError {
-    let object = format!("view {}", view.label);
+    let object = view.object_name.clone();
     let message = format!("{object}: source {} {problem}", plan.source.name);
     RequestError::for_field(ErrorReason::InvalidDefinition, object, message)
 }
@@ -302,7 +302,7 @@ fn check_mapping(
     sample: &anyhow::Result<DecodedSample>,
     checked: &mut CheckedMappings,
 ) {
-    let object = format!("view {}", view.label);
+    let object = view.object_name.clone();
     let decoder = match new_record_decoder(plan, view) {
         Ok(decoder) => decoder,
         Err(error) => {

@@ -150,7 +150,7 @@ impl SourceOperator {
 
     fn describe(
         &self,
-        source: &Source,
+        source: &Arc<Source>,
         catalog: &Catalog,
         reports: &NodeReports,
     ) -> v1::SourceStatus {
@@ -171,6 +171,17 @@ impl SourceOperator {
         let (state, reason) = describe_state(state, is_remote, status.views.is_empty());
         state.clone_into(&mut status.state);
         status.reason = reason;
+        if state == "reading" && plan_source(catalog, source).awaits_recovery(catalog, &placement) {
+            "recovering".clone_into(&mut status.state);
+            let message = "the stream is recovering from a data loss, a restore or the removal of \
+                           a region; reading continues by itself once its events are archived";
+            let node = placement.nodes.get(&self.region.node_id());
+            status.problems.push(v1::SourceProblem {
+                node: node.map(|member| member.name.clone()).unwrap_or_default(),
+                message: message.to_owned(),
+                ..Default::default()
+            });
+        }
         let of_source = reports.iter().filter_map(|(node, sources)| {
             let name = placement.nodes.get(node).map(|member| member.name.clone());
             Some((name.unwrap_or_else(|| node.to_string()), sources.get(&source.id)?))
@@ -268,7 +279,7 @@ fn check_replay(
 ) -> Result<(), ApiError> {
     let mut views = catalog.registry().views_of_source(source.id);
     let by_write_time =
-        views.find(|view| view.order_by == OrderBy::WriteTime && view.aggregation.is_none());
+        views.find(|view| view.order_by == OrderBy::WriteTime && view.events().is_none());
     match by_write_time.filter(|_| !request.accept_old_values) {
         None => Ok(()),
         Some(view) => Err(ApiError::for_field(

@@ -327,7 +327,8 @@ impl PartitionReader {
         let phase = xxh3_64(&self.plan.source.id.0.to_le_bytes()) % COLLECT_MICROS;
         position.next_write_micros = clock.monotonic_micros() + COLLECT_MICROS
             - (clock.wall_micros + phase) % COLLECT_MICROS;
-        is_waiting && is_due
+        // A stream's primary has no reason to wait for the other readers.
+        is_waiting && is_due && !self.plan.feeds_stream()
     }
 
     async fn read(
@@ -615,8 +616,7 @@ impl PartitionReader {
         } else {
             EventWriter::Source(self.plan.source.id)
         };
-        let topic =
-            EventTopic { writer, id_hash: xxh3_64(self.assignment.topic.id.as_bytes()) as u32 };
+        let topic = EventTopic { writer, id_hash: self.assignment.topic_hash() };
         let origin = EventOrigin::Topic { topic, reader, is_synchronized };
         BatchKind::Events(EventBatch { origin, incarnations: pass.incarnations })
     }

@@ -9,7 +9,8 @@
 use super::{
     IngestService,
     assignment::{
-        PartitionAssignment, SourceReadPlan, StartPosition, assign_partitions, start_position,
+        PartitionAssignment, SourceReadPlan, StartPosition, assign_partitions, start_after_archive,
+        start_position,
     },
     batch::UnservedRows,
     decoder::SourceDecoder,
@@ -130,11 +131,14 @@ impl SourceSupervisor {
     /// ended.
     async fn run(mut self, plans: &mut SourcePlanReceiver) {
         let mut placements = self.service.placements.clone();
+        let mut catalogs = self.service.environment.catalogs.clone();
         let mut next_check = Instant::now();
         loop {
             tokio::select! {
                 _ = plans.changed() => break,
                 _ = placements.changed() => {}
+                // The registry says when a stream needs a recovery, and when that has ended.
+                Ok(()) = catalogs.changed(), if self.plan.feeds_stream() => {}
                 () = sleep_until(next_check) => {
                     // A new consumer has no records and no positions of the old topic.
                     if self.credentials.has_changed() || self.check_topic().await == TopicCheck::Recreated {
@@ -241,7 +245,8 @@ impl SourceSupervisor {
                 .filter(|checkpoint| checkpoint.topic == description.identity)
                 .map_or(partitions, |checkpoint| checkpoint.known_partitions)
         });
-        let is_paused = state.pause.is_some();
+        let catalog = Arc::clone(&self.service.environment.catalogs.borrow());
+        let is_paused = state.pause.is_some() || self.plan.awaits_recovery(&catalog, &placement);
         self.readers.retain(|partition, reader| {
             let is_wanted = !is_paused && assignments.get(partition) == Some(&reader.assignment);
             if !is_wanted {
@@ -279,8 +284,15 @@ impl SourceSupervisor {
             None => {
                 let environment = &self.service.environment;
                 let now = EventTime::saturating(environment.clock.now().wall_micros);
-                let future_views = self.plan.future_views(now, &environment.catalogs.borrow());
-                start_position(state, partition, &assignment, start_millis, &future_views)
+                let catalog = Arc::clone(&environment.catalogs.borrow());
+                let future_views = self.plan.future_views(now, &catalog);
+                let after_archive = self.plan.find_stream(&catalog).and_then(|stream| {
+                    let archived = stream.archived_offsets(self.plan.source.id);
+                    start_after_archive(state, partition, &assignment, archived)
+                });
+                after_archive.unwrap_or_else(|| {
+                    start_position(state, partition, &assignment, start_millis, &future_views)
+                })
             }
         };
         let checkpoints = state.checkpoints.values();

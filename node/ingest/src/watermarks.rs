@@ -125,7 +125,9 @@ impl WatermarkPoller {
     /// The shards of this region serve without the lost events at once, so this cannot wait for a poll.
     async fn follow_own_losses(&self) {
         let mut placements = self.reporter.placements.clone();
+        placements.mark_changed();
         while placements.changed().await.is_ok() {
+            self.reporter.watermarks.record_own_losses(self.region, placements.borrow().losses());
             let incarnations = placements.borrow().incarnations();
             let catalog = self.catalogs.borrow();
             for source in
@@ -143,9 +145,8 @@ impl WatermarkPoller {
         loop {
             let catalog = Arc::clone(&catalogs.borrow_and_update());
             let registry = catalog.registry();
-            let aggregations = registry.views.values().filter_map(|view| view.aggregation.as_ref());
-            let sources: BTreeSet<_> =
-                aggregations.flat_map(|aggregation| aggregation.sources.iter().copied()).collect();
+            let with_events = registry.views.values().filter(|view| view.events().is_some());
+            let sources: BTreeSet<_> = with_events.flat_map(|view| view.sources()).collect();
             self.reporter.watermarks.retain(&sources);
             failures.retain(|source, _| sources.contains(source));
             if sources.is_empty() && catalogs.changed().await.is_err() {

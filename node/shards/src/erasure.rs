@@ -7,8 +7,6 @@ mod eraser;
 #[cfg(test)]
 mod tests;
 
-pub use eraser::Eraser;
-
 use crate::{
     local_reads::LocalShardReader,
     shard::{
@@ -16,6 +14,7 @@ use crate::{
         write_preparer::{CommittedRows, DiskAccess},
     },
 };
+pub use eraser::Eraser;
 use proto::{
     erasure::{Erasure, KeyDigest},
     hlc::Hlc,
@@ -143,7 +142,7 @@ impl LocalShardReader {
         self.with_committed_rows(shard, |rows| read_entry(list, digest, &self.catalog(), rows))
     }
 
-    fn with_committed_rows<T>(
+    pub(crate) fn with_committed_rows<T>(
         &self,
         shard: ShardId,
         read: impl FnOnce(&CommittedRows<'_>) -> Result<T, RequestError>,

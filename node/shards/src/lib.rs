@@ -6,6 +6,7 @@
 
 pub mod backup;
 pub mod erasure;
+pub mod event_stream;
 pub mod hlc_bound;
 pub mod local_reads;
 pub mod region_log;

@@ -512,6 +512,36 @@ impl AdminCallHandler<v1::BackfillEventsRequest> for AdminHandler {
     }
 }
 
+impl AdminCallHandler<v1::BeginLoadRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BeginLoadRequest,
+    ) -> Result<v1::BeginLoadResponse> {
+        self.begin_load(context, &request)
+    }
+}
+
+impl AdminCallHandler<v1::CompleteLoadRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CompleteLoadRequest,
+    ) -> Result<v1::CompleteLoadResponse> {
+        self.complete_load(context, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListBuildsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListBuildsRequest,
+    ) -> Result<v1::ListBuildsResponse> {
+        self.list_builds(&context.caller, &request).await
+    }
+}
+
 impl AdminCallHandler<v1::UndoReplacementRequest> for AdminHandler {
     async fn handle(
         &self,

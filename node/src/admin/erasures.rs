@@ -18,11 +18,11 @@ use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
     erasure::KeyDigest,
-    id::{NodeId, RegionId, RowSetId, ShardId},
+    id::{FeatureId, NodeId, RegionId, RowSetId, ShardId},
     reason::ErrorReason,
     time::EventTime,
 };
-use registry::{Catalog, region::Region};
+use registry::{Catalog, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
 use shards::erasure::ListedErasure;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -146,6 +146,11 @@ impl Handler<CheckErasedFiles> for AdminPeerHandler {
 }
 
 impl ListedKey {
+    /// Whether the key's own rows are removed, and the builds from this time on knew its erasure.
+    fn is_gone_from_builds(&self, since_millis: u64) -> bool {
+        self.is_unreadable && self.entry.written_at.millis() < since_millis
+    }
+
     fn erased_at(&self, catalog: &Catalog) -> EventTime {
         self.entry.erasure.through.minus(catalog.erasure_lead())
     }
@@ -284,14 +289,21 @@ impl AdminHandler {
         if !request.checks_files {
             return Ok(());
         }
-        let request = CheckErasedFiles { list: request.entries.list, keys };
+        // A receipt does not wait for builds, but names their views instead.
+        let list = request.entries.list;
+        let served_since = self.find_oldest_build_millis(catalog.current_views(), list, &catalog);
+        let stored_since = self.find_oldest_build_millis(catalog.views(), list, &catalog);
+        report.unreadable =
+            keys.iter().filter(|key| key.is_gone_from_builds(served_since)).count() as u64;
+        let request = CheckErasedFiles { list, keys };
         let nodes: Vec<_> = self.node.region.placement().nodes.keys().copied().collect();
         let checks =
             try_join_all(nodes.into_iter().map(|node| self.check_files(node, &request))).await?;
         let mut incomplete = Vec::new();
         for (index, key) in request.keys.iter().enumerate() {
             let of_nodes = || checks.iter().filter_map(|checks| checks.get(index));
-            let mut is_complete = key.is_unreadable && of_nodes().all(|check| check.is_off_disk);
+            let mut is_complete =
+                key.is_gone_from_builds(stored_since) && of_nodes().all(|check| check.is_off_disk);
             report.removed_from_disks += u64::from(is_complete);
             if let Some(count) = &mut report.removed_from_history {
                 let is_out_of_history = of_nodes().any(|check| check.is_out_of_history);
@@ -304,6 +316,25 @@ impl AdminHandler {
         }
         report.first_incomplete_at = incomplete.into_iter().min();
         Ok(())
+    }
+
+    /// When the oldest of these generations began that loses the keys of a list only with a build.
+    fn find_oldest_build_millis<'a>(
+        &self,
+        generations: impl Iterator<Item = &'a Arc<CatalogView>>,
+        list: RowSetId,
+        catalog: &Catalog,
+    ) -> u64 {
+        let needs_build = |view: &CatalogView| {
+            let rules = catalog.registry().erasure_rules_needing_build(&view.definition);
+            rules.iter().any(|rule| rule.list.row_set() == list)
+        };
+        generations
+            .filter(|view| view.regions.contains(&self.node.region.id()))
+            .filter(|view| view.is_built(FeatureId(0)) && needs_build(view))
+            .filter_map(|view| Some(view.feed()?.build.began_at_millis))
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
     /// Returns those of the keys that this region's list has.

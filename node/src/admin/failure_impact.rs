@@ -140,7 +140,13 @@ impl ImpactInputs<'_> {
             regions.contains(&region.id) && !regions.iter().any(is_other)
         });
         let mut consequences = Consequences::new();
-        if let views @ 1.. = only_here.count() {
+        if let streams @ 1.. = only_here.clone().filter(|view| view.stream.is_some()).count() {
+            consequences.push((
+                Severity::DataLoss,
+                format!("no other region has the events of {}", counted(streams, "stream")),
+            ));
+        }
+        if let views @ 1.. = only_here.filter(|view| view.stream.is_none()).count() {
             consequences.push((
                 Severity::DataLoss,
                 format!("no other region has the rows of {}", counted(views, "view")),

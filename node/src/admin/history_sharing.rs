@@ -197,7 +197,7 @@ impl AdminHandler {
         }
         let view = catalog
             .current_views()
-            .filter(|view| view.definition.project == project_id && view.history().is_some() && !view.is_erasure_list())
+            .filter(|view| view.definition.project == project_id && view.definition.history().is_some() && !view.is_erasure_list())
             .find(|view| path == view_path(view, catalog) || path == lookups_path(view, catalog))
             .ok_or_else(|| {
                 let message = format!("project {project} has no view with the table {path:?}; it may have been removed");

@@ -3,10 +3,11 @@
 
 mod objects;
 mod proposals;
-mod responses;
+pub(super) mod responses;
+mod streams;
 
 use super::AdminHandler;
-use crate::endpoints::catalog_feed::CatalogFeed;
+use crate::{components::Components, endpoints::catalog_feed::CatalogFeed};
 use async_trait::async_trait;
 use datapath::error::ApiError;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -25,7 +26,7 @@ use proto::{
 };
 use registry::{
     BreakingChanges, Catalog, OmittedObjects, RegistryOutcome, RegistryPlan, RegistryRequest,
-    quota::Quota,
+    quota::Quota, search::RegistryItem,
 };
 use shards::shard::storage_quota::ProjectUsageMap;
 use std::{
@@ -45,6 +46,8 @@ pub struct RegistryHandler {
     connector: SourceConnector,
     /// Counts rows for plans. It owns this handler.
     admin: OnceLock<Weak<AdminHandler>>,
+    /// Whether a region without an object store keeps a history anyway, as a single server does.
+    has_default_store: bool,
 }
 
 impl RegistryHandler {
@@ -54,8 +57,10 @@ impl RegistryHandler {
         global: Arc<RegistryClient>,
         catalog_feed: Arc<CatalogFeed>,
         connector: SourceConnector,
+        components: &Components,
     ) -> Self {
-        Self { global, catalog_feed, connector, admin: OnceLock::new() }
+        let has_default_store = components.history_store.is_some();
+        Self { global, catalog_feed, connector, admin: OnceLock::new(), has_default_store }
     }
 
     pub fn set_admin(&self, admin: &Arc<AdminHandler>) {
@@ -100,6 +105,8 @@ impl RegistryHandler {
         }
         let checked = check_mappings(&self.connector, &catalog, &next, reads_records).await;
         plan.refusals.extend(checked.refusals);
+        let of_streams = self.review_streams(catalog.registry(), &next, &plan);
+        plan.refusals.extend(of_streams.refusals);
         let projects: BTreeSet<_> =
             definitions.iter().filter_map(|file| next.project(file.project.as_str())).collect();
         let services = next.services.values().filter(|service| projects.contains(&service.project));
@@ -107,6 +114,7 @@ impl RegistryHandler {
         let views = next.views.values().filter(|view| projects.contains(&view.project));
         let of_builds = views.flat_map(|view| next.warn_of_running_builds(view));
         let warnings = of_builds
+            .chain(of_streams.warnings)
             .chain(definitions.iter().flat_map(|file| next.warn_of_kept_ttls(file, now)))
             .chain(services.flat_map(|service| next.warn_of_partial_windows(service, now)));
         (plan, checked.mappings, warnings.collect())
@@ -245,13 +253,26 @@ impl RegistryBackend for RegistryHandler {
             return project.ok_or_else(|| unknown_project(registry, caller, &request.name));
         }
         let project = project_id(registry, caller, &request.project)?;
+        // A write names a stream in the same way as a view, so its sender cannot know the kind.
+        if ["view", "stream"].contains(&request.object.as_str()) {
+            let name = request.name.strip_suffix("@1").unwrap_or(&request.name);
+            let stream = registry.view(project, name, None).filter(|view| view.stream.is_some());
+            if let Some(stream) = stream {
+                return Ok(objects::describe(registry, RegistryItem::Stream(stream)));
+            }
+        }
         let objects = objects::list(registry, project, &request.object);
         let view_label = registry.view(project, &request.name, None).map(|view| view.label());
         let names: Vec<_> = objects.iter().map(|object| object.label()).collect();
         let index = names
             .iter()
             .rposition(|name| *name == request.name || Some(name) == view_label.as_ref());
-        let index = index.ok_or_else(|| unknown_object(&request, &names))?;
+        let Some(index) = index else {
+            let streams = objects::list(registry, project, "stream").into_iter();
+            let streams = streams.filter(|_| request.object == "view").map(RegistryItem::label);
+            let names: Vec<_> = names.into_iter().chain(streams).collect();
+            return Err(unknown_object(&request, &names));
+        };
         Ok(objects::describe(registry, objects[index]))
     }
 
@@ -285,7 +306,10 @@ impl RegistryBackend for RegistryHandler {
         } else {
             caller.require_in_project(Permission::See, &request.project)?;
             let project = project_id(&registry, caller, &request.project)?;
-            let objects = objects::list(&registry, project, &request.object);
+            let mut objects = objects::list(&registry, project, &request.object);
+            if request.object.is_empty() && !request.include_streams {
+                objects.retain(|object| object.kind() != "stream");
+            }
             objects.into_iter().map(|object| objects::describe(&registry, object)).collect()
         };
         Ok(v1::ListResponse { revision: registry.definitions_revision.0, objects })
@@ -332,6 +356,10 @@ impl RegistryBackend for RegistryHandler {
             let plan = self.catalog().registry().plan_rollback(Revision(request.revision))?;
             self.check_not_managed_by_files(plan.changes.iter().map(|change| &change.project))?;
         }
+        let catalog = self.catalog();
+        if let Ok((plan, next)) = catalog.registry().draft_rollback(Revision(request.revision)) {
+            self.review_streams(catalog.registry(), &next, &plan).check(&[])?;
+        }
         let key = idempotency_key(&request.request_id, &request)?;
         let command = RegistryRequest::Rollback {
             target_revision: Revision(request.revision),
@@ -347,12 +375,15 @@ impl RegistryBackend for RegistryHandler {
     ) -> Result<v1::PlanResponse, ApiError> {
         let catalog = self.catalog();
         check_expected_revision(&catalog, request.expect_revision)?;
-        let mut plan = catalog.registry().plan_rollback(Revision(request.revision))?;
+        let (mut plan, next) = catalog.registry().draft_rollback(Revision(request.revision))?;
+        let of_streams = self.review_streams(catalog.registry(), &next, &plan);
+        plan.refusals.extend(of_streams.refusals);
         if request.is_manual {
             let projects = plan.changes.iter().map(|change| &change.project);
             plan.refusals.extend(self.check_not_managed_by_files(projects).err());
         }
-        Ok(responses::plan_response(plan, &[], catalog.registry()))
+        let response = responses::plan_response(plan, &[], catalog.registry());
+        Ok(v1::PlanResponse { warnings: of_streams.warnings, ..response })
     }
 
     fn watch(&self, request: v1::WatchRequest) -> BoxStream<'static, v1::RevisionNotice> {
@@ -416,6 +447,7 @@ fn unknown_object(request: &v1::GetRequest, names: &[String]) -> ApiError {
         "entity" => (ErrorReason::UnknownEntity, "entity", "entities"),
         "service" => (ErrorReason::UnknownService, "feature service", "feature services"),
         "view" => (ErrorReason::UnknownView, "view", "views"),
+        "stream" => (ErrorReason::UnknownView, "stream", "streams"),
         _ => (ErrorReason::UnknownView, "entity, view or feature service", "objects"),
     };
     let names = names.iter().map(String::as_str);

@@ -171,17 +171,13 @@ impl AdminHandler {
             let revision = self.change_generation(context, &target, None, change).await?.0;
             return Ok(v1::CompleteReplacementResponse { revision, ..Default::default() });
         }
-        self.wait_until_all_regions_are_complete(&target.current).await?;
-        let max_offset = self.node.global.catalog().max_offset();
-        let complete_at_millis =
-            self.node.clock().now().wall_millis() + max_offset.as_millis() as u64;
+        let complete_at_millis = self.wait_until_ready_to_switch(&target.current).await?;
 
         let rows = self.count_rows(generation, RESPONSE_TIMEOUT).await;
         let previous_rows = self.count_rows(current, RESPONSE_TIMEOUT).await;
         if !request.allow_smaller {
             check_size(&target.current, rows, previous_rows)?;
         }
-        sleep(max_offset + SECONDARY_PAUSE).await;
         let change = GenerationChange::Complete { generation, complete_at_millis };
         let revision = self.change_generation(context, &target, None, change).await?.0;
         Ok(v1::CompleteReplacementResponse { revision, rows, previous_rows })
@@ -213,6 +209,14 @@ impl AdminHandler {
         let target = self.find_target(context, &request.project, &request.view)?;
         self.check_has_one_meaning(&request.project, &request.view)?;
         let key = idempotency_key(&request.request_id, request)?;
+        let view = &target.current.definition;
+        if view.stream_id().is_some() {
+            // Undoing a correction changes the view's definition.
+            context.caller.require_in_project(Permission::Define, &request.project)?;
+        }
+        if view.stream.is_some() || view.stream_id().is_some() {
+            self.registry.check_can_build(view)?;
+        }
         self.change_generation(context, &target, key, GenerationChange::Undo).await
     }
 
@@ -315,8 +319,22 @@ impl AdminHandler {
         Ok(revision)
     }
 
+    /// Waits until all healthy replicas can serve the rows that were written so far. Returns the
+    /// time through which a replica must be complete to have them, in milliseconds since 1970.
+    pub(crate) async fn wait_until_ready_to_switch(
+        &self,
+        view: &CatalogView,
+    ) -> Result<u64, ApiError> {
+        self.wait_until_all_regions_are_complete(view).await?;
+        let max_offset = self.node.global.catalog().max_offset();
+        let complete_at_millis =
+            self.node.clock().now().wall_millis() + max_offset.as_millis() as u64;
+        sleep(max_offset + SECONDARY_PAUSE).await;
+        Ok(complete_at_millis)
+    }
+
     /// Waits until each region that serves the view has every write that was acknowledged before this call.
-    async fn wait_until_all_regions_are_complete(
+    pub(crate) async fn wait_until_all_regions_are_complete(
         &self,
         view: &CatalogView,
     ) -> Result<(), ApiError> {
@@ -345,9 +363,9 @@ impl AdminHandler {
                 let names: Vec<_> =
                     late.iter().map(|region| region.settings.name.as_str()).collect();
                 let message = format!(
-                    "region {} may not have all new rows of view {} yet; see `atoll lag` there",
+                    "region {} may not have all new rows of {} yet; see `atoll lag` there",
                     names.join(", "),
-                    view.definition.label()
+                    view.definition.object_name()
                 );
                 return Err(ApiError::new(ErrorReason::Deadline, message));
             }
@@ -399,7 +417,9 @@ impl AdminHandler {
         let mut writing = Vec::new();
         let mut complete = Vec::new();
         for (id, generations) in &registry.generations {
-            let Some(view) = registry.views.get(id) else { continue };
+            // The generations of a stream's view come from builds, which `ListBuilds` reports.
+            let view = registry.views.get(id).filter(|view| view.stream_id().is_none());
+            let Some(view) = view else { continue };
             let name = registry.projects[&view.project].as_str();
             if !caller.can_see(name) || !project.is_empty() && project != name {
                 continue;

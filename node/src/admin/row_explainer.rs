@@ -200,6 +200,7 @@ impl AdminHandler {
             keys.map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let mut rows = ParsedRows::default();
         let view = project.view(&request.view)?;
+        view.definition.check_has_features()?;
         reader.parse_deletions(0, view, &keys, None, &mut rows).await?;
         if let Some(rejected) = rows.rejected.pop() {
             return Err(rejected.error.into());

@@ -1,6 +1,9 @@
 //! The plan of a training set: the tables of its views, and the steps that compute each column. Clients
 //! translate the steps to SQL, so they need to know nothing about definitions.
 
+mod stream;
+mod trial;
+
 use super::AdminHandler;
 use aggregate::{AggregateFunction, Operand, Window};
 use datapath::error::ApiError;
@@ -38,7 +41,9 @@ impl AdminHandler {
         &self,
         request: &v1::DescribeTrainingSetRequest,
     ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
-        let catalog = self.catalog_feed.current();
+        let applied = self.catalog_feed.current();
+        let drafted = trial::draft_catalog(&applied, request)?;
+        let catalog = drafted.as_ref().unwrap_or(&applied);
         let project = catalog.project(&request.project)?;
         if let Some(progress) = &catalog.registry().restore_progress {
             return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
@@ -58,6 +63,7 @@ impl AdminHandler {
             plan_version: TRAINING_PLAN_VERSION,
             ..Default::default()
         };
+        let mut reads = Vec::<&FeatureSource>::new();
         for column in &columns {
             let view = match &column.source {
                 FeatureSource::View { view, .. } => view,
@@ -73,18 +79,22 @@ impl AdminHandler {
                     continue;
                 }
             };
-            let described = describe_view(view, &column.source, &catalog);
-            if request.plan_version == 0 && !response.views.contains(&described) {
-                self.check_readable_by_old_clients(view, &described, &catalog).await?;
+            if drafted.is_some() {
+                trial::check_has_history(view, column.feature, &applied)?;
             }
-            let index =
-                response.views.iter().position(|known| *known == described).unwrap_or_else(|| {
-                    response.views.push(described);
-                    response.views.len() - 1
-                });
+            let known = reads.iter().position(|read| read.is_same_read(&column.source));
+            let index = known.unwrap_or(reads.len());
+            if known.is_none() {
+                let described = describe_view(view, &column.source, catalog);
+                if request.plan_version == 0 {
+                    self.check_readable_by_old_clients(view, &described, catalog).await?;
+                }
+                reads.push(&column.source);
+                response.views.push(described);
+            }
             response.columns.push(v1::TrainingColumn {
                 view: index as u32,
-                ..describe_column(column, view, &catalog)
+                ..describe_column(column, view, catalog)
             });
         }
         Ok(response)
@@ -99,7 +109,9 @@ impl AdminHandler {
     ) -> Result<(), ApiError> {
         let is_copying =
             self.node.history.current().is_some_and(|history| history.lacks_earlier_history());
-        let option = if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
+        let option = if described.stream.is_some() {
+            "is computed from a stream"
+        } else if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
             "was loaded with --known-after"
         } else if view.definition.has_replaced_backfills {
             "was backfilled with replace=True"
@@ -222,8 +234,8 @@ fn describe_restore(view: &CatalogView, catalog: &Catalog) -> Option<v1::Trainin
 fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) -> v1::TrainingView {
     let keys = view.entity.keys.iter().zip(read.keys());
     let regions = list_archiving_regions(view, catalog);
-    let switches =
-        view.generations.as_ref().into_iter().flat_map(|generations| generations.switches());
+    let archived = stream::find_stream(view, catalog).unwrap_or(view);
+    let switches = archived.generations.as_deref().into_iter().flat_map(Generations::switches);
     let describe_switch = |switch: &Switch| v1::TrainingSwitch {
         generation: switch.generation.0,
         at_us: switch.at_millis.cast_signed() * 1_000,
@@ -231,8 +243,8 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
     };
     v1::TrainingView {
         name: view.definition.label(),
-        id: view.definition.id.0,
-        path: view.history().map(|_| view_path(view, catalog)).unwrap_or_default(),
+        id: archived.definition.id.0,
+        path: archived.history().map(|_| view_path(archived, catalog)).unwrap_or_default(),
         keys: keys
             .map(|(key, in_lookups)| v1::TrainingKey {
                 name: in_lookups.name.to_string(),
@@ -250,7 +262,8 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
             .map(|index| view.entity.keys[index].name.to_string())
             .collect(),
         purges: describe_purges(view),
-        restore: describe_restore(view, catalog),
+        restore: describe_restore(archived, catalog),
+        stream: stream::describe_stream(view, catalog),
         other_ttls: list_periods(view, |earlier| earlier.ttl != view.definition.settings.ttl)
             .into_iter()
             .chain(find_lost_period(view, catalog, |earlier| earlier.had_other_ttl))
@@ -388,7 +401,7 @@ fn select_events(
     feature: FeatureId,
     computation: &WindowComputation,
 ) -> v1::WindowEvents {
-    let AggregateView { stored: aggregates, definition: aggregation, .. } =
+    let AggregateView { defined_schema, definition: aggregation, .. } =
         view.as_aggregate().expect("only an aggregate view has windows");
     let name_of = |operand| match operand {
         Operand::EventTime => EVENT_TIME.to_owned(),
@@ -401,7 +414,7 @@ fn select_events(
         hop_us: window.hop().as_micros() as u64,
         conditions: computation.filters.iter().map(to_condition).collect(),
         n: computation.n.unwrap_or(0) as u32,
-        list_fields: aggregates.schema.list_columns(feature).into_iter().map(name_of).collect(),
+        list_fields: defined_schema.list_columns(feature).into_iter().map(name_of).collect(),
     }
 }
 

@@ -40,6 +40,7 @@ impl AdminHandler {
         request: v1::RestoreViewRowsRequest,
     ) -> Result<u64, ApiError> {
         let view = self.find_replacement_rows(context, &request.project, &request.target)?;
+        view.check_is_not_fed_by_stream()?;
         let backed_up: BackedUpView = serde_json::from_slice(request.definition.as_bytes())
             .map_err(|error| {
                 ApiError::for_field(ErrorReason::InvalidRequest, "definition", error.to_string())
@@ -62,6 +63,7 @@ impl AdminHandler {
         request: &v1::RestoreViewFromHistoryRequest,
     ) -> Result<Responses<v1::RestoreViewProgress>, ApiError> {
         let view = self.find_replacement_rows(context, &request.project, &request.target)?;
+        view.check_is_not_fed_by_stream()?;
         let now_micros = self.node.clock().now().wall_micros;
         if request.as_of_us > now_micros {
             let message = format!(
@@ -116,7 +118,7 @@ async fn copy_past_rows(
     };
     match view.kind {
         ViewKind::Rows => {}
-        ViewKind::Aggregate(_) => {
+        ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
             let message = format!(
                 "view {} computes its features from events, so only a backup can restore it",
                 view.definition.label()

@@ -148,6 +148,7 @@ impl AdminHandler {
         let catalog = self.catalog_feed.current();
         let project = catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
+        view.definition.check_has_features()?;
         if !view.regions.contains(&self.node.region.id()) {
             let message = format!(
                 "this region does not hold view {}; call one that does",
@@ -221,7 +222,9 @@ impl AdminHandler {
             writes_last_hour: activity.writes_last_hour.values().sum(),
             lookups_last_hour: activity.lookups_last_hour,
             sampled_rows: columns[0].len() as u32,
-            features: features.map(|(feature, values)| describe(feature, values)).collect(),
+            features: features
+                .map(|(feature, values)| describe_if_built(view, feature, values))
+                .collect(),
             sample: (0..columns[0].len())
                 .take(request.sample_rows as usize)
                 .map(to_object)
@@ -288,9 +291,14 @@ impl AdminHandler {
             ..ViewActivity::default()
         };
         let current = catalog.registry().current_generation(view);
+        let current_overlay = catalog.view(current).and_then(|served| served.overlay());
         for stored in catalog.views().filter(|stored| stored.definition.id == view) {
             let generation = stored.row_set;
-            let is_served = generation == current || stored.is_overlay();
+            let is_served = generation == current || Some(generation) == current_overlay;
+            // All generations of a stream's view receive the same events.
+            if !is_served && stored.feed().is_some() {
+                continue;
+            }
             for (shard, _) in self.node.reader.replica_statuses().iter() {
                 let Some((last, writes)) =
                     self.node.store.recent_writes(shard, generation, now_millis)
@@ -456,6 +464,12 @@ fn find_last_write_millis(mut records: &[u8]) -> Option<u64> {
         Some(record.version().write_time.millis())
     };
     std::iter::from_fn(next).max()
+}
+
+/// A feature that is not built has no statistics. Its nulls in the sample mean nothing.
+fn describe_if_built(view: &CatalogView, feature: &Feature, values: &[Json]) -> v1::FeatureStats {
+    let is_built = view.features.find(feature.name.as_str()).is_none_or(|id| view.is_built(id));
+    describe(feature, if is_built { values } else { &[] })
 }
 
 fn describe(feature: &Feature, values: &[Json]) -> v1::FeatureStats {

@@ -43,7 +43,8 @@ pub struct RunningBuilds(Mutex<BTreeMap<(ViewId, SchemaVersion), Instant>>);
 
 impl RunningBuilds {
     /// Returns the views whose new windows still lack events of this region, each with the age of its oldest build.
-    /// The age counts from the first call that saw the build.
+    /// The age counts from the first call that saw the build. The builds of streams' views are
+    /// included, with the age that the registry records.
     pub fn measure_ages(&self, node: &Node, catalog: &Catalog) -> BTreeMap<ViewId, Duration> {
         let mut first_seen = self.0.lock();
         let earlier = std::mem::take(&mut *first_seen);
@@ -54,6 +55,15 @@ impl RunningBuilds {
             first_seen.insert(build, since);
             let age = ages.entry(job.view.definition.id).or_default();
             *age = since.elapsed().max(*age);
+        }
+        let now_millis = node.clock().now().wall_millis();
+        for view in catalog.current_views() {
+            if let Some(generations) = &view.generations
+                && let Some((_, build)) = generations.running_build()
+            {
+                let age = Duration::from_millis(now_millis.saturating_sub(build.began_at_millis));
+                ages.insert(view.definition.id, age);
+            }
         }
         ages
     }

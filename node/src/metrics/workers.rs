@@ -80,7 +80,8 @@ impl WorkerMetrics {
     fn encode_builds(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let catalog = self.0.node.global.catalog();
         let help = "How long a view's new windows have been missing the region's earlier events, \
-             measured from the first scrape of this process that observed it";
+             measured from the first scrape of this process that observed it. For a view of a \
+             stream, the age of its running build";
         let mut family = encoder.encode_descriptor(
             "atoll_window_build_age_seconds",
             help,

@@ -21,7 +21,9 @@ use crate::{
         view_stats::{CountActivity, CountRows, SampleRows},
     },
     config::{FeastCompat, NodeConfig, NodeRole},
-    controllers::{erasure_recovery, region_operations::RegionOperationDriver, window_build},
+    controllers::{
+        erasure_recovery, region_operations::RegionOperationDriver, stream_build, window_build,
+    },
     endpoints::{
         access_guard,
         catalog_feed::CatalogFeed,
@@ -61,6 +63,7 @@ use runtime::{BlockingExecutor, workers::Workers};
 use shards::{
     backup::restore::{RestoreHandler, RestoreWriter},
     erasure::Eraser,
+    event_stream::{CountWaiter, FollowerEnvironment, StreamFollowers, StreamWriter},
     maintenance::consistency_check::ConsistencyChecker,
     scans::{BackupReader, ShardScanner},
 };
@@ -94,6 +97,7 @@ pub(super) fn start(
     );
     let (guard, admin) = start_admin(node, liveness, survey, storage, workers)?;
     let hedges = HedgeMetrics::default();
+    let count_waiter = start_stream_followers(node, workers);
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
         lookup_log: Some(Arc::clone(&node.history.lookup_log)),
         lookup_counts: Arc::clone(&admin.lookup_counts),
@@ -103,7 +107,7 @@ pub(super) fn start(
         catalogs: admin.catalog_feed.subscribe(),
         metrics: new_metrics(&admin, &hedges),
         replicas: start_lookups(node, hedges),
-        writer: start_writes(node),
+        writer: Arc::new(StreamWriter { inner: start_writes(node), waiter: count_waiter.clone() }),
         scanner: Arc::new(ShardScanner::new(
             Arc::clone(&node.store),
             node.reader.clone(),
@@ -123,7 +127,7 @@ pub(super) fn start(
         settings: gateway_settings(&node.settings),
     }));
     admin.debug_bundle.set_gateway(&gateway);
-    start_sources(node, &gateway, &admin, workers);
+    start_sources(node, &gateway, &admin, count_waiter, workers);
 
     let ClientListeners { grpc, http, max_connections, .. } = listeners;
     let services = gateway::grpc::services(&gateway);
@@ -188,6 +192,7 @@ fn start_admin(
         lookup_counts: Arc::default(),
         sharing_limits: Default::default(),
         flush_limit: Default::default(),
+        load_checks: Default::default(),
         running_builds: Default::default(),
         traffic: Arc::default(),
         started_at_millis: node.clock().now().wall_millis(),
@@ -195,6 +200,7 @@ fn start_admin(
             Arc::clone(global),
             Arc::clone(&catalog_feed),
             connector.clone(),
+            components,
         )),
         tokens: TokenHandler::new(node.cluster, global, guard_revision),
         catalog_feed,
@@ -279,6 +285,7 @@ fn start_history_readers(admin: &Arc<AdminHandler>, workers: &Workers) {
     node.peers.register::<AccessTable>(AdminPeerHandler(Arc::downgrade(admin)));
     let state = (Arc::clone(node), admin.restore_writer.clone());
     workers.spawn("window-fill", state, |(node, writer)| window_build::run(node, writer));
+    workers.spawn("stream-build", Arc::clone(admin), stream_build::run);
 }
 
 /// Starts the workers that carry out erasures and keep their lists complete, and answers questions about them.
@@ -376,14 +383,46 @@ fn new_write_router(node: &Node) -> Arc<WriteRouter> {
             mesh: Arc::clone(&node.mesh),
             other_regions: node.other_regions.clone(),
         },
-        confirmation_waiter: ConfirmationWaiter {
-            region: node.region.clone(),
-            confirmations: node.confirmations.clone(),
-            mesh: Arc::clone(&node.mesh),
-            catalogs: node.global.catalogs(),
-            clock: node.clock(),
-        },
+        confirmation_waiter: new_confirmation_waiter(node),
     }))
+}
+
+fn new_confirmation_waiter(node: &Node) -> ConfirmationWaiter {
+    ConfirmationWaiter {
+        region: node.region.clone(),
+        confirmations: node.confirmations.clone(),
+        mesh: Arc::clone(&node.mesh),
+        catalogs: node.global.catalogs(),
+        clock: node.clock(),
+    }
+}
+
+/// Starts to carry the events of streams to their views, and lets writers wait for that.
+fn start_stream_followers(node: &Node, workers: &Workers) -> CountWaiter {
+    let history = Arc::clone(&node.history);
+    let followers = Arc::new(StreamFollowers::new(FollowerEnvironment {
+        cluster: node.cluster,
+        process_run: node.me().process_run,
+        region: node.region.clone(),
+        catalogs: node.global.catalogs(),
+        placements: node.regional.watch(),
+        reader: node.reader.clone(),
+        writer: Arc::new(new_regional_write_router(node)),
+        confirmations: new_confirmation_waiter(node),
+        has_history: Box::new(move || history.current().is_some()),
+        clock: node.clock(),
+        entropy: Arc::clone(&node.components.entropy),
+        blocking: node.components.blocking,
+        injected_bug: node.components.injected_bug,
+    }));
+    workers.spawn("stream-followers", Arc::clone(&followers), StreamFollowers::run);
+    let waiter = CountWaiter {
+        followers,
+        mesh: Arc::clone(&node.mesh),
+        regions: node.region_directory.clone(),
+    };
+    node.peers.register(waiter.clone());
+    waiter
 }
 
 fn gateway_settings(settings: &NodeConfig) -> GatewayConfig {
@@ -431,10 +470,16 @@ fn start_source_watermarks(
 
 /// Starts to read the sources of the region. Their rows are written like those of clients, but
 /// never in another region, which could not tell a reader that was replaced.
-fn start_sources(node: &Node, gateway: &Gateway, admin: &AdminHandler, workers: &Workers) {
+fn start_sources(
+    node: &Node,
+    gateway: &Gateway,
+    admin: &AdminHandler,
+    waiter: CountWaiter,
+    workers: &Workers,
+) {
     let operator = &admin.source_operator;
     let environment = ReaderEnvironment {
-        writer: Arc::new(new_regional_write_router(node)),
+        writer: Arc::new(StreamWriter { inner: Arc::new(new_regional_write_router(node)), waiter }),
         admission: Arc::clone(gateway.admission()),
         traffic: Arc::clone(&admin.traffic),
         catalogs: node.global.catalogs(),

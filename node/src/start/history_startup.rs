@@ -33,6 +33,7 @@ fn open(node: &Node, region: &Region) -> Option<History> {
         store_epoch: region.store_epoch,
         default_store: components.history_store.clone(),
         lookup_archiving: tokio::sync::Mutex::default(),
+        erasure_cache: history::stream_erasure::ErasureCache::default(),
         node: node.region.node_id(),
         region: node.region.id(),
         shares_disk: objects.is_none()

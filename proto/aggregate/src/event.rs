@@ -132,6 +132,23 @@ impl<'a> Event<'a> {
         Self { time, offset: None, fields: fields.into_iter().collect() }
     }
 
+    /// An event that its stream has accepted, and that no view may refuse. Fields that are newer than
+    /// the schema are left out, because no feature of the schema reads them.
+    pub fn from_stream(
+        schema: &AggregateSchema,
+        time: EventTime,
+        cells: &'a CellList,
+        offset: Option<TopicOffset>,
+    ) -> Self {
+        let mut fields: SmallVec<_> = smallvec![None; schema.fields.len()];
+        for (field, value) in cells.iter() {
+            if let Some(slot) = fields.get_mut(usize::from(field.0)) {
+                *slot = value;
+            }
+        }
+        Self { time, offset, fields }
+    }
+
     pub const fn time(&self) -> EventTime {
         self.time
     }

@@ -334,6 +334,10 @@ impl AggregateSchema {
         )
     }
 
+    pub const fn feature_count(&self) -> usize {
+        self.features.len()
+    }
+
     /// The `n` of a `last_n` feature.
     pub fn list_length(&self, feature: FeatureId) -> Option<usize> {
         match self.features[usize::from(feature.0)].0 {
@@ -382,6 +386,17 @@ impl AggregateSchema {
         let has_events =
             later.filters().all(|filter| is_covered(filter) || is_covered_by_values(filter));
         has_events.then_some(()).ok_or(WindowBuildError::OtherEvents)
+    }
+
+    /// The fields that the features aggregate or filter by.
+    pub fn used_fields(&self) -> BTreeSet<FeatureId> {
+        let of_lists = self.lists.iter().flat_map(|list| &list.columns).map(|column| column.0);
+        let operands = self.totals.iter().map(|total| total.operand).chain(of_lists);
+        let aggregated = operands.filter_map(|operand| match operand {
+            Operand::Field(field) => Some(field),
+            Operand::EventTime => None,
+        });
+        aggregated.chain(self.filters().flat_map(BTreeMap::keys).copied()).collect()
     }
 
     pub(crate) fn filters(&self) -> impl Iterator<Item = &EventFilter> {

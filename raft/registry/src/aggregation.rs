@@ -9,13 +9,14 @@ use super::{
     event_load::EventLoad,
     schema,
     source::{EventTimeDefinition, ViewSourceDefinition},
-    state::View,
+    state::{Feature, View},
+    stream::build::StreamInput,
     window_build::RegionBuilds,
 };
 use aggregate::{
     Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventError, EventFilter,
     FloatSums, InvalidWindowError, Operand, Window, WindowAggregate,
-    limits::{FIELDS, SOURCES},
+    limits::{FIELDS, PARTIAL_BYTES, SOURCES},
 };
 use jiff::Timestamp;
 use proto::{
@@ -37,7 +38,7 @@ use std::{
 };
 
 /// The events of an aggregate view.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EventsDefinition {
     /// The sources whose records are events, usually one in each region. The write API takes events too.
@@ -106,20 +107,28 @@ pub struct EventField {
     /// The field of a record, such as `stats.dwell_ms`; the field of the same name by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
+    /// In a stream: the entity whose erasure also blanks this field, such as the user who owns a device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::optional_name")]
+    pub erase_with: Option<Name>,
 }
 
-fn sources_schema(generator: &mut SchemaGenerator) -> Schema {
+pub(super) fn sources_schema(generator: &mut SchemaGenerator) -> Schema {
     schema::list(&schema::name(generator), 0, SOURCES)
 }
 
-fn fields_schema(generator: &mut SchemaGenerator) -> Schema {
+pub(super) fn fields_schema(generator: &mut SchemaGenerator) -> Schema {
     schema::list(&generator.subschema_for::<EventField>(), 0, FIELDS)
 }
 
 /// What makes a view an aggregate view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aggregation {
+    /// For a view of a stream, only the stream's fields.
     pub events: EventsDefinition,
+    /// Set for a view of a stream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub input: Option<StreamInput>,
     /// The row set of the overlays. The bases are the view's first generation, whose id is smaller.
     pub overlay: RowSetId,
     #[serde(default, skip_serializing_if = "FloatSums::is_plain")]
@@ -178,7 +187,7 @@ pub enum ComputationError {
     #[error("field type is missing")]
     MissingType,
     #[error(
-        "only a view with `events` computes features; add `events` to the view, or remove these settings"
+        "only a view with `events` computes features; add `events` or `stream` to the view, or remove these settings"
     )]
     WithoutEvents,
     #[error(
@@ -195,8 +204,9 @@ pub enum ComputationError {
     Window { window: HumanDuration, error: InvalidWindowError },
     #[error("the events have no field {name:?}; {suggestion}")]
     UnknownField { name: String, suggestion: String },
-    #[error("`where` must list one or more valid values for the field {name}, whose type is {}; only \
-         string, integer and boolean fields can be filtered", .ty.as_str())]
+    #[error("`where` must list one or more valid values for the field {name}, whose type is {}; \
+         filters test only equality, and only of string, integer and boolean fields, so for a \
+         condition such as \"> 0\", add a boolean field to the events", .ty.as_str())]
     InvalidFilter { name: Name, ty: ScalarType },
     #[error(
         "a ratio must divide two `aggregate` features of the same view, but {0} is not such a feature"
@@ -301,6 +311,9 @@ impl ViewDefinition {
 impl View {
     /// What the view stores and computes, if it is an aggregate view.
     pub fn aggregate_schema(&self) -> Result<Option<AggregateSchema>, ComputationError> {
+        if self.stream_id().is_some() {
+            return self.schema_of(&self.computations()).map(Some);
+        }
         let Some(Aggregation { events, forgotten_before, float_sums, .. }) = &self.aggregation
         else {
             return Ok(None);
@@ -320,9 +333,31 @@ impl View {
         self.feature(name)?.1.computation.clone()
     }
 
+    /// The computation of a feature without names, so that two spellings of it are equal.
+    pub(super) fn resolve_feature(&self, feature: &Feature) -> Option<Aggregate> {
+        self.events()?
+            .resolve(feature.computation.as_ref()?, |name| self.find_computation(name))
+            .ok()
+    }
+
+    /// Says that the rows of this aggregate view could grow too large, if they could.
+    pub(super) fn describe_oversized_rows(&self, max_future: Duration) -> Option<String> {
+        // Reproducible sums need more space, but every view that release 0.2.0 accepted must still fit.
+        let mut plain_view = self.clone();
+        plain_view.aggregation.as_mut()?.float_sums = FloatSums::Plain;
+        let bytes = plain_view.aggregate_schema().ok()??.max_partial_bytes(max_future);
+        (bytes > PARTIAL_BYTES).then(|| {
+            format!(
+                "the window data that one region stores for each key could grow to {bytes} bytes, \
+                 but the limit is {PARTIAL_BYTES}; move lists or long windows to a view of their \
+                 own, or lower `n`"
+            )
+        })
+    }
+
     /// Says why an event of this view is refused.
     pub fn describe_event_error(&self, error: EventError) -> RequestError {
-        let mut fields = self.aggregation.iter().flat_map(|aggregation| &aggregation.events.fields);
+        let mut fields = self.events().into_iter().flat_map(|events| &events.fields);
         match error.field().and_then(|id| fields.nth(id.0.into())) {
             Some(field) => {
                 let message = format!("field {} {error}", field.name);
@@ -369,7 +404,7 @@ impl EventsDefinition {
         self.since == other.since && fields(self) == fields(other)
     }
 
-    fn empty_schema(&self) -> AggregateSchema {
+    pub(super) fn empty_schema(&self) -> AggregateSchema {
         AggregateSchema::new(self.fields.iter().map(|field| field.ty).collect())
     }
 

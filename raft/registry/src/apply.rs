@@ -8,6 +8,7 @@ use super::{
     quota::Quota,
     region::{ClusterSettings, Region, RegionConfig, RegionState, RegionalGroup},
     state::{HistoryEntry, Registry, View},
+    stream::build::BuildChange,
 };
 use proto::{
     conversion::value_text::format_micros,
@@ -38,6 +39,10 @@ impl Registry {
             command.request,
             RegistryRequest::RecordRestoreProgress { .. }
                 | RegistryRequest::RecordBackup { .. }
+                | RegistryRequest::ChangeBuild {
+                    change: BuildChange::FinishSlices { .. } | BuildChange::ReportProblem { .. },
+                    ..
+                }
                 | RegistryRequest::ChangeGeneration {
                     change: GenerationChange::Renew { .. } | GenerationChange::Expire,
                     ..
@@ -45,6 +50,7 @@ impl Registry {
         );
         let raises_watermarks =
             matches!(command.request, RegistryRequest::RaiseExpiryWatermarks { .. });
+        let is_of_stream = matches!(command.request, RegistryRequest::ChangeStream { .. });
         let changes_definitions = command.request.changes_definitions();
         let result = next.execute(command.request, command.at_millis);
         match result {
@@ -53,8 +59,9 @@ impl Registry {
                 RegistryOutcome::Done { revision: self.revision, changed: false, plan }
             }
             Ok((changes, plan)) => {
-                next.revision = Revision(next.revision.0 + 1);
-                if changes_definitions {
+                let changes_streams = next.settle_streams(self, command.at_millis);
+                next.revision = next.next_revision();
+                if changes_definitions || changes_streams {
                     next.definitions_revision = next.revision;
                     next.add_erasure_lists(self.next_ids.entity);
                     next.record_changed_settings(self, command.at_millis);
@@ -67,9 +74,12 @@ impl Registry {
                     self.restore_progress.is_some() && next.restore_progress.is_none();
                 if !is_regular || completes_restore {
                     let revision = next.revision;
-                    // A rollback does not bring expired rows back.
-                    let previous_objects =
-                        if raises_watermarks { Vec::new() } else { self.previous_objects(&next) };
+                    // A rollback does not bring expired rows back, and takes no load back.
+                    let previous_objects = if raises_watermarks || is_of_stream {
+                        Vec::new()
+                    } else {
+                        self.previous_objects(&next)
+                    };
                     let RegistryCommand { author, at_millis, idempotency_key, .. } = command;
                     next.record_history(HistoryEntry {
                         revision,
@@ -210,6 +220,12 @@ impl Registry {
             }
             RegistryRequest::RecordBackup { began_at_millis, is_verified } => {
                 Ok(self.last_backups.record(began_at_millis, is_verified))
+            }
+            RegistryRequest::ChangeStream { stream, change } => {
+                self.change_stream(stream, change, at_millis)
+            }
+            RegistryRequest::ChangeBuild { view, generation, change } => {
+                Ok(self.change_build(view, generation, change, at_millis).into_iter().collect())
             }
             RegistryRequest::RecordInheritedErasures => Ok(self.record_inherited_erasures()),
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),

@@ -11,7 +11,7 @@ use super::{
     access::AccessControl,
     region::{Region, RegionState},
     restore::{RestoreProgress, RestoreSource},
-    state::{NextIds, Registry},
+    state::{NextIds, Registry, View},
 };
 use proto::{
     format::ClusterFormat,
@@ -144,6 +144,7 @@ impl Registry {
                 && entity.is_some_and(|entity| entity.project == view.project)
                 && view.schema > SchemaVersion(0)
                 && view.aggregate_schema().is_ok()
+                && self.has_stream_and_builds_of(view)
                 && view.sources().all(|source| self.sources.contains_key(&source))
                 && features.all(|feature| !feature.types.is_empty())
         });
@@ -177,6 +178,17 @@ impl Registry {
             && generations
             && services
             && last.is_none_or(|last| *last < self.next_ids.project)
+    }
+
+    fn has_stream_and_builds_of(&self, view: &View) -> bool {
+        let Some(id) = view.stream_id() else { return true };
+        let has_builds = self.generations.get(&view.id).is_some_and(|generations| {
+            let mut builds =
+                generations.stored().map(|generation| generations.builds.get(&generation));
+            builds
+                .all(|build| build.is_some_and(|build| view.schema_of(&build.computations).is_ok()))
+        });
+        has_builds && self.views.get(&id).is_some_and(|stream| stream.stream.is_some())
     }
 
     /// Maps the regions of the backup to those of this cluster, and adds missing ones as removed.
@@ -241,6 +253,7 @@ impl Registry {
         // Objects name the revisions that created them, so the numbering continues.
         self.revision = self.revision.max(backup_registry.revision);
         self.history.clear();
+        self.adopt_restored_streams(regions);
         // An erasure list knows the shard of a key only by a hash with the seed of its cluster.
         if self.has_erasure_lists() {
             if let Some((own, old)) =

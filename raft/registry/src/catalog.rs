@@ -8,17 +8,15 @@ mod features;
 mod project;
 mod view;
 
-pub use features::{CatalogColumn, CatalogFeature, FeatureSource, FeatureTable};
-pub use project::{CatalogProject, CatalogService};
-pub use view::{AggregateView, CatalogView, ViewKind};
-
 use super::{
     region::ClusterSettings,
     state::{Entity, Registry, View},
 };
+pub use features::{CatalogColumn, CatalogFeature, FeatureSource, FeatureTable};
+pub use project::{CatalogProject, CatalogService};
 use proto::{
     erasure::Erasure,
-    id::{RegionId, Revision, RowSetId, SchemaVersion, ViewId},
+    id::{FeatureId, RegionId, Revision, RowSetId, SchemaVersion, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
     record::RecordView,
@@ -32,6 +30,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+pub use view::{AggregateView, CatalogView, StreamFeed, ViewKind};
 
 /// One revision of the registry, prepared for reads.
 #[derive(Debug, Clone, Default)]
@@ -114,9 +113,7 @@ impl Catalog {
 
     /// How far an event time may lie ahead of the write time.
     pub fn max_future(&self) -> Duration {
-        self.cluster_settings().map_or(proto::limits::MAX_FUTURE, |settings| {
-            Duration::from_millis(settings.max_future_millis)
-        })
+        self.registry.max_future()
     }
 
     /// How far an erasure is dated ahead. It includes the clock offset, because another region may have admitted an
@@ -240,7 +237,21 @@ impl Catalog {
         Err(RequestError::new(ErrorReason::RevisionChanged, message))
     }
 
-    /// The generation of each view that lookups read.
+    /// The streams that are defined.
+    pub fn streams(&self) -> impl Iterator<Item = &Arc<CatalogView>> {
+        self.current_views().filter(|view| view.is_stream())
+    }
+
+    /// All stored generations that count the events of a stream, the newest first.
+    pub fn generations_fed_by(&self, stream: ViewId) -> impl Iterator<Item = &Arc<CatalogView>> {
+        self.views.values().rev().filter(move |view| {
+            view.definition.stream_id() == Some(stream)
+                && !view.is_overlay()
+                && view.is_built(FeatureId(0))
+        })
+    }
+
+    /// The generation of each view that lookups read, and the streams.
     pub fn current_views(&self) -> impl Iterator<Item = &Arc<CatalogView>> {
         self.registry.views.keys().filter_map(|id| self.current_view(*id))
     }

@@ -84,6 +84,9 @@ impl Registry {
     ) -> Result<&Arc<View>, RequestError> {
         let ViewReference { name, version } = &reference.view;
         let found = self.view(project, name.as_str(), *version);
+        if let Some(view) = found {
+            view.check_has_features()?;
+        }
         found.ok_or_else(|| {
             let views = self.views.values().filter(|view| view.project == project);
             let hint = if self.view(project, name.as_str(), None).is_some() {

@@ -14,11 +14,12 @@ use super::{
     restore::RestoreSource,
     state::{Registry, View},
     store_change::StoreChange,
+    stream::{StreamChange, build::BuildChange},
     window_build::BuildProgress,
 };
 use proto::{
     format::ClusterFormat,
-    id::{NodeId, RegionId, Revision, SchemaVersion, TokenId, ViewId},
+    id::{NodeId, RegionId, Revision, RowSetId, SchemaVersion, TokenId, ViewId},
     name::Name,
     reason::RequestError,
     state_machine::{self, IdempotencyKey},
@@ -214,6 +215,10 @@ pub enum RegistryRequest {
     },
     /// Records a complete backup, for the metrics. Since version 13.
     RecordBackup { began_at_millis: u64, is_verified: bool },
+    /// Completes a load or a recovery of a stream. Since version 13.
+    ChangeStream { stream: ViewId, change: StreamChange },
+    /// Takes a step in the build of a generation of a stream's view. Since version 13.
+    ChangeBuild { view: ViewId, generation: RowSetId, change: BuildChange },
 }
 
 impl RegistryRequest {
@@ -224,7 +229,9 @@ impl RegistryRequest {
             Self::CreateCluster { .. }
             | Self::Apply { .. }
             | Self::Rollback { .. }
+            | Self::ChangeStream { .. }
             | Self::Restore { .. } => true,
+            Self::ChangeBuild { change, .. } => matches!(change, BuildChange::Complete { .. }),
             Self::ChangeGeneration { change, .. } => {
                 !matches!(change, GenerationChange::Renew { .. })
             }
@@ -309,6 +316,9 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 .max()
                 .unwrap_or(ClusterFormat::PACKED_ROWS),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
+            RegistryRequest::ChangeStream { .. } | RegistryRequest::ChangeBuild { .. } => {
+                ClusterFormat::EVENT_STREAMS
+            }
             RegistryRequest::RecordInheritedErasures
             | RegistryRequest::ChangeStore { .. }
             | RegistryRequest::RecordBackup { .. } => ClusterFormat::ERASURE_LISTS,
@@ -340,7 +350,14 @@ impl state_machine::VersionedCommand for RegistryCommand {
 }
 
 fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
-    if file.entities.iter().any(|entity| entity.part_of.is_some()) {
+    let mut fields =
+        file.views.iter().flat_map(|view| &view.events).flat_map(|events| &events.fields);
+    if !file.streams.is_empty()
+        || file.views.iter().any(|view| view.stream.is_some())
+        || fields.any(|field| field.erase_with.is_some())
+    {
+        ClusterFormat::EVENT_STREAMS
+    } else if file.entities.iter().any(|entity| entity.part_of.is_some()) {
         ClusterFormat::ERASURE_LISTS
     } else if file.services.iter().any(|service| !service.category_counts.is_empty()) {
         ClusterFormat::REPRODUCIBLE_TRAINING
@@ -357,7 +374,9 @@ pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut loads = aggregations().filter_map(|aggregation| aggregation.load.as_ref());
     let has_changed =
         |view: &Arc<View>| !view.earlier_settings.is_empty() || !view.purges.is_empty();
-    if !registry.erasure_lists.is_empty()
+    if registry.views.values().any(|view| view.stream.is_some()) {
+        ClusterFormat::EVENT_STREAMS
+    } else if !registry.erasure_lists.is_empty()
         || registry.earlier_history.is_some()
         || registry.views.values().any(has_changed)
     {

@@ -8,8 +8,8 @@ use super::{
     command::BreakingChanges,
     object::ObjectRevisions,
     plan::{
-        DEFAULT_VERSION_FIELD, DefinitionAction, HISTORY_FIELD, OmittedObjects, RegistryChange,
-        RegistryPlan, TTL_FIELD,
+        COMPUTATION_FIELD, DEFAULT_VERSION_FIELD, DefinitionAction, HISTORY_FIELD, OmittedObjects,
+        RegistryChange, RegistryPlan, TTL_FIELD,
     },
     state::Registry,
 };
@@ -85,10 +85,7 @@ impl Registry {
     }
 
     /// Returns the plan of a return to an earlier revision, and the registry after it.
-    pub(super) fn draft_rollback(
-        &self,
-        to: Revision,
-    ) -> Result<(RegistryPlan, Self), RequestError> {
+    pub fn draft_rollback(&self, to: Revision) -> Result<(RegistryPlan, Self), RequestError> {
         let past = self.at_revision(to).ok_or_else(|| self.revision_not_retained(to))?;
         let mut present = self.clone();
         let reinstated = present.reinstate_views(&past);
@@ -153,7 +150,9 @@ impl Registry {
             Arc::make_mut(source).revisions = next_revisions(revisions);
         }
         for (id, view) in changed_objects(&mut self.views, &previous.views) {
-            let revisions = previous.views.get(&id).map(|old| old.revisions);
+            // A stream that a rollback brings back is not new, because it has events already.
+            let reinstated = previous.stored_view(id).filter(|old| old.stream.is_some());
+            let revisions = previous.views.get(&id).or(reinstated).map(|old| old.revisions);
             Arc::make_mut(view).revisions = next_revisions(revisions);
         }
         for (id, service) in changed_objects(&mut self.services, &previous.services) {
@@ -197,6 +196,12 @@ fn explain_break(change: &RegistryChange) -> String {
         (TTL_FIELD, Some(old), Some(new)) => format!(
             "shortening the ttl of {object} from {old} to {new} hides all older values from lookups and training sets; \
              `atoll plan` counts them; if that is intended, add --break-readers (break_readers)"
+        ),
+        (COMPUTATION_FIELD, Some(old), Some(new)) => format!(
+            "{object} changes from {old} to {new}, but the models behind service {} were trained on \
+             its present values; add a feature with another name, or add --break-readers \
+             (break_readers) if the correction is intended",
+            change.read_by.join(", ")
         ),
         // The new value ends with a note on what is deleted.
         (HISTORY_FIELD, Some(old), Some(new)) => format!(

@@ -12,6 +12,7 @@ use super::{
     reference::FeatureReference,
     schema,
     source::{SourceDefinition, ViewSourceDefinition},
+    stream::StreamDefinition,
 };
 use aggregate::AggregateFunction;
 use proto::{
@@ -42,6 +43,9 @@ pub struct DefinitionFile<Project = Name> {
     /// The sources: Kafka topics that feed views.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<SourceDefinition>,
+    /// The event streams, from which aggregate views compute their features.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub streams: Vec<StreamDefinition>,
     /// The feature views.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub views: Vec<ViewDefinition>,
@@ -152,6 +156,10 @@ pub struct ViewDefinition {
     /// The source that feeds the view, and the fields that it takes; none by default.
     #[serde(default, rename = "from", skip_serializing_if = "Option::is_none")]
     pub source: Option<ViewSourceDefinition>,
+    /// The stream from whose events all features are computed. It makes the view an aggregate view.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::optional_name")]
+    pub stream: Option<Name>,
     /// The events from which all features are computed. They make the view an aggregate view.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<EventsDefinition>,

@@ -167,7 +167,7 @@ impl Registry {
         };
         earlier.restored_at_millis = Some(now_millis);
         for (id, view) in &mut earlier.views {
-            if self.views.get(id).is_none_or(|view| view.aggregation.is_some()) {
+            if self.views.get(id).is_none_or(|view| view.events().is_some()) {
                 continue;
             }
             let mut generations = Generations::new(self.current_generation(*id));
@@ -182,6 +182,7 @@ impl Registry {
                     revision: Revision(0),
                     complete_at_millis: None,
                     copy_of: Some(switch.original_generation()),
+                    built_from: None,
                 });
             }
             self.generations.insert(*id, Arc::new(generations));

@@ -3,10 +3,7 @@
 //! A list is never removed. An entity that is removed and later defined again with the same keys gets its
 //! old list back, because the files that it is loaded from may still contain the erased people.
 
-use crate::{
-    duration::DurationLimit,
-    state::{ALL_REGIONS, Entity, Feature, Registry, View, ViewOptions},
-};
+use crate::state::{Entity, Feature, Registry, View};
 use proto::{
     erasure::KeyDigest,
     format::ClusterFormat,
@@ -15,12 +12,10 @@ use proto::{
     name::Name,
     schema::Combine,
     shard::Sharding,
-    time::EventTime,
     types::{FeatureType, ScalarType},
-    version::OrderBy,
 };
 use serde::{Deserialize, Serialize};
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -58,26 +53,11 @@ impl ErasureList {
             is_omitted: false,
             description: String::new(),
         };
+        let name = Name::new("erasure_list").expect("it is a valid name");
         View {
-            id: ViewId(self.row_set().0),
-            project: self.entity.project,
-            name: Name::new("erasure_list").expect("it is a valid name"),
-            version: 1,
-            entity: self.entity.id,
-            schema,
             features: vec![is_inherited],
-            aggregation: None,
-            order_by: OrderBy::EventTime,
-            residency: ALL_REGIONS,
-            max_late: DurationLimit::Unlimited,
-            longest_max_late: DurationLimit::Unlimited,
-            expiry_watermark: EventTime::default(),
-            retention_cut: Duration::ZERO,
-            earlier_settings: Vec::new(),
-            purges: Vec::new(),
-            has_replaced_backfills: false,
-            settings: ViewOptions::default(),
             revisions: self.entity.revisions,
+            ..View::without_features(ViewId(self.row_set().0), name, &self.entity)
         }
     }
 }

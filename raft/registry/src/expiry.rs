@@ -106,7 +106,7 @@ impl View {
 
     /// How long the view keeps rows after their event time: its TTL plus `purge_after`. `None` if it
     /// keeps them for ever.
-    pub(super) fn retention(&self) -> Option<Duration> {
+    pub fn retention(&self) -> Option<Duration> {
         self.retention_at(EventTime::MAX)
     }
 

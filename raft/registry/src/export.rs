@@ -11,7 +11,8 @@ use super::{
     duration::DurationLimit,
     object::ObjectInfo,
     source::{Source, SourceDefinition, SourceOptions},
-    state::{ALL_REGIONS, Entity, Feature, Registry, Service, View, ViewOptions},
+    state::{Entity, Feature, Registry, Service, View, ViewOptions},
+    stream::StreamDefinition,
 };
 use proto::{id::ProjectId, name::Name, schema::Combine};
 use std::collections::BTreeMap;
@@ -31,7 +32,11 @@ impl Registry {
             project: name,
             entities: entities.map(|entity| entity.definition()).collect(),
             sources: sources.map(|source| self.source_definition(source)).collect(),
-            views: views.map(|view| self.view_definition(view)).collect(),
+            streams: views.clone().filter_map(|view| self.stream_definition(view)).collect(),
+            views: views
+                .filter(|view| view.stream.is_none())
+                .map(|view| self.view_definition(view))
+                .collect(),
             services: services.map(|service| self.service_definition(service)).collect(),
         })
     }
@@ -77,7 +82,26 @@ impl Registry {
         }
     }
 
+    /// Returns `None` if the view is no stream.
+    pub fn stream_definition(&self, view: &View) -> Option<StreamDefinition> {
+        let events = view.stream.as_ref()?.events.clone();
+        let ViewDefinition { name, history, regions, owner, description, tags, .. } =
+            self.view_definition(view);
+        Some(StreamDefinition {
+            name,
+            sources: events.sources,
+            event_time: events.event_time,
+            history,
+            regions,
+            owner,
+            description,
+            tags,
+            fields: events.fields,
+        })
+    }
+
     pub fn view_definition(&self, view: &View) -> ViewDefinition {
+        let stream = view.stream_id().and_then(|id| self.stored_view(id));
         let defaults = ViewOptions::default();
         let options = &view.settings;
         ViewDefinition {
@@ -90,14 +114,15 @@ impl Registry {
             order_by: unless_default(&view.order_by, &Default::default())
                 .filter(|_| view.aggregation.is_none()),
             max_late: unless_default(&view.max_late, &DurationLimit::Unlimited),
-            regions: (view.residency != ALL_REGIONS).then(|| self.view_regions(view)),
+            regions: self.view_regions(view).filter(|_| stream.is_none()),
             remote_reads: unless_default(&options.remote_reads, &defaults.remote_reads),
             owner: unless_default(&options.owner, &defaults.owner),
             description: unless_default(&options.description, &defaults.description),
             tags: unless_default(&options.tags, &defaults.tags),
             freshness: unless_default(&options.freshness, &defaults.freshness),
             source: options.source.as_ref().map(|source| source.definition.clone()),
-            events: view.aggregation.as_ref().map(|aggregation| aggregation.events.clone()),
+            stream: stream.map(|stream| stream.name.clone()),
+            events: view.events().filter(|_| stream.is_none()).cloned(),
             features: view.features.iter().map(feature_definition).collect(),
         }
     }
@@ -120,11 +145,12 @@ impl Registry {
         }
     }
 
-    fn view_regions(&self, view: &View) -> ViewResidency {
-        let set = &self.residencies[&view.residency];
+    /// Returns `None` if all regions hold the view.
+    pub(super) fn view_regions(&self, view: &View) -> Option<ViewResidency> {
+        let set = self.residencies.get(&view.residency)?;
         let names: Vec<Name> =
             set.iter().map(|id| self.regions[id].settings.name.clone()).collect();
-        ViewResidency::Only(names)
+        Some(ViewResidency::Only(names))
     }
 }
 

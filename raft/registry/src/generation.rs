@@ -4,7 +4,10 @@
 //! know nothing about replacements. A replacement writes a new generation, and one change of
 //! the registry *switches* to it. `docs/explanation/replacing-a-view.md` has the whole protocol.
 
-use super::state::{Registry, View};
+use super::{
+    state::{Registry, View},
+    stream::build::{Build, overlay_of},
+};
 use proto::{
     id::{RegionId, Revision, RowSetId, ViewId},
     reason::{ErrorReason, RequestError},
@@ -34,6 +37,9 @@ pub struct Generations {
     /// The generations that were served, and whose rows are still stored.
     pub retired: Vec<RetiredGeneration>,
     pub replacement: Option<Replacement>,
+    /// For a view of a stream: what each stored generation contains.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub builds: BTreeMap<RowSetId, Build>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +54,9 @@ pub struct Switch {
     /// For a generation from before a restore: the id that it had when it was served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<RowSetId>,
+    /// For a view of a stream: [`Build::revision`], which says which loads the generation had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub built_from: Option<Revision>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +117,7 @@ impl Switch {
             revision: Revision(0),
             complete_at_millis: None,
             copy_of: None,
+            built_from: None,
         }
     }
 
@@ -119,7 +129,13 @@ impl Switch {
 impl Generations {
     pub(super) const fn new(generation: RowSetId) -> Self {
         let current = Switch::initial(generation);
-        Self { current, earlier: Vec::new(), retired: Vec::new(), replacement: None }
+        Self {
+            current,
+            earlier: Vec::new(),
+            retired: Vec::new(),
+            replacement: None,
+            builds: BTreeMap::new(),
+        }
     }
 
     /// All switches in their order.
@@ -152,7 +168,7 @@ impl Generations {
         self.switches().rfind(|switch| switch.at_millis <= millis).unwrap_or(first)
     }
 
-    fn switch_to(&mut self, next: Switch, can_undo: bool) {
+    pub(super) fn switch_to(&mut self, next: Switch, can_undo: bool) {
         let at_millis = next.at_millis.max(self.current.at_millis + 1);
         self.retired.retain(|retired| retired.switch.generation != next.generation);
         for retired in self.retired.iter_mut().filter(|retired| retired.is_previous) {
@@ -198,7 +214,11 @@ impl Registry {
             Some(generations) => generations.stored().collect(),
             None => vec![view.id.first_generation()],
         };
-        row_sets.extend(view.aggregation.as_ref().map(|aggregation| aggregation.overlay));
+        if view.stream_id().is_some() {
+            row_sets.extend(row_sets.clone().into_iter().map(overlay_of));
+        } else {
+            row_sets.extend(view.aggregation.as_ref().map(|aggregation| aggregation.overlay));
+        }
         row_sets
     }
 
@@ -227,6 +247,15 @@ impl Registry {
             let served = generations.served_at(millis);
             let is_known = generations.switches().any(|switch| switch.at_millis <= millis);
             if !is_known || generations.stored().all(|stored| stored != served) {
+                // The restored cluster builds this view again anyway, so the backup can do without its rows.
+                if let Some(build) = generations.served_build() {
+                    let unbuilt = Build { computations: Vec::new(), ..build.clone() };
+                    *generations = Arc::new(Generations::with_build(
+                        registry.next_ids.take_generation(),
+                        unbuilt,
+                    ));
+                    continue;
+                }
                 let message = format!(
                     "view {} was replaced since this backup began, and its earlier rows are gone; \
                      begin a backup in a new folder",
@@ -234,7 +263,10 @@ impl Registry {
                 );
                 return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
             }
-            *generations = Arc::new(Generations::new(served));
+            *generations = Arc::new(match generations.builds.get(&served) {
+                Some(build) => Generations::with_build(served, build.clone()),
+                None => Generations::new(served),
+            });
         }
         Ok(registry)
     }
@@ -254,6 +286,30 @@ impl Registry {
         }
         let removed = || RequestError::new(ErrorReason::UnknownView, "the view was removed");
         let view = Arc::clone(self.views.get(&id).ok_or_else(removed)?);
+        if view.stream.is_some() || view.stream_id().is_some() {
+            match change {
+                GenerationChange::Undo if view.stream.is_some() => {
+                    return self.undo_load(id, now_millis);
+                }
+                GenerationChange::Undo => return self.undo_correction(id),
+                GenerationChange::Expire | GenerationChange::Purge => {}
+                GenerationChange::Begin { .. }
+                | GenerationChange::Renew { .. }
+                | GenerationChange::Complete { .. }
+                | GenerationChange::Cancel { .. } => {
+                    let message = format!(
+                        "{} is made of events, so it has no replacement to begin or cancel; load a \
+                         period of the stream again, or take a change back with `atoll view undo`",
+                        view.object_name()
+                    );
+                    return Err(RequestError::for_field(
+                        ErrorReason::IncompatibleChange,
+                        "view",
+                        message,
+                    ));
+                }
+            }
+        }
         let before = self
             .generations
             .get(&id)
@@ -312,6 +368,7 @@ impl Registry {
                         revision,
                         complete_at_millis,
                         copy_of: None,
+                        built_from: None,
                     },
                     true,
                 );

@@ -34,6 +34,7 @@ pub mod search;
 pub mod source;
 pub mod state;
 pub mod store_change;
+pub mod stream;
 pub mod window_build;
 
 mod columns;

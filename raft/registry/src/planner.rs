@@ -10,6 +10,7 @@ mod feature;
 mod omitted;
 mod service;
 mod source;
+mod stream;
 mod view;
 
 use super::{
@@ -40,6 +41,7 @@ impl Registry {
             files.iter().for_each(|file| draft.plan_entities(file));
             files.iter().for_each(|file| draft.plan_parts(file));
             files.iter().for_each(|file| draft.plan_sources(file));
+            files.iter().for_each(|file| draft.plan_streams(file));
             files.iter().for_each(|file| draft.plan_views(file));
             files.iter().for_each(|file| draft.plan_services(file));
             draft.registry.add_column_types();
@@ -48,6 +50,7 @@ impl Registry {
             }
             draft.handle_omitted();
             draft.check_view_sources();
+            draft.check_views_of_streams();
             draft.report_default_versions();
         }
         draft.finish()

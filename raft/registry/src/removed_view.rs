@@ -34,6 +34,10 @@ impl Registry {
                 aggregation.sources.clear();
                 aggregation.events.sources.clear();
             }
+            if let Some(stream) = &mut view.stream {
+                stream.sources.clear();
+                stream.events.sources.clear();
+            }
             let entity = Arc::clone(&previous.entities[&view.entity]);
             let removed = RemovedView {
                 view: Arc::new(view),
@@ -67,6 +71,10 @@ impl Registry {
             if present_entity.is_some_and(|id| id != entity.id)
                 || self.view(view.project, view.name.as_str(), Some(view.version)).is_some()
                 || self.residency_regions(view.residency).is_empty()
+                || view.stream_id().is_some_and(|stream| !self.views.contains_key(&stream))
+                || self
+                    .view(view.project, view.name.as_str(), None)
+                    .is_some_and(|other| other.stream.is_some() != view.stream.is_some())
             {
                 continue;
             }
@@ -81,7 +89,7 @@ impl Registry {
                 create(format!("entity {}", entity.name), None);
                 self.entities.insert(entity.id, entity);
             }
-            create(format!("view {}", view.label()), Some("with the rows that it had".to_owned()));
+            create(view.object_name(), Some("with the rows that it had".to_owned()));
             self.removed_views.remove(id);
             self.views.insert(*id, view);
         }

@@ -16,6 +16,7 @@ pub enum RegistryItem<'a> {
     Service(&'a Service),
     Entity(&'a Entity),
     Source(&'a Source),
+    Stream(&'a View),
     Feature(&'a View, &'a Feature),
 }
 
@@ -30,7 +31,13 @@ enum Rank {
 
 impl<'a> RegistryItem<'a> {
     /// The results of [`Self::kind`], in the order in which equal matches are listed.
-    pub const KINDS: [&'static str; 5] = ["view", "service", "entity", "source", "feature"];
+    pub const KINDS: [&'static str; 6] =
+        ["view", "service", "entity", "source", "stream", "feature"];
+
+    /// The registry stores streams among its views.
+    pub const fn view_or_stream(view: &'a View) -> Self {
+        if view.stream.is_some() { Self::Stream(view) } else { Self::View(view) }
+    }
 
     pub const fn kind(self) -> &'static str {
         Self::KINDS[self.kind_index()]
@@ -42,13 +49,14 @@ impl<'a> RegistryItem<'a> {
             Self::Service(_) => 1,
             Self::Entity(_) => 2,
             Self::Source(_) => 3,
-            Self::Feature(..) => 4,
+            Self::Stream(_) => 4,
+            Self::Feature(..) => 5,
         }
     }
 
     pub const fn project(self) -> ProjectId {
         match self {
-            Self::View(view) | Self::Feature(view, _) => view.project,
+            Self::View(view) | Self::Stream(view) | Self::Feature(view, _) => view.project,
             Self::Service(service) => service.project,
             Self::Entity(entity) => entity.project,
             Self::Source(source) => source.project,
@@ -57,7 +65,7 @@ impl<'a> RegistryItem<'a> {
 
     const fn name(self) -> &'a Name {
         match self {
-            Self::View(view) => &view.name,
+            Self::View(view) | Self::Stream(view) => &view.name,
             Self::Service(service) => &service.name,
             Self::Entity(entity) => &entity.name,
             Self::Source(source) => &source.name,
@@ -70,14 +78,16 @@ impl<'a> RegistryItem<'a> {
         match self {
             Self::View(view) => view.label(),
             Self::Feature(view, feature) => format!("{}:{}", view.label(), feature.name),
-            Self::Service(_) | Self::Entity(_) | Self::Source(_) => self.name().to_string(),
+            Self::Service(_) | Self::Entity(_) | Self::Source(_) | Self::Stream(_) => {
+                self.name().to_string()
+            }
         }
     }
 
     /// A feature has the owner of its view.
     pub fn info(self) -> ObjectInfo {
         match self {
-            Self::View(view) => ObjectInfo {
+            Self::View(view) | Self::Stream(view) => ObjectInfo {
                 owner: view.settings.owner.clone(),
                 description: view.settings.description.clone(),
                 tags: view.settings.tags.clone(),
@@ -109,6 +119,11 @@ impl<'a> RegistryItem<'a> {
             Self::Entity(Entity { info, keys, .. }) => {
                 in_info(&info.description, &info.owner, &info.tags)
                     || keys.iter().any(|key| contains(key.name.as_str(), word))
+            }
+            Self::Stream(stream) => {
+                let mut fields = stream.events().into_iter().flat_map(|events| &events.fields);
+                Self::View(stream).has_word(word)
+                    || fields.any(|field| contains(field.name.as_str(), word))
             }
             Self::Source(source) => contains(&source.settings.topic, word),
             Self::Feature(_, feature) => {
@@ -173,12 +188,13 @@ impl Registry {
         includes: impl Fn(ProjectId) -> bool,
     ) -> Vec<RegistryItem<'_>> {
         let entities = self.entities.values().filter(|entity| entity.declared_name().is_some());
-        let mut objects: Vec<_> = (self.views.values().map(|view| RegistryItem::View(view)))
-            .chain(self.services.values().map(|service| RegistryItem::Service(service)))
-            .chain(entities.map(|entity| RegistryItem::Entity(entity)))
-            .chain(self.sources.values().map(|source| RegistryItem::Source(source)))
-            .filter(|item| includes(item.project()))
-            .collect();
+        let mut objects: Vec<_> =
+            (self.views.values().map(|view| RegistryItem::view_or_stream(view)))
+                .chain(self.services.values().map(|service| RegistryItem::Service(service)))
+                .chain(entities.map(|entity| RegistryItem::Entity(entity)))
+                .chain(self.sources.values().map(|source| RegistryItem::Source(source)))
+                .filter(|item| includes(item.project()))
+                .collect();
         objects.sort_by_key(|item| (item.kind_index(), item.name()));
         let views = objects.iter().filter_map(|item| match item {
             RegistryItem::View(view) => Some(*view),

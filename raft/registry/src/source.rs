@@ -246,8 +246,8 @@ impl View {
     /// How the view takes rows or events from a source; `None` if that does not feed it.
     pub fn mapping(&self, source: &Source) -> Option<ViewSourceDefinition> {
         self.sources().find(|id| *id == source.id)?;
-        match &self.aggregation {
-            Some(aggregation) => Some(aggregation.events.mapping(&source.name)),
+        match self.events() {
+            Some(events) => Some(events.mapping(&source.name)),
             None => self.settings.source.as_ref().map(|mapping| mapping.definition.clone()),
         }
     }

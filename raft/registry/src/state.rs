@@ -25,6 +25,7 @@ use super::{
     removed_view::RemovedView,
     restore::RestoreProgress,
     source::{Source, ViewSource, is_default},
+    stream::Stream,
 };
 use proto::{
     format::ClusterFormat,
@@ -213,6 +214,9 @@ pub struct View {
     /// Set if its features are computed from events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aggregation: Option<Aggregation>,
+    /// Set if this is no feature view, but an [event stream](super::stream).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<Stream>,
     /// Decides which of two writes wins.
     pub order_by: OrderBy,
     /// The regions that hold the view.
@@ -287,7 +291,8 @@ impl View {
     pub fn sources(&self) -> impl Iterator<Item = SourceId> {
         let of_events =
             self.aggregation.iter().flat_map(|aggregation| aggregation.sources.iter().copied());
-        self.settings.source.iter().map(|source| source.id).chain(of_events)
+        let of_stream = self.stream.iter().flat_map(|stream| stream.sources.iter().copied());
+        self.settings.source.iter().map(|source| source.id).chain(of_events).chain(of_stream)
     }
 
     /// The longest time after its event time at which a row may still arrive, by any limit that the
@@ -471,6 +476,32 @@ impl Feature {
 }
 
 impl View {
+    /// Creates a view that all regions hold, with default settings.
+    pub(super) fn without_features(id: ViewId, name: Name, entity: &Entity) -> Self {
+        Self {
+            id,
+            project: entity.project,
+            name,
+            version: 1,
+            entity: entity.id,
+            schema: SchemaVersion(1),
+            features: Vec::new(),
+            aggregation: None,
+            stream: None,
+            order_by: OrderBy::EventTime,
+            residency: ALL_REGIONS,
+            max_late: DurationLimit::Unlimited,
+            longest_max_late: DurationLimit::Unlimited,
+            expiry_watermark: EventTime::default(),
+            retention_cut: Duration::ZERO,
+            earlier_settings: Vec::new(),
+            purges: Vec::new(),
+            has_replaced_backfills: false,
+            settings: ViewOptions::default(),
+            revisions: ObjectRevisions::default(),
+        }
+    }
+
     /// `name@version`.
     pub fn label(&self) -> String {
         format!("{}@{}", self.name, self.version)
@@ -495,6 +526,13 @@ impl View {
         if self.aggregation.is_some() {
             return RowSchema::for_aggregates(row_set, version);
         }
+        if self.stream.is_some() {
+            return RowSchema::new(
+                row_set,
+                version,
+                vec![Column::new(FeatureType::Scalar(ScalarType::Bytes))],
+            );
+        }
         let columns = self.features.iter().map_while(|feature| {
             feature.type_at(version).map(|ty| Column { ty, combine: feature.combine })
         });
@@ -517,6 +555,13 @@ impl Registry {
     /// must plan a change exactly as release 0.2.0 does, or their registries would diverge.
     pub fn has_reproducible_training(&self) -> bool {
         self.format >= ClusterFormat::REPRODUCIBLE_TRAINING
+    }
+
+    /// How far an event time may lie ahead of the write time.
+    pub fn max_future(&self) -> Duration {
+        self.cluster_settings.as_ref().map_or(proto::limits::MAX_FUTURE, |settings| {
+            Duration::from_millis(settings.max_future_millis)
+        })
     }
 
     /// Finds a project by name.

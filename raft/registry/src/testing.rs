@@ -3,10 +3,15 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use super::{Catalog, Registry, RegistryCommand, RegistryRequest, parse_yaml, region};
-use proto::id::RegionId;
+use proto::{format::ClusterFormat, id::RegionId};
 
 /// Creates a catalog with four shards and the definitions of a YAML file.
 pub fn catalog_with(regions: &[&str], definitions: &str) -> Catalog {
+    catalog_in_format(ClusterFormat::default(), regions, definitions)
+}
+
+/// Like [`catalog_with`], for definitions that need a newer format.
+pub fn catalog_in_format(format: ClusterFormat, regions: &[&str], definitions: &str) -> Catalog {
     let mut registry = Registry::default();
     let region = |name: &&str| region::RegionConfig {
         name: name.parse().unwrap(),
@@ -40,7 +45,7 @@ pub fn catalog_with(regions: &[&str], definitions: &str) -> Catalog {
             settings: record,
             regions: regions.iter().map(region).collect(),
             security: None,
-            format: Default::default(),
+            format,
         },
         RegistryRequest::Apply {
             definitions,

@@ -18,6 +18,7 @@ mod roles;
 mod rules;
 mod schema;
 mod sources;
+mod streams;
 
 use super::{
     command::{BreakingChanges, RegistryCommand, RegistryOutcome, RegistryRequest},

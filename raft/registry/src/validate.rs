@@ -3,7 +3,7 @@
 //! It does not know the registry. `planner` checks everything that depends on existing objects.
 
 use super::{
-    aggregation::EventsDefinition,
+    aggregation::EventField,
     definition::{
         DefinitionFile, EntityDefinition, FeatureDefinition, RemoteReads, ServiceDefinition,
         ViewDefinition, ViewResidency,
@@ -14,6 +14,7 @@ use super::{
     schema::{MAX_CATEGORIES, MAX_FORMER_NAMES, MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
     source::SourceDefinition,
     state::NO_ENTITY,
+    stream::StreamDefinition,
 };
 use aggregate::limits::{FIELDS, SOURCES};
 use proto::{
@@ -94,6 +95,12 @@ pub fn validate(file: &DefinitionFile) -> Vec<ValidationError> {
         DefinitionValidator::validate_source,
     );
     validator.validate_list(
+        "streams",
+        &file.streams,
+        OBJECTS_PER_FILE,
+        DefinitionValidator::validate_stream,
+    );
+    validator.validate_list(
         "views",
         &file.views,
         OBJECTS_PER_FILE,
@@ -116,6 +123,11 @@ pub fn validate(file: &DefinitionFile) -> Vec<ValidationError> {
         file.sources.iter().map(|source| source.name.to_string()),
     );
     validator.check_unique(
+        "streams",
+        "stream",
+        file.streams.iter().map(|stream| stream.name.to_string()),
+    );
+    validator.check_unique(
         "views",
         "view",
         file.views.iter().map(|view| format!("{}@{}", view.name, view.version)),
@@ -126,6 +138,22 @@ pub fn validate(file: &DefinitionFile) -> Vec<ValidationError> {
         file.services.iter().map(|service| service.name.to_string()),
     );
     validator.errors
+}
+
+/// Checks the features of a stream's view, once the planner has added the stream's fields as its `events`.
+pub(super) fn validate_computed_features(view: &ViewDefinition) -> Vec<String> {
+    let mut messages = Vec::new();
+    for feature in &view.features {
+        let mut validator = DefinitionValidator { path: Vec::new(), errors: Vec::new() };
+        validator.validate_feature_of(view, feature);
+        messages.extend(
+            validator
+                .errors
+                .iter()
+                .map(|error| format!("feature {}: {}", feature.name, error.message)),
+        );
+    }
+    messages
 }
 
 struct DefinitionValidator {
@@ -263,24 +291,22 @@ impl DefinitionValidator {
             self.add_error_at("features", "a view needs at least one feature");
         }
         self.validate_object_info(&view.owner, &view.description, &view.tags);
-        if let Some(ViewResidency::Only(names)) = &view.regions {
-            if names.is_empty() || names.len() > REGIONS {
-                self.add_error_at(
-                    "regions",
-                    format!(
-                        "regions must be the word all or a list of 1 to {REGIONS} region names"
-                    ),
-                );
+        self.validate_regions(view.regions.as_ref());
+        if view.stream.is_some() {
+            self.validate_view_of_stream(view);
+        } else if let Some(events) = &view.events {
+            self.validate_aggregate_view(view, "events");
+            self.path.push(PathSegment::Field("events"));
+            self.validate_events(&events.sources, &events.fields);
+            if events.fields.iter().any(|field| field.erase_with.is_some()) {
+                self.add_error_at("fields", "only the fields of a stream can have `erase_with`");
             }
-            self.check_unique("regions", "region", names.iter().map(Name::to_string));
-        }
-        if let Some(events) = &view.events {
-            self.validate_aggregate_view(view, events);
+            self.path.pop();
         }
         self.validate_list("features", &view.features, FEATURES_PER_VIEW, |validator, feature| {
-            match view.type_of(feature) {
-                Ok(ty) => validator.validate_feature(feature, ty),
-                Err(error) => validator.add_error(error.to_string()),
+            // Another file may define the stream, so the planner checks these features.
+            if view.stream.is_none() {
+                validator.validate_feature_of(view, feature);
             }
         });
         self.check_unique(
@@ -302,7 +328,56 @@ impl DefinitionValidator {
         }
     }
 
-    fn validate_aggregate_view(&mut self, view: &ViewDefinition, events: &EventsDefinition) {
+    fn validate_regions(&mut self, regions: Option<&ViewResidency>) {
+        if let Some(ViewResidency::Only(names)) = regions {
+            if names.is_empty() || names.len() > REGIONS {
+                self.add_error_at(
+                    "regions",
+                    format!(
+                        "regions must be the word all or a list of 1 to {REGIONS} region names"
+                    ),
+                );
+            }
+            self.check_unique("regions", "region", names.iter().map(Name::to_string));
+        }
+    }
+
+    fn validate_feature_of(&mut self, view: &ViewDefinition, feature: &FeatureDefinition) {
+        match view.type_of(feature) {
+            Ok(ty) => self.validate_feature(feature, ty),
+            Err(error) => self.add_error(error.to_string()),
+        }
+    }
+
+    fn validate_stream(&mut self, stream: &StreamDefinition) {
+        if stream.fields.is_empty() {
+            self.add_error_at("fields", "a stream needs at least one field");
+        }
+        if stream.history.is_some_and(|history| history.span().is_none()) {
+            let message = "views are built from a stream's history, so it must be at least as long \
+                           as their longest window";
+            self.add_error_at("history", message);
+        }
+        self.validate_object_info(&stream.owner, &stream.description, &stream.tags);
+        self.validate_regions(stream.regions.as_ref());
+        self.validate_events(&stream.sources, &stream.fields);
+    }
+
+    fn validate_view_of_stream(&mut self, view: &ViewDefinition) {
+        self.validate_aggregate_view(view, "stream");
+        for (setting, is_set) in [
+            ("events", view.events.is_some()),
+            ("regions", view.regions.is_some()),
+            ("history", view.history.is_some()),
+        ] {
+            if is_set {
+                self.add_error_at(setting, format!("a view with `stream` gets its {setting} from the stream; remove `{setting}` here"));
+            }
+        }
+    }
+
+    /// `input` is the setting that makes it an aggregate view.
+    fn validate_aggregate_view(&mut self, view: &ViewDefinition, input: &str) {
         const BY_WINDOWS: &str = "its windows decide which events count";
         let has_span =
             |limit: Option<DurationLimit>| limit.is_some_and(|limit| limit.span().is_some());
@@ -332,19 +407,16 @@ impl DefinitionValidator {
             let field = if setting == "combine" { "features" } else { setting };
             self.add_error_at(
                 field,
-                format!("a view with `events` cannot have this `{setting}`: {reason}"),
+                format!("a view with `{input}` cannot have this `{setting}`: {reason}"),
             );
         }
-        self.path.push(PathSegment::Field("events"));
-        self.validate_list("sources", &events.sources, SOURCES, |_, _| {});
-        self.check_unique("sources", "source", events.sources.iter().map(Name::to_string));
-        self.validate_list("fields", &events.fields, FIELDS, |_, _| {});
-        self.check_unique(
-            "fields",
-            "field",
-            events.fields.iter().map(|field| field.name.to_string()),
-        );
-        self.path.pop();
+    }
+
+    fn validate_events(&mut self, sources: &[Name], fields: &[EventField]) {
+        self.validate_list("sources", sources, SOURCES, |_, _| {});
+        self.check_unique("sources", "source", sources.iter().map(Name::to_string));
+        self.validate_list("fields", fields, FIELDS, |_, _| {});
+        self.check_unique("fields", "field", fields.iter().map(|field| field.name.to_string()));
     }
 
     fn validate_object_info(

@@ -78,6 +78,7 @@ impl PortableFile {
             project: self.project.or_else(|| project.cloned())?,
             entities: self.entities,
             sources: self.sources,
+            streams: self.streams,
             views: self.views,
             services: self.services,
         })
@@ -196,7 +197,12 @@ fn describe_error(error: &Error) -> String {
             return format!("there is no field {field} here; {hint}");
         }
         Error::SerdeUnknownVariant { variant, expected, .. } => {
-            let hint = suggestion::suggest_names(variant, expected.iter().copied(), "values here");
+            let is_average = ["mean", "average"].contains(&variant.as_str());
+            let hint = if is_average && expected.contains(&"avg") {
+                "did you mean avg?".to_owned()
+            } else {
+                suggestion::suggest_names(variant, expected.iter().copied(), "values here")
+            };
             return format!("{variant:?} is not allowed here; {hint}");
         }
         Error::SerdeMissingField { field, .. } => {
@@ -232,7 +238,9 @@ fn describe_foreign_file(text: &str) -> Option<String> {
                 matches!(fields.get(name).map(|field| &field.value), Some(YamlNode::List(_)))
             };
             suggestion::find_similar_name("project", names).is_none()
-                && !["entities", "sources", "views", "services"].into_iter().any(has_list)
+                && !["entities", "sources", "streams", "views", "services"]
+                    .into_iter()
+                    .any(has_list)
         }
         YamlNode::List(_) | YamlNode::Leaf => true,
     };
@@ -244,7 +252,8 @@ fn describe_foreign_file(text: &str) -> Option<String> {
 
 /// The error message for a name in a list of objects, as in `keys: [user_id]`.
 fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) -> Option<String> {
-    const LISTS: [&str; 6] = ["entities", "keys", "sources", "views", "features", "services"];
+    const LISTS: [&str; 7] =
+        ["entities", "keys", "sources", "streams", "views", "features", "services"];
     if !message.contains("mapping start") && !message.contains("sequence start") {
         return None;
     }
@@ -283,7 +292,10 @@ pub fn locate_object(text: &str, object: &str) -> Option<(u64, u64)> {
         let service = services.position(|service| object == format!("service {}", service.name));
         let sources = &mut file.sources.iter();
         let source = sources.position(|source| object == format!("source {}", source.name));
+        let stream =
+            file.streams.iter().position(|stream| object == format!("stream {}", stream.name));
         let path = path_of("entities", entity)
+            .or_else(|| path_of("streams", stream))
             .or_else(|| path_of("views", view))
             .or_else(|| path_of("services", service))
             .or_else(|| path_of("sources", source));

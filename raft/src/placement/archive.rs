@@ -33,6 +33,7 @@ pub struct Archive {
     /// Batches that began earlier are refused, because their files may be deleted.
     pub refused_before_millis: u64,
     /// The views whose tables the region has published to. If one of them is missing, it was lost.
+    /// The view of a stream has only the table of its logged lookups.
     pub tables: BTreeSet<ViewId>,
     /// The tables to which the last publication could not commit, by their paths.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -348,6 +349,11 @@ impl Archive {
         self.waiting.values_mut().for_each(|batch| batch.complete_through_millis = 0);
         self.stuck_tables.values_mut().for_each(|table| table.complete_through_millis = 0);
         self.published_through_millis = 0;
+    }
+
+    /// How often the group was recovered without its majority.
+    pub const fn count_group_recoveries(&self) -> u64 {
+        self.last_batch / LOST_BATCH_NUMBERS
     }
 
     /// The group may have lost its last changes. A table would ignore a batch whose number it has seen.

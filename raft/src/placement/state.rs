@@ -241,4 +241,9 @@ impl Placement {
     pub fn incarnations(&self) -> u64 {
         self.shards.values().map(|config| u64::from(config.incarnation.0)).sum()
     }
+
+    /// Like [`Self::incarnations`], but 0 for a region that has never lost writes.
+    pub fn losses(&self) -> u64 {
+        self.incarnations().saturating_sub(self.shards.len() as u64)
+    }
 }

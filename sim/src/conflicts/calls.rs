@@ -131,6 +131,14 @@ pub fn build_view_rows(view: &str, features: &[&str], rows: &[(i64, i64, i64)]) 
     }
 }
 
+/// For each region, the time before which a response claims to contain its writes, or else 0.
+pub fn find_complete_times(response: &v1::LookupResponse, sent_at: u64) -> [u64; REGIONS.len()] {
+    REGIONS.map(|name| {
+        let claim = response.staleness.iter().find(|claim| claim.origin == name);
+        claim.and_then(|claim| sent_at.checked_sub(claim.micros?)).unwrap_or(0)
+    })
+}
+
 /// Decodes the values of each row. `None` for a row's value means that it was not found; the result
 /// is `None` if any value is unavailable.
 pub fn decode_values(response: &v1::LookupResponse) -> Option<Vec<Vec<Option<i64>>>> {

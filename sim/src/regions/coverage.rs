@@ -36,7 +36,7 @@ pub struct MultiRegionCoverage {
     pub replays: usize,
     /// The number of reads that had to find a key of the topic.
     pub live_reads: usize,
-    /// The number of confirmed replacements of a view.
+    /// The number of confirmed replacements of a view, or of switches to a build that lookups saw.
     pub switches: usize,
     /// The number of replays of a topic of events.
     pub event_replays: usize,
@@ -44,7 +44,7 @@ pub struct MultiRegionCoverage {
     pub claimed_counts: usize,
     /// The number of counts that had to be 0 after a deletion.
     pub deleted_counts: usize,
-    /// The number of complete backfills of events.
+    /// The number of complete backfills or loads of events.
     pub backfills: usize,
     /// The number of shards that continued after a data loss.
     pub lost_shards: usize,
@@ -62,7 +62,6 @@ impl MultiRegionCoverage {
         let count_token_reads =
             |outcome| outcomes.iter().filter(|probe| probe.token_read == Some(outcome)).count();
         let claims = outcomes.iter().filter(|probe| probe.claimed_staleness.is_some()).count();
-        let is_state_change = |line: &&NodeLogLine| line.message == super::LINK_STATE_MESSAGE;
         Self {
             acknowledged_rows: usize::try_from(workload.acknowledged_row_count())
                 .unwrap_or(usize::MAX),
@@ -70,19 +69,25 @@ impl MultiRegionCoverage {
             stale_responses: count_token_reads(TokenReadOutcome::Stale),
             staleness_claims: claims,
             unknown_staleness: outcomes.len() - claims,
-            promotions: count_promotions(lines),
-            link_state_changes: lines.iter().filter(is_state_change).count(),
             replays: changelog.replays,
             live_reads: changelog.live_reads,
-            switches: 0,
             event_replays: events.replays,
             claimed_counts: events.claimed_counts,
             deleted_counts: events.deleted_counts,
             backfills: events.backfills,
-            lost_shards: lines
-                .iter()
-                .filter(|line| line.message.starts_with("data loss accepted"))
-                .count(),
+            ..Self::from_log(lines)
+        }
+    }
+
+    /// Counts only the log lines of the nodes.
+    pub(super) fn from_log(lines: &[NodeLogLine]) -> Self {
+        let is_state_change = |line: &&NodeLogLine| line.message == super::LINK_STATE_MESSAGE;
+        let is_loss = |line: &&NodeLogLine| line.message.starts_with("data loss accepted");
+        Self {
+            promotions: count_promotions(lines),
+            link_state_changes: lines.iter().filter(is_state_change).count(),
+            lost_shards: lines.iter().filter(is_loss).count(),
+            ..Self::default()
         }
     }
 

@@ -5,19 +5,21 @@
 
 mod operations;
 
-pub use operations::EventOperation;
-
 use super::changelog::request_replay;
 use crate::{
     conflicts::{
         ConflictWorkload, PROJECT, REGIONS,
-        calls::{RegionGateways, build_key_column, build_view_rows, decode_values},
+        calls::{
+            RegionGateways, build_key_column, build_view_rows, decode_values, find_complete_times,
+        },
     },
     random::Random,
     shared_history::wall_micros,
 };
 use anyhow::{Result, ensure};
 use ingest::topic::{MemoryTopics, TopicRecord};
+pub use operations::EventOperation;
+pub(super) use operations::accept_loss;
 use parking_lot::Mutex;
 use proto::id::SourcePartition;
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
@@ -68,8 +70,8 @@ const SAFE_REGION: usize = 2;
 /// Stands for the time at which an event was accepted, if only the last check needs it.
 const AT_THE_END: u64 = u64::MAX - 1;
 /// An event is up to one of these old, in seconds. Some leave the shortest window during a run.
-const MAX_AGES: [u64; 3] = [150, 5_000, 20 * 86_400];
-const SECOND: u64 = 1_000_000;
+pub(super) const MAX_AGES: [u64; 3] = [150, 5_000, 20 * 86_400];
+pub(super) const SECOND: u64 = 1_000_000;
 /// The number of partitions of each topic.
 pub const PARTITIONS: u32 = 3;
 const KEYS: u64 = 6;
@@ -344,10 +346,7 @@ impl EventFeed {
                 .await
                 && let Some(rows) = decode_values(&response)
             {
-                let complete_until = REGIONS.map(|name| {
-                    let claim = response.staleness.iter().find(|claim| claim.origin == name);
-                    claim.and_then(|claim| sent_at.checked_sub(claim.micros?)).unwrap_or(0)
-                });
+                let complete_until = find_complete_times(&response, sent_at);
                 let time = earliest..self.gateway_time(region, workload.wall_micros()).end;
                 if let Err(error) =
                     self.check(&EventLookup { region, rows: &rows, time, complete_until })

@@ -3,7 +3,7 @@
 //! clocks differ by up to 20 seconds.
 //!
 //! The number of hosts that are down at the same time is not limited, because synced data survives
-//! any number of crashes. Only a [`DataLoss`] destroys stores.
+//! any number of crashes. Only a [`DataLoss`] or a [`RegionLoss`] destroys stores.
 
 use super::{FORMATION_TIME, HOST_COUNT, hosts_in_region, region_of_host};
 use crate::{
@@ -32,7 +32,7 @@ const SLOW_LATENCY_MILLIS: Range<u64> = 20..400;
 pub struct DataLoss {
     pub region: usize,
     /// When the nodes are down.
-    outage: Range<Duration>,
+    pub outage: Range<Duration>,
     isolation: Range<Duration>,
 }
 
@@ -66,6 +66,35 @@ impl DataLoss {
         span.start <= self.outage.end
             && span.end >= self.outage.start
             && self.hosts().iter().any(|host| hosts.contains(host))
+    }
+}
+
+/// A region with a single node crashes, and never starts again.
+#[derive(Debug, Clone, Copy)]
+pub struct RegionLoss {
+    pub region: usize,
+    pub at: Duration,
+}
+
+impl RegionLoss {
+    pub fn from_seed(seed: u64) -> Self {
+        let mut random = Random::for_purpose(seed, "region loss");
+        let at = FORMATION_TIME + Duration::from_millis(random.next_in(4_000..14_000));
+        Self { region: random.next_in(1..REGIONS.len() as u64) as usize, at }
+    }
+
+    pub fn add_to(self, schedule: &FaultSchedule) -> FaultSchedule {
+        let mut events = schedule.events().to_vec();
+        for host in hosts_in_region(self.region) {
+            let crash = HostFault::Crash(host);
+            let stops_or_starts = |fault: HostFault| fault == crash || fault == crash.recovery();
+            events.retain(|event| event.at < self.at || !stops_or_starts(event.fault));
+            let last = events.iter().rfind(|event| stops_or_starts(event.fault));
+            if last.is_none_or(|event| event.fault != crash) {
+                events.push(ScheduledFault { at: self.at, fault: crash });
+            }
+        }
+        FaultSchedule::new(events)
     }
 }
 

@@ -127,26 +127,33 @@ impl MultiRegionOperator {
                 self.workload.report_violation(format!("region {name}: {error}"));
             }
         }
-        let mut last_problem = String::new();
-        let compare_replicas = async {
-            loop {
-                match check_consistency().await {
-                    Ok(ConsistencyCheckOutcome::Equal) => return,
-                    Ok(ConsistencyCheckOutcome::Different(shard)) => {
-                        self.workload.report_violation(format!("replicas differ: {shard}"));
-                        return;
-                    }
-                    Ok(ConsistencyCheckOutcome::Incomplete(shard)) => last_problem = shard,
-                    Err(error) => last_problem = error.to_string(),
-                }
-                sleep(STATUS_INTERVAL).await;
-            }
-        };
-        let result = timeout(CONSISTENCY_CHECK_TIMEOUT, compare_replicas).await;
-        result.map_err(|_| {
-            format!("no consistency check could compare all replicas: {last_problem}").into()
-        })
+        if let Some(difference) = compare_replicas().await? {
+            self.workload.report_violation(difference);
+        }
+        Ok(())
     }
+}
+
+/// Compares all replicas of all regions, and describes the first difference.
+pub async fn compare_replicas() -> Result<Option<String>, BoxError> {
+    let mut last_problem = String::new();
+    let comparing = async {
+        loop {
+            match check_consistency().await {
+                Ok(ConsistencyCheckOutcome::Equal) => return None,
+                Ok(ConsistencyCheckOutcome::Different(shard)) => {
+                    return Some(format!("replicas differ: {shard}"));
+                }
+                Ok(ConsistencyCheckOutcome::Incomplete(shard)) => last_problem = shard,
+                Err(error) => last_problem = error.to_string(),
+            }
+            sleep(STATUS_INTERVAL).await;
+        }
+    };
+    let result = timeout(CONSISTENCY_CHECK_TIMEOUT, comparing).await;
+    result.map_err(|_| {
+        format!("no consistency check could compare all replicas: {last_problem}").into()
+    })
 }
 
 /// Repeats `work` until it succeeds, and returns its result.
@@ -176,7 +183,7 @@ async fn check_views_defined(host: Host) -> Result<(), BoxError> {
 }
 
 /// Waits until every region has received everything that was written before `load_ended_at`.
-async fn wait_until_current_since(load_ended_at: Instant) -> Result<(), BoxError> {
+pub async fn wait_until_current_since(load_ended_at: Instant) -> Result<(), BoxError> {
     let mut remaining = CATCH_UP_TIMEOUT;
     // The reads of a region must not be staler than the time since `load_ended_at`, which grows with each
     // attempt.
@@ -192,7 +199,10 @@ async fn wait_until_current_since(load_ended_at: Instant) -> Result<(), BoxError
 
 /// Waits until every shard of every region is fully replicated, and the reads of each region are
 /// less than `max_staleness` behind every other region.
-async fn wait_until_current(max_staleness: Duration, time_limit: Duration) -> Result<(), BoxError> {
+pub async fn wait_until_current(
+    max_staleness: Duration,
+    time_limit: Duration,
+) -> Result<(), BoxError> {
     let mut last_problem = String::new();
     let waiting = async {
         for host in (0..HOST_COUNT).map(Host) {

@@ -122,8 +122,8 @@ const (
 	ValueStatus_NOT_FOUND ValueStatus = 3
 	// The value is older than the ttl of its view. The default replaces it, as for NOT_FOUND.
 	ValueStatus_OUTSIDE_MAX_AGE ValueStatus = 4
-	// The shard could not be read, or the value does not fit the type that the service has. Such a
-	// value is never replaced by a default.
+	// The shard could not be read, the feature is still being built, or the value does not fit the
+	// type that the service has. Such a value is never replaced by a default.
 	ValueStatus_UNAVAILABLE ValueStatus = 5
 )
 
@@ -1948,8 +1948,11 @@ type EraseResponse struct {
 	IsArchived bool `protobuf:"varint,6,opt,name=is_archived,json=isArchived,proto3" json:"is_archived,omitempty"`
 	// Other entities that contain these join keys, and whose rows stay because they lack `part_of`.
 	EntitiesNotErased []string `protobuf:"bytes,7,rep,name=entities_not_erased,json=entitiesNotErased,proto3" json:"entities_not_erased,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Views of streams that store values of these keys under other keys, such as an article's last readers.
+	// They serve these values until their next build, which Atoll runs within `store.erase_within`.
+	ViewsAwaitingBuild []string `protobuf:"bytes,8,rep,name=views_awaiting_build,json=viewsAwaitingBuild,proto3" json:"views_awaiting_build,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *EraseResponse) Reset() {
@@ -2027,6 +2030,13 @@ func (x *EraseResponse) GetIsArchived() bool {
 func (x *EraseResponse) GetEntitiesNotErased() []string {
 	if x != nil {
 		return x.EntitiesNotErased
+	}
+	return nil
+}
+
+func (x *EraseResponse) GetViewsAwaitingBuild() []string {
+	if x != nil {
+		return x.ViewsAwaitingBuild
 	}
 	return nil
 }
@@ -2613,7 +2623,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x06entity\x18\x02 \x01(\tR\x06entity\x12.\n" +
 	"\x04keys\x18\x03 \x03(\v2\x1a.atoll.client.v1.KeyColumnR\x04keys\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x04 \x01(\fR\trequestId\"\xfe\x01\n" +
+	"request_id\x18\x04 \x01(\fR\trequestId\"\xb0\x02\n" +
 	"\rEraseResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -2623,7 +2633,8 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12\x1f\n" +
 	"\vis_archived\x18\x06 \x01(\bR\n" +
 	"isArchived\x12.\n" +
-	"\x13entities_not_erased\x18\a \x03(\tR\x11entitiesNotErased\"\xf8\x02\n" +
+	"\x13entities_not_erased\x18\a \x03(\tR\x11entitiesNotErased\x120\n" +
+	"\x14views_awaiting_build\x18\b \x03(\tR\x12viewsAwaitingBuild\"\xf8\x02\n" +
 	"\fErasedRegion\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12-\n" +
 	"\x10unreadable_at_us\x18\x02 \x01(\x10H\x00R\x0eunreadableAtUs\x88\x01\x01\x129\n" +

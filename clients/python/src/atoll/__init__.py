@@ -11,6 +11,7 @@ import importlib
 
 from . import definitions
 from ._async_client import AsyncClient
+from ._builds import BuildStatus
 from ._client import Client
 from ._display import Description
 from ._erasure import ErasedRegion, ErasureReceipt, ErasureStatus, RegionErasureStatus
@@ -42,6 +43,7 @@ __all__ = [
     "ApplyResult",
     "AsyncClient",
     "AsyncWriter",
+    "BuildStatus",
     "Change",
     "Client",
     "ClusterStatus",

@@ -17,6 +17,9 @@ from ._coverage import Reason
 from ._float_sum_sql import find_top_bins, write_float_sum
 from ._plan import Primitive, list_fields, list_window_steps, reach_micros
 from ._sql import Dialect, Steps, floor_to, listed, saturate, select
+from ._stream_history import StreamScan
+from ._stream_sql import add_archived_events
+from ._stream_timeline import find_incomplete_examples, list_erasure_rules, merge_periods
 from ._training_sql import NEVER, FeatureSql, Query, ViewRead, finish_query
 
 LIST_STRING_BYTES = 64
@@ -38,6 +41,7 @@ class EventSurvey:
         top_bins: For each field of floats that is summed up, the result of `find_top_bins`.
         signed_fields: Those of these fields that have negative values.
         fields_without_nulls: The counted fields that every event has. Their counts equal that of all events.
+        stream: Set for a view of a stream.
     """
 
     first_event: int
@@ -47,6 +51,7 @@ class EventSurvey:
     top_bins: dict[str, range]
     signed_fields: set[str]
     fields_without_nulls: set[str]
+    stream: StreamScan | None = None
 
 
 def _list_operands(read: ViewRead, *operations: Primitive) -> list[str]:
@@ -55,11 +60,14 @@ def _list_operands(read: ViewRead, *operations: Primitive) -> list[str]:
 
 
 def _counts_from_arrival(read: ViewRead) -> str:
+    if read.has_stream and read.visibility.known != "event":
+        return "_load IS NULL"
     return {"available": "NOT _backfill", "served": "TRUE", "event": "FALSE"}[read.visibility.known]
 
 
 def list_surveyed_columns(read: ViewRead) -> list[str]:
-    return ["event_time", "_known_time", "_backfill", "_erased", *_list_operands(read, *Primitive)]
+    kinds = ["_load", "_is_copy"] if read.has_stream else ["_backfill"]
+    return ["event_time", "_known_time", *kinds, "_erased", *_list_operands(read, *Primitive)]
 
 
 def write_survey(read: ViewRead) -> str:
@@ -85,7 +93,8 @@ def read_survey(read: ViewRead, row: Mapping[str, Any], first_event: int, first_
     fields = list(enumerate(_list_operands(read, *Primitive)))
     can_miss_writes = first_example < (row["first_arrival"] or 0)
     floats = list(enumerate(_list_operands(read, Primitive.FLOAT_SUM)))
-    counted = _list_operands(read, Primitive.COUNT)
+    erasable = {name for rule in list_erasure_rules(read) for name in rule.blanked_fields}
+    counted = set(_list_operands(read, Primitive.COUNT)) - erasable
     return EventSurvey(
         fields_without_nulls={
             name for number, name in fields if name in counted and row[f"values{number}"] == row["events"]
@@ -454,6 +463,14 @@ class _QueryWriter:
     def _select_events(self, steps: Steps) -> None:
         read = self._read
         fields = listed(map(read.column, list_fields(read.view, read.columns.values())))
+        if self._survey.stream:
+            add_archived_events(steps, read, self._survey.stream)
+            steps.add(
+                "events",
+                "Those that an example can see.",
+                f"SELECT *, {read.event_time} AS _at FROM archived_events AS c WHERE _visible <= _latest",
+            )
+            return
         place = "c._source, c._topic, c._partition, c._offset"
         steps.add(
             "archived_events",
@@ -531,7 +548,18 @@ class _QueryWriter:
         if first_value := max(survey.new_fields.get(step.events.field, 0) for step in column.steps):
             reasons.append((f"_time > {survey.first_read} AND _time <= {first_value}", Reason.BEFORE_FEATURE))
             first_event = first_value
-        reasons.append((f"_time < {first_event + longest_window}", Reason.INCOMPLETE_WINDOW))
+        if first_value or not survey.stream:
+            reasons.append((f"_time < {first_event + longest_window}", Reason.INCOMPLETE_WINDOW))
+        if scan := survey.stream:
+            incomplete = merge_periods(
+                period
+                for timeline in scan.timelines
+                for period in find_incomplete_examples(
+                    self._read.view, column, timeline, scan.first_live_event
+                )
+            )
+            for start, end in incomplete:
+                reasons.append((f"_time >= {start} AND _time < {end}", Reason.INCOMPLETE_WINDOW))
         if column.steps[-1].operation in (Primitive.MIN, Primitive.MAX, Primitive.DIVIDE):
             reasons.append((f"_result{position} IS NULL", Reason.EMPTY_WINDOW))
         return FeatureSql(f"CASE WHEN _key IS NOT NULL THEN _result{position} END", reasons)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import grpc
 import grpc.aio
 
+from ._builds import BuildStatus
 from ._calls import Call, Caller, Operation, Result
 from ._connection import Channels, ConnectionConfig, read_failure
 from ._core import Ack, Core, Nulls, WriteOptions
@@ -101,7 +102,7 @@ class AsyncClient:
         timeout: float = 10.0,
         token: bytes | None = None,
     ) -> WriteResult:
-        """Writes rows to a feature view, or events to an aggregate view. See `Client.write`."""
+        """Writes rows to a feature view, or events to a stream. See `Client.write`."""
         if token is not None:
             consistency_token = resolve_token("write", token, consistency_token)
         options = WriteOptions(event_time, ack, nulls, consistency_token, value_region)
@@ -150,6 +151,16 @@ class AsyncClient:
     async def erasure_status(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureStatus:
         """Checks the progress of an erasure in each region. See `Client.erasure_status`."""
         return await self._run(self._core.erasure_status(entity, keys, timeout))
+
+    async def builds(self, name: str | None = None, *, timeout: float = 30.0) -> list[BuildStatus]:
+        """Reports which views of streams are being built. See `Client.builds`."""
+        return await self._run(self._core.builds(name, timeout))
+
+    async def wait_for_builds(
+        self, name: str | None = None, *, timeout: float = 3600.0, progress: bool = True
+    ) -> None:
+        """Waits until lookups reflect the definitions and all loads. See `Client.wait_for_builds`."""
+        await self._run(self._core.wait_for_builds(name, timeout, progress=progress))
 
     async def stats(self, view: str, *, timeout: float = 30.0) -> ViewStats:
         """Summarizes the data in a view. See `Client.stats`."""

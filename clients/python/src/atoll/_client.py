@@ -15,6 +15,7 @@ import grpc
 from google.protobuf.message import Message
 
 from . import _messages as messages
+from ._builds import BuildStatus
 from ._calls import Call, Caller, Method, Operation, Result
 from ._command import format_key, format_time, run_command
 from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
@@ -24,7 +25,7 @@ from ._erasure import ErasureReceipt, ErasureStatus
 from ._features import ViewSchema, datetime_to_micros
 from ._history import list_paths, select_regions, select_store
 from ._history_access import Access, HistoryAccess, StorageOptions
-from ._load import ChangeLoader, Loader, LoadResult, is_stream
+from ._load import ChangeLoader, Loader, LoadResult, is_stream, read_batches
 from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
 from ._manifest import Manifest
@@ -33,6 +34,7 @@ from ._replacement import LEASE_SECONDS, keep_alive, require_complete
 from ._restatements import count_restated_rows
 from ._skew import SkewCheck
 from ._skew_report import SkewReport
+from ._stream_load import Period, StreamLoad
 from ._token import TokenSource
 from ._training import Flush, TrainingJob
 from ._training_set import TrainingSet
@@ -196,25 +198,26 @@ class Client:
         timeout: float = 10.0,
         token: bytes | None = None,
     ) -> WriteResult:
-        """Writes rows to a feature view, or events to an aggregate view.
+        """Writes rows to a feature view, or events to a stream.
 
         For a feature view, the data needs a column for each join key and for each feature that you want to
         set. Features that you leave out keep their current values.
 
-        For an aggregate view, each row is an event that consists of the join keys, an event time and any of
-        the view's event fields.
+        For a stream, each row is an event that consists of an event time and any of the stream's fields. The
+        call returns when all views of the stream have counted the events. A view with inline `events` accepts
+        events too, which must include its join keys.
 
         An event that you write twice normally counts twice. However, if a call fails and you repeat it with
         the same data, the client resumes where the failed call stopped, so each event counts once.
 
         Args:
-            view: The view's name, as "view" or "view@version".
+            view: The name of a stream, or of a view as "view" or "view@version".
             data: A pandas or polars DataFrame, an Arrow table, a dict of columns, a list of dicts, or a dict
                 for a single row. The client splits more than 10,000 rows into several requests.
             event_time: The name of the column that says when each row's values became true, or one datetime
                 for all rows. For a column of integers, append the unit (s, ms, us or ns), as in "ts:ms".
                 Times without a time zone are read as UTC. Defaults to the column `event_time` if it exists,
-                or else the time of the write.
+                or else the time of the write. Events must have a time, and never get the time of the write.
             ack: Which regions must store the rows before the call returns. "region" waits until the rows are
                 durable in one region, "one_other" also waits for a second region, and "all" waits for all
                 regions.
@@ -344,39 +347,60 @@ class Client:
         event_time: str | date | None = None,
         columns: Sequence[str] | None = None,
         after: str | None = None,
+        period: Period | None = None,
+        known_after: str | timedelta | None = None,
+        allow_smaller: bool = False,
         ack: Ack = "region",
         nulls: Nulls = "value",
         value_region: str | None = None,
         timeout: float = 60.0,
     ) -> LoadResult:
-        """Loads a table of any size into a feature view, batch by batch.
+        """Loads a table of any size into a feature view, or replaces a period of a stream with its events.
 
-        A load runs at a lower priority than lookups. A load is not atomic, so a failure can leave some rows
-        written, but you can safely repeat it. To switch all rows at once, use `Client.replace`.
+        A load runs at a lower priority than lookups, and you can safely repeat it.
+
+        A load into a feature view is not atomic, so a failure can leave some rows written. To switch all rows
+        at once, use `Client.replace`.
+
+        A load into a stream is atomic, and hides all other events of its period. The table needs a column for
+        every field, and event times with a time zone or a unit. Training sets include the events when the
+        call returns. To wait until lookups include them too, call `Client.wait_for_builds`.
 
         Args:
             view, event_time, ack, nulls, value_region, timeout: See `Client.write`.
-            source: A `deltalake.DeltaTable`, a pyiceberg table or scan, or any Arrow stream, such as the
-                result of a DuckDB query. A Delta or Iceberg table must not contain two rows with the same key
-                and event time, because it has no row order to decide which of them wins.
+            source: A DataFrame, a `deltalake.DeltaTable`, a pyiceberg table or scan, or any Arrow stream,
+                such as the result of a DuckDB query. For a feature view, a Delta or Iceberg table must not
+                contain two rows with the same key and event time, because it has no row order to decide which
+                of them wins.
             columns: The columns to load, including the join keys and the event time. Defaults to all columns.
             after: For an incremental load, the `position` that the previous load of this Delta table
                 returned. The client then loads only the later changes, from the table's change data feed. A
                 key that was removed from the table is deleted in Atoll too, unless Atoll stores a newer
                 value. Incremental loads require a table with at most one row for each key.
+            period: For a stream, the event times to replace, as `(start, end)`. The end is not included. Pass
+                datetimes with a time zone, or dates, which mean midnight UTC, or either as ISO 8601 strings.
+                By default, the load covers its first through its last event, and may hide only an earlier
+                load of the same period.
+            known_after: For a stream, how long after its own time each event counts in training sets, such as
+                "5s" if live events usually take that long to arrive. Required if the event times are dates.
+            allow_smaller: For a stream, whether to accept a load that has no events, or fewer than half as
+                many as it hides.
 
         Returns:
             A `LoadResult` with the row counts, and with the `position` of a Delta table.
 
         Raises:
-            InvalidArgument: The view is an aggregate view. This method refuses such views, because repeating
-                a load would count their events twice.
+            InvalidArgument: You named an aggregate view instead of its stream. For a stream, a field has no
+                column, an event is outside the period, the period is in the future, or the load is too small.
+            RowsRejected: Atoll rejected an event, so the stream is unchanged.
             Error: Any error that `Client.write` raises.
 
         Examples:
             loaded = client.load("item_sales", DeltaTable(url), event_time="ts")
             # Later, load only what has changed.
             client.load("item_sales", DeltaTable(url), event_time="ts", after=loaded.position)
+
+            client.load("activity", november, event_time="ts", period=("2026-11-01", "2026-12-01"))
         """
         options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_bulk=True)
 
@@ -387,15 +411,81 @@ class Client:
             return self._run(self._core.delete(view, keys, time, ack, timeout))
 
         schema = self._read_schema(view, timeout)
+        schema.refuse_view_of_stream()
+        if schema.is_stream:
+            _refuse_arguments(
+                f"stream {view}",
+                after=after is not None,
+                ack=ack != "region",
+                nulls=nulls != "value",
+                value_region=value_region is not None,
+            )
+            if not isinstance(event_time, str | None):
+                raise InvalidArgument(
+                    "event_time must name the column with each event's time", argument="event_time"
+                )
+            load = StreamLoad(
+                self._core.project,
+                schema,
+                event_time=event_time or "event_time",
+                period=period,
+                known_after=known_after,
+                allow_smaller=allow_smaller,
+                timeout=timeout,
+            )
+            self._run(load.begin(self._core))
+            part = self._run(load.send(read_batches(source), columns=columns))
+            return self._run(load.complete(self._core, [part]))
         if schema.takes_events:
             raise InvalidArgument(
                 f"view {view} counts events, and this load would count them twice if it were repeated;"
                 " use write, or `atoll load` for past events",
                 argument="view",
             )
+        _refuse_arguments(
+            f"view {view}",
+            period=period is not None,
+            known_after=known_after is not None,
+            allow_smaller=allow_smaller,
+        )
         if after is None:
             return Loader(schema, write, event_time, columns).load(source)
         return ChangeLoader(schema, write, event_time, columns, delete=delete).load_changes(source, after)
+
+    def builds(self, name: str | None = None, *, timeout: float = 30.0) -> list[BuildStatus]:
+        """Reports which views of streams are being built, and from when their totals are complete.
+
+        A build computes a view from its stream's history. Atoll starts a build by itself after you add or
+        correct a feature, or load events.
+
+        Args:
+            name: The name of a stream, or of one of its views. Defaults to all streams of the project.
+            timeout: The time limit in seconds.
+
+        Returns:
+            A `BuildStatus` for each view, including the views that are up to date.
+        """
+        return self._run(self._core.builds(name, timeout))
+
+    def wait_for_builds(
+        self, name: str | None = None, *, timeout: float = 3600.0, progress: bool = True
+    ) -> None:
+        """Waits until lookups reflect the current definitions and all loads of a stream.
+
+        Args:
+            name: See `Client.builds`.
+            timeout: How long to wait, in seconds. The builds continue if you stop waiting.
+            progress: Whether to show the progress of a long wait. This needs the package extra `history`.
+
+        Raises:
+            DeadlineExceeded: A build did not finish within `timeout`.
+            Error: A build has kept failing for a minute. The message gives the reason.
+
+        Examples:
+            client.load("activity", november, event_time="ts", period=("2026-11-01", "2026-12-01"))
+            client.wait_for_builds("activity")
+        """
+        self._run(self._core.wait_for_builds(name, timeout, progress=progress))
 
     def replace(
         self,
@@ -448,14 +538,20 @@ class Client:
         return result
 
     def undo(self, view: str, *, timeout: float = 30.0) -> None:
-        """Reverts a view to the rows that it contained before its last replacement.
+        """Takes back the last replacement of a view, correction of its features, or load into a stream.
 
         When you undo a `Client.replace`, you also lose everything that was written to the view since that
-        call.
+        call. Undoing a correction or a load loses no written events, but lookups may need a build to follow;
+        see `Client.wait_for_builds`.
+
+        Args:
+            view: The name of a feature view to undo its replacement, of a stream's view to undo its last
+                correction, or of a stream to undo its last load.
+            timeout: The time limit in seconds.
 
         Raises:
-            InvalidArgument: The view was not replaced within the last day, or the replacement was already
-                undone.
+            InvalidArgument: There is nothing to undo. You can undo only once, and a replacement or a load
+                only within a day.
         """
         self._run(self._core.undo(view, timeout))
 
@@ -557,6 +653,9 @@ class Client:
 
         An erasure cannot be undone. Replaying a topic, loading a file or restoring a view does not bring the
         erased data back.
+
+        If a view of a stream keeps serving erased data until its next build, the client logs a warning, and
+        the receipt lists the view in `views_awaiting_build`.
 
         Args:
             entity: The name of the entity, such as "customer".
@@ -717,6 +816,7 @@ class Client:
         service: str | None = None,
         *,
         features: Sequence[str] | None = None,
+        definitions: Paths | None = None,
         manifest: Mapping[str, Any] | None = None,
         time: str | None = None,
         known: Known | None = None,
@@ -743,9 +843,12 @@ class Client:
                 columns, such as labels, are passed through. Use a pandas, polars or Spark DataFrame, an Arrow
                 table, a dict of columns or a list of dicts.
             service, features: The features to add. See `Client.lookup`.
+            definitions: Definitions to try, in any form that `Client.apply` accepts. The training set is
+                computed as if they were applied, but nothing changes on the server. They can add or correct
+                views of existing streams, and add entities and services.
             manifest: The `TrainingSet.manifest` of an earlier training set that you want to reproduce. The
-                manifest records that training set's arguments, so omit `service`, `features` and `known`.
-                Pass `time` only if your timestamp column now has another name.
+                manifest records that training set's arguments, so omit `service`, `features`, `definitions`
+                and `known`. Pass `time` only if your timestamp column now has another name.
             time: The name of the timestamp column, by default "event_time". The timestamps need a time zone.
                 For a column of integers, append the unit (s, ms, us or ns), as in "ts:ms".
             known: How to treat data that reached Atoll late: "available" (the default), "event" or "served".
@@ -802,27 +905,34 @@ class Client:
 
             With `known="served"`, the training set reproduces what lookups actually returned. An example sees
             the writes that had arrived by its timestamp, whatever their event times. It sees no backfilled
-            rows, because lookups never return them.
+            rows, because lookups never return them. It sees a load of a stream only if lookups included that
+            load by then.
         """
         pinned = None if manifest is None else Manifest.from_dict(manifest)
         if pinned is not None:
             if (
                 features is not None
+                or definitions is not None
                 or service not in (None, pinned.service)
                 or known not in (None, pinned.known)
             ):
                 message = (
-                    "the manifest already sets `service`, `features` and `known`; leave these arguments out"
+                    "the manifest already sets `service`, `features`, `definitions` and `known`; leave these"
+                    " arguments out"
                 )
                 raise InvalidArgument(message, argument="manifest")
             if pinned.project != self._core.project:
                 message = f"the manifest is from project {pinned.project}; use a client for that project"
                 raise InvalidArgument(message, argument="manifest")
             service, known, time = pinned.service, pinned.known, time or pinned.time
+            files = pinned.definitions
             plan = pinned.pin(
-                self._run(self._core.describe_training_set(None, pinned.list_features(), timeout))
+                self._run(self._core.describe_training_set(None, pinned.list_features(), timeout, files))
             )
+        elif definitions is not None:
+            plan, files = self._run(self._core.describe_trial(service, features, definitions, timeout))
         else:
+            files = []
             plan = self._run(self._core.describe_training_set(service, features, timeout))
         tables = self._access_history(access, storage_options, timeout)
         job = TrainingJob(
@@ -831,6 +941,7 @@ class Client:
             plan=plan,
             status=self._run(self._core.history_status(timeout)),
             pinned=pinned,
+            definitions=files,
             flush=self._new_flush(list_paths(plan.views), timeout),
             wait_for_arrivals=lambda names, through: self._run(
                 self._core.wait_for_arrivals(names, through, timeout)
@@ -964,7 +1075,7 @@ class Client:
         return self._run(self._core.sample(view, rows, timeout))
 
     def definitions(self, *, timeout: float = 30.0) -> Definitions:
-        """Fetches the project's current entities, sources, views and services.
+        """Fetches the project's current entities, sources, streams, views and services.
 
         Returns:
             The `Definitions`, which print as a table.
@@ -1002,7 +1113,7 @@ class Client:
         expect_revision: int | None = None,
         timeout: float = 30.0,
     ) -> ApplyResult:
-        """Creates or updates entities, sources, views and services from your definitions.
+        """Creates or updates entities, sources, streams, views and services from your definitions.
 
         Applying definitions is atomic: either all changes take effect, or none does.
 
@@ -1113,6 +1224,11 @@ class Client:
                 return method(call.request, timeout=call.timeout, metadata=self._config.metadata(call))
         except grpc.RpcError as error:
             return read_failure(error)
+
+
+def _refuse_arguments(target: str, **is_given: bool) -> None:
+    for name in filter(is_given.get, is_given):
+        raise InvalidArgument(f"`{name}` does not apply to a load into {target}; leave it out", argument=name)
 
 
 class _HistoryGateway:

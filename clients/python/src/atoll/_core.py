@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -18,6 +19,7 @@ from typing import Any, Literal
 import numpy as np
 
 from . import _messages as messages
+from ._builds import BuildStatus, new_build_status, poll_builds
 from ._calls import Caller, Delivery, Method, Operation, Pause, Result
 from ._display import format_count
 from ._erasure import ErasureReceipt, ErasureStatus, new_erasure_status, new_receipt
@@ -37,7 +39,7 @@ from ._features import (
     wrong_type,
 )
 from ._history import warn
-from ._lookup_request import LookupRequest, check_token
+from ._lookup_request import LookupRequest, check_token, parse_seconds
 from ._lookup_result import LookupResult
 from ._plan import PLAN_VERSION
 from ._registry import (
@@ -55,7 +57,14 @@ from ._tables import Table, TableColumn, from_objects, is_scalar, read_table
 from ._unfinished_writes import EXPIRED_ADVICE, REPEAT_ADVICE, UnfinishedWrites, WriteProgress
 from ._view_stats import ViewStats, new_view_stats
 from ._write_result import RejectedRow, WriteResult, require_accepted_row
-from .errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, renumber_rows, require_type
+from .errors import (
+    DeadlineExceeded,
+    Error,
+    InvalidArgument,
+    Unavailable,
+    renumber_rows,
+    require_type,
+)
 
 Ack = Literal["region", "one_other", "all"]
 Nulls = Literal["value", "skip"]
@@ -89,6 +98,10 @@ COMPLETE_REPLACEMENT = Method(
 CANCEL_REPLACEMENT = Method("/atoll.v1.AdminService/CancelReplacement", messages.ReplacementResponse)
 VIEW_STATS = Method("/atoll.v1.AdminService/ViewStats", messages.ViewStatsResponse)
 UNDO_REPLACEMENT = Method("/atoll.v1.AdminService/UndoReplacement", messages.ReplacementResponse)
+LIST_BUILDS = Method("/atoll.v1.AdminService/ListBuilds", messages.ListBuildsResponse)
+
+# The time limit for each call of a client that waits for builds.
+LIST_BUILDS_SECONDS = 10.0
 
 # The gateway waits ten seconds for other regions before it answers a call of a replacement.
 REPLACEMENT_SECONDS = 30.0
@@ -188,6 +201,8 @@ class Core:
         self._caller = caller
         self._schemas: dict[str, CachedSchema] = {}
         self._unfinished_writes = UnfinishedWrites()
+        # The revision of this client's last change, which may have begun builds.
+        self._revision = 0
         # For each service, the names of the times in its last lookup that was checked.
         self._request_times: dict[str | None, set[str]] = {}
 
@@ -236,16 +251,24 @@ class Core:
         if options.value_region is not None:
             require_type("value_region", options.value_region, str, "give the name of a region")
 
+        is_stream = False
+
         def write_rows(schema: ViewSchema, is_cached: bool) -> Operation[WriteResult]:
+            nonlocal is_stream
+            is_stream = schema.is_stream
             return self._write_rows(schema, data, options, timeout, is_cached=is_cached)
 
         result = yield from self._with_schema(view, write_rows, timeout)
         # The batches of a writer are arbitrary, so the writer checks their sum.
-        return result if options.is_streamed else require_accepted_row(result, view)
+        return result if options.is_streamed else require_accepted_row(result, view, is_stream=is_stream)
 
     def _write_rows(
         self, schema: ViewSchema, data: object, options: WriteOptions, timeout: float, *, is_cached: bool
     ) -> Operation[WriteResult]:
+        schema.refuse_view_of_stream()
+        if schema.is_stream and options.backfill is not None:
+            message = f"{schema.name} is a stream; add its past events with load instead of backfill"
+            raise InvalidArgument(message, argument="view")
         data = _to_table_data(data, schema)
         table = read_table(data, "data")
         if not table.columns and not table.row_count:
@@ -261,11 +284,7 @@ class Core:
         if options.backfill is not None:
             _warn_of_times_without_zone(table, [options.event_time, options.backfill.known_time])
         # All rows are encoded first, so that a bad one leaves nothing written.
-        requests: dict[int, messages.WriteRequest] = {}
-        for start in range(0, table.row_count, WRITE_ROWS):
-            requests |= _new_write_requests(
-                self.project, schema, table.slice(start, start + WRITE_ROWS), start, options
-            )
+        requests = encode_table(self.project, schema, table, options)
 
         def send(request: messages.WriteRequest, delivery: Delivery) -> Operation[messages.WriteResponse]:
             method: Method[Any] = WRITE_STREAM if options.is_streamed else WRITE
@@ -275,14 +294,18 @@ class Core:
             return reply.response if options.is_streamed else reply
 
         if schema.takes_events and options.backfill is None:
-            result = yield from self._send_events(schema.name, requests, send, options)
+            result = yield from self._send_events(schema, requests, send, options)
         else:
             result = yield from _send_rows(requests, send, options.backfill)
         result._data = data
         return result
 
     def _send_events(
-        self, view: str, requests: dict[int, messages.WriteRequest], send: Send, options: WriteOptions
+        self,
+        schema: ViewSchema,
+        requests: dict[int, messages.WriteRequest],
+        send: Send,
+        options: WriteOptions,
     ) -> Operation[WriteResult]:
         """Sends the requests in order, and stops at the first one whose outcome is not known."""
         progress = self._unfinished_writes.take(list(requests.values())) or WriteProgress(WriteResult())
@@ -300,8 +323,8 @@ class Core:
                 progress = WriteProgress(progress.result, progress.confirmed_requests + 1)
             # A filter can turn the warning into an exception. The write must then be safe to repeat, and a
             # writer must not stop.
-            if progress.result.expired and not options.is_streamed:
-                _warn_of_expired_events(view)
+            if progress.result.expired and not options.is_streamed and not schema.is_stream:
+                _warn_of_expired_events(schema.name)
         except BaseException as error:
             if progress.confirmed_requests or progress.delivery.address is not None:
                 self._unfinished_writes.add(list(requests.values()), progress)
@@ -330,6 +353,12 @@ class Core:
     def _delete_rows(
         self, schema: ViewSchema, keys: object, event_time: date | None, ack: Ack, timeout: float
     ) -> Operation[WriteResult]:
+        if schema.is_stream or schema.fed_by is not None:
+            raise InvalidArgument(
+                f"the events of stream {schema.fed_by or schema.name} cannot be deleted by key; use erase to"
+                " remove a person, or load a period again without the unwanted events",
+                argument="view",
+            )
         keys = _to_table_data(keys, schema)
         table = read_table(keys, "keys")
         _check_keys(table, schema)
@@ -368,6 +397,14 @@ class Core:
                 f"the erasure is not confirmed by {', '.join(missing)} yet; call erase again for a receipt"
             )
             raise DeadlineExceeded(message, reason="DEADLINE")
+        if receipt.views_awaiting_build:
+            logging.getLogger("atoll").warning(
+                "These views still serve data of the erased keys until their next build, which Atoll runs"
+                " within `store.erase_within`: %s. A view of pairs is erased at once if its entity has"
+                " `part_of: %s`",
+                ", ".join(receipt.views_awaiting_build),
+                entity,
+            )
         return receipt
 
     def erasure_status(self, entity: str, keys: object, timeout: float) -> Operation[ErasureStatus]:
@@ -434,7 +471,22 @@ class Core:
         request = messages.UndoReplacementRequest(
             project=self.project, view=view, request_id=new_request_id()
         )
-        yield from self._caller.call(UNDO_REPLACEMENT, request, timeout)
+        self.observe_revision((yield from self._caller.call(UNDO_REPLACEMENT, request, timeout)).revision)
+
+    def observe_revision(self, revision: int) -> None:
+        """Makes `builds` wait for a change, so that a gateway which lags cannot overlook its builds."""
+        self._revision = max(self._revision, revision)
+
+    def builds(self, name: str | None, timeout: float) -> Operation[list[BuildStatus]]:
+        if name is not None:
+            require_type("name", name, str, "give the name of a stream or of one of its views")
+        request = messages.ListBuildsRequest(project=self.project, name=name, min_revision=self._revision)
+        response = yield from self._caller.call(LIST_BUILDS, request, timeout)
+        return [new_build_status(status) for status in response.views]
+
+    def wait_for_builds(self, name: str | None, timeout: float, *, progress: bool) -> Operation[None]:
+        list_builds = partial(self.builds, name, LIST_BUILDS_SECONDS)
+        return poll_builds(list_builds, parse_seconds(timeout, "timeout"), progress=progress)
 
     def stats(self, view: str, timeout: float) -> Operation[ViewStats]:
         _check_view(view)
@@ -453,7 +505,9 @@ class Core:
         return [json.loads(row) for row in response.sample]
 
     def definitions(self, timeout: float) -> Operation[Definitions]:
-        response = yield from self._caller.call(LIST, messages.ListRequest(project=self.project), timeout)
+        response = yield from self._caller.call(
+            LIST, messages.ListRequest(project=self.project, include_streams=True), timeout
+        )
         return new_definitions(self.project, response)
 
     def plan(self, paths: Paths, prune: bool, timeout: float) -> Operation[Plan]:
@@ -489,8 +543,13 @@ class Core:
         )
         # The whole cluster remembers the request id, so any gateway can repeat the call.
         response = yield from _name_places(paths, self._caller.call(APPLY, request, timeout))
+        self.observe_revision(response.revision)
         self._schemas.clear()
-        return ApplyResult(response.revision, new_changes(response.changes))
+        changes = new_changes(response.changes)
+        for change in changes:
+            if "; WARNING: " in change.summary:
+                logging.getLogger("atoll").warning(change.summary)
+        return ApplyResult(response.revision, changes)
 
     def rollback(self, revision: int, break_readers: bool, timeout: float) -> Operation[ApplyResult]:
         require_type("revision", revision, int, "give the `revision` of an earlier apply")
@@ -503,6 +562,7 @@ class Core:
             revision=revision, break_readers=break_readers, request_id=new_request_id()
         )
         response = yield from self._caller.call(ROLLBACK, request, timeout)
+        self.observe_revision(response.revision)
         self._schemas.clear()
         return ApplyResult(response.revision, new_changes(response.changes))
 
@@ -519,19 +579,37 @@ class Core:
         )
 
     def describe_training_set(
-        self, service: str | None, features: Sequence[str] | None, timeout: float
+        self,
+        service: str | None,
+        features: Sequence[str] | None,
+        timeout: float,
+        definitions: Sequence[messages.DefinitionFile] = (),
     ) -> Operation[messages.DescribeTrainingSetResponse]:
         if service is not None:
             require_type("service", service, str, "give the name of a feature service")
         if features is not None:
             require_type("features", features, (list, tuple), 'give a list, such as ["view:*"]')
         request = messages.DescribeTrainingSetRequest(
-            project=self.project, service=service, features=features, plan_version=PLAN_VERSION
+            project=self.project,
+            service=service,
+            features=features,
+            plan_version=PLAN_VERSION,
+            definitions=definitions,
         )
         return (yield from self._caller.call(DESCRIBE_TRAINING_SET, request, timeout))
 
-    def call(self, method: Method[Any], request: Any, timeout: float) -> Operation[Any]:
-        return self._caller.call(method, request, timeout)
+    def describe_trial(
+        self, service: str | None, features: Sequence[str] | None, paths: Paths, timeout: float
+    ) -> Operation[tuple[messages.DescribeTrainingSetResponse, list[messages.DefinitionFile]]]:
+        """Plans a training set with definitions that are not applied. Also returns their files."""
+        files = read_definitions(paths)
+        plan = yield from _name_places(paths, self.describe_training_set(service, features, timeout, files))
+        return plan, files
+
+    def call(
+        self, method: Method[Any], request: Any, timeout: float, delivery: Delivery | None = None
+    ) -> Operation[Any]:
+        return self._caller.call(method, request, timeout, delivery=delivery)
 
     def history_status(self, timeout: float) -> Operation[messages.HistoryStatusResponse]:
         request = messages.HistoryStatusRequest(project=self.project)
@@ -769,9 +847,11 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
                 f". Without a version, the view's name refers to version {schema.version}; to select"
                 f" another version, write for example {schema.name}@1"
             )
+        owner = "stream" if schema.is_stream else "view"
         kind = "event field" if schema.takes_events else "feature"
         raise InvalidArgument(
-            f"view {schema.name} has no {kind} {unknown[0]!r}; it has {', '.join(schema.features)}. {advice}",
+            f"{owner} {schema.name} has no {kind} {unknown[0]!r}; it has {', '.join(schema.features)}."
+            f" {advice}",
             reason="UNKNOWN_FEATURE",
             argument=unknown[0],
         )
@@ -823,6 +903,18 @@ def _parse_ack(ack: Ack) -> Any:
     if ack not in values:
         raise InvalidArgument(f'ack is {ack!r}; use "region", "one_other" or "all"', argument="ack")
     return values[ack]
+
+
+def encode_table(
+    project: str, schema: ViewSchema, table: Table, options: WriteOptions
+) -> dict[int, messages.WriteRequest]:
+    """Returns the requests that write a table, by the index of their first row."""
+    requests: dict[int, messages.WriteRequest] = {}
+    for start in range(0, table.row_count, WRITE_ROWS):
+        requests |= _new_write_requests(
+            project, schema, table.slice(start, start + WRITE_ROWS), start, options
+        )
+    return requests
 
 
 def _new_write_requests(

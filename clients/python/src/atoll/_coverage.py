@@ -48,7 +48,14 @@ class Shortfall:
         """Continues the words "for N examples," with the problem and its remedy. None if nothing is wrong."""
         view = self.view.name
         add_past = "Add past rows with client.backfill"
-        if self.view.HasField("events"):
+        lack = f"begins before the first event of view {view} that contains the required fields"
+        if self.view.HasField("stream"):
+            add_past = "Add past events with client.load"
+            lack = (
+                f"overlaps a period in which stream {self.view.stream.name} has neither a load nor live"
+                " events with the required fields"
+            )
+        elif self.view.HasField("events"):
             add_past = "Add past events with `atoll load` (possible once, in a view with `events.since`)"
         keys = " or ".join(key.name for key in self.view.keys)
         explanations = {
@@ -76,8 +83,7 @@ class Shortfall:
                 " key, or repeat the backfill with replace=True and an earlier known time"
             ),
             Reason.INCOMPLETE_WINDOW: (
-                f"the window may undercount, because it begins before the first event of view {view} that"
-                f" contains the required fields. {add_past}, or drop these examples"
+                f"the window may undercount, because it {lack}. {add_past}, or drop these examples"
             ),
             Reason.CORRECTED_AFTER_RETENTION: (
                 f"an older value may be missing. A backfill with replace=True corrected rows of view {view}"
@@ -123,9 +129,9 @@ class Coverage:
         ]
         for explanation, shortfalls in list(problems.items())[:WARNED_PROBLEMS]:
             count = shortfalls[0].count
-            worst = [shortfall.feature for shortfall in shortfalls if shortfall.count == count]
-            names = ", ".join(worst[:WARNED_FEATURES])
-            if len(worst) > WARNED_FEATURES:
-                names += f" and {len(worst) - WARNED_FEATURES} more"
-            lines.append(f"- {names}: for {format_count(count, 'example')}, {explanation}.")
+            names = ", ".join(shortfall.feature for shortfall in shortfalls[:WARNED_FEATURES])
+            if len(shortfalls) > WARNED_FEATURES:
+                names += f" and {len(shortfalls) - WARNED_FEATURES} more"
+            fewest = f"{shortfalls[-1].count:,} to " if shortfalls[-1].count < count else ""
+            lines.append(f"- {names}: for {fewest}{format_count(count, 'example')}, {explanation}.")
         return "\n".join(lines)

@@ -40,7 +40,7 @@ def to_text_table(rows: list[dict[str, Any]]) -> str:
 
 @dataclass(frozen=True, repr=False)
 class Description:
-    """A summary of a view or a service, which displays as a table in terminals and notebooks.
+    """A summary of a stream, a view or a service, which displays as a table in terminals and notebooks.
 
     Attributes:
         title: The line above the table, with the object's name, owner and description.
@@ -70,7 +70,15 @@ def describe_view(view: dict[str, Any]) -> Description:
         | {"categories": shorten(", ".join(it.get("categories", [])), 60) or None}
         for it in view["features"]
     ]
-    return Description(_to_title("view", view, "version", "entity", "ttl", "freshness"), rows)
+    return Description(_to_title("view", view, "version", "entity", "stream", "ttl", "freshness"), rows)
+
+
+def describe_stream(stream: dict[str, Any]) -> Description:
+    rows = [
+        {"field": field["name"], "type": field["type"], "erase_with": field.get("erase_with")}
+        for field in stream["fields"]
+    ]
+    return Description(_to_title("stream", stream, "history"), rows)
 
 
 def describe_service(service: dict[str, Any], views: list[dict[str, Any]]) -> Description:

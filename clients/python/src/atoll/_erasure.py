@@ -46,6 +46,9 @@ class ErasureReceipt:
         entities_not_erased: Other entities that include the erased entity's join keys, such as customer-item
             pairs when you erase a customer, but are not declared as `part_of` that entity. Atoll did not
             erase their rows.
+        views_awaiting_build: Views of streams that store the erased values under other keys, such as an
+            article's last readers, or pairs without `part_of`. They serve these values until their next
+            build, which Atoll runs within `store.erase_within`.
     """
 
     id: str
@@ -54,6 +57,7 @@ class ErasureReceipt:
     archived: bool
     regions: list[ErasedRegion]
     entities_not_erased: list[str]
+    views_awaiting_build: list[str]
 
     @property
     def complete(self) -> bool:
@@ -128,6 +132,7 @@ def new_receipt(response: messages.EraseResponse) -> ErasureReceipt:
         response.is_archived,
         regions,
         list(response.entities_not_erased),
+        list(response.views_awaiting_build),
     )
 
 

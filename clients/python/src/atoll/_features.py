@@ -160,7 +160,9 @@ class ViewSchema:
         features: The type of each feature, also by the names that it had; or of each field of an event.
         combined: The features that have a value for each region (`combine: sum`, `min` or `max`).
         active_names: For each feature that is not deprecated, its name and those that it had.
-        takes_events: Whether it is an aggregate view.
+        takes_events: Whether it is a stream or an aggregate view.
+        is_stream: Whether it is an event stream, whose fields include the join keys of its views.
+        fed_by: The name of the stream that feeds the view. Such a view accepts no writes.
     """
 
     name: str
@@ -171,6 +173,16 @@ class ViewSchema:
     max_late: str | None = None
     active_names: tuple[tuple[str, ...], ...] = ()
     takes_events: bool = False
+    is_stream: bool = False
+    fed_by: str | None = None
+
+    def refuse_view_of_stream(self) -> None:
+        if self.fed_by is not None:
+            raise InvalidArgument(
+                f"view {self.name} gets its events from stream {self.fed_by}; write them to {self.fed_by}, or"
+                f" load a period of {self.fed_by}",
+                argument="view",
+            )
 
     @staticmethod
     def entity_of(view: str) -> str | None:
@@ -184,6 +196,10 @@ class ViewSchema:
         def types(items: list[dict[str, str]]) -> dict[str, FeatureType]:
             return {item["name"]: FeatureType.parse(item["type"]) for item in items}
 
+        if fields := json.loads(view).get("fields"):
+            return cls(name, {}, types(fields), set(), takes_events=True, is_stream=True)
+        if stream := json.loads(view).get("stream"):
+            return cls(name, {}, {}, set(), takes_events=True, fed_by=stream)
         events = json.loads(view).get("events")
         features = json.loads(view)["features"] if events is None else events.get("fields", [])
         active_names = []

@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 import os
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -86,14 +86,14 @@ def select_regions(
     return archiving
 
 
-def list_paths(views: Iterable[messages.TrainingView], *, with_lookups: bool = False) -> list[str]:
+def list_paths(views: Sequence[messages.TrainingView], *, with_lookups: bool = False) -> list[str]:
     """Returns the paths of the tables that must be complete before these views are read."""
-    paths = [view.path for view in views]
-    return ["gaps", "delays", *paths, *(to_lookups_path(path) for path in paths if with_lookups)]
+    lookups = [to_lookups_path(view) for view in views if with_lookups]
+    return ["gaps", "delays", *(view.path for view in views), *lookups]
 
 
-def to_lookups_path(view_path: str) -> str:
-    return view_path.replace("views/", "lookups/", 1)
+def to_lookups_path(view: messages.TrainingView) -> str:
+    return view.stream.lookups_path or view.path.replace("views/", "lookups/", 1)
 
 
 def _has_table(region: messages.HistoryRegion, path: str, access: HistoryAccess) -> bool:
@@ -137,6 +137,25 @@ def read_gaps(
         find_last_arrival: Returns when the reading region had received all changes up to a known time.
         changes: The tables of the view. After a restore, they say whether the earlier history is copied.
     """
+    reason = "its rows of that time were replaced, and are older than its `history`"
+    replaced = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
+    aftermath = reach_micros(columns) + view.events.max_future_us
+    found = read_recorded_gaps(tables, view, regions, changes, aftermath)
+    # A region serves a value that the history lacks until its successor arrives, and only that region
+    # records the arrival.
+    if find_last_arrival and not view.HasField("events"):
+        found = [replace(gap, end=find_last_arrival(gap.end)) for gap in merge_gaps(found)]
+    return merge_gaps(replaced + found)
+
+
+def read_recorded_gaps(
+    tables: list[HistoryTable],
+    view: messages.TrainingView,
+    regions: list[messages.HistoryRegion],
+    changes: Sequence[HistoryTable],
+    aftermath: int = 0,
+) -> list[Gap]:
+    """Returns the single gaps for `read_gaps`. Those without a baseline are extended by `aftermath`."""
     import pyarrow as pa
 
     # The gap of a removed region begins where its own tables end.
@@ -147,9 +166,6 @@ def read_gaps(
         if region.is_removed
         and (millis := table.delta.transaction_version(COMPLETE_THROUGH.format(region.id)))
     }
-    reason = "its rows of that time were replaced, and are older than its `history`"
-    replaced = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
-    aftermath = reach_micros(columns) + view.events.max_future_us
     found: list[Gap] = []
     for transaction in view.restore.transactions:
         if not any(table.delta.transaction_version(transaction) for table in changes):
@@ -169,20 +185,18 @@ def read_gaps(
         ):
             if start is None and origin not in ends_of_tables:
                 found.append(Gap(0, end + aftermath, "a region was removed, and its tables cannot be read"))
+            elif start is None and ends_of_tables[origin] > end:
+                continue  # The removed region's own tables cover the whole gap.
             elif has_baseline:
                 found.append(Gap(start or 0, end, reason, baseline_end=end))
             elif reason == FOLD_REASON:
                 found.append(Gap(0, end + aftermath, reason, folded_through=end))
             else:
                 found.append(Gap(ends_of_tables[origin] if start is None else start, end + aftermath, reason))
-    # A region serves a value that the history lacks until its successor arrives, and only that region
-    # records the arrival.
-    if find_last_arrival and not view.HasField("events"):
-        found = [replace(gap, end=find_last_arrival(gap.end)) for gap in _merge_gaps(found)]
-    return _merge_gaps(replaced + found)
+    return found
 
 
-def _merge_gaps(unsorted: list[Gap]) -> list[Gap]:
+def merge_gaps(unsorted: list[Gap]) -> list[Gap]:
     gaps: list[Gap] = []
     for gap in sorted(unsorted, key=lambda gap: gap.start):
         if gaps and gap.start <= gaps[-1].end:

@@ -8,7 +8,7 @@ import re
 import tempfile
 from collections.abc import Collection, Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -33,17 +33,25 @@ class HistoryTable:
     Attributes:
         shared: Set if `delta` is only a local copy of the table's log. A data file must then be fetched
             before it is read.
+        needed_files: If set, no files with other names are listed or fetched. A scan may still read them.
     """
 
     delta: DeltaTable
     shared: SharedFiles | None = None
     _files_by_period: dict[str | None, list[str]] = field(default_factory=dict)
+    needed_files: frozenset[str] | None = None
+
+    def with_files(self, names: frozenset[str]) -> HistoryTable:
+        return replace(self, needed_files=names)
 
     def list_files(self, period: str | None) -> list[str]:
         """Returns the URIs of the files that may have rows of a period. deltalake reads the log for that."""
         if period not in self._files_by_period:
             self._files_by_period[period] = self.delta.file_uris(file_pruning_predicate=period)
-        return self._files_by_period[period]
+        uris = self._files_by_period[period]
+        if self.needed_files is None:
+            return uris
+        return [uri for uri in uris if os.path.basename(uri) in self.needed_files]
 
     def fetch(self, period: str | None = None, columns: Collection[str] | None = None) -> None:
         """Makes these columns readable in the files that may have rows of a period. Default: everything."""

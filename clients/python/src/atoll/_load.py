@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import date
+from datetime import date, datetime
 from time import time_ns
 from typing import TYPE_CHECKING, Any
 
@@ -44,6 +44,9 @@ class LoadResult:
             start of the load.
         position: The id and version of the loaded Delta table, as "ID@VERSION". Pass the position as `after`
             to load only later changes. None for other sources.
+        period: For a load into a stream, the start and the end of the period that the load replaced.
+        hidden: For a load into a stream, the number of events that counted in that period before. None if the
+            response with this number was lost.
     """
 
     accepted: int = 0
@@ -54,8 +57,16 @@ class LoadResult:
     rejected_rows: list[RejectedRow] = field(default_factory=list, repr=False)
     position: str | None = None
     restated: int | None = 0
+    period: tuple[datetime, datetime] | None = None
+    hidden: int | None = None
 
     def __repr__(self) -> str:
+        if self.period is not None:
+            period = "/".join(limit.isoformat() for limit in self.period)
+            return (
+                f"LoadResult(accepted={self.accepted}, hidden={self.hidden}, period={period!r};"
+                " call wait_for_builds() before you look up these events)"
+            )
         return (
             f"LoadResult(accepted={self.accepted}, superseded={self.superseded}, expired={self.expired},"
             f" deleted={self.deleted}, rejected={self.rejected}, position={self.position!r}"
@@ -240,6 +251,16 @@ def is_stream(data: object) -> bool:
     """Whether `data` gives its rows piece by piece, unlike a table in memory."""
     is_table = library_of(data) is not None and hasattr(data, "columns")
     return _find_lake(data) is not None or (hasattr(data, "__arrow_c_stream__") and not is_table)
+
+
+def read_batches(source: Any) -> Iterable[object]:
+    """Returns the pieces of a lake's table or of an Arrow stream. A table in memory is one piece."""
+    if not is_stream(source):
+        return [source]
+    require_package("pyarrow")
+    import pyarrow as pa
+
+    return _scan_lake(source) if _find_lake(source) else pa.RecordBatchReader.from_stream(source)
 
 
 def _find_lake(source: object) -> str | None:

@@ -66,7 +66,8 @@ class Status(IntEnum):
         NULL_VALUE: A null was written for the feature.
         NOT_FOUND: The row does not exist, or this feature was never written for the row.
         OUTSIDE_MAX_AGE: The value has expired, because it is older than the view's `ttl`.
-        UNAVAILABLE: A failure kept Atoll from reading the value.
+        UNAVAILABLE: A failure kept Atoll from reading the value, or the feature is new and still being built
+            (see `Client.wait_for_builds`).
     """
 
     PRESENT = 1

@@ -12,7 +12,8 @@ from google.protobuf import json_format
 
 from . import _messages as messages
 from ._features import format_micros, parse_micros
-from ._plan import check_plan
+from ._plan import check_plan, list_field_names
+from ._stream_timeline import list_supplies
 from ._training_sql import Known
 from .errors import InvalidArgument, require_type
 
@@ -30,6 +31,7 @@ class Manifest:
         tables: For each view, the ids of its Delta tables. A history that begins again has other ids.
         backfilled_rows: For each view, how many rows its backfills had for that period. One that was still
             running has more by the time of a rebuild.
+        definitions: The files with definitions that were tried without being applied.
     """
 
     project: str
@@ -42,6 +44,7 @@ class Manifest:
     plan: messages.DescribeTrainingSetResponse
     tables: list[list[str]]
     backfilled_rows: list[int]
+    definitions: list[messages.DefinitionFile]
 
     def to_dict(self) -> dict[str, Any]:
         plan = deepcopy(self.plan)
@@ -49,6 +52,10 @@ class Manifest:
         for view in plan.views:
             for name in ("path", "regions", "residency", "switches", "restore"):
                 view.ClearField(name)
+            if view.HasField("stream"):
+                suppliers = {supply.load for supply in list_supplies(view.stream.loads)}
+                loads = [load for load in view.stream.loads if load.id in suppliers]
+                view.stream.CopyFrom(messages.TrainingStream(name=view.stream.name, loads=loads))
         for column in plan.columns:
             for name in ("table_column", "stored_type", "combine", "aggregates"):
                 column.ClearField(name)
@@ -63,6 +70,7 @@ class Manifest:
             "period": list(map(format_micros, self.period)),
             "tables": deepcopy(self.tables),
             "backfilled_rows": list(self.backfilled_rows),
+            "definitions": {file.name: file.text for file in self.definitions},
             "plan": json_format.MessageToDict(plan, preserving_proto_field_name=True),
         }
 
@@ -87,6 +95,10 @@ class Manifest:
                 plan=plan,
                 tables=[list(map(str, ids)) for ids in document["tables"]],
                 backfilled_rows=list(map(int, document["backfilled_rows"])),
+                definitions=[
+                    messages.DefinitionFile(name=name, text=text)
+                    for name, text in document.get("definitions", {}).items()
+                ],
             )
         except (LookupError, TypeError, ValueError, AttributeError, json_format.ParseError) as error:
             raise InvalidArgument(
@@ -102,13 +114,20 @@ class Manifest:
     def pin(self, present: messages.DescribeTrainingSetResponse) -> messages.DescribeTrainingSetResponse:
         """Returns the pinned plan, but with today's places of the data. `present` plans `list_features`."""
         plan = deepcopy(self.plan)
+        present_views = {}
         for column, present_column in zip(plan.columns, present.columns, strict=True):
             view, present_view = plan.views[column.view], present.views[present_column.view]
             # Only what the server has just confirmed may reach the SQL, since a manifest is a file.
             has_same_keys = _list_table_keys(view) == _list_table_keys(present_view)
             is_widened = re.sub("32$", "64", column.type) == present_column.type
             has_same_type = column.type == present_column.type or is_widened
-            if not has_same_keys or not has_same_type or column.steps != present_column.steps:
+            has_valid_steps = column.steps == present_column.steps
+            if view.HasField("stream"):
+                # A stream keeps all events, so a feature can still be computed as before its correction.
+                has_valid_steps = view.id == present_view.id and _has_fields(present_view, column)
+            elif present_view.HasField("stream"):
+                has_valid_steps = False
+            if not has_same_keys or not has_same_type or not has_valid_steps:
                 raise InvalidArgument(
                     f"view {view.name} was redefined after the manifest was created, and {column.name}"
                     " means something else now; build a new training set without the manifest",
@@ -116,13 +135,25 @@ class Manifest:
                 )
             column.table_column = present_column.table_column
             column.stored_type = present_column.stored_type
+            present_views[column.view] = present_view
+        for number, present_view in present_views.items():
+            view = plan.views[number]
             pinned = deepcopy(view)
             view.CopyFrom(present_view)
             view.ClearField("keys")
             view.ClearField("ttl_us")
             ttl = pinned.ttl_us if pinned.HasField("ttl_us") else None
             view.MergeFrom(messages.TrainingView(keys=pinned.keys, ttl_us=ttl, role=pinned.role))
+            # No later load changes what was served.
+            if view.HasField("stream") and self.known != "served":
+                view.stream.ClearField("loads")
+                view.stream.loads.extend(pinned.stream.loads)
         return plan
+
+
+def _has_fields(view: messages.TrainingView, column: messages.TrainingColumn) -> bool:
+    """Whether a view has a stream with all fields that a column reads."""
+    return view.HasField("stream") and list_field_names([column]) <= {"event_time", *view.events.fields}
 
 
 def _list_table_keys(view: messages.TrainingView) -> list[tuple[str, str]]:

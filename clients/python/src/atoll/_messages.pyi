@@ -402,7 +402,7 @@ class EraseRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., entity: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., request_id: _Optional[bytes] = ...) -> None: ...
 
 class EraseResponse(_message.Message):
-    __slots__ = ("request_id", "revision", "views", "regions", "keys", "is_archived", "entities_not_erased")
+    __slots__ = ("request_id", "revision", "views", "regions", "keys", "is_archived", "entities_not_erased", "views_awaiting_build")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     VIEWS_FIELD_NUMBER: _ClassVar[int]
@@ -410,6 +410,7 @@ class EraseResponse(_message.Message):
     KEYS_FIELD_NUMBER: _ClassVar[int]
     IS_ARCHIVED_FIELD_NUMBER: _ClassVar[int]
     ENTITIES_NOT_ERASED_FIELD_NUMBER: _ClassVar[int]
+    VIEWS_AWAITING_BUILD_FIELD_NUMBER: _ClassVar[int]
     request_id: bytes
     revision: int
     views: int
@@ -417,7 +418,8 @@ class EraseResponse(_message.Message):
     keys: int
     is_archived: bool
     entities_not_erased: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, request_id: _Optional[bytes] = ..., revision: _Optional[int] = ..., views: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[ErasedRegion, _Mapping]]] = ..., keys: _Optional[int] = ..., is_archived: _Optional[bool] = ..., entities_not_erased: _Optional[_Iterable[str]] = ...) -> None: ...
+    views_awaiting_build: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, request_id: _Optional[bytes] = ..., revision: _Optional[int] = ..., views: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[ErasedRegion, _Mapping]]] = ..., keys: _Optional[int] = ..., is_archived: _Optional[bool] = ..., entities_not_erased: _Optional[_Iterable[str]] = ..., views_awaiting_build: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ErasedRegion(_message.Message):
     __slots__ = ("region", "unreadable_at_us", "erased_from_disks_at_us", "erased_from_topics_at_us", "erased_from_history_at_us")
@@ -641,7 +643,7 @@ class GetRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class RegistryObject(_message.Message):
-    __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views")
+    __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views", "loads")
     OBJECT_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -652,6 +654,7 @@ class RegistryObject(_message.Message):
     READ_BY_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
     VIEWS_FIELD_NUMBER: _ClassVar[int]
+    LOADS_FIELD_NUMBER: _ClassVar[int]
     object: str
     project: str
     name: str
@@ -662,17 +665,36 @@ class RegistryObject(_message.Message):
     read_by: _containers.RepeatedScalarFieldContainer[str]
     columns: _containers.RepeatedScalarFieldContainer[str]
     views: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., revision: _Optional[int] = ..., definition: _Optional[str] = ..., summary: _Optional[str] = ..., changed_revision: _Optional[int] = ..., read_by: _Optional[_Iterable[str]] = ..., columns: _Optional[_Iterable[str]] = ..., views: _Optional[_Iterable[str]] = ...) -> None: ...
+    loads: _containers.RepeatedCompositeFieldContainer[CompletedLoad]
+    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., revision: _Optional[int] = ..., definition: _Optional[str] = ..., summary: _Optional[str] = ..., changed_revision: _Optional[int] = ..., read_by: _Optional[_Iterable[str]] = ..., columns: _Optional[_Iterable[str]] = ..., views: _Optional[_Iterable[str]] = ..., loads: _Optional[_Iterable[_Union[CompletedLoad, _Mapping]]] = ...) -> None: ...
+
+class CompletedLoad(_message.Message):
+    __slots__ = ("revision", "start_us", "end_us", "events", "known_after_us", "state")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    END_US_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    start_us: int
+    end_us: int
+    events: int
+    known_after_us: int
+    state: str
+    def __init__(self, revision: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., events: _Optional[int] = ..., known_after_us: _Optional[int] = ..., state: _Optional[str] = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("project", "object", "at_revision")
+    __slots__ = ("project", "object", "at_revision", "include_streams")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     OBJECT_FIELD_NUMBER: _ClassVar[int]
     AT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_STREAMS_FIELD_NUMBER: _ClassVar[int]
     project: str
     object: str
     at_revision: int
-    def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., at_revision: _Optional[int] = ...) -> None: ...
+    include_streams: bool
+    def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., at_revision: _Optional[int] = ..., include_streams: _Optional[bool] = ...) -> None: ...
 
 class ListResponse(_message.Message):
     __slots__ = ("revision", "objects")
@@ -1385,16 +1407,18 @@ class HistoryTable(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., version: _Optional[int] = ..., url: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DescribeTrainingSetRequest(_message.Message):
-    __slots__ = ("project", "service", "features", "plan_version")
+    __slots__ = ("project", "service", "features", "plan_version", "definitions")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     PLAN_VERSION_FIELD_NUMBER: _ClassVar[int]
+    DEFINITIONS_FIELD_NUMBER: _ClassVar[int]
     project: str
     service: str
     features: _containers.RepeatedScalarFieldContainer[str]
     plan_version: int
-    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., plan_version: _Optional[int] = ...) -> None: ...
+    definitions: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., plan_version: _Optional[int] = ..., definitions: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ...) -> None: ...
 
 class DescribeTrainingSetResponse(_message.Message):
     __slots__ = ("views", "columns", "request", "plan_version")
@@ -1409,7 +1433,7 @@ class DescribeTrainingSetResponse(_message.Message):
     def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., plan_version: _Optional[int] = ...) -> None: ...
 
 class TrainingView(_message.Message):
-    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls", "restore")
+    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls", "restore", "stream")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -1424,6 +1448,7 @@ class TrainingView(_message.Message):
     PURGES_FIELD_NUMBER: _ClassVar[int]
     OTHER_TTLS_FIELD_NUMBER: _ClassVar[int]
     RESTORE_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     path: str
@@ -1438,7 +1463,79 @@ class TrainingView(_message.Message):
     purges: _containers.RepeatedCompositeFieldContainer[TrainingPurge]
     other_ttls: _containers.RepeatedCompositeFieldContainer[TrainingPeriod]
     restore: TrainingRestore
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ...) -> None: ...
+    stream: TrainingStream
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ..., stream: _Optional[_Union[TrainingStream, _Mapping]] = ...) -> None: ...
+
+class TrainingStream(_message.Message):
+    __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules")
+    class FieldsAddedAtUsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    LOOKUPS_PATH_FIELD_NUMBER: _ClassVar[int]
+    FIELDS_ADDED_AT_US_FIELD_NUMBER: _ClassVar[int]
+    LOADS_FIELD_NUMBER: _ClassVar[int]
+    BUILDS_FIELD_NUMBER: _ClassVar[int]
+    ERASURE_RULES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    lookups_path: str
+    fields_added_at_us: _containers.ScalarMap[str, int]
+    loads: _containers.RepeatedCompositeFieldContainer[TrainingLoad]
+    builds: _containers.RepeatedCompositeFieldContainer[TrainingBuild]
+    erasure_rules: _containers.RepeatedCompositeFieldContainer[TrainingErasureRule]
+    def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ...) -> None: ...
+
+class TrainingLoad(_message.Message):
+    __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    END_US_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
+    EVENT_COUNT_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_BEFORE_US_FIELD_NUMBER: _ClassVar[int]
+    ABANDONED_PARTS_FIELD_NUMBER: _ClassVar[int]
+    COMPLETED_AT_FIELD_NUMBER: _ClassVar[int]
+    UNDONE_AT_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    start_us: int
+    end_us: int
+    known_after_us: int
+    event_count: int
+    written_before_us: int
+    abandoned_parts: _containers.RepeatedScalarFieldContainer[int]
+    completed_at: int
+    undone_at: int
+    def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ...) -> None: ...
+
+class TrainingBuild(_message.Message):
+    __slots__ = ("at_us", "revision", "built_from", "may_have_other_definitions", "may_have_erased_values", "may_lack_events")
+    AT_US_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    BUILT_FROM_FIELD_NUMBER: _ClassVar[int]
+    MAY_HAVE_OTHER_DEFINITIONS_FIELD_NUMBER: _ClassVar[int]
+    MAY_HAVE_ERASED_VALUES_FIELD_NUMBER: _ClassVar[int]
+    MAY_LACK_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    at_us: int
+    revision: int
+    built_from: int
+    may_have_other_definitions: bool
+    may_have_erased_values: bool
+    may_lack_events: bool
+    def __init__(self, at_us: _Optional[int] = ..., revision: _Optional[int] = ..., built_from: _Optional[int] = ..., may_have_other_definitions: _Optional[bool] = ..., may_have_erased_values: _Optional[bool] = ..., may_lack_events: _Optional[bool] = ...) -> None: ...
+
+class TrainingErasureRule(_message.Message):
+    __slots__ = ("entity", "key_fields", "blanked_fields")
+    ENTITY_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELDS_FIELD_NUMBER: _ClassVar[int]
+    BLANKED_FIELDS_FIELD_NUMBER: _ClassVar[int]
+    entity: str
+    key_fields: _containers.RepeatedScalarFieldContainer[str]
+    blanked_fields: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, entity: _Optional[str] = ..., key_fields: _Optional[_Iterable[str]] = ..., blanked_fields: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TrainingRestore(_message.Message):
     __slots__ = ("at_us", "transactions")
@@ -2827,6 +2924,106 @@ class GatewayAddress(_message.Message):
     http_address: str
     reachable: bool
     def __init__(self, node: _Optional[str] = ..., zone: _Optional[str] = ..., grpc_address: _Optional[str] = ..., http_address: _Optional[str] = ..., reachable: _Optional[bool] = ...) -> None: ...
+
+class EventPeriod(_message.Message):
+    __slots__ = ("start_us", "end_us")
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    END_US_FIELD_NUMBER: _ClassVar[int]
+    start_us: int
+    end_us: int
+    def __init__(self, start_us: _Optional[int] = ..., end_us: _Optional[int] = ...) -> None: ...
+
+class BeginLoadRequest(_message.Message):
+    __slots__ = ("project", "stream", "period")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    stream: str
+    period: EventPeriod
+    def __init__(self, project: _Optional[str] = ..., stream: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ...) -> None: ...
+
+class BeginLoadResponse(_message.Message):
+    __slots__ = ("target",)
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    target: str
+    def __init__(self, target: _Optional[str] = ...) -> None: ...
+
+class CompleteLoadRequest(_message.Message):
+    __slots__ = ("project", "target", "period", "known_after_us", "allow_smaller", "parts")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_SMALLER_FIELD_NUMBER: _ClassVar[int]
+    PARTS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    target: str
+    period: EventPeriod
+    known_after_us: int
+    allow_smaller: bool
+    parts: _containers.RepeatedCompositeFieldContainer[LoadedPart]
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., known_after_us: _Optional[int] = ..., allow_smaller: _Optional[bool] = ..., parts: _Optional[_Iterable[_Union[LoadedPart, _Mapping]]] = ...) -> None: ...
+
+class LoadedPart(_message.Message):
+    __slots__ = ("part", "events")
+    PART_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    part: int
+    events: int
+    def __init__(self, part: _Optional[int] = ..., events: _Optional[int] = ...) -> None: ...
+
+class CompleteLoadResponse(_message.Message):
+    __slots__ = ("revision", "period", "events", "hidden_events")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    HIDDEN_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    period: EventPeriod
+    events: int
+    hidden_events: int
+    def __init__(self, revision: _Optional[int] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., events: _Optional[int] = ..., hidden_events: _Optional[int] = ...) -> None: ...
+
+class ListBuildsRequest(_message.Message):
+    __slots__ = ("project", "name", "min_revision")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MIN_REVISION_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    name: str
+    min_revision: int
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., min_revision: _Optional[int] = ...) -> None: ...
+
+class ListBuildsResponse(_message.Message):
+    __slots__ = ("views",)
+    VIEWS_FIELD_NUMBER: _ClassVar[int]
+    views: _containers.RepeatedCompositeFieldContainer[ViewBuildStatus]
+    def __init__(self, views: _Optional[_Iterable[_Union[ViewBuildStatus, _Mapping]]] = ...) -> None: ...
+
+class ViewBuildStatus(_message.Message):
+    __slots__ = ("project", "view", "stream", "is_building", "progress", "began_at_us", "waiting_for", "problem", "unavailable_features", "complete_from_us")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    IS_BUILDING_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_AT_US_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FOR_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    UNAVAILABLE_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_FROM_US_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    stream: str
+    is_building: bool
+    progress: float
+    began_at_us: int
+    waiting_for: _containers.RepeatedScalarFieldContainer[str]
+    problem: str
+    unavailable_features: _containers.RepeatedScalarFieldContainer[str]
+    complete_from_us: int
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., stream: _Optional[str] = ..., is_building: _Optional[bool] = ..., progress: _Optional[float] = ..., began_at_us: _Optional[int] = ..., waiting_for: _Optional[_Iterable[str]] = ..., problem: _Optional[str] = ..., unavailable_features: _Optional[_Iterable[str]] = ..., complete_from_us: _Optional[int] = ...) -> None: ...
 
 class StatusDetails(_message.Message):
     __slots__ = ("code", "message", "details")

@@ -86,11 +86,16 @@ def reach_micros(columns: Iterable[messages.TrainingColumn]) -> int:
     return max((step.events.window_us + step.events.hop_us for step in list_window_steps(columns)), default=0)
 
 
-def list_fields(view: messages.TrainingView, columns: Iterable[messages.TrainingColumn]) -> dict[str, str]:
-    """Returns the type of each field of the events that these columns read, and that of the event time."""
+def list_field_names(columns: Iterable[messages.TrainingColumn]) -> set[str]:
     names = set()
     for step in list_window_steps(columns):
         names |= {step.events.field, *step.events.list_fields}
         names |= {condition.field for condition in step.events.conditions}
+    return names
+
+
+def list_fields(view: messages.TrainingView, columns: Iterable[messages.TrainingColumn]) -> dict[str, str]:
+    """Returns the type of each field of the events that these columns read, and that of the event time."""
+    names = list_field_names(columns)
     fields = {name: kind for name, kind in sorted(view.events.fields.items()) if name in names}
     return {"event_time": "timestamp"} | fields

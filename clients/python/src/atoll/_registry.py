@@ -13,7 +13,15 @@ from textwrap import shorten
 from typing import Any
 
 from . import _messages as messages
-from ._display import Description, describe_service, describe_view, find_version, to_html_table, to_text_table
+from ._display import (
+    Description,
+    describe_service,
+    describe_stream,
+    describe_view,
+    find_version,
+    to_html_table,
+    to_text_table,
+)
 from .definitions import Project
 from .errors import InvalidArgument, NotFound, describe, require_type
 
@@ -106,7 +114,7 @@ class Definitions:
         revision: The revision of these definitions. If you edit and apply `content`, pass the revision as
             `expect_revision` to avoid overwriting somebody else's change.
         content: A dict in the format of a definition file, with the keys `project`, `entities`, `sources`,
-            `views` and `services`.
+            `views` and `services`. A project with streams also has the key `streams`.
     """
 
     revision: int
@@ -129,6 +137,14 @@ class Definitions:
         """
         return describe_view(self._find("view", name))
 
+    def stream(self, name: str) -> Description:
+        """Returns a `Description` that lists a stream's fields.
+
+        Raises:
+            NotFound: The stream does not exist.
+        """
+        return describe_stream(self._find("stream", name))
+
     def service(self, name: str) -> Description:
         """Returns a `Description` that lists a service's features and their owners.
 
@@ -138,7 +154,7 @@ class Definitions:
         return describe_service(self._find("service", name), self.content["views"])
 
     def _find(self, kind: str, name: str) -> dict[str, Any]:
-        found = find_version(self.content[f"{kind}s"], name)
+        found = find_version(self.content.get(f"{kind}s", []), name)
         if found is None:
             raise NotFound(f"project {self.content['project']} has no {kind} {name!r}", argument="name")
         return found
@@ -155,10 +171,15 @@ class Definitions:
                 "name": f"{item['name']}@{item['version']}" if "version" in item else item["name"],
                 "owner": item.get("owner"),
                 "description": item.get("description"),
-                "columns": shorten(", ".join(map(name_of, item.get("features") or item["keys"])), 100),
+                "columns": shorten(", ".join(map(name_of, item[columns])), 100),
             }
-            for kind, key in {"entity": "entities", "view": "views", "service": "services"}.items()
-            for item in self.content[key]
+            for kind, key, columns in [
+                ("entity", "entities", "keys"),
+                ("stream", "streams", "fields"),
+                ("view", "views", "features"),
+                ("service", "services", "features"),
+            ]
+            for item in self.content.get(key, [])
         ]
 
 
@@ -292,8 +313,10 @@ def _read_text(path: Path) -> str:
 def new_definitions(project: str, response: messages.ListResponse) -> Definitions:
     keys = {"entity": "entities", "source": "sources", "view": "views", "service": "services"}
     content: dict[str, Any] = {"project": project} | {key: [] for key in keys.values()}
+    # A server of release 0.2.0 refuses to apply even an empty list of streams.
+    keys["stream"] = "streams"
     for item in response.objects:
-        content[keys[item.object]].append(json.loads(item.definition))
+        content.setdefault(keys[item.object], []).append(json.loads(item.definition))
     return Definitions(response.revision, content)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -15,13 +15,16 @@ from ._duckdb_engine import DuckDbEngine, open_database, select_source
 from ._examples import Examples
 from ._features import FeatureType, format_micros
 from ._frames import require_package
-from ._history import Gap, read_gaps, select_regions, to_lookups_path
+from ._history import Gap, select_regions, to_lookups_path
 from ._in_flight import StepEvidence, can_explain_combination, can_explain_window
 from ._plan import Primitive, check_plan, list_fields
 from ._skew_report import FeatureSkew, Histogram, SkewReport
 from ._sources import Source, ViewHistory, new_changes_schema, to_stored_type
 from ._sql import DUCKDB, floor_to
-from ._training import Flush, note_gaps, prepare_queries
+from ._stream_history import plan_scan
+from ._stream_sql import select_unique_events
+from ._stream_timeline import list_build_periods, list_erasure_rules, merge_periods
+from ._training import Flush, find_gaps, note_gaps, note_stream_files, prepare_queries
 from ._training_sql import ViewRead, Visibility
 from .errors import NotFound
 
@@ -101,6 +104,9 @@ class _ViewCheck:
         region_ids = sorted(region.id for region in check.status.regions)
         # This is known="served", except that it includes backfills, so that the report can point them out.
         self._visibility = Visibility("available", 0, region_ids, sees_early_arrivals=True)
+        if self._view.HasField("stream"):
+            self._visibility = replace(self._visibility, known="served")
+        self._period = (check.start, check.status.now_us + MARGIN_MICROS)
         self._read = ViewRead(self._view, dict(enumerate(self._columns)), self._visibility, DUCKDB)
         self._keys = [f'"{key.name}"' for key in self._view.keys]
         self._is_same_key = " AND ".join(f"c.{key} = d.{key}" for key in self._keys) or "TRUE"
@@ -109,9 +115,10 @@ class _ViewCheck:
         with open_database() as self._database:
             self._database.execute("SET TimeZone = 'UTC'")
             self._read_logged_lookups()
-            self._tables = self._open(self._view.path)
-            self._gap_tables = self._open("gaps")
-            gaps = read_gaps(self._gap_tables, self._view, self.regions, self._columns, changes=self._tables)
+            history = ViewHistory(self._open(self._view.path), gaps=self._open("gaps"))
+            self._history = note_stream_files(history, self._view, self.regions)
+            undelayed = replace(self._read, visibility=replace(self._visibility, has_delays=False))
+            gaps = find_gaps(undelayed, self._history, self.regions, self._period)
             self._read = note_gaps(self._read, gaps)
             differences = [table for region in self.regions for table in self._compare(region, gaps)]
             return [self._summarize(number, differences) for number in range(len(self._columns))], differences
@@ -124,7 +131,7 @@ class _ViewCheck:
         import pyarrow as pa
 
         # A table begins with its first lookup.
-        path = to_lookups_path(self._view.path)
+        path = to_lookups_path(self._view)
         tables = self._check.access.open_tables(self.regions, path, may_be_missing=True)
         names = max(
             ([column.name for column in table.delta.schema().fields] for table in tables), key=len, default=[]
@@ -158,9 +165,8 @@ class _ViewCheck:
     def _compare(self, region: messages.HistoryRegion, gaps: list[Gap]) -> list[pyarrow.Table]:
         """Returns the differences of each column among the lookups of one region."""
         visibility = replace(self._visibility, region=region.id)
-        self._history = ViewHistory(
-            self._tables, self._open("delays", [region]) if visibility.needs_delays else [], self._gap_tables
-        )
+        delays = self._open("delays", [region]) if visibility.needs_delays else []
+        self._history = replace(self._history, delays=delays)
         rows = self._select(f"FROM logged WHERE _region = {region.id} AND _t >= {self._check.start}")
         self._database.register("compared", self._add_features(rows, "_trained", self._columns, visibility))
         any_differs = " OR ".join(map(_differs, range(len(self._columns))))
@@ -185,15 +191,51 @@ class _ViewCheck:
         else:
             rows = self._add_settled_values(rows, without_defaults, accepted)
         self._database.register("differing", rows)
-        history = select_source(
-            self._database,
-            "history",
-            Source(self._tables if len(rows) else [], new_changes_schema(self._read)),
-        )
+        history = self._select_changes(self._history if len(rows) else ViewHistory([]))
         self._database.execute(f"""
             CREATE OR REPLACE TABLE key_changes AS
             FROM ({history}) AS c SEMI JOIN differing AS d ON {self._is_same_key}""")
         return [self._explain(number, region.name, gaps) for number in range(len(self._columns))]
+
+    def _select_changes(self, history: ViewHistory) -> str:
+        """Returns the query for the view's changes. For a stream, it also fills the table `erased_keys`."""
+        read = self._read
+        if not read.has_stream:
+            return select_source(self._database, "history", Source(history.tables, new_changes_schema(read)))
+        period = (self._period[0] - MARGIN_MICROS, self._period[1])
+        inputs = {
+            name: select_source(self._database, name, source)
+            for name, source in history.list_sources(read, *period).items()
+        }
+        if "erasures" in inputs:
+            self._database.execute(f"CREATE OR REPLACE TABLE erased_keys AS {inputs.pop('erasures')}")
+        events = select_unique_events(read, plan_scan(read, history.stream_files, *period).copied)
+        # A loaded event is never in flight, because a build switches to all of them at once.
+        return f"""
+            WITH {", ".join(f"{name} AS ({query})" for name, query in inputs.items())}
+            SELECT * REPLACE (if(_load IS NULL, _known_time, make_timestamptz(-1)) AS _known_time),
+              FALSE AS _erased, FALSE AS _backfill
+            FROM ({events})"""
+
+    def _is_served_by(self, is_wanted: Callable[[messages.TrainingBuild], bool]) -> str:
+        """The condition under which a lookup has read one of some builds of a stream's view."""
+        periods = list_build_periods(self._view.stream)
+        wanted = merge_periods(period for build, period in periods if is_wanted(build))
+        return " OR ".join(f"_t >= {since} AND _t < {until}" for since, until in wanted) or "FALSE"
+
+    def _may_be_blanked(self, number: int) -> str:
+        """The condition under which an erasure in a stream can have changed a column of the lookup `d`."""
+        keys = {key.name for key in self._view.keys}
+        conditions = []
+        for rule in list_erasure_rules(replace(self._read, columns={number: self._columns[number]})):
+            matches = [f"_erased_entity = '{rule.entity}'"]
+            matches += [f'c."{name}" = d."{name}"' for name in rule.key_fields if name in keys]
+            if keys.issuperset(rule.key_fields):
+                matches.append("epoch_us(c.event_time) >= _settled")
+            else:
+                conditions.append(self._is_served_by(lambda build: build.may_have_erased_values))
+            conditions.append(f"EXISTS (FROM erased_keys AS c WHERE {' AND '.join(matches)})")
+        return " OR ".join(conditions) or "FALSE"
 
     def _add_features(
         self,
@@ -383,7 +425,9 @@ class _ViewCheck:
         is_undelayed = f"_served{number} IS NOT DISTINCT FROM _undelayed{number}"
         has_other_default = f"{status} IN (3, 4) OR {status} > 1 AND _revision < {self._check.revision}"
         switches = (
-            it for it in self._view.switches if it.at_us >= self._check.start - GRACE_MICROS and it.at_us
+            it
+            for it in [*self._view.switches, *self._view.stream.builds]
+            if it.at_us >= self._check.start - GRACE_MICROS and it.at_us
         )
         is_switching = " OR ".join(f"(_t >= {it.at_us}) <> (_revision >= {it.revision})" for it in switches)
         ttl = self._view.ttl_us if self._view.HasField("ttl_us") else "NULL"
@@ -393,16 +437,19 @@ class _ViewCheck:
             SELECT '{column.name}' AS feature, {key or "''"} AS key, make_timestamptz(_t) AS time,
               '{region}' AS region, _served{number}::VARCHAR AS served, _trained{number}::VARCHAR AS trained,
               CASE
-                WHEN {status} = 5 THEN 'unavailable'
+                WHEN {status} % 16 = 5 THEN 'unavailable'
                 WHEN EXISTS ({changes_of_key} AND {is_later_erasure}) THEN 'erased'
                 WHEN {is_in_gap} THEN 'gap'
                 WHEN {is_switching or "FALSE"} THEN 'in_flight'
                 WHEN {served} IS NOT DISTINCT FROM {stored} AND EXISTS ({changes_of_key} AND _backfill)
                   THEN 'backfill'
+                WHEN {self._is_served_by(lambda build: build.may_have_other_definitions)} THEN 'definitions'
+                WHEN {self._may_be_blanked(number)} THEN 'erased'
                 WHEN _cause IS NOT NULL THEN _cause
                 WHEN {is_undelayed} THEN 'in_flight'
                 WHEN {stored} IS NULL AND ({has_other_default}) THEN 'definitions'
                 WHEN _ttl_us IS DISTINCT FROM {ttl} AND ({may_have_expired}) THEN 'definitions'
+                WHEN {self._is_served_by(lambda build: build.may_lack_events)} THEN 'gap'
                 ELSE 'unexplained'
               END AS cause
             FROM differing AS d LEFT JOIN explained USING (_id) WHERE {_differs(number)} ORDER BY _t""")

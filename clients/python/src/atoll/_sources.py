@@ -13,6 +13,9 @@ from . import _messages as messages
 from ._features import FeatureType, format_micros, parse_micros
 from ._frames import to_arrow_type
 from ._plan import list_fields, reach_micros
+from ._stream_history import StreamFile, StreamScan, plan_scan
+from ._stream_sql import list_stream_fields
+from ._stream_timeline import list_erasure_rules
 from ._training_sql import EXPECTED_DELAY_MICROS, ViewRead
 
 if TYPE_CHECKING:
@@ -85,11 +88,16 @@ def conform(batch: pyarrow.RecordBatch, schema: pyarrow.Schema) -> pyarrow.Recor
 
 @dataclass(frozen=True)
 class ViewHistory:
-    """The tables with the changes of one view, with the delays of the reading region, and with the gaps."""
+    """The tables with the changes of one view, with the delays of the reading region, and with the gaps.
+
+    Attributes:
+        stream_files: For a view of a stream, the result of `list_stream_files`.
+    """
 
     tables: list[HistoryTable]
     delays: list[HistoryTable] = field(default_factory=list)
     gaps: list[HistoryTable] = field(default_factory=list)
+    stream_files: list[StreamFile] = field(default_factory=list)
 
     def list_sources(self, read: ViewRead, earliest: int, latest: int) -> dict[str, Source]:
         """Returns the inputs of a query whose examples are between two times, by their names in its SQL."""
@@ -105,7 +113,10 @@ class ViewHistory:
                 is_recent = f"({is_recent} OR _known_time >= '{format_micros(oldest)}')"
             period += f" AND {is_recent}"
         sources = {"changes": replace(everything, period=period)}
-        if read.has_events:
+        if read.has_stream:
+            scan = plan_scan(read, self.stream_files, earliest, latest)
+            sources = _list_stream_sources(read, scan, sources["changes"], is_recent)
+        elif read.has_events:
             erasures = everything.select([*keys, "_deleted_through", "_erased", "event_time", "_known_time"])
             # An old erasure also hides the newer events of a region that had not heard of it yet.
             has_one_region = len(read.visibility.regions) == 1
@@ -125,7 +136,7 @@ class ViewHistory:
                 sources["corrections"] = replace(sources["replacements"], period=is_folded)
             if read.baseline_ends:
                 sources["baselines"] = Source(self.gaps, new_baselines_schema(), f"view_id = {read.view.id}")
-        if read.view.owner_columns:
+        if read.view.owner_columns and not read.has_stream:
             sources["owner_erasures"] = sources["erasures"]
         if read.visibility.needs_delays:
             sources["delays"] = Source(self.delays, new_delays_schema())
@@ -145,6 +156,26 @@ class ViewHistory:
         return int(late["arrival_time"].cast("int64").to_numpy().max(initial=expected))
 
 
+def _list_stream_sources(
+    read: ViewRead, scan: StreamScan, rows: Source, is_recent: str | None
+) -> dict[str, Source]:
+    import pyarrow as pa
+
+    events = replace(rows, tables=[table.with_files(scan.event_files) for table in rows.tables])
+    if scan.copied:
+        first, last = map(format_micros, scan.copied)
+        may_repeat = f"{rows.period} AND _known_time >= '{first}' AND _known_time <= '{last}'"
+        schema = pa.schema([*rows.schema, pa.field("_log", pa.int64()), pa.field("_offset", pa.int64())])
+        sources = {"changes": events, "repeated_changes": Source(events.tables, schema, may_repeat)}
+    else:
+        sources = {"changes": replace(events, period=f"{rows.period} AND _is_copy = false")}
+    if list_erasure_rules(read):
+        tables = [table.with_files(scan.notice_files) for table in rows.tables]
+        schema = rows.schema.append(pa.field("_erased_entity", pa.string()))
+        sources["erasures"] = Source(tables, schema, is_recent, "_erased")
+    return sources
+
+
 def find_oldest_needed_time(read: ViewRead, earliest: int) -> int:
     """Returns the event time before which nothing can matter to the examples from `earliest` on."""
     if read.has_events:
@@ -156,6 +187,11 @@ def new_changes_schema(read: ViewRead) -> pyarrow.Schema:
     import pyarrow as pa
 
     time = pa.timestamp("us", tz="UTC")
+    if read.has_stream:
+        kinds = read.view.events.fields
+        fields = {name: to_arrow_type(FeatureType(kinds[name])) for name in list_stream_fields(read)}
+        fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_is_copy": pa.bool_()}
+        return pa.schema(fields | {"_load": pa.int64(), "_load_part": pa.int64(), "_erased": pa.bool_()})
     fields = {key.table_column: to_arrow_type(FeatureType(key.type)) for key in read.view.keys}
     fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_shard": pa.int32()}
     fields |= {"_erased": pa.bool_(), "_backfill": pa.bool_()}

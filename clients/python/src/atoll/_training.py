@@ -15,12 +15,15 @@ from ._display import format_count
 from ._duckdb_engine import DuckDbEngine, open_database
 from ._examples import Examples
 from ._features import format_micros
-from ._history import Gap, read_gaps, read_statistics, select_regions, warn
+from ._history import Gap, read_gaps, read_recorded_gaps, read_statistics, select_regions, warn
 from ._history_access import HistoryAccess
 from ._manifest import Manifest
 from ._plan import Primitive, check_plan
 from ._sources import Source, ViewHistory, find_oldest_needed_time
 from ._spark_engine import SparkEngine, is_spark_frame
+from ._stream_history import find_stream_gaps, list_stream_files, plan_scan
+from ._stream_sql import add_archived_events
+from ._stream_timeline import list_build_periods
 from ._training_set import TrainingSet
 from ._training_sql import NEVER, Known, Query, ViewRead, Visibility
 from .errors import IncompleteHistory, InvalidArgument, NotFound
@@ -37,10 +40,32 @@ Flush = Callable[[list[messages.HistoryRegion], int | None], None]
 Engine = DuckDbEngine | SparkEngine
 
 
+def note_stream_files(
+    history: ViewHistory, view: messages.TrainingView, regions: list[messages.HistoryRegion]
+) -> ViewHistory:
+    """Tells the queries of a stream's view about the files in the tables of these regions."""
+    if not view.HasField("stream"):
+        return history
+    origins = {region.id for region in regions if region.is_writing and not region.is_removed}
+    return replace(history, stream_files=list_stream_files(history.tables, view, origins))
+
+
+def find_gaps(
+    read: ViewRead, history: ViewHistory, regions: list[messages.HistoryRegion], period: tuple[int, int]
+) -> list[Gap]:
+    """Returns the gaps of a view, or at least those that concern the examples of a period."""
+    if read.has_stream:
+        recorded = read_recorded_gaps(history.gaps, read.view, regions, history.tables)
+        return find_stream_gaps(read, history.stream_files, recorded, *period)
+    find_last_arrival = partial(history.find_last_arrival, read)
+    columns = list(read.columns.values())
+    return read_gaps(history.gaps, read.view, regions, columns, find_last_arrival, history.tables)
+
+
 def note_gaps(read: ViewRead, gaps: list[Gap]) -> ViewRead:
     """Tells the queries of a view how much of its history has been folded, and when changes were lost."""
     baseline_ends = {gap.baseline_end for gap in gaps}
-    if read.has_events:
+    if read.has_events and not read.has_stream:
         baseline_ends.add(read.view.restore.at_us)
     folded_through = max((gap.folded_through for gap in gaps), default=0)
     return replace(read, folded_through=folded_through, baseline_ends=tuple(sorted(baseline_ends - {0})))
@@ -54,12 +79,12 @@ def prepare_queries(
     queries = []
     for start in range(0, len(columns), COLUMNS_PER_QUERY):
         part = replace(read, columns=dict(columns[start : start + COLUMNS_PER_QUERY]))
-        sources = history.list_sources(part, *engine.period)
-        queries += (_prepare_events if read.has_events else _prepare_rows)(engine, part, sources)
+        queries += (_prepare_events if read.has_events else _prepare_rows)(engine, part, history)
     return [(query, history.list_sources(query.read, *engine.period)) for query in queries]
 
 
-def _prepare_rows(engine: Engine, read: ViewRead, sources: dict[str, Source]) -> list[Query]:
+def _prepare_rows(engine: Engine, read: ViewRead, history: ViewHistory) -> list[Query]:
+    sources = history.list_sources(read, *engine.period)
     changes = sources["changes"]
     surveyed = {"changes": changes, "replacements": sources["replacements"]}
     row = engine.select_row(_stored_sql.write_survey(read), read, surveyed)
@@ -70,15 +95,21 @@ def _prepare_rows(engine: Engine, read: ViewRead, sources: dict[str, Source]) ->
     )
 
 
-def _prepare_events(engine: Engine, read: ViewRead, sources: dict[str, Source]) -> list[Query]:
-    changes = sources["changes"]
+def _prepare_events(engine: Engine, read: ViewRead, history: ViewHistory) -> list[Query]:
+    changes = history.list_sources(read, *engine.period)["changes"]
     surveyed = _aggregate_sql.list_surveyed_columns(read)
     row = engine.select_row(_aggregate_sql.write_survey(read), read, {"changes": changes.select(surveyed)})
     first_event = min(read_statistics(changes.tables, "min.event_time"), default=NEVER)
     survey = _aggregate_sql.read_survey(read, row, first_event, engine.period[0])
     if survey.new_fields and first_event < survey.first_read:
-        older = replace(changes, period=f"event_time < '{format_micros(survey.first_read)}'")
+        tables = history.tables
+        if read.has_stream:
+            files = plan_scan(read, history.stream_files, 0, engine.period[1]).event_files
+            tables = [table.with_files(files) for table in tables]
+        older = replace(changes, tables=tables, period=f"event_time < '{format_micros(survey.first_read)}'")
         survey = replace(survey, new_fields=_confirm_new_fields(engine, read, older, survey.new_fields))
+    if read.has_stream:
+        survey = replace(survey, stream=plan_scan(read, history.stream_files, *engine.period))
     if read.view.events.has_plain_float_sums:
         _warn_of_canceling_divisors(read, survey.signed_fields)
     return [_aggregate_sql.write_query(read, survey)]
@@ -94,11 +125,19 @@ def _confirm_new_fields(
     return {name: fields[name] for number, name in enumerate(fields) if not row[f"values{number}"]}
 
 
-def _warn_of_changed_settings(engine: Engine, plan: messages.DescribeTrainingSetResponse) -> None:
+def _warn_of_changed_settings(
+    engine: Engine, plan: messages.DescribeTrainingSetResponse, known: Known
+) -> None:
     """A model will be served with today's TTLs and defaults, so it is trained with them too."""
     settings = {f"the ttl of view {view.name}": view.other_ttls for view in plan.views}
     settings |= {f"the default of {column.name}": column.other_defaults for column in plan.columns}
     changes = [(setting, period) for setting, periods in settings.items() for period in periods]
+    changes += [
+        (f"the definition of view {view.name}", messages.TrainingPeriod(since_us=since, until_us=until))
+        for view in {view.name: view for view in plan.views}.values()
+        for build, (since, until) in list_build_periods(view.stream)
+        if known == "served" and build.may_have_other_definitions
+    ]
     if not changes:
         return
     counts = engine.count_examples([(period.since_us, period.until_us - 1) for _, period in changes])
@@ -145,6 +184,7 @@ class TrainingJob:
     plan: messages.DescribeTrainingSetResponse
     status: messages.HistoryStatusResponse
     pinned: Manifest | None
+    definitions: list[messages.DefinitionFile]
     flush: Flush
     wait_for_arrivals: Callable[[set[str], int], None]
     time: str
@@ -158,6 +198,10 @@ class TrainingJob:
                 f'known is {self.known!r}; use "available", "served" or "event"', argument="known"
             )
         check_plan(self.plan)
+        for view in self.plan.views:
+            if self.known == "served" and view.HasField("stream") and not view.stream.builds:
+                message = f'view {view.name} was never applied, so nothing was served; use known="available"'
+                raise InvalidArgument(message, argument="known")
         if is_spark_frame(examples):
             return self._build(SparkEngine(examples, self.plan, self.time))
         with open_database(memory_limit) as database:
@@ -186,11 +230,14 @@ class TrainingJob:
         histories = self._open_histories(own, holders, visibility, latest)
         # A gap is published before its baseline, so it is read after the changes.
         gap_tables = self.access.open_tables(_list_distinct(holders), "gaps")
-        histories = [replace(history, gaps=gap_tables) for history in histories]
-        gaps = self._read_gaps(reads, holders, histories)
+        histories = [
+            note_stream_files(replace(history, gaps=gap_tables), view, regions)
+            for history, view, regions in zip(histories, self.plan.views, holders)
+        ]
+        gaps = [find_gaps(*of_view, engine.period) for of_view in zip(reads, histories, holders)]
         self._check_gaps(engine, gaps)
         if self.pinned is None:
-            _warn_of_changed_settings(engine, self.plan)
+            _warn_of_changed_settings(engine, self.plan, self.known)
         reads = [note_gaps(read, of_view) for read, of_view in zip(reads, gaps)]
         manifest = self._write_manifest(engine, reads, histories)
 
@@ -239,10 +286,10 @@ class TrainingJob:
 
         def open_all() -> list[ViewHistory]:
             delays = self.access.open_tables([own] if own.url and visibility.needs_delays else [], "delays")
-            return [
-                ViewHistory(self.access.open_tables(of_view, view.path), delays)
-                for view, of_view in zip(self.plan.views, holders)
-            ]
+            # The views of one stream share its downloads.
+            places = {view.path: of_view for view, of_view in zip(self.plan.views, holders)}
+            tables = {path: self.access.open_tables(of_view, path) for path, of_view in places.items()}
+            return [ViewHistory(tables[view.path], delays) for view in self.plan.views]
 
         try:
             return open_all()
@@ -250,22 +297,6 @@ class TrainingJob:
             # A new view gets its table with the next batch.
             self.flush(regions, None)
             return open_all()
-
-    def _read_gaps(
-        self, reads: list[ViewRead], holders: list[list[messages.HistoryRegion]], histories: list[ViewHistory]
-    ) -> list[list[Gap]]:
-        """Returns the gaps of each view of the plan."""
-        return [
-            read_gaps(
-                history.gaps,
-                read.view,
-                regions,
-                list(read.columns.values()),
-                partial(history.find_last_arrival, read),
-                history.tables,
-            )
-            for read, regions, history in zip(reads, holders, histories)
-        ]
 
     def _check_gaps(self, engine: Engine, gaps_by_view: list[list[Gap]]) -> None:
         gaps = [(view, gap) for view, of_view in zip(self.plan.views, gaps_by_view) for gap in of_view]
@@ -301,6 +332,7 @@ class TrainingJob:
             plan=self.plan,
             tables=tables,
             backfilled_rows=[],
+            definitions=self.definitions,
         )
         for read, history in zip(reads, histories):
             manifest.backfilled_rows.append(_count_backfilled_rows(engine, read, history, manifest))
@@ -315,9 +347,10 @@ class TrainingJob:
                 changes[read.view.name] = "a load has set a different --known-after"
             elif count := _count_added_rows(engine, read, history, self.pinned.built_at):
                 cause = "a load" if read.has_events else "a backfill"
-                late_writes = " or a late write" if self.known == "event" else ""
+                if self.known == "event":
+                    cause = "a late write" if read.has_stream else f"{cause} or a late write"
                 changes[read.view.name] = (
-                    f"{cause}{late_writes} has added {format_count(count, 'row')} for the examples' keys"
+                    f"{cause} has added {format_count(count, 'row')} for the examples' keys"
                 )
             elif (
                 _count_backfilled_rows(engine, read, history, self.pinned)
@@ -349,6 +382,9 @@ def _count_added_rows(engine: Engine, read: ViewRead, history: ViewHistory, sinc
     """Counts the rows that were added after a time, although they belong to the examples' past."""
     if read.visibility.known == "served":
         return 0
+    if read.has_stream:
+        # The manifest pins the loads.
+        return _count_late_events(engine, read, history, since) if read.visibility.known == "event" else 0
     added_at = read.known_time
     is_seen = f"{read.visible_time()} <= _latest"
     if not read.has_events:
@@ -362,6 +398,16 @@ def _count_added_rows(engine: Engine, read: ViewRead, history: ViewHistory, sinc
     )
     without_values = read if read.has_events else replace(read, columns={})
     return engine.select_row(sql, read, history.list_sources(without_values, *engine.period))["added"]
+
+
+def _count_late_events(engine: Engine, read: ViewRead, history: ViewHistory, since: int) -> int:
+    steps = read.begin_query()
+    add_archived_events(steps, read, plan_scan(read, history.stream_files, *engine.period))
+    sql = steps.finish(
+        "SELECT count(*) AS added FROM archived_events AS c WHERE _load IS NULL AND _visible <= _latest",
+        f"AND {read.known_time} > {since} AND {read.event_time} < {since}",
+    )
+    return engine.select_row(sql, read, history.list_sources(read, *engine.period))["added"]
 
 
 def _measure_coverage(engine: Engine, result: Any, queries: list[Query]) -> Coverage:

@@ -77,6 +77,10 @@ class ViewRead:
         return self.view.HasField("events")
 
     @property
+    def has_stream(self) -> bool:
+        return self.view.HasField("stream")
+
+    @property
     def sees_folded_backfills(self) -> bool:
         return self.folded_through > 0 and self.visibility.known != "served"
 
@@ -150,13 +154,13 @@ class ViewRead:
         return f"CASE{cases} ELSE 0 END"
 
     def _generation_of_example(self) -> str:
-        if not self.view.switches:
-            return str(self.view.id)
-        first, *later = self.view.switches
-        cases = "".join(
-            f" WHEN _time >= {switch.at_us} THEN {switch.generation}" for switch in reversed(later)
-        )
-        return f"CASE{cases} ELSE {first.generation} END" if later else str(first.generation)
+        """A generation of a stream's view is named after the revision that decides its loads."""
+        switches = [(switch.at_us, switch.generation) for switch in self.view.switches]
+        if self.has_stream and self.visibility.known == "served":
+            switches = [(build.at_us, build.built_from) for build in self.view.stream.builds]
+        (_, first), *later = switches or [(0, self.view.id)]
+        cases = "".join(f" WHEN _time >= {time} THEN {generation}" for time, generation in reversed(later))
+        return f"CASE{cases} ELSE {first} END" if later else str(first)
 
     def list_key_conditions(self) -> list[str]:
         """The conditions under which the change `c` has the join keys of a row of `example_keys`."""

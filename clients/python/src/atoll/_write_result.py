@@ -36,12 +36,13 @@ class WriteResult:
     Attributes:
         accepted: The number of rows that Atoll durably accepted, including superseded and expired rows.
         superseded: The number of accepted rows that changed nothing, because Atoll already stored values with
-            a later event time.
+            a later event time. For a stream, the number of events that do not count, because a load has
+            replaced their period. They count only if you undo that load.
         expired: The number of accepted rows that lookups ignore, because the rows are older than the view's
             `ttl` or than all of its windows.
         rejected_rows: A `RejectedRow` for each row that Atoll refused.
         unknown: The positions of the rows that Atoll did not confirm before the timeout. Write these rows
-            again with the same event times. A write to an aggregate view never reports such rows, and raises
+            again with the same event times. A write of events never reports such rows, and raises
             `DeadlineExceeded` instead.
         consistency_token: A token that you can pass to a later call, so that the call sees this write. The
             old name of this attribute, `token`, is deprecated.
@@ -124,20 +125,21 @@ def describe_restated(count: int | None) -> str:
     )
 
 
-def require_accepted_row(result: WriteResult, view: str) -> WriteResult:
+def require_accepted_row(result: WriteResult, view: str, *, is_stream: bool = False) -> WriteResult:
     """Returns the result, or raises an error if there were rows and none was accepted."""
     if result.accepted:
         return result
+    target = f"stream {view}" if is_stream else f"view {view}"
     if result.unknown:
         raise DeadlineExceeded(
-            f"no row of view {view} was confirmed by the deadline; use a longer timeout, and write the same"
+            f"no row of {target} was confirmed by the deadline; use a longer timeout, and write the same"
             " rows with the same event times again",
             reason="DEADLINE",
         )
     if result.rejected_rows:
         first = result.rejected_rows[0]
         error = RowsRejected(
-            f"Atoll rejected every row of the write to view {view}; row {first.row}: {first.message}",
+            f"Atoll rejected every row of the write to {target}; row {first.row}: {first.message}",
             reason=first.reason,
             argument=first.field or None,
         )
@@ -147,6 +149,9 @@ def require_accepted_row(result: WriteResult, view: str) -> WriteResult:
 
 
 def _row_of(data: Any, row: int) -> dict[str, Any]:
+    # A load does not keep its rows.
+    if data is None:
+        return {}
     if isinstance(data, Mapping):
         # The index of a pandas series has labels, and `row` is a position.
         return {name: getattr(column, "iloc", column)[row] for name, column in data.items()}

@@ -12,7 +12,7 @@ from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
-from ._display import describe_service, describe_view
+from ._display import describe_service, describe_stream, describe_view
 from .errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -84,16 +84,17 @@ class Feature:
 
 @dataclass(frozen=True)
 class EventField:
-    """A field that events can carry in addition to their join keys and time, such as an order's amount."""
+    """A field that events can carry, such as an order's amount."""
 
     name: str
     type: Literal["bool", "int32", "int64", "float32", "float64", "string", "bytes", "timestamp"]
     field: str | None = None
+    erase_with: str | Entity | None = None
 
 
 @dataclass(frozen=True)
 class Events:
-    """Describes the events that an aggregate view receives: their fields, and any Kafka sources."""
+    """Declares events inside one aggregate view. Prefer a `Stream`, which you can load and correct."""
 
     fields: Sequence[EventField] | None = None
     sources: Sequence[str | Source] | None = None
@@ -143,6 +144,21 @@ class Source:
 
 
 @dataclass(frozen=True)
+class Stream(_Described):
+    """Events that you write once for any number of views. The fields include the views' join keys."""
+
+    name: str
+    fields: Sequence[EventField]
+    sources: Sequence[str | Source] | None = None
+    event_time: EventTime | None = None
+    history: Duration | None = None
+    regions: Literal["all"] | Sequence[str] | None = None
+
+    def _repr_html_(self) -> str:
+        return describe_stream(_to_content(self))._repr_html_()
+
+
+@dataclass(frozen=True)
 class ViewSource:
     """Connects a view to a Kafka source, and maps the records' fields to join keys and features."""
 
@@ -178,6 +194,7 @@ class View(_Described):
     remote_reads: Literal["refuse", "fetch", "cache"] | None = None
     from_: ViewSource | _Null | None = None
     events: Events | None = None
+    stream: str | Stream | None = None
 
     def _repr_html_(self) -> str:
         return describe_view(_to_content(self))._repr_html_()
@@ -259,6 +276,7 @@ class Project:
 
     entities: Sequence[Entity] | None = None
     sources: Sequence[Source] | None = None
+    streams: Sequence[Stream] | None = None
     views: Sequence[View] | None = None
     services: Sequence[Service] | None = None
 
@@ -270,14 +288,14 @@ class Project:
 def _to_content(value: Any) -> Any:
     if isinstance(value, (list, tuple)):
         return [_to_content(item) for item in value]
-    if isinstance(value, Events) and value.sources:
+    if isinstance(value, (Events, Stream)) and value.sources:
         value = replace(value, sources=[it.name if isinstance(it, Source) else it for it in value.sources])
     if not is_dataclass(value):
         return None if value is NULL else value
     content = {field.name.rstrip("_"): getattr(value, field.name) for field in fields(value)}
     # These fields refer to a definition that the project lists itself.
     return {
-        name: item.name if isinstance(item, (Entity, Source)) else _to_content(item)
+        name: item.name if isinstance(item, (Entity, Source, Stream)) else _to_content(item)
         for name, item in content.items()
         if item is not None
     }

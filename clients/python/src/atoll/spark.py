@@ -11,7 +11,8 @@ The executors need this package too. `docs/how-to/spark-and-data-lakes.md` lists
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
+import secrets
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import chain
@@ -29,11 +30,13 @@ from ._display import format_count
 from ._features import split_time_unit
 from ._load import LoadResult
 from ._replacement import keep_alive, require_complete
+from ._stream_load import SentPart, StreamLoad
 from .errors import Error, InvalidArgument, RowsRejected
 
 CLIENT_OPTIONS = ("address", "project", "token", "token_file", "ca_file")
 LOAD_OPTIONS = ("view", "event_time", "ack", "nulls", "value_region", "timeout")
 OPTIONS = (*CLIENT_OPTIONS, *LOAD_OPTIONS, "on_rejected", "allow_smaller")
+EVENT_OPTIONS = (*CLIENT_OPTIONS, "stream", "event_time", "period", "known_after", "allow_smaller", "timeout")
 REQUIRED_OPTIONS = ("project", "view", "event_time")
 
 # Spark passes these on, in lower case as all others.
@@ -56,9 +59,15 @@ class AtollDataSource(DataSource):
         return "atoll"
 
     def writer(self, schema: Any, overwrite: bool) -> DataSourceArrowWriter:
+        if "stream" in self.options:
+            if not overwrite:
+                raise _new_append_error(self.options["stream"])
+            return _PeriodWriter(self.options, schema)
         return (_ReplacingWriter if overwrite else _BatchWriter)(self.options, schema)
 
     def streamWriter(self, schema: Any, overwrite: bool) -> DataSourceStreamArrowWriter:
+        if "stream" in self.options:
+            raise _new_append_error(self.options["stream"])
         if overwrite:
             raise InvalidArgument(
                 "a stream cannot overwrite a view, because Atoll would keep the rows that are missing from"
@@ -66,6 +75,28 @@ class AtollDataSource(DataSource):
                 ' foreachBatch, and write each batch with format("atoll")'
             )
         return _StreamWriter(self.options, schema)
+
+
+def _new_append_error(stream: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"Spark cannot append to stream {stream}, because a retried task would count its events twice."
+        f' To replace a period, use a batch job with mode("overwrite") and the options stream="{stream}" and'
+        ' period="FROM/TO". Send live events through Kafka or with client.write',
+        argument="stream",
+    )
+
+
+def _refuse_unknown_options(options: Mapping[str, str], known: Sequence[str], target: str) -> None:
+    for name in options:
+        if name not in (*known, *SPARK_OPTIONS):
+            message = f"the format atoll has no option {name!r} for {target}; it has {', '.join(known)}"
+            raise InvalidArgument(message, argument=name)
+
+
+def _read_allow_smaller(options: Mapping[str, str]) -> bool:
+    if (text := options.get("allow_smaller", "false").lower()) not in ("true", "false"):
+        raise InvalidArgument(f"allow_smaller is {text!r}; use true or false", argument="allow_smaller")
+    return text == "true"
 
 
 @dataclass
@@ -83,12 +114,7 @@ class _Writer:
     _effect_of_rejections = "has written the others"
 
     def __init__(self, options: Mapping[str, str], schema: Any) -> None:
-        for name in options:
-            if name not in OPTIONS + SPARK_OPTIONS:
-                known = ", ".join(OPTIONS)
-                raise InvalidArgument(
-                    f"the format atoll has no option {name!r}; it has {known}", argument=name
-                )
+        _refuse_unknown_options(options, OPTIONS, "a view")
         for name in REQUIRED_OPTIONS:
             if name not in options:
                 reason = ", because Spark retries tasks, and a retried row must not overwrite a newer row" * (
@@ -119,7 +145,10 @@ class _Writer:
         if (first := next(batches, None)) is None:
             return result
         with Client(**self._client) as client:
-            keys = list(client._read_schema(self._load["view"], self._load.get("timeout", 60.0)).keys)
+            view = client._read_schema(self._load["view"], self._load.get("timeout", 60.0))
+            if view.is_stream:
+                raise _new_append_error(view.name)
+            keys = list(view.keys)
             for name in keys:
                 if name not in first.column_names:
                     message = f"the frame has no column {name!r}, which is a join key; add or rename one"
@@ -175,11 +204,8 @@ class _ReplacingWriter(_Writer, DataSourceArrowWriter):
 
     def __init__(self, options: Mapping[str, str], schema: Any) -> None:
         super().__init__(options, schema)
-        if (allow_smaller := options.get("allow_smaller", "false").lower()) not in ("true", "false"):
-            raise InvalidArgument(
-                f"allow_smaller is {allow_smaller!r}; use true or false", argument="allow_smaller"
-            )
-        self._view, self._allows_smaller = options["view"], allow_smaller == "true"
+        self._view = options["view"]
+        self._allows_smaller = _read_allow_smaller(options)
         with Client(**self._client) as client:
             self._load["view"] = client._run(client._core.begin_replacement(self._view, LEASE_SECONDS))
 
@@ -211,6 +237,53 @@ class _ReplacingWriter(_Writer, DataSourceArrowWriter):
             renew()
             with keep_alive(renew):
                 yield client
+
+
+@dataclass
+class _PartResult(WriterCommitMessage):
+    part: SentPart
+
+
+class _PeriodWriter(DataSourceArrowWriter):
+    """Replaces a period of an event stream.
+
+    Each attempt of a task writes a part of its own. Spark commits one attempt of each task, and the events of
+    all other parts never count.
+    """
+
+    def __init__(self, options: Mapping[str, str], schema: Any) -> None:
+        _refuse_unknown_options(options, EVENT_OPTIONS, "a stream")
+        for name in ("project", "event_time"):
+            if name not in options:
+                raise InvalidArgument(f"the format atoll needs the option {name}", argument=name)
+        self._client: dict[str, Any] = {name: options[name] for name in CLIENT_OPTIONS if name in options}
+        timeout = float(options.get("timeout", 60.0))
+        with Client(**self._client) as client:
+            stream = client._read_schema(options["stream"], timeout)
+            stream.refuse_view_of_stream()
+            if not stream.is_stream:
+                raise InvalidArgument(
+                    f"{stream.name} is a view; name it in the option view", argument="stream"
+                )
+            self._load = StreamLoad(
+                options["project"],
+                stream,
+                event_time=options["event_time"],
+                period=options.get("period"),
+                known_after=options.get("known_after"),
+                allow_smaller=_read_allow_smaller(options),
+                timeout=timeout,
+            )
+            self._load.check_columns(schema.names)
+            client._run(self._load.begin(client._core))
+
+    def write(self, iterator: Iterator[Any]) -> _PartResult:
+        with Client(**self._client) as client:
+            return _PartResult(client._run(self._load.send(iterator, number=secrets.randbits(62))))
+
+    def commit(self, messages: list[Any]) -> None:
+        with Client(**self._client) as client:
+            client._run(self._load.complete(client._core, [message.part for message in messages]))
 
 
 class _StreamWriter(_Writer, DataSourceStreamArrowWriter):

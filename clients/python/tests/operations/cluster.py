@@ -127,12 +127,12 @@ class Cluster:
 
 
 class Topic:
-    """A new topic with one partition."""
+    """A new topic."""
 
-    def __init__(self, broker: str) -> None:
+    def __init__(self, broker: str, partition_count: int = 1) -> None:
         self.name = f"model-{uuid.uuid4().hex}"
         admin = AdminClient({"bootstrap.servers": broker})
-        admin.create_topics([NewTopic(self.name, 1)])[self.name].result()
+        admin.create_topics([NewTopic(self.name, partition_count)])[self.name].result()
         self._producer = Producer({"bootstrap.servers": broker})
 
     def send(self, record: dict[str, Any]) -> None:

@@ -5,7 +5,10 @@ use super::{
     source::{RowSource, SourceError},
     source_row::{self, BatchLimits, OriginalRow, RowError, SourceRow},
 };
-use crate::rows::{TypedRow, view_rows};
+use crate::{
+    column::CellInput,
+    rows::{TypedRow, view_rows},
+};
 use arrow_array::RecordBatch;
 use hashbrown::HashTable;
 use std::sync::Arc;
@@ -160,8 +163,15 @@ impl BatchReader {
     }
 
     fn build_batch(&self, contents: BatchContents, previous_row: u64, last_row: u64) -> LoadBatch {
-        let BatchContents { typed, sent, row_errors, .. } = contents;
+        let BatchContents { mut typed, sent, row_errors, .. } = contents;
         let binding = self.source.binding();
+        if binding.is_stream {
+            // Each request of a load needs all fields, even if none of its JSON lines has one.
+            let cells = typed.iter_mut().flat_map(|row| &mut row.cells);
+            for cell in cells.filter(|cell| **cell == CellInput::Unchanged) {
+                *cell = CellInput::Null;
+            }
+        }
         let rows = (!typed.is_empty()).then(|| {
             let rows = view_rows(&self.view, &binding.keys, &binding.features, &typed)
                 .expect("a source reads each value with the type of its column");

@@ -50,7 +50,7 @@ pub struct PartitionColumn {
 /// Maps the columns of a file to fields of rows.
 #[derive(Debug, Clone)]
 pub struct ColumnBinding {
-    /// The view's name, for error messages.
+    /// `view NAME` or `stream NAME`, for error messages.
     pub view: String,
     pub keys: Vec<ClientJoinKey>,
     /// The features that the file can contain.
@@ -67,6 +67,7 @@ pub struct ColumnBinding {
     pub constant_event_time: Option<i64>,
     /// Whether other regions may add their values to features with `combine: sum`.
     pub has_other_regions: bool,
+    pub(super) is_stream: bool,
     has_events: bool,
     mappings: Vec<ColumnMapping>,
     partition: Vec<PartitionColumn>,
@@ -76,9 +77,7 @@ pub struct ColumnBinding {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ColumnBindingError {
     /// `--map` names a join key or feature that does not exist.
-    #[error(
-        "--map {column}={target}: view {view} has no join key or feature {target}; it has {known}"
-    )]
+    #[error("--map {column}={target}: {view} has no join key or feature {target}; it has {known}")]
     UnknownTarget {
         column: String,
         target: String,
@@ -97,7 +96,7 @@ pub enum ColumnBindingError {
     )]
     ExportedSum(String),
     #[error(
-        "the file is an export of features, but view {0} computes its features from events, which an export does not \
+        "the file is an export of features, but {0} takes events, which an export does not \
          contain; load the events themselves"
     )]
     ExportForEvents(String),
@@ -120,11 +119,11 @@ pub enum ColumnBindingError {
     MissingKeys { missing: String, columns: String },
     /// No feature has a column.
     #[error(
-        "the file has no column for any feature of view {view}, which has {features}; name the columns with --map COLUMN=FEATURE"
+        "the file has no column for any feature of {view}, which has {features}; name the columns with --map COLUMN=FEATURE"
     )]
     MissingFeatures { features: String, view: String },
     /// Columns are neither join keys nor features of the view.
-    #[error("column {extra} is not a join key or {kind} of view {view}; {advice}")]
+    #[error("column {extra} is not a join key or {kind} of {view}; {advice}")]
     ExtraColumns {
         extra: String,
         /// What the other columns of the view are called.
@@ -145,8 +144,11 @@ impl ColumnBinding {
         mappings: Vec<ColumnMapping>,
         event_time: Option<EventTimeColumn>,
     ) -> Result<Self, ColumnBindingError> {
+        let is_stream = view_schema.view.is_stream;
+        let kind = if is_stream { "stream" } else { "view" };
         let binding = Self {
-            view: view_schema.view.name.clone(),
+            view: format!("{kind} {}", view_schema.view.name),
+            is_stream,
             keys: view_schema.keys.clone(),
             features: view_schema.view.written_columns().to_vec(),
             event_time_required: event_time.is_some(),
@@ -397,9 +399,15 @@ impl ColumnBinding {
         if self.has_events { "event field" } else { "feature" }
     }
 
-    /// The end of the advice for a column that the view lacks. The fields of events cannot change.
+    /// The end of the advice for a column that the view lacks. The fields of `events` cannot change.
     pub(super) const fn advise_new_column(&self) -> &'static str {
-        if self.has_events { "" } else { ", or add it to the view first" }
+        if self.is_stream {
+            ", or add it to the stream first"
+        } else if self.has_events {
+            ""
+        } else {
+            ", or add it to the view first"
+        }
     }
 
     fn field_named(&self, name: &str) -> Option<RowField> {

@@ -178,7 +178,7 @@ impl<R: BufRead> JsonlSource<R> {
                 String::new()
             };
             let message = format!(
-                "view {} has no join key or {} of this name; {advice}leave it out of the row{}",
+                "{} has no join key or {} of this name; {advice}leave it out of the row{}",
                 self.binding.view,
                 self.binding.column_kind(),
                 self.binding.advise_new_column()

@@ -77,6 +77,15 @@ const fn may_both_be_midnight(one_micros: i64, other_micros: i64) -> bool {
 }
 
 impl LoadOptions {
+    const fn is_for_stream(&self) -> bool {
+        self.view_schema.view.is_stream
+    }
+
+    /// The load of a stream is never resumed, because a batch with a new request id would count twice.
+    fn save_state(&self, state: &LoadState) -> Result<(), LoadStateError> {
+        if self.is_for_stream() { Ok(()) } else { state.write(&self.state_path) }
+    }
+
     /// Reads the whole file as events. Fails at the first row that is none, or if a field has no column,
     /// because a backfill cannot be corrected.
     pub fn check_events(&self) -> Result<EventFileSummary, LoadError> {
@@ -86,15 +95,12 @@ impl LoadOptions {
         }
         let mut reader = BatchReader::new(source, self.view.clone(), self.limits, NO_EVENT_TIME, 0);
         let mut oldest = None;
+        let mut newest = None;
         let mut first = None;
         let mut is_all_at_midnight = true;
         while let Some(batch) = reader.next(None)? {
             if let Some((row, _, error)) = batch.row_errors.into_iter().next() {
-                let problem = match error.field.as_str() {
-                    "" => error.message,
-                    field => format!("{field}: {}", error.message),
-                };
-                return Err(LoadError::NotAnEvent { row, problem });
+                return Err(invalid_event_error(row, error));
             }
             let times = batch
                 .rows
@@ -111,6 +117,7 @@ impl LoadOptions {
                 }
                 is_all_at_midnight &= may_both_be_midnight(time, *first.get_or_insert(time));
                 oldest = Some(time.min(oldest.unwrap_or(time)));
+                newest = Some(time).max(newest);
             }
         }
         let has_only_dates = is_all_at_midnight
@@ -119,6 +126,7 @@ impl LoadOptions {
             is_all_at_midnight,
             has_only_dates,
             oldest_micros: oldest,
+            newest_micros: newest,
             unseen_fields: reader.source.unseen_features(),
         })
     }
@@ -129,6 +137,7 @@ impl LoadOptions {
 pub struct EventFileSummary {
     /// The time of its oldest event since 1970; `None` without events.
     pub oldest_micros: Option<i64>,
+    pub newest_micros: Option<i64>,
     /// Whether each event is at midnight in some time zone.
     pub is_all_at_midnight: bool,
     /// Whether the file gives the events' dates without a time of day.
@@ -249,13 +258,13 @@ pub enum LoadError {
     /// The cluster refused a whole batch, or did not answer in time.
     #[error(
         "the cluster did not acknowledge rows {first} to {last}: {cause}; run the same command \
-         again to continue from there (a load with --replace starts over)"
+         again to continue from there (a load with --replace or --stream starts over)"
     )]
     NotAcknowledged { first: u64, last: u64, cause: ClientError },
     /// Some rows of a batch have no final answer.
     #[error(
         "the cluster did not acknowledge {rows} of the rows {first} to {last} in time; run the \
-         same command again to continue from there (a load with --replace starts over)"
+         same command again to continue from there (a load with --replace or --stream starts over)"
     )]
     Unfinished {
         /// The number of these rows.
@@ -363,7 +372,7 @@ pub async fn load(
 
 impl LoadRun {
     fn open(options: LoadOptions, gateways: Arc<GatewayClient>) -> Result<Self, LoadError> {
-        let earlier_state = if options.restart {
+        let earlier_state = if options.restart || options.is_for_stream() {
             None
         } else {
             LoadState::read(&options.state_path, &options.identity)?
@@ -389,10 +398,11 @@ impl LoadRun {
         let progress = LoadProgress::new(source.rows(), options.quiet);
         let view = options.view.clone();
         // The start of the load is no time for a past row, so the gateway rejects those without one.
-        let is_past = options.backfill.is_some() || options.past_events.is_some();
+        let is_past =
+            options.backfill.is_some() || options.past_events.is_some() || options.is_for_stream();
         let event_time = if is_past { NO_EVENT_TIME } else { state.event_time_micros };
         let batch_reader = BatchReader::new(source, view, options.limits, event_time, state.done);
-        state.write(&options.state_path)?;
+        options.save_state(&state)?;
         Ok(Self {
             rate_limiter: RowRateLimiter::new(options.rows_per_second, Instant::now()),
             earlier_batches: state.batches.clone().into(),
@@ -447,9 +457,12 @@ impl LoadRun {
             .unwrap_or_else(request_id::new_request_id);
         self.state.record_sent(batch.last_row, id);
         self.state.request_count += 1;
-        self.state.write(&self.options.state_path)?;
+        self.options.save_state(&self.state)?;
         self.rate_limiter.wait(batch.sent.count()).await;
-        self.conflict_hashes.insert(&batch);
+        // All events of a stream count, so their order does not matter.
+        if !self.options.is_for_stream() {
+            self.conflict_hashes.insert(&batch);
+        }
         self.spawn_request(batch, id);
         Ok(SendOutcome::Sent)
     }
@@ -457,6 +470,7 @@ impl LoadRun {
     fn spawn_request(&mut self, mut batch: LoadBatch, id: RequestId) {
         let gateways = Arc::clone(&self.gateways);
         let limits = self.options.retry_limits;
+        let must_keep_id = self.options.is_for_stream();
         let rows = batch.rows.take();
         let sequence = self.state.request_count - 1;
         let request = rows.map(|rows| packed::WriteRequest {
@@ -471,6 +485,9 @@ impl LoadRun {
         });
         self.in_flight.spawn(async move {
             let outcome = match request {
+                Some(request) if must_keep_id => {
+                    send::send_and_report(&gateways, request, limits, |_| {}).await
+                }
                 Some(request) => send::send(&gateways, request, limits).await,
                 None => Ok(v1::WriteResponse::default()),
             };
@@ -494,9 +511,12 @@ impl LoadRun {
         }
         // The offsets of later events would hide these for ever.
         if let Some(cause) = send::find_refusal_of_valid_row(&response)
-            .filter(|_| self.options.past_events.is_some())
+            .filter(|_| self.options.past_events.is_some() || self.options.is_for_stream())
         {
             return Err(LoadError::NotAcknowledged { first, last, cause });
+        }
+        if self.options.is_for_stream() {
+            check_nothing_is_rejected(&batch, &response)?;
         }
         self.conflict_hashes.remove(&batch);
         let rejected_by_cluster = self
@@ -514,7 +534,7 @@ impl LoadRun {
         };
         self.state.rejects_bytes = self.rejects.bytes();
         self.state.record_answered(last, counts);
-        self.state.write(&self.options.state_path)?;
+        self.options.save_state(&self.state)?;
         self.progress.show(self.state.done, self.state.counts);
         Ok(())
     }
@@ -549,12 +569,35 @@ impl LoadRun {
 
     fn end(&mut self, interrupted: bool) -> Result<(), LoadError> {
         self.progress.end();
-        if interrupted || self.options.keep_state {
+        if interrupted || self.options.keep_state || self.options.is_for_stream() {
             return Ok(());
         }
         // Without a state file, the same command loads the file again from the beginning.
         Ok(state::remove(&self.options.state_path)?)
     }
+}
+
+/// A load hides all other events of its period, so it must not lack any.
+fn check_nothing_is_rejected(
+    batch: &LoadBatch,
+    response: &v1::WriteResponse,
+) -> Result<(), LoadError> {
+    if let Some((row, _, error)) = batch.row_errors.first() {
+        return Err(invalid_event_error(*row, error.clone()));
+    }
+    let Some(rejected) = response.rejected.first() else {
+        return Ok(());
+    };
+    let row = batch.sent.get(rejected.row as usize).map_or(batch.last_row, |(row, _)| row);
+    Err(invalid_event_error(row, to_row_error(rejected)))
+}
+
+fn invalid_event_error(row: u64, error: RowError) -> LoadError {
+    let problem = match error.field.as_str() {
+        "" => error.message,
+        field => format!("{field}: {}", error.message),
+    };
+    LoadError::NotAnEvent { row, problem }
 }
 
 fn to_row_error(rejected: &v1::RejectedRow) -> RowError {

@@ -265,7 +265,7 @@ async fn second_run_continues_after_a_refused_batch() {
     );
     assert!(
         message.ends_with(
-            "run the same command again to continue from there (a load with --replace starts over)"
+            "run the same command again to continue from there (a load with --replace or --stream starts over)"
         ),
         "{message}"
     );

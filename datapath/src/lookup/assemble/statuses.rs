@@ -17,7 +17,7 @@ pub enum ValueStatus {
     NotFound = 3,
     /// The value is older than the view's ttl.
     OutsideMaxAge = 4,
-    /// The shard could not be read.
+    /// The shard could not be read, or the feature is not built yet.
     Unavailable = 5,
 }
 

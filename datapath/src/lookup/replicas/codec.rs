@@ -519,16 +519,16 @@ impl<S: LayoutSchemas> LayoutCache<S> {
             return Ok(Some(Arc::clone(layout)));
         }
         let (view, version, features) = &key;
-        let Some(schema) = self.schemas.schema(*view, *version) else {
-            return Ok(None);
-        };
         let aggregates = self.schemas.aggregates(*view);
-        let schema = aggregates.map_or_else(
-            || schema.clone(),
-            |aggregates| aggregates.schema.feature_schema(*view, *version),
-        );
+        // Within a generation, an aggregate never changes. So a node that has not learned of a new
+        // feature, and of the version that adds it, can still compute all others.
+        let schema = match aggregates {
+            Some(aggregates) => Some(aggregates.schema.feature_schema(*view, *version)),
+            None => self.schemas.schema(*view, *version).cloned(),
+        };
+        let Some(schema) = schema else { return Ok(None) };
         if features.iter().any(|feature| schema.column(*feature).is_none()) {
-            return Err(UnknownFeatureError);
+            return if aggregates.is_some() { Ok(None) } else { Err(UnknownFeatureError) };
         }
         let columns = features.iter().copied();
         let layout =

@@ -1,6 +1,6 @@
 //! Copies and removes staged rows.
 
-use super::{StagedRows, to_row_number};
+use super::{ExceptionalRow, RowLayout, StagedCell, StagedRows, to_row_number};
 use std::sync::Arc;
 
 impl StagedRows {
@@ -51,6 +51,23 @@ impl StagedRows {
             *row = index.unwrap_or(*row);
             index.is_some()
         });
+    }
+
+    /// Changes to a layout that begins with the present columns. Its other columns stay empty.
+    pub fn append_empty_columns(&mut self, layout: Arc<RowLayout>) {
+        debug_assert!(layout.columns().starts_with(self.layout.columns()));
+        let mut fixed_bytes = vec![0; self.row_count() * layout.row_bytes()];
+        let old_rows = self.fixed_bytes.chunks_exact(self.layout.row_bytes());
+        for (new_row, old_row) in fixed_bytes.chunks_exact_mut(layout.row_bytes()).zip(old_rows) {
+            new_row[..old_row.len()].copy_from_slice(old_row);
+        }
+        for (_, row) in &mut self.exceptional_rows {
+            if let ExceptionalRow::Cells(cells) = row {
+                cells.resize(layout.columns().len(), StagedCell::NotSet);
+            }
+        }
+        self.fixed_bytes = fixed_bytes;
+        self.layout = layout;
     }
 
     /// Makes some rows unavailable, and drops their values.

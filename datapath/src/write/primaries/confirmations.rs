@@ -14,7 +14,7 @@ use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     environment::Clock,
     id::{NodeId, RegionId, ResidencyId, ShardId},
-    token::StreamPosition,
+    token::{ConsistencyToken, StreamPosition},
 };
 use registry::Catalog;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A shard's replication stream for one residency.
 pub type OwnStreamKey = (ShardId, ResidencyId);
+
+/// The entries that a token names, if it covers only writes of this region.
+pub fn entries_of(token: &ConsistencyToken) -> BTreeMap<OwnStreamKey, StreamPosition> {
+    token.streams().map(|(stream, position)| ((stream.shard, stream.residency), position)).collect()
+}
 
 /// How far other regions have stored the streams of the shards whose primary is here. Clones share
 /// it.
@@ -134,7 +139,7 @@ impl ConfirmationWaiter {
     }
 
     /// The other regions that receive at least one of these streams.
-    fn expected_regions(
+    pub fn expected_regions(
         &self,
         entries: &BTreeMap<OwnStreamKey, StreamPosition>,
     ) -> BTreeSet<RegionId> {

@@ -13,7 +13,9 @@ use super::{
 };
 use crate::{
     routing::region_view::{RegionView, WriteTarget},
-    write::writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome},
+    write::writer::{
+        AckLevel, EventOrigin, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome,
+    },
 };
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -134,6 +136,12 @@ impl WriteRouter {
             let mut accepting =
                 cross_region.catalogs.borrow().registry().writable_regions(residency);
             let own_region_accepts = accepting.remove(&own_region_id);
+            // A build's barriers would mean nothing in another region.
+            if matches!(batch.kind.event_origin(), Some(EventOrigin::WindowBuild { .. }))
+                && batch.parts.iter().flat_map(|part| &part.rows).any(|row| row.content.is_event())
+            {
+                accepting.clear();
+            }
             let others = cross_region.forwarder.order_regions(&accepting).into_iter();
             own_region_accepts.then_some(own_region_id).into_iter().chain(others).collect()
         };

@@ -85,6 +85,17 @@ struct RequestedFeature {
     service: Option<Name>,
 }
 
+impl RequestedFeature {
+    /// Feast has no status for an unavailable value, so the whole request fails.
+    fn check_is_built(&self) -> Result<(), FeastError> {
+        let Some(view) = self.source.view() else { return Ok(()) };
+        view.check_is_built(view.features.find(self.feature.as_str())).map_err(|error| {
+            let message = format!("{} [{}]", error.message, ErrorReason::NotReady);
+            FeastError::text(StatusCode::SERVICE_UNAVAILABLE, message)
+        })
+    }
+}
+
 /// Reads features for the entities of a request.
 pub async fn get_online_features(
     gateway: &Arc<Gateway>,
@@ -109,6 +120,7 @@ pub async fn get_online_features(
     let keys =
         guard(|| RequestedEntities::from_request(project, &features, entities, call.compat))?;
     let (complete, partial) = keys.split_by_given_keys(&features, call.compat)?;
+    complete.iter().try_for_each(|requested| requested.check_is_built())?;
     let feature_columns = look_up(gateway, call, &catalog, &complete, &keys).await?;
     Ok(build_response(keys, names, feature_columns, &partial))
 }
@@ -164,6 +176,7 @@ fn referenced_feature(
             format!("Feature view {view_name} does not exist in project {}", project.name);
         FeastError::feast(StatusCode::NOT_FOUND, "FeatureViewNotFoundException", message)
     })?;
+    view.definition.check_has_features()?;
     let feature = Name::from_foreign(feature_name);
     if view.features.find(feature.as_str()).is_none() {
         return Err(FeastError::Other {

@@ -98,6 +98,7 @@ fn find_view(
     let catalog = gateway.catalog().map_err(|_| not_found())?;
     let project = catalog.project(&call.project).map_err(|_| not_found())?;
     let view = find_foreign_view(project, name).map_err(|_| not_found())?;
+    view.check_is_not_fed_by_stream()?;
     if !name.contains('@') {
         project.view_to_write(view.definition.name.as_str())?;
     }
@@ -116,7 +117,9 @@ async fn write_frame(
     }
     guard(|| frame.assign_columns(view, call.compat))?;
     guard(|| frame.check_columns(view, call.compat))?;
-    if call.compat == FeastCompatibility::Python && frame.has_only_nulls(view) {
+    // An event counts even if all its fields are null.
+    if call.compat == FeastCompatibility::Python && !view.is_stream() && frame.has_only_nulls(view)
+    {
         return Ok(FrameCounts::default());
     }
     let row_count = frame.row_count();
@@ -140,7 +143,8 @@ async fn write_frame(
         let response = response.map_err(|mut failure| {
             if first_row > 0 {
                 let progress = format!(
-                    "; the first {first_row} of {row_count} rows were written; write all of them again, which is safe"
+                    "; the first {first_row} of {row_count} rows were written; {}",
+                    retry_advice(view)
                 );
                 failure.message.push_str(&progress);
             }
@@ -148,7 +152,17 @@ async fn write_frame(
         })?;
         outcome.add(first_row, &response);
     }
-    outcome.check(row_count)
+    outcome.check(row_count, view)
+}
+
+/// Feast's requests have no id by which a repeated event could be recognized.
+fn retry_advice(view: &CatalogView) -> &'static str {
+    if view.definition.events().is_some() {
+        "sending these events again may count them twice; for safe retries, use /v1/write with a \
+         request_id"
+    } else {
+        "write all of them again, which is safe"
+    }
 }
 
 /// Writes a later part of a frame. If a quota or the load does not allow it now, it waits: the client
@@ -242,7 +256,7 @@ impl FrameOutcome {
     }
 
     /// Returns an error unless all rows are durable.
-    fn check(self, row_count: usize) -> Result<FrameCounts, FeastError> {
+    fn check(self, row_count: usize, view: &CatalogView) -> Result<FrameCounts, FeastError> {
         if let Some(rejection) = self.first_rejection {
             return Err(FeastError::caller(format!(
                 "{} of {row_count} rows were rejected and the others written; {rejection}",
@@ -253,8 +267,9 @@ impl FrameOutcome {
             return Ok(self.counts);
         }
         let message = format!(
-            "{} of {row_count} rows were not confirmed by the deadline: write them again, which is safe",
-            self.unknown_count
+            "{} of {row_count} rows were not confirmed by the deadline: {}",
+            self.unknown_count,
+            retry_advice(view)
         );
         Err(FeastError::text(StatusCode::GATEWAY_TIMEOUT, message))
     }

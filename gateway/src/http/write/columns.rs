@@ -176,11 +176,12 @@ impl<'a> ViewRowsBuilder<'a> {
     ) -> Result<(), RequestError> {
         let feature = self.find_feature(name)?;
         let ty = self.view.written_columns().type_of(feature);
+        let noun = if self.view.is_stream() { "field" } else { "feature" };
         let new_type_error = |fault: String| {
             RequestError::for_field(
                 ErrorReason::WrongType,
                 name,
-                format!("feature {name} is {ty}: {fault}"),
+                format!("{noun} {name} is {ty}: {fault}"),
             )
         };
         let value = value_json::convert(ty, json).map_err(|error| new_type_error(error.0))?;
@@ -223,7 +224,8 @@ impl<'a> ViewRowsBuilder<'a> {
             let hint = suggestion::suggest_names(name, names, "fields of a row");
             let view = &self.view.definition.name;
             let kind = self.view.written_columns().noun;
-            let message = format!("view {view} has no {kind} {name:?}; {hint}");
+            let object = if self.view.is_stream() { "stream" } else { "view" };
+            let message = format!("{object} {view} has no {kind} {name:?}; {hint}");
             RequestError::for_field(ErrorReason::UnknownFeature, name, message)
         })
     }

@@ -56,6 +56,8 @@ pub struct ReceiptBody {
     archived: bool,
     /// Other entities that contain these join keys, and whose rows stay because they lack `part_of`.
     entities_not_erased: Vec<String>,
+    /// Views of streams that serve erased values until their next build, within `store.erase_within`.
+    views_awaiting_build: Vec<String>,
     regions: Vec<ErasedRegionBody>,
 }
 
@@ -96,6 +98,7 @@ pub async fn erase(
         complete: receipt.regions.iter().all(|region| region.unreadable_at_us.is_some()),
         archived: receipt.is_archived,
         entities_not_erased: receipt.entities_not_erased,
+        views_awaiting_build: receipt.views_awaiting_build,
         regions: receipt.regions.into_iter().map(to_body).collect(),
     })
 }

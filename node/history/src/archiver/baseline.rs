@@ -8,7 +8,10 @@ use crate::{
     list_removed_regions, run_in_background,
 };
 use anyhow::Context as _;
-use proto::id::{Incarnation, RegionId, RowSetId, StreamId};
+use proto::{
+    event_stream::StreamPartition,
+    id::{Incarnation, RegionId, Revision, RowSetId, StreamId},
+};
 use raft::placement::archive::ArchivePosition;
 use registry::{Catalog, catalog::CatalogView, duration::HumanDuration};
 use std::{
@@ -19,7 +22,9 @@ use std::{
 
 pub(crate) const DATA_LOSS: &str = "the shard was recovered with data loss";
 const NO_SPACE: &str = "the history had no space in the data directory";
-const REMOVED_REGION: &str = "a region was removed, and may not have archived its last writes";
+const LOST_FILES: &str = "the history of the view was off, or its files were lost";
+pub(crate) const REMOVED_REGION: &str =
+    "a region was removed, and may not have archived its last writes";
 
 /// What one batch adds for a shard besides its log.
 pub(super) struct Repair<'a> {
@@ -63,11 +68,7 @@ impl<'a> Repair<'a> {
             incomplete: BTreeMap::new(),
         };
         if let Some(from) = from {
-            repair.add(
-                &from.skipped_views,
-                0,
-                "the history of the view was off, or its files were lost",
-            );
+            repair.add(&from.skipped_views, 0, LOST_FILES);
             repair.add(&from.paused_views, from.complete_through_millis, NO_SPACE);
         }
         repair
@@ -137,7 +138,7 @@ impl<'a> Repair<'a> {
 
     /// Adds the views that may have had changes in a part of the log that is gone.
     pub fn add_missing_log(&mut self, is_data_loss: bool) -> anyhow::Result<()> {
-        let Collector { catalog, shard, region, .. } = &self.collector;
+        let Collector { catalog, shard, region, store, .. } = &self.collector;
         let sharding = catalog.sharding()?;
         let reason = match self.from {
             Some(_) if is_data_loss => DATA_LOSS,
@@ -145,6 +146,16 @@ impl<'a> Repair<'a> {
             None => "the region had no history yet",
         };
         let is_affected = |view: &&Arc<CatalogView>| {
+            if view.is_stream() {
+                let mut shards =
+                    StreamPartition::all().map(|partition| partition.shard(view.row_set, sharding));
+                // The head of a log stays when its chunks are deleted.
+                let has_rows = !store.is_loaded(*shard)
+                    || store.row_set_contents(*shard, view.row_set).usage.rows > 0;
+                return view.regions.contains(region)
+                    && shards.any(|other| other == *shard)
+                    && (is_data_loss || has_rows);
+            }
             let [first, last] =
                 [0, u64::MAX].map(|hash| sharding.shard_of_hash(hash, view.entity.distribution));
             // After a data loss, nothing tells which views had writes.
@@ -186,8 +197,9 @@ impl<'a> Repair<'a> {
             {
                 let lack =
                     self.incomplete.entry(view.row_set).or_insert(Lack { since_millis, reason });
-                // A window build looks for this reason.
-                if reason == DATA_LOSS {
+                // A window build looks for this reason. The build of a stream's view accepts it, so
+                // it must not hide that files were lost.
+                if reason == DATA_LOSS && !view.is_stream() {
                     lack.reason = reason;
                 }
             }
@@ -220,8 +232,11 @@ impl<'a> Repair<'a> {
     ) -> anyhow::Result<Repaired> {
         let history = self.history;
         let catalog = Arc::clone(&self.collector.catalog);
-        let (mut views, paused_views): (BTreeSet<_>, BTreeSet<_>) =
-            self.incomplete.keys().partition(|view| self.has_space || view.is_erasure_list());
+        let is_stream = |id: RowSetId| catalog.view(id).is_some_and(|view| view.is_stream());
+        let (mut views, paused_views): (BTreeSet<_>, BTreeSet<_>) = self
+            .incomplete
+            .keys()
+            .partition(|view| self.has_space || view.is_erasure_list() || is_stream(**view));
         // The compaction of release 0.2.0 would drop the columns that mark a baseline.
         if !views.is_empty() && catalog.registry().has_erasure_lists() {
             let after_all_writes = (history.now_millis() + self.margin_millis()) * 1_000;
@@ -230,9 +245,13 @@ impl<'a> Repair<'a> {
         }
         write_baseline(history, &self.collector, history.region, views.clone(), batch, rows)
             .await?;
-        views.retain(|view| !view.is_erasure_list());
+        // These baselines already contain the rows of all origins.
+        views.retain(|view| !view.is_erasure_list() && !is_stream(*view));
         for origin in list_removed_regions(&catalog) {
             let held = if self.was_just_removed(origin) {
+                rows.gaps.extend(
+                    catalog.views().filter_map(|view| self.find_missing_copies(view, origin)),
+                );
                 list_held_views(&catalog, origin)
             } else {
                 BTreeSet::new()
@@ -246,7 +265,11 @@ impl<'a> Repair<'a> {
         for (generation, lack) in mem::take(&mut self.incomplete) {
             // A baseline has all that an erasure list ever had.
             if let Some(view) = catalog.view(generation).filter(|view| !view.is_erasure_list()) {
-                self.add_gaps(view, lack, &mut rows.gaps);
+                if view.is_stream() {
+                    self.add_stream_gaps(view, lack, &mut rows.gaps);
+                } else {
+                    self.add_gaps(view, lack, &mut rows.gaps);
+                }
             }
         }
         Ok(Repaired {
@@ -254,6 +277,59 @@ impl<'a> Repair<'a> {
             recovering_views: self.recovering_views,
             baseline_micros: self.collector.baseline_micros,
         })
+    }
+
+    /// Chunks stay until they are archived, so a baseline normally contains all that a missing log did.
+    fn add_stream_gaps(&self, stream: &CatalogView, lack: Lack, gaps: &mut Vec<Gap>) {
+        let may_lack_restored_events = !self.collector.has_earlier_history(stream.definition.id)
+            && stream
+                .definition
+                .stream
+                .as_ref()
+                .is_some_and(|state| state.disrupted_at > Revision(0));
+        let lacks_beginning = lack.reason == LOST_FILES
+            || self.from.is_none() && (self.history.store_epoch > 0 || may_lack_restored_events);
+        let may_have_forgotten_batches =
+            self.archived_through_millis() < self.collector.forgotten_before_millis;
+        let new_gap = |origin| Gap {
+            start_millis: Some(lack.since_millis),
+            ..self.new_gap(stream, origin, lack.reason)
+        };
+        if lacks_beginning || may_have_forgotten_batches || lack.reason == DATA_LOSS {
+            gaps.push(new_gap(self.history.region));
+        }
+        if lack.reason == LOST_FILES {
+            let removed = list_removed_regions(&self.collector.catalog).into_iter();
+            gaps.extend(removed.filter(|origin| self.is_heir(stream, *origin)).map(new_gap));
+        }
+    }
+
+    /// Whether this region adds up the events that a removed region has accepted for a stream.
+    fn is_heir(&self, stream: &CatalogView, removed: RegionId) -> bool {
+        let registry = self.collector.catalog.registry();
+        let residency = registry.residencies.get(&stream.definition.residency);
+        residency.is_none_or(|regions| regions.contains(&removed))
+            && registry.builder_of(&stream.definition, removed) == Some(self.history.region)
+    }
+
+    /// Returns a gap if this region may lack copies of a stream's events from a removed region. The
+    /// gap is empty for readers who find these events in the removed region's own table.
+    fn find_missing_copies(&self, view: &CatalogView, removed: RegionId) -> Option<Gap> {
+        let stream = view.definition.stream.as_ref().filter(|_| self.is_heir(view, removed))?;
+        let region = self.history.region;
+        let gap = Gap { start_millis: None, ..self.new_gap(view, removed, REMOVED_REGION) };
+        let copying_since = if stream.complete_archives.contains(&region) {
+            0
+        } else {
+            let earlier = self.collector.catalog.registry().earlier_history.as_ref();
+            earlier
+                .filter(|earlier| earlier.first_regions.contains(&region))
+                .and_then(|earlier| earlier.restored_at_millis)
+                .unwrap_or(gap.end_millis)
+        };
+        // An origin deletes a chunk once it has arrived here, so a baseline does not replace copies.
+        let end_millis = copying_since.max(self.collector.baseline_micros.unwrap_or(0) / 1_000);
+        (end_millis > *stream.fields_added_at_millis.first()?).then_some(Gap { end_millis, ..gap })
     }
 
     fn add_gaps(&mut self, view: &CatalogView, lack: Lack, gaps: &mut Vec<Gap>) {
@@ -314,6 +390,7 @@ fn list_held_views(catalog: &Catalog, region: RegionId) -> BTreeSet<RowSetId> {
         let residency = catalog.registry().residencies.get(&view.definition.residency);
         view.history().is_some()
             && !view.is_erasure_list()
+            && !view.is_stream()
             && residency.is_none_or(|regions| regions.contains(&region))
     });
     views.map(|view| view.row_set).collect()

@@ -9,7 +9,8 @@ use arrow_array::{
     },
 };
 use arrow_buffer::{
-    BooleanBuffer, Buffer, MutableBuffer, NullBuffer, NullBufferBuilder, OffsetBuffer,
+    ArrowNativeType, BooleanBuffer, Buffer, MutableBuffer, NullBuffer, NullBufferBuilder,
+    OffsetBuffer,
 };
 use arrow_schema::{ArrowError, DataType, SchemaRef};
 use proto::{
@@ -105,6 +106,26 @@ impl ColumnBuilder {
             None => self.push_null(),
         }
         Ok(())
+    }
+
+    /// Adds a number that has the column's width `count` times.
+    pub fn push_repeated<T: ArrowNativeType>(&mut self, value: T, count: usize) {
+        debug_assert_eq!(self.width, Some(size_of::<T>()));
+        self.values.extend(std::iter::repeat_n(value, count));
+        self.validity.append_n_non_nulls(count);
+    }
+
+    /// Adds nulls until a column of scalars has so many rows.
+    pub fn pad_with_nulls(&mut self, row_count: usize) {
+        let count = row_count - self.validity.len();
+        if count == 0 {
+            return;
+        }
+        match self.width {
+            Some(width) => self.values.extend_zeros(count * width),
+            None => self.value_lengths.resize(row_count, 0),
+        }
+        self.validity.append_n_nulls(count);
     }
 
     /// Adds a list of strings or of bytes.

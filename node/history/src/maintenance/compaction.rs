@@ -2,7 +2,7 @@
 //! would otherwise have to open all of them.
 
 use super::{
-    files::{archived_at, generation_of, is_folded},
+    files::{archived_at, generation_of, is_folded, stream_class_of},
     to_millis,
 };
 use crate::{HistoryConfig, delta::AddFile};
@@ -31,12 +31,16 @@ impl Compaction {
     }
 
     /// Returns the groups of files to merge. A group stays within one period and one generation,
-    /// because retention chooses whole files by their age and their generation.
+    /// because retention chooses whole files by their age and their generation. The files of a
+    /// stream also keep their class.
     pub fn plan(&self, files: Vec<AddFile>) -> Vec<Vec<AddFile>> {
         let mut groups = BTreeMap::<_, Vec<AddFile>>::new();
         for file in files {
             if let Ok(period) = self.assign_period(&file) {
-                groups.entry((period, generation_of(&file))).or_default().push(file);
+                groups
+                    .entry((period, generation_of(&file), stream_class_of(&file)))
+                    .or_default()
+                    .push(file);
             }
         }
         groups.into_values().filter(|group| group.len() > 1).collect()
@@ -81,6 +85,20 @@ mod tests {
     fn file_is_merged_only_when_its_period_is_over() {
         assert_eq!(at(199).assign_period(&file(100)), Err(ExclusionReason::PeriodNotOver));
         assert_eq!(at(200).assign_period(&file(100)), Ok(1));
+    }
+
+    #[test]
+    fn files_of_a_stream_are_merged_only_within_their_class() {
+        let events = |millis, origin| file(millis).with(FileTag::EventOrigin, origin);
+        let files = vec![
+            events(0, 1),
+            events(1, 1).with(FileTag::SchemaVersion, 2),
+            events(2, 3),
+            events(3, 1).with(FileTag::CopyBy, 1),
+            events(4, 1).with(FileTag::Load, 9),
+            file(5).with(FileTag::ErasedAt, 5),
+        ];
+        assert_eq!(times_of(&at(900).plan(files).concat()), [0, 1]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! One commit adds all files that one old region had in a table, together with a transaction that says so. Training sets
 //! look for that transaction. The copy is a step of the maintenance, so no erasure is applied to a table meanwhile.
 
+mod stream;
 mod translation;
 
 use super::{
@@ -17,7 +18,7 @@ use crate::{
     ErasureFile, History,
     data_file::{DataFile, DataFileWriter, FileName, FileTag},
     delta::{Action, AddFile, DeltaTable, Metadata, Transaction},
-    gap::{Baseline, Gap},
+    gap::{Baseline, Gap, RESTORE},
     publisher::{MAX_COMMIT_ATTEMPTS, complete_through_id},
     reading::read_gaps,
     run_in_background,
@@ -126,6 +127,10 @@ impl TableCopy<'_> {
                     "the cluster was restored, and its earlier history had been turned off",
                 )]
             }
+            Some(source) if self.view.is_stream() => {
+                copies = self.copy_stream(&source, &mut target).await?;
+                self.list_gaps(&source, 0).await?
+            }
             Some(source) if self.has_unknown_switches(&source) => {
                 vec![self.new_gap(0, "the cluster was restored, and release 0.2.0 had not recorded when the view was replaced")]
             }
@@ -181,7 +186,7 @@ impl TableCopy<'_> {
     /// Later changes are left out. Those with features that the backup does not define could not be read here.
     fn copied_through_millis(&self, source: &Source) -> u64 {
         let schema = source.table.snapshot.metadata.as_ref().map(Metadata::schema_version);
-        if schema > Some(self.earlier_view().schema.0) {
+        if schema > Some(self.earlier_view().schema.0) && !self.view.is_stream() {
             self.earlier.backup_began_millis
         } else {
             self.restored_at_millis
@@ -268,6 +273,21 @@ impl TableCopy<'_> {
     /// Lists the erasures of this cluster, and then those of the related ones, which may not have reached this region
     /// yet. The newest come last and are read first, because the old table may still have their tombstones.
     async fn list_erasure_files(&self) -> anyhow::Result<Vec<ErasureFile>> {
+        let mut files = Vec::new();
+        let mut related_files = Vec::new();
+        for list in super::find_erasure_lists(self.view, self.catalog) {
+            files.extend(ErasureFile::list(self.history.root()?, list, self.catalog).await?);
+            related_files.extend(self.list_related_erasure_files(list).await?);
+        }
+        related_files.sort_by_key(|entries| archived_at(&entries.file));
+        files.extend(related_files);
+        Ok(files)
+    }
+
+    async fn list_related_erasure_files(
+        &self,
+        list: &CatalogView,
+    ) -> anyhow::Result<Vec<ErasureFile>> {
         let was_found = |folder: &&HistoryFolder| !self.earlier.missing_urls.contains(&folder.url);
         let folders: BTreeMap<_, _> = self
             .earlier
@@ -277,18 +297,11 @@ impl TableCopy<'_> {
             .map(|folder| (&folder.url, folder))
             .collect();
         let mut files = Vec::new();
-        let mut related_files = Vec::new();
-        for list in super::find_erasure_lists(self.view, self.catalog) {
-            files.extend(ErasureFile::list(self.history.root()?, list, self.catalog).await?);
-            for folder in folders.values() {
-                related_files.extend(
-                    ErasureFile::list(&open_present_folder(folder).await?, list, self.catalog)
-                        .await?,
-                );
-            }
+        for folder in folders.values() {
+            files.extend(
+                ErasureFile::list(&open_present_folder(folder).await?, list, self.catalog).await?,
+            );
         }
-        related_files.sort_by_key(|entries| archived_at(&entries.file));
-        files.extend(related_files);
         Ok(files)
     }
 
@@ -360,14 +373,15 @@ impl TableCopy<'_> {
             return Ok(gaps);
         }
         let complete_through_millis = self.complete_through_millis(source).await?;
-        let mut last =
-            self.new_gap(complete_through_millis, "the cluster was restored from a backup");
-        if self.view.as_aggregate().is_some() {
-            if self.has_backed_up_events_since(complete_through_millis) {
-                last.reason =
-                    "the cluster was restored from a backup whose last events were not archived"
-                        .into();
-            } else if last_deletion_millis > self.earlier.backup_began_millis {
+        let mut last = self.new_gap(complete_through_millis, RESTORE);
+        // For a stream, another reason keeps a build from replacing the backup's totals with smaller ones.
+        if self.view.definition.events().is_some()
+            && self.has_backed_up_events_since(complete_through_millis)
+        {
+            last.reason =
+                "the cluster was restored from a backup whose last events were not archived".into();
+        } else if self.view.as_aggregate().is_some() {
+            if last_deletion_millis > self.earlier.backup_began_millis {
                 last.reason = "the cluster was restored from a backup that has events which were deleted later".into();
             } else {
                 let generation = self.view_id().first_generation();

@@ -149,6 +149,11 @@ pub(super) fn inherit_tags(new: &mut AddFile, sources: &[AddFile], index: usize)
     if let Some(generation) = generation_of(&sources[index]) {
         FileTag::Generation.set(new, generation);
     }
+    if let Some(count) =
+        sources.iter().map(|file| FileTag::AppliedEntries.get(file)).min().flatten()
+    {
+        FileTag::AppliedEntries.set(new, count);
+    }
     if sources.iter().all(is_folded) {
         FileTag::Folded.set(new, 1);
     }
@@ -161,6 +166,11 @@ pub(crate) fn archived_at(file: &AddFile) -> u64 {
 /// Returns `None` for the first generation of a view.
 pub(super) fn generation_of(file: &AddFile) -> Option<u64> {
     FileTag::Generation.get(file)
+}
+
+/// The tags by which readers choose among the files of a stream. Files of notices have none of them.
+pub(crate) fn stream_class_of(file: &AddFile) -> [Option<u64>; 3] {
+    [FileTag::EventOrigin, FileTag::CopyBy, FileTag::Load].map(|tag| tag.get(file))
 }
 
 pub(super) fn is_folded(file: &AddFile) -> bool {

@@ -7,7 +7,7 @@ use super::{
     files::{SkipReason, archived_at, check_due, generation_of, has_erasure, is_folded},
     to_millis,
 };
-use crate::delta::AddFile;
+use crate::{data_file::FileTag, delta::AddFile};
 use proto::id::{RowSetId, ViewId};
 use raft::placement::archive::Archive;
 use registry::{
@@ -15,6 +15,9 @@ use registry::{
     catalog::{CatalogView, ViewKind},
 };
 use std::{collections::BTreeSet, time::Duration};
+
+/// A load that has written nothing for this long, and was not completed, has failed.
+const ABANDONED_LOAD_MILLIS: u64 = 7 * 86_400_000;
 
 /// What happens to the old files in the table of a view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +27,8 @@ pub(super) enum RetentionPolicy {
     FoldChanges(Duration),
     /// Events of this age are dropped, because they have left the windows of the oldest example.
     DropEvents(Duration),
+    /// The same for a stream with this `history`, to which the longest window of its views is added.
+    DropStreamEvents(Duration),
     /// The view has no history, so its settled files are dropped. Newer files may belong to a
     /// history that was just turned on again.
     DropSettledFiles,
@@ -43,6 +48,7 @@ impl RetentionPolicy {
             (Some(history), ViewKind::Aggregate(aggregate)) => {
                 Self::DropEvents(history + aggregate.definition.retention)
             }
+            (Some(history), ViewKind::Stream(_)) => Self::DropStreamEvents(history),
             (None, _) if is_skipped => Self::DropSettledFiles,
             (None, _) => Self::WaitForShards,
         }
@@ -116,6 +122,20 @@ pub(super) fn select_obsolete_generations(
     files
 }
 
+/// Returns the files of the loads that have failed, or that the registry has forgotten. This node's
+/// registry may be old, so the age of a load is measured at `listed_at_millis`, when it was current.
+pub(super) fn select_abandoned_loads(
+    mut files: Vec<AddFile>,
+    mut listed: BTreeSet<u64>,
+    listed_at_millis: u64,
+) -> Vec<AddFile> {
+    let recent =
+        files.iter().filter(|file| archived_at(file) + ABANDONED_LOAD_MILLIS > listed_at_millis);
+    listed.extend(recent.filter_map(|file| FileTag::Load.get(file)));
+    files.retain(|file| FileTag::Load.get(file).is_some_and(|load| !listed.contains(&load)));
+    files
+}
+
 fn is_expired(file: &AddFile, retention: Duration, now_millis: u64) -> bool {
     archived_at(file).saturating_add(to_millis(retention)) <= now_millis
 }
@@ -129,10 +149,7 @@ fn due_age_millis(retention: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        data_file::FileTag,
-        testing::{file, times_of},
-    };
+    use crate::testing::{file, times_of};
     use proptest::{collection::btree_set, prelude::*};
     use proto::id::{Epoch, Incarnation, Position, Revision, ShardId};
     use raft::placement::archive::ArchivePosition;
@@ -242,6 +259,14 @@ views: [{{ name: state, entity: thing, {fields} }}]"
     }
 
     #[test]
+    fn unlisted_load_is_dropped_a_week_after_its_last_file() {
+        let loaded = |millis, load| file(millis).with(FileTag::Load, load);
+        let files = vec![file(0), loaded(1, 7), loaded(2, 8), loaded(3, 9), loaded(5, 9)];
+        let dropped = select_abandoned_loads(files, [7].into(), ABANDONED_LOAD_MILLIS + 4);
+        assert_eq!(times_of(&dropped), [2]);
+    }
+
+    #[test]
     fn generation_is_kept_if_the_registry_lists_it_or_does_not_know_it_yet() {
         let switch = |id| Switch {
             generation: RowSetId(id),
@@ -249,6 +274,7 @@ views: [{{ name: state, entity: thing, {fields} }}]"
             revision: Revision(1),
             complete_at_millis: None,
             copy_of: None,
+            built_from: None,
         };
         let generations = Generations {
             retired: vec![RetiredGeneration {
@@ -259,6 +285,7 @@ views: [{{ name: state, entity: thing, {fields} }}]"
             earlier: vec![switch(3)],
             current: switch(4),
             replacement: None,
+            builds: [].into(),
         };
         let mut registry = Registry::default();
         registry.next_ids.view = ViewId(6);

@@ -1,5 +1,7 @@
 //! One round of maintenance over all tables of a region, and the order of its steps.
 
+mod stream;
+
 use super::{
     RowFilter, TableMaintenance,
     erasure::{self, AppliedErasures, ErasureProgress},
@@ -32,6 +34,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// The reason for the gaps that retention leaves. The Python client recognizes this text.
+const EXPIRED: &str = "its changes are older than the `history` of the view";
 
 struct Round<'a> {
     history: &'a History,
@@ -190,15 +195,14 @@ impl Round<'_> {
         let id = view.definition.id;
         changes.drop_generations(id, self.catalog.registry()).await?;
         let expired_before = retention::lookups_expire_before(
-            view.history(),
+            view.definition.history(),
             self.settled_before,
             history.now_millis(),
         );
         lookups.clear(expired_before).await?;
         lookups.compact().await?;
         let record_gap = async |end_millis| {
-            let reason = "its changes are older than the `history` of the view";
-            publish_gaps(history, vec![Gap::until(id, history.region, end_millis, reason)]).await
+            publish_gaps(history, vec![Gap::until(id, history.region, end_millis, EXPIRED)]).await
         };
         match RetentionPolicy::choose(view, self.archive) {
             RetentionPolicy::FoldChanges(age) => {
@@ -209,6 +213,9 @@ impl Round<'_> {
                 changes.fold(age, gaps, record_gap).await?;
             }
             RetentionPolicy::DropEvents(age) => changes.drop_events(age, record_gap).await?,
+            RetentionPolicy::DropStreamEvents(age) => {
+                self.expire_stream(view, age, changes).await?;
+            }
             RetentionPolicy::DropSettledFiles => changes.clear(self.settled_before).await?,
             RetentionPolicy::WaitForShards => {}
         }
@@ -228,7 +235,8 @@ impl Round<'_> {
         let tables = Tables { related: Some((root, folder.region)), views };
         for view in &tables.views {
             let entries = self.list_erasure_files(view).await?;
-            if entries.is_empty() {
+            // The lookups of a stream's view can contain the values of other entities.
+            if entries.is_empty() && !self.may_serve_erased_values(view).await? {
                 continue;
             }
             if activity == Activity::Unknown {
@@ -252,10 +260,17 @@ impl Round<'_> {
         let mut changes = self.open_and_vacuum(tables, definition.clone()).await;
         let mut lookups =
             self.open_and_vacuum(tables, TableDefinition::for_lookups(view, &self.catalog)).await;
+        if view.is_stream() {
+            let mut changes = changes?;
+            self.erase_in_stream(tables, view, &mut changes).await?;
+            return Ok(ViewTables { changes, lookups: lookups? });
+        }
+        let has_only_lookups = view.definition.stream_id().is_some();
         let entries = self.list_erasure_files(view).await?;
         let scope = self.name_scope(tables, &definition)?;
+        let ledger = if has_only_lookups { &lookups } else { &changes };
         let recorded =
-            changes.as_ref().map(|changes| AppliedErasures::read(&scope, &changes.table.snapshot));
+            ledger.as_ref().map(|ledger| AppliedErasures::read(&scope, &ledger.table.snapshot));
         let mut applied = recorded.unwrap_or_default();
         let mut pending = erasure::select_since(&entries, applied.through);
         let is_due = self.are_entries_due(&pending, changes.as_ref().ok());
@@ -284,15 +299,11 @@ impl Round<'_> {
                 .chain(lookups.table.snapshot.removed.values());
             applied = applied
                 .advance(self.settled_before, dropped.map(|file| file.deletion_timestamp).max());
-            changes.record(applied.to_actions(&scope)).await?;
+            let ledger = if has_only_lookups { &mut lookups } else { &mut changes };
+            ledger.record(applied.to_actions(&scope)).await?;
         }
-        if let Some(progress) = &mut self.progress {
-            for pending in
-                erasure::select_since(&entries, applied.removed_through(self.settled_before))
-            {
-                progress.add_pending(&pending);
-            }
-        }
+        self.add_pending(&entries, applied);
+        self.drop_lookups_of_earlier_builds(tables, view, &mut lookups).await?;
         changes.erase(&mut lookups, self.settled_before).await?;
         for table in [&changes, &lookups] {
             if !entries.is_empty()
@@ -302,6 +313,17 @@ impl Round<'_> {
             }
         }
         Ok(ViewTables { changes, lookups })
+    }
+
+    /// Notes the entries whose keys may still be in a file of a table.
+    fn add_pending(&mut self, entries: &[ErasureFile], applied: AppliedErasures) {
+        if let Some(progress) = &mut self.progress {
+            for pending in
+                erasure::select_since(entries, applied.removed_through(self.settled_before))
+            {
+                progress.add_pending(&pending);
+            }
+        }
     }
 
     /// Several clusters may apply their lists to the tables of a related one, so each records its own progress there.
@@ -329,20 +351,24 @@ impl Round<'_> {
     /// The region's own files of the lists that concern a view. Only their times say what its batches may contain.
     async fn list_erasure_files(&mut self, view: &CatalogView) -> anyhow::Result<Vec<ErasureFile>> {
         let mut all_files = Vec::new();
-        for list in find_erasure_lists(view, &self.catalog) {
-            if !self.lists.contains_key(&list.row_set) {
-                self.history.check_not_stuck(&view_path(list, &self.catalog))?;
-                let mut files =
-                    ErasureFile::list(self.history.root()?, list, &self.catalog).await?;
-                files.retain(|entries| {
-                    FileName::parse(&entries.file.path)
-                        .is_some_and(|name| name.region == self.history.region)
-                });
-                self.lists.insert(list.row_set, files);
-            }
-            all_files.extend_from_slice(&self.lists[&list.row_set]);
+        let catalog = Arc::clone(&self.catalog);
+        for list in find_erasure_lists(view, &catalog) {
+            all_files.extend_from_slice(self.list_own_files_of(list).await?);
         }
         Ok(all_files)
+    }
+
+    async fn list_own_files_of(&mut self, list: &CatalogView) -> anyhow::Result<&[ErasureFile]> {
+        if !self.lists.contains_key(&list.row_set) {
+            self.history.check_not_stuck(&view_path(list, &self.catalog))?;
+            let mut files = ErasureFile::list(self.history.root()?, list, &self.catalog).await?;
+            files.retain(|entries| {
+                FileName::parse(&entries.file.path)
+                    .is_some_and(|name| name.region == self.history.region)
+            });
+            self.lists.insert(list.row_set, files);
+        }
+        Ok(&self.lists[&list.row_set])
     }
 
     async fn remove_changes(

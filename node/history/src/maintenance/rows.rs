@@ -21,7 +21,7 @@ use arrow_schema::DataType;
 use proto::{
     erasure::{Erasure, KeyDigest},
     hlc::Hlc,
-    key::{EntityKey, KeyHash},
+    key::{EntityKey, KeyError, KeyHash},
     name::{EVENT_TIME, KNOWN_TIME},
     time::EventTime,
 };
@@ -60,6 +60,15 @@ pub(crate) fn read_key(
     columns: impl Iterator<Item = usize>,
     row: usize,
 ) -> EntityKey {
+    try_read_key(batch, columns, row).expect("the key was stored, so it is not too long")
+}
+
+/// Like [`read_key`], for values that may be too long for a key.
+pub(crate) fn try_read_key(
+    batch: &RecordBatch,
+    columns: impl Iterator<Item = usize>,
+    row: usize,
+) -> Result<EntityKey, KeyError> {
     let mut key = EntityKey::new();
     for column in columns.map(|index| batch.column(index)).filter(|column| column.is_valid(row)) {
         let pushed = match column.data_type() {
@@ -75,9 +84,9 @@ pub(crate) fn read_key(
             DataType::Binary => key.push_bytes(column.as_binary::<i32>().value(row)),
             other => unreachable!("no join key has the type {other}"),
         };
-        pushed.expect("the key was stored, so it is not too long");
+        pushed?;
     }
-    key
+    Ok(key)
 }
 
 /// The newest erasure of each erased key.
@@ -202,14 +211,16 @@ impl Erasures {
         batch: &RecordBatch,
         settled_before: u64,
     ) -> BooleanArray {
-        let known_times = times(batch, KNOWN_TIME).expect("the table of a view has it");
-        let is_recent: BooleanBuffer = known_times
-            .iter()
-            .map(|micros| micros.cast_unsigned() / 1_000 >= settled_before)
-            .collect();
-        let is_unsettled = &is_recent & batch[ERASED].as_boolean().values();
+        let is_unsettled =
+            &find_unsettled(batch, settled_before) & batch[ERASED].as_boolean().values();
         (&is_unsettled | self.find_remaining(batch).values()).into()
     }
+}
+
+/// Which rows became known at `settled_before` or later.
+pub(super) fn find_unsettled(batch: &RecordBatch, settled_before: u64) -> BooleanBuffer {
+    let known_times = times(batch, KNOWN_TIME).expect("the table of a view has it");
+    known_times.iter().map(|micros| micros.cast_unsigned() / 1_000 >= settled_before).collect()
 }
 
 /// Which rows of a table of logged lookups belong to none of these lookups.

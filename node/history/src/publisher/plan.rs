@@ -39,6 +39,16 @@ pub(super) fn list_archived_views(catalog: &Catalog, region: RegionId) -> BTreeS
         .collect()
 }
 
+/// The views of streams have no table of changes. So the tables of their logged lookups always
+/// exist, and maintenance records its erasures there.
+pub(super) fn list_stream_views(catalog: &Catalog, region: RegionId) -> BTreeSet<ViewId> {
+    catalog
+        .views()
+        .filter(|view| view.definition.stream_id().is_some() && view.regions.contains(&region))
+        .map(|view| view.definition.id)
+        .collect()
+}
+
 /// These tables exist even without rows, so that a reader can tell a lost table from an empty one.
 pub(super) fn list_required_tables(views: &BTreeSet<ViewId>) -> impl Iterator<Item = TableId> {
     views.iter().copied().map(TableId::View).chain([TableId::Gaps, TableId::Delays])

@@ -5,14 +5,19 @@
 //! build therefore reads the history once, and needs memory only for the keys of one bucket.
 
 use anyhow::{Context as _, ensure};
-use std::{io, ops::Range, sync::Arc};
+use std::{
+    io,
+    ops::Range,
+    sync::{Arc, Mutex},
+};
 use store::disk::{Disk, DiskFile, is_resource_exhausted};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) const BUCKET_COUNT: usize = 256;
 const HASHES_PER_BUCKET: u128 = u128::MAX / BUCKET_COUNT as u128 + 1;
-/// A node runs one build at a time, and the name exists only for a moment.
+/// The name exists only for a moment, during which a build holds [`FILE_NAME_LOCK`].
 const FILE_NAME: &str = "build-shuffle";
+static FILE_NAME_LOCK: Mutex<()> = Mutex::new(());
 /// If the operating system wrote gigabytes at once, lookups would wait for the disk.
 const SYNC_STEP_BYTES: u64 = 4 << 20;
 /// The list of blocks is in memory, so it limits the file too.
@@ -142,6 +147,7 @@ impl Shuffle {
 
 /// The file loses its name before it gets any events, so even a crash leaves no personal data behind.
 fn create_unnamed_file(disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
+    let _guard = FILE_NAME_LOCK.lock().expect("a panic ends the process");
     match disk.delete(FILE_NAME) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}

@@ -15,7 +15,7 @@ use proto::{
 use serde_json::{Value, json};
 use store::disk::FaultDisk;
 
-const NOW: i64 = 1_796_000_000_000_000;
+pub(super) const NOW: i64 = 1_796_000_000_000_000;
 /// Most buckets get several keys.
 const KEY_COUNT: i64 = 600;
 const ERASED_KEY: i64 = 7;
@@ -28,9 +28,9 @@ views:
     features: [{ name: n, aggregate: count, window: 1h }]";
 
 /// For each key: its number of events, the number of those with a note, and the sum of their amounts.
-type Totals = BTreeMap<Vec<u8>, Vec<i64>>;
+pub(super) type Totals = BTreeMap<Vec<u8>, Vec<i64>>;
 
-fn key_of(id: i64) -> EntityKey {
+pub(super) fn key_of(id: i64) -> EntityKey {
     let mut key = EntityKey::new();
     key.push(ScalarType::Int64, &TypedValue::Int64(id)).unwrap();
     key
@@ -115,6 +115,7 @@ async fn open_build(memory_bytes: usize, disk_bytes: u64) -> (EarlierEvents, Tot
         sharding,
         max_future: Duration::ZERO,
         max_bytes: memory_bytes,
+        stream: None,
     };
     let disk = FaultDisk::new(1);
     let free_bytes = disk.capacity().unwrap().free_bytes;
@@ -147,7 +148,10 @@ async fn advance(build: &mut EarlierEvents, totals: &mut Totals) -> anyhow::Resu
 }
 
 /// Runs the build to its end. Returns the number of steps.
-async fn finish(build: &mut EarlierEvents, totals: &mut Totals) -> anyhow::Result<usize> {
+pub(super) async fn finish(
+    build: &mut EarlierEvents,
+    totals: &mut Totals,
+) -> anyhow::Result<usize> {
     let mut steps = 0;
     while advance(build, totals).await? {
         steps += 1;

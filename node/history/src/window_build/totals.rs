@@ -80,15 +80,22 @@ impl FieldEncoder {
         Self { nulls: column.nulls().cloned(), values }
     }
 
-    pub fn encode(&self, row: usize, out: &mut Vec<u8>) {
+    /// The stored bytes of a value, or `None` for null.
+    pub fn value(&self, row: usize) -> Option<&[u8]> {
         if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-            return put_varint(0, out);
+            return None;
         }
         let value: &[u8] = match &self.values {
-            FieldValues::Bits(bits) => &[u8::from(bits.value(row))],
+            FieldValues::Bits(bits) if bits.value(row) => &[1],
+            FieldValues::Bits(_) => &[0],
             FieldValues::FixedWidth { bytes, width } => &bytes[row * width..][..*width],
             FieldValues::VariableWidth(values) => values.value(row),
         };
+        Some(value)
+    }
+
+    pub fn encode(&self, row: usize, out: &mut Vec<u8>) {
+        let Some(value) = self.value(row) else { return put_varint(0, out) };
         put_varint(value.len() as u64 + 1, out);
         out.extend_from_slice(value);
     }
@@ -119,21 +126,22 @@ pub(super) struct Pass {
     keys: HashTable<KeyTotals>,
     bytes: usize,
     max_bytes: usize,
-    field_count: usize,
+    /// The indexes of the fields that the encoded events contain, in ascending order.
+    fields: Vec<usize>,
 }
 
 impl Pass {
-    pub const fn new(hashes: RangeInclusive<u128>, max_bytes: usize, field_count: usize) -> Self {
-        Self { hashes, keys: HashTable::new(), bytes: 0, max_bytes, field_count }
+    pub const fn new(hashes: RangeInclusive<u128>, max_bytes: usize, fields: Vec<usize>) -> Self {
+        Self { hashes, keys: HashTable::new(), bytes: 0, max_bytes, fields }
     }
 
     pub fn add_events(&mut self, encoded: &[u8], build: &WindowBuild<'_>) -> anyhow::Result<()> {
         let mut reader = ByteReader::new(encoded, "shuffled events");
-        let mut fields = vec![None; self.field_count];
+        let mut fields = vec![None; self.fields.last().map_or(0, |last| last + 1)];
         while !reader.rest().is_empty() {
             let header = EventHeader::decode(&mut reader)?;
-            for field in &mut fields {
-                *field = decode_field(&mut reader)?;
+            for index in &self.fields {
+                fields[*index] = decode_field(&mut reader)?;
             }
             self.add(&header, &fields, build);
         }

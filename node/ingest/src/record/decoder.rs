@@ -189,6 +189,13 @@ impl RecordDecoder {
     /// What the view misses of the records so far, although none of them was refused.
     pub fn warnings(&self) -> Vec<String> {
         let lost = self.observations.lost_features(&self.mapping).map(|feature| {
+            if self.mapping.is_stream {
+                return format!(
+                    "the schema of the newest record has no field {}, so it is null; correct {}",
+                    feature.path.text,
+                    self.mapping.setting_of(feature)
+                );
+            }
             format!(
                 "the schema of the newest record has no field {}, so feature {name} is not updated; correct {}, \
                  or deprecate the feature",
@@ -325,7 +332,10 @@ impl RecordDecoder {
         cells: &mut CellListBuilder,
     ) -> Result<IngestOutcome, RecordError> {
         let described = self.find_row(record, &contents.value)?;
-        let record_key = self.needs_record_key.then(|| self.reader.read_key(record));
+        // Any field of a stream may be null, also one from the Kafka key.
+        let has_null_key = self.mapping.is_stream && record.key.is_none();
+        let record_key =
+            (self.needs_record_key && !has_null_key).then(|| self.reader.read_key(record));
         let record_key = record_key.transpose()?;
         let fields = RecordFields { value: described.row, key: record_key.as_ref() };
         // Without a schema, Debezium's JSON has decimal numbers as the base64 of their bytes.
@@ -336,6 +346,9 @@ impl RecordDecoder {
             );
         if let Some(since) = self.mapping.events_since {
             described.check_is_event()?;
+            if self.mapping.is_stream {
+                self.mapping.check_has_stream_field(fields)?;
+            }
             if self.mapping.keys.iter().any(|key| fields.find(&key.path) == Some(&FieldValue::Null))
             {
                 return Err(SkipReason::NullKey.into());

@@ -113,6 +113,7 @@ pub struct CompiledMapping {
     nulls: NullHandling,
     /// See [`ViewMapping::events_since`].
     pub events_since: Option<EventTime>,
+    pub is_stream: bool,
 }
 
 /// The value and the key of a record.
@@ -262,17 +263,26 @@ impl CompiledMapping {
             missing: mapping.missing,
             nulls: mapping.nulls,
             events_since: mapping.events_since,
+            is_stream: mapping.is_stream,
         })
     }
 
     /// The key of a view's definition that has this mapping.
     pub const fn section(&self) -> &'static str {
-        if self.events_since.is_some() { "events" } else { "from" }
+        match self.events_since {
+            Some(_) if self.is_stream => "stream",
+            Some(_) => "events",
+            None => "from",
+        }
     }
 
     /// The setting that names the field of a feature.
     pub fn setting_of(&self, feature: &MappedFeature) -> String {
         match self.events_since {
+            Some(_) if self.is_stream => format!(
+                "the `field` of {} in the stream's fields (write `field: $key` to read the Kafka key)",
+                feature.name
+            ),
             Some(_) => format!("the `field` of {} in events.fields", feature.name),
             None => format!("from.features.{}", feature.name),
         }
@@ -298,6 +308,21 @@ impl CompiledMapping {
         let event_time = self.event_time.iter().map(|time| &time.path);
         let filters = self.filters.iter().map(|filter| &filter.path);
         keys.chain(features).chain(event_time).chain(filters)
+    }
+
+    /// Refuses a record in which a stream finds nothing. Since each field may be missing, a stream
+    /// would otherwise turn a wrong topic or mapping into empty events, which it never reads again.
+    pub fn check_has_stream_field(&self, fields: RecordFields<'_, '_>) -> Result<(), RequestError> {
+        if self.features.is_empty() || self.paths().any(|path| fields.find(path).is_some()) {
+            return Ok(());
+        }
+        let names: Vec<&str> = self.paths().map(|path| path.text.as_str()).take(5).collect();
+        let message = format!(
+            "the record has none of the stream's fields ({}); say where each one is with `field`, \
+             such as `field: user.id`, or `field: $key` for the Kafka key",
+            names.join(", ")
+        );
+        Err(RequestError::new(ErrorReason::InvalidRequest, message))
     }
 
     /// Reads the join keys of a record.

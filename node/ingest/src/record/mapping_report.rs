@@ -106,7 +106,9 @@ impl RecordDecoder {
             };
             Some((row.key.as_bytes(), row.event_time, record.row.as_ref()?.window.as_ref()?))
         });
-        warnings.extend(warn_about_windows(windows, now));
+        if !self.mapping.is_stream {
+            warnings.extend(warn_about_windows(windows, now));
+        }
         if self.key_check() == KeyCheck::Different {
             if self.tombstones == TombstoneHandling::Delete && !has_events {
                 warnings.push(OTHER_KEY_WARNING.to_owned());
@@ -197,11 +199,12 @@ impl RecordDecoder {
             let mut report = check_field(name, *ty, path, &feature.rules, schema);
             if report.field_type.is_none() && !feature.is_explicitly_mapped {
                 // Other writers can set the feature.
-                report.problem = report.problem.map(|_| {
-                    FieldProblem::Partial(
-                        "no such field, so the feature keeps its value".to_owned(),
-                    )
-                });
+                let problem = if self.mapping.is_stream {
+                    "no such field, so it is null; if it is the Kafka key, set `field: $key`"
+                } else {
+                    "no such field, so the feature keeps its value"
+                };
+                report.problem = report.problem.map(|_| FieldProblem::Partial(problem.to_owned()));
             }
             report
         });

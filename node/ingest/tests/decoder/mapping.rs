@@ -8,7 +8,7 @@ use ingest::record::{
 };
 use proto::{
     source::{NullHandling, RecordFormat, TombstoneHandling},
-    time::TimeUnit,
+    time::{EventTime, TimeUnit},
     types::ScalarType,
 };
 use serde_json::{Value as Json, json};
@@ -99,6 +99,25 @@ fn view_without_an_entity_takes_each_record_and_no_tombstone() {
     assert_eq!(written["write"]["country"], "France", "{written}");
     let skipped = topic.explain(&record(Some(b"1"), None)).result;
     assert_eq!(skipped, json!({ "skip": SkipReason::Tombstone.to_string() }));
+}
+
+#[test]
+fn stream_takes_a_nullable_field_from_the_kafka_key_and_refuses_records_without_its_fields() {
+    let recording = Recording::parse("");
+    let mut fields = view("unused", &[("user_id", "int64"), ("action", "string")]);
+    fields.keys.clear();
+    let of_stream = ViewMapping {
+        events_since: Some(EventTime::default()),
+        is_stream: true,
+        ..mapping(&[], &[("user_id", "$key")])
+    };
+    let mut topic = RecordedTopic::new(&recording, &SourceSettings::default(), fields, &of_stream);
+    let known = topic.explain(&record(Some(b"17"), Some(br#"{"action": "click"}"#))).result;
+    assert_eq!(known["write"]["user_id"], 17, "{known}");
+    let anonymous = topic.explain(&record(None, Some(br#"{"action": "click"}"#))).result;
+    assert_eq!(anonymous["write"]["action"], "click", "{anonymous}");
+    let unrelated = topic.explain(&record(None, Some(br#"{"other": 1}"#))).result;
+    assert!(unrelated["refuse"].to_string().contains("`field: $key`"), "{unrelated}");
 }
 
 #[test]

@@ -28,7 +28,8 @@ struct ComputedRows {
     /// The ids of the bases and of the overlays.
     views: [RowSetId; 2],
     query: AggregateQuery,
-    schema: RowSchema,
+    /// It includes the features that are not built, which the records leave unset.
+    schema: Arc<RowSchema>,
     now: EventTime,
 }
 
@@ -54,7 +55,7 @@ impl FeatureScan {
                 shard,
                 views: [view, aggregates.overlay],
                 query: AggregateQuery::for_all(Arc::clone(&aggregates.schema)),
-                schema: aggregates.schema.feature_schema(view, catalog_view.definition.schema),
+                schema: Arc::clone(&catalog_view.features.schema),
                 now,
             })
         });

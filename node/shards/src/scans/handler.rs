@@ -75,6 +75,12 @@ impl ScanHandler {
             ShardScanRequest::Watermarks { shard } => self.watermarks(shard).await,
             ShardScanRequest::Open { view, shard } => {
                 let catalog = self.reader.catalog();
+                let lacks_features = catalog.view(view).is_some_and(|known| {
+                    known.features.iter().any(|(feature, _)| !known.is_built(feature))
+                });
+                if lacks_features || catalog.was_removed(view) {
+                    return other_definitions();
+                }
                 let now = self.reader.now();
                 let with_features =
                     |scan| FeatureScan::new(scan, &self.store, shard, view, &catalog, now);
@@ -82,6 +88,11 @@ impl ScanHandler {
             }
             ShardScanRequest::OpenCopy { view, shard } => {
                 let catalog = self.reader.catalog();
+                // A replica can have rows of a new generation before it knows where its overlays are.
+                let is_known = catalog.view(view).is_some() || catalog.was_removed(view);
+                if !is_known && !view.is_erasure_list() {
+                    return other_definitions();
+                }
                 let overlay = catalog.view(view).and_then(|view| view.overlay());
                 let views = [view].into_iter().chain(overlay).collect();
                 self.open_scan(from, shard, views, |scan| {
@@ -228,6 +239,10 @@ impl ScanHandler {
             }
         }
     }
+}
+
+fn other_definitions() -> ShardScanResponse {
+    ShardScanResponse::Failed("the node has older or newer definitions of the view".into())
 }
 
 fn unreadable(shard: ShardId) -> ShardScanResponse {

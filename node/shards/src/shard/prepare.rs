@@ -6,6 +6,7 @@
 //! this once: secondaries and restarted nodes never merge.
 
 mod events;
+pub(crate) mod stream;
 
 use crate::erasure::{find_erasure, find_unlisted_erasure};
 use datapath::write::{
@@ -18,7 +19,7 @@ use proto::{
     codec::DecodeError,
     erasure::Erasure,
     hlc::Hlc,
-    id::{RegionId, RowSetId},
+    id::{Incarnation, RegionId, RowSetId},
     injected_bug::{BugInjection, InjectedBug},
     limits::ENTRY_BYTES,
     merge::merge,
@@ -133,6 +134,8 @@ pub struct ValidationContext<'a> {
     pub value_region: RegionId,
     /// Set if events come from a topic.
     pub event_origin: Option<EventOrigin>,
+    /// The shard's incarnation, which only the log thread knows.
+    pub incarnation: Option<Incarnation>,
     /// The time by which event times are admitted. The primary's clock shows it, or has passed it
     /// when the rows are appended, unless the clock of an earlier primary was a little ahead.
     pub min_write_time: Hlc,
@@ -290,12 +293,13 @@ fn admit_row(
         if view.is_erasure_list() {
             return admit_list_entry(row, write, view, context, current_rows);
         }
-        if view.entity.is_owner_key(row.key.as_bytes()) {
+        if view.is_stream() || view.entity.is_owner_key(row.key.as_bytes()) {
             return admit_erasure_of_owner(row, view, context);
         }
     }
     match (&view.kind, &write.change) {
-        (ViewKind::Rows, _) | (ViewKind::Aggregate(_), RowChange::Restore(_)) => {
+        (ViewKind::Rows | ViewKind::Stream(_), _)
+        | (ViewKind::Aggregate(_), RowChange::Restore(_)) => {
             admit_change(row, write, view, context, current_rows)
         }
         (ViewKind::Aggregate(aggregate), RowChange::Delete | RowChange::Erase) => {
@@ -480,7 +484,7 @@ fn admit_list_entry(
     Ok(AdmittedRow { row, effect, max_write_time: None })
 }
 
-/// Tells the history of a view with `part_of` that an owner was erased. No stored row has that key.
+/// Tells the history of a stream, or of a view with `part_of`, that an owner was erased. No stored row has that key.
 fn admit_erasure_of_owner(
     row: &WriteRow,
     view: &CatalogView,

@@ -169,6 +169,7 @@ pub fn erase_stored_row(
             remaining.cells != stored.cells || view.definition.order_by == OrderBy::WriteTime
         }
         ViewKind::Aggregate(_) => remaining.cells != stored.cells && !erasure.is_inherited,
+        ViewKind::Stream(_) => false,
     };
     if is_news {
         let version = CellVersion { event_time: erasure.through, ..record.version() };

@@ -119,6 +119,10 @@ impl WritePreparer {
             part_index,
             injected_bug: self.injected_bug,
         };
+        // An append depends on the one before it, and costs little.
+        if appends_to_stream(&batch.parts[part_index], &task.catalog) {
+            return None;
+        }
         if task.is_short() {
             match task.run(DiskAccess::Forbidden) {
                 Ok(prepared) => return Some(prepared),
@@ -158,6 +162,7 @@ impl PrepareTask {
         let stored_rows = stored_rows.ok_or(PrepareError::NeedsLogThread)?;
         let min_write_time = Hlc::from_millis(self.wall_millis);
         let context = ValidationContext {
+            incarnation: None,
             catalog: &self.catalog,
             region: self.region,
             value_region: self.batch.value_region,
@@ -210,6 +215,13 @@ impl PrepareTask {
         let is_ordered = view.is_some_and(|view| view.definition.order_by == OrderBy::EventTime);
         row.event_time.is_none() && is_ordered
     }
+}
+
+pub(super) fn appends_to_stream(part: &WritePart, catalog: &Catalog) -> bool {
+    part.rows.chunk_by(|row, next| row.row_set == next.row_set).any(|rows| {
+        catalog.view(rows[0].row_set).is_some_and(|view| view.is_stream())
+            && rows.iter().any(|row| row.content.is_event())
+    })
 }
 
 /// The locations of the stored rows that a part depends on.

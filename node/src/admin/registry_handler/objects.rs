@@ -7,6 +7,7 @@ use registry::{
     definition::RequestFeature,
     reference::FeatureReference,
     search::{RegistryItem, split_query},
+    stream::{Stream, load::Load},
 };
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -16,6 +17,8 @@ use wire::v1;
 const MAX_WORDS: usize = 8;
 const DEFAULT_HITS: u32 = 50;
 const MAX_HITS: u32 = 1_000;
+/// A stream can have thousands of loads, and every writer fetches its description.
+const LISTED_LOADS: usize = 50;
 
 /// Lists all projects.
 pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
@@ -23,7 +26,11 @@ pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
         let views = registry.views.values().filter(|view| view.project == *id);
         let revisions = views.clone().map(|view| view.revisions);
         let mut definition = serde_json::json!({ "name": name });
-        let mut summary = counted(views.count(), "view version");
+        let streams = views.clone().filter(|view| view.stream.is_some()).count();
+        let mut summary = counted(views.count() - streams, "view version");
+        if streams > 0 {
+            summary += &format!(", {}", counted(streams, "stream"));
+        }
         if let Some(files) = registry.project_files.get(id) {
             definition["files"] = files.as_str().into();
             summary += &format!("; managed by the files in {files}");
@@ -42,13 +49,13 @@ pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
     registry.projects.iter().map(to_object).collect()
 }
 
-/// Lists a project's entities, sources, views and services; of every kind if `kind` is empty. Older view
+/// Lists a project's entities, sources, streams, views and services; of every kind if `kind` is empty. Older view
 /// versions come first.
 pub fn list<'a>(registry: &'a Registry, project: ProjectId, kind: &str) -> Vec<RegistryItem<'a>> {
     let entities = registry.entities.values().filter(|entity| entity.declared_name().is_some());
     (entities.map(|entity| RegistryItem::Entity(entity)))
         .chain(registry.sources.values().map(|source| RegistryItem::Source(source)))
-        .chain(registry.views.values().map(|view| RegistryItem::View(view)))
+        .chain(registry.views.values().map(|view| RegistryItem::view_or_stream(view)))
         .chain(registry.services.values().map(|service| RegistryItem::Service(service)))
         .filter(|item| item.project() == project && (kind.is_empty() || kind == item.kind()))
         .collect()
@@ -75,6 +82,15 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
         RegistryItem::Source(source) => {
             (to_json(&registry.source_definition(source)), source.revisions)
         }
+        RegistryItem::Stream(stream) => {
+            let views = || registry.views_of_stream(stream.id);
+            let readers: BTreeSet<_> = views().flat_map(|view| registry.readers(view.id)).collect();
+            described.read_by = readers.into_iter().collect();
+            described.views = views().map(|view| view.label()).collect();
+            described.loads =
+                stream.stream.iter().flat_map(|stream| list_loads(registry, stream)).collect();
+            (to_json(&registry.stream_definition(stream)), stream.revisions)
+        }
         RegistryItem::View(view) | RegistryItem::Feature(view, _) => {
             described.read_by = registry.readers(view.id);
             (to_json(&registry.view_definition(view)), view.revisions)
@@ -96,6 +112,30 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
         changed_revision: revisions.changed.0,
         ..described
     }
+}
+
+fn list_loads(registry: &Registry, stream: &Stream) -> Vec<v1::CompletedLoad> {
+    let revision = registry.revision;
+    let timeline = stream.timeline_at(revision);
+    let describe_load = |load: &Load| {
+        let request = &load.request;
+        let state = match timeline.periods().find(|(_, id)| *id == request.id) {
+            Some((period, _)) if period == request.period => "active",
+            Some(_) => "partly replaced",
+            None if load.counts_at(revision) => "replaced",
+            None => "undone",
+        };
+        v1::CompletedLoad {
+            revision: load.completed_at.0,
+            start_us: request.period.start.micros().cast_signed(),
+            end_us: request.period.end.micros().cast_signed(),
+            events: request.event_count,
+            known_after_us: request.known_after_micros,
+            state: state.to_owned(),
+        }
+    };
+    let loads = stream.loads.iter().rev().filter(|load| load.completed_at <= revision);
+    loads.take(LISTED_LOADS).map(describe_load).collect()
 }
 
 pub fn search(
@@ -161,10 +201,18 @@ fn summarize(registry: &Registry, object: RegistryItem<'_>) -> String {
             format!("keys {}", keys.into_iter().collect::<Vec<_>>().join(", "))
         }
         RegistryItem::Source(source) => format!("topic {}", source.settings.topic),
+        RegistryItem::Stream(stream) => format!(
+            "{}, {}",
+            counted(stream.events().map_or(0, |events| events.fields.len()), "field"),
+            counted(registry.views_of_stream(stream.id).count(), "view")
+        ),
         RegistryItem::View(view) => {
             let entity =
                 registry.entities[&view.entity].declared_name().map_or("no entity", Name::as_str);
-            let summary = format!("{} of {entity}", counted(view.features.len(), "feature"));
+            let mut summary = format!("{} of {entity}", counted(view.features.len(), "feature"));
+            if let Some(stream) = view.stream_id().and_then(|id| registry.stored_view(id)) {
+                summary += &format!(" from stream {}", stream.name);
+            }
             match view.features.iter().filter(|feature| feature.deprecated).count() {
                 0 => summary,
                 count => format!("{summary}, {count} deprecated"),

@@ -2,7 +2,7 @@
 
 use super::{
     RegistryHandler, breaking_changes, check_expected_revision, omitted_objects,
-    require_in_projects, responses,
+    require_in_projects, responses, streams::StreamReview,
 };
 use datapath::error::ApiError;
 use gateway::access::{Caller, Permission};
@@ -94,8 +94,11 @@ impl RegistryHandler {
         let proposal = find(registry, caller, &request.project, id)?;
         let change = &proposal.change;
         let is_open = proposal.review.is_none();
+        let of_streams = is_open.then(|| self.review_proposed_streams(change));
+        let of_streams = of_streams.and_then(Result::ok).unwrap_or_default();
         let check_approval = || {
             registry.draft_approval(id, &person(caller), &parse(change)?)?;
+            of_streams.check(&[])?;
             caller.require_in_project(Permission::Define, change.project.as_str())
         };
         let plan = RegistryPlan {
@@ -107,7 +110,10 @@ impl RegistryHandler {
         Ok(v1::Proposal {
             files: files_of(change),
             prune: change.omitted_objects == OmittedObjects::Remove,
-            plan: Some(responses::plan_response(plan, &[], registry)),
+            plan: Some(v1::PlanResponse {
+                warnings: of_streams.warnings.clone(),
+                ..responses::plan_response(plan, &[], registry)
+            }),
             obstacle: is_open
                 .then(check_approval)
                 .and_then(Result::err)
@@ -127,6 +133,7 @@ impl RegistryHandler {
         let change = &find(self.catalog().registry(), caller, &request.project, id)?.change;
         caller.require_in_project(Permission::Define, change.project.as_str())?;
         let key = idempotency_key(&request.request_id, &request)?;
+        self.review_proposed_streams(change)?.check(&files_of(change))?;
         let decision = ReviewDecision::Approve {
             definitions: parse(change)?,
             breaking_changes: breaking_changes(request.break_readers),
@@ -180,6 +187,12 @@ impl RegistryHandler {
         Ok(v1::ManageProjectResponse {
             revision: self.global.change(&caller.author(), key, command).await?.0,
         })
+    }
+
+    fn review_proposed_streams(&self, change: &ProposedChange) -> Result<StreamReview> {
+        let catalog = self.catalog();
+        let (plan, next) = catalog.registry().draft(&parse(change)?, change.omitted_objects);
+        Ok(self.review_streams(catalog.registry(), &next, &plan))
     }
 
     fn summarize_proposal(&self, id: Revision) -> Result<v1::Proposal> {

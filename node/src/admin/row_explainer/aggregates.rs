@@ -59,14 +59,26 @@ impl ExplainedKey<'_> {
             }
         }
         cells.sort_by_key(|(index, _)| *index);
-        Ok(cells.into_iter().map(|(_, cell)| cell).collect())
+        let unbuilt = self.view.definition.features.iter().skip(self.schema.feature_count());
+        let unbuilt = unbuilt.map(|feature| v1::ExplainedCell {
+            feature: feature.name.to_string(),
+            value: render_value(&CellValue::Null, feature.ty()),
+            status: v1::ValueStatus::Unavailable.as_str_name().into(),
+            ..Default::default()
+        });
+        Ok(cells.into_iter().map(|(_, cell)| cell).chain(unbuilt).collect())
     }
 
     /// A tile is what a count or a sum loses when its window moves on by a hop.
     pub fn explain_tiles(&self) -> anyhow::Result<Vec<v1::ExplainedTiles>> {
         let mut all = Vec::new();
         for (id, feature) in (0..).map(FeatureId).zip(&self.view.definition.features) {
-            let Some(Computation::Window(computation)) = &feature.computation else {
+            // Until a build has finished, the stored tiles follow the earlier definition.
+            let served = match self.view.feed() {
+                Some(feed) => feed.build.computations.get(usize::from(id.0)),
+                None => feature.computation.as_ref(),
+            };
+            let Some(Computation::Window(computation)) = served else {
                 continue;
             };
             if !matches!(computation.function, AggregateFunction::Count | AggregateFunction::Sum) {
@@ -127,6 +139,9 @@ impl ExplainedKey<'_> {
     fn describe(&self, writer: EventWriter) -> String {
         match writer {
             EventWriter::Region(region) => format!("region {}", region_name(region, self.context)),
+            EventWriter::WindowBuild { origin, .. } if self.view.feed().is_some() => {
+                format!("history of region {}", region_name(origin, self.context))
+            }
             EventWriter::WindowBuild { origin, version } => {
                 format!(
                     "history of region {} before schema {version}",

@@ -60,6 +60,7 @@ impl ExplainReport {
                 replica.deletion = row.deletion.map(|version| encode_version(version, context));
                 match &view.kind {
                     ViewKind::Rows => replica.cells = explain_cells(&row, view, context),
+                    ViewKind::Stream(_) => {}
                     ViewKind::Aggregate(aggregate) => {
                         let layers = [row, decode_response(rows.overlay, view)?];
                         let key = ExplainedKey {

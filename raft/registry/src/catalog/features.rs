@@ -29,6 +29,7 @@ pub struct FeatureTable {
     pub ids_by_name: BTreeMap<Name, FeatureId>,
     /// The ids of renamed features, by the names that they had.
     pub ids_by_former_name: BTreeMap<Name, FeatureId>,
+    is_of_stream: bool,
     features: Vec<CatalogFeature>,
 }
 
@@ -90,7 +91,8 @@ impl FeatureTable {
         let columns = fields.iter().map(|field| Column::new(FeatureType::Scalar(field.ty)));
         let schema = RowSchema::new(RowSetId::NONE, view.schema, columns.collect());
         let features = fields.iter().map(|field| CatalogFeature::new(&field.name, &[])).collect();
-        Self::new(view.name.clone(), "event field", schema, features)
+        let table = Self::new(view.name.clone(), "event field", schema, features);
+        Self { is_of_stream: view.stream.is_some(), ..table }
     }
 
     pub(super) fn for_request(features: &[RequestFeature]) -> Self {
@@ -118,6 +120,7 @@ impl FeatureTable {
         Self {
             owner,
             noun,
+            is_of_stream: false,
             schema: Arc::new(schema),
             ids_by_name,
             ids_by_former_name: BTreeMap::new(),
@@ -148,8 +151,9 @@ impl FeatureTable {
         self.find(name).ok_or_else(|| {
             let Self { owner, noun, .. } = self;
             let names = self.ids_by_name.keys().map(Name::as_str);
-            let hint = suggest_names(name, names, &format!("{noun}s of the view"));
-            let message = format!("view {owner} has no {noun} {name:?}; {hint}");
+            let object = if self.is_of_stream { "stream" } else { "view" };
+            let hint = suggest_names(name, names, &format!("{noun}s of the {object}"));
+            let message = format!("{object} {owner} has no {noun} {name:?}; {hint}");
             RequestError::for_field(ErrorReason::UnknownFeature, format!("{owner}:{name}"), message)
         })
     }

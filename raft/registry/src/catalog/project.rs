@@ -91,7 +91,13 @@ impl CatalogProject {
     /// deprecated as a whole, as a rollback leaves one. `view@version#generation` is a replacement in progress.
     pub fn view(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
         if let Some((view, generation)) = reference.split_once('#') {
-            return self.find_replacement(self.view(view)?, generation);
+            let view = self.view(view)?;
+            // The target of a load is its stream.
+            return if view.is_stream() {
+                Ok(view)
+            } else {
+                self.find_replacement(view, generation)
+            };
         }
         let (name, version) = match reference.split_once('@') {
             Some((name, version)) => (name, Some(version)),
@@ -136,6 +142,7 @@ impl CatalogProject {
 
     /// Like [`Self::view_to_change`], for a write or deletion.
     pub fn view_to_write(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
+        self.view(reference)?.check_is_not_fed_by_stream()?;
         let view = self.view_to_change(reference)?;
         view.check_not_being_replaced().map(|()| view)
     }
@@ -197,6 +204,7 @@ impl CatalogProject {
                 ));
             };
             let view = self.view(view_reference)?;
+            view.definition.check_has_features()?;
             let mut push = |feature: FeatureId, name: &str| {
                 let label = format!("{view_reference}:{name}").into();
                 columns.push(CatalogColumn::new(FeatureSource::for_view(view), feature, label));

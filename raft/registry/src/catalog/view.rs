@@ -7,10 +7,15 @@ use crate::{
     erasure_list::ErasureList,
     generation::{Generations, being_replaced_error},
     state::{Entity, Registry, View},
+    stream::{
+        build::{Build, overlay_of},
+        load::LoadTimeline,
+    },
 };
+use aggregate::AggregateSchema;
 use proto::{
-    id::{RegionId, RowSetId, SchemaVersion, ViewId},
-    reason::RequestError,
+    id::{FeatureId, RegionId, RowSetId, SchemaVersion, ViewId},
+    reason::{ErrorReason, RequestError},
     schema::RowSchema,
     time::EventTime,
 };
@@ -34,6 +39,8 @@ pub struct CatalogView {
     pub expiry_watermark: EventTime,
     /// The list of the entity's erased keys, unless this row set is that list itself.
     pub erasure_list: Option<Arc<ErasureList>>,
+    /// The periods that loads supply now. Empty unless this is a stream.
+    pub stream_loads: LoadTimeline,
     /// The stored schemas of all versions; version 1 has index 0.
     schemas: Vec<RowSchema>,
 }
@@ -46,17 +53,42 @@ pub enum ViewKind {
     Rows,
     /// Writes add events, and lookups compute the features from stored totals.
     Aggregate(Box<AggregateView>),
+    /// Writes append events with these fields, which other views count. There are no features.
+    Stream(Box<FeatureTable>),
 }
 
 /// What only an aggregate view has.
 #[derive(Debug)]
 pub struct AggregateView {
     pub definition: Aggregation,
-    /// How the totals are stored and read.
+    /// How the totals of this generation are stored and read. It lacks the features that are
+    /// [not built](CatalogView::is_built) yet.
     pub stored: ViewAggregates,
+    /// All features as they are defined now, which is what training sets compute.
+    pub defined_schema: Arc<AggregateSchema>,
+    /// Set for a view of a stream.
+    pub feed: Option<StreamFeed>,
     pub event_fields: FeatureTable,
     /// The older views with the same name and entity. Some may have been dropped since.
     pub earlier_versions: Vec<ViewId>,
+}
+
+/// How one generation of a view gets the events of its stream.
+#[derive(Debug)]
+pub struct StreamFeed {
+    pub stream: Arc<View>,
+    pub build: Build,
+    /// The loads that the generation contains. It skips the live events of their periods.
+    pub loads: LoadTimeline,
+    /// The fields with the view's join keys.
+    pub key_fields: Vec<FeatureId>,
+}
+
+impl StreamFeed {
+    /// Whether a data loss or a restore may have taken events from this generation.
+    pub fn may_lack_events(&self) -> bool {
+        self.stream.stream.as_ref().is_some_and(|stream| self.build.revision < stream.damaged_at)
+    }
 }
 
 impl CatalogView {
@@ -72,11 +104,19 @@ impl CatalogView {
         entity: &Arc<Entity>,
         row_set: RowSetId,
     ) -> Self {
-        let (kind, feature_schema) = match &definition.aggregation {
-            None => (ViewKind::Rows, definition.row_schema(row_set, definition.schema)),
-            Some(aggregation) => {
-                let aggregate = AggregateView::new(registry, definition, aggregation);
-                let schema = aggregate.stored.schema.feature_schema(row_set, definition.schema);
+        let (kind, feature_schema) = match (&definition.stream, &definition.aggregation) {
+            (Some(stream), _) => {
+                let fields = FeatureTable::for_events(definition, &stream.events.fields);
+                (
+                    ViewKind::Stream(Box::new(fields)),
+                    RowSchema::new(row_set, definition.schema, Vec::new()),
+                )
+            }
+            (None, None) => (ViewKind::Rows, definition.row_schema(row_set, definition.schema)),
+            (None, Some(aggregation)) => {
+                let aggregate =
+                    AggregateView::new(registry, definition, aggregation, entity, row_set);
+                let schema = aggregate.defined_schema.feature_schema(row_set, definition.schema);
                 (ViewKind::Aggregate(Box::new(aggregate)), schema)
             }
         };
@@ -93,6 +133,11 @@ impl CatalogView {
                 .erasure_list(entity)
                 .filter(|_| !row_set.is_erasure_list())
                 .cloned(),
+            stream_loads: definition
+                .stream
+                .as_ref()
+                .map(|stream| stream.timeline_at(registry.revision))
+                .unwrap_or_default(),
             schemas: definition.row_schemas(row_set).collect(),
         }
     }
@@ -106,6 +151,11 @@ impl CatalogView {
     ) -> bool {
         Arc::ptr_eq(&self.definition, definition)
             && self.entity == *entity
+            && self.feed().is_none_or(|feed| {
+                registry
+                    .stored_view(feed.stream.id)
+                    .is_some_and(|stream| Arc::ptr_eq(stream, &feed.stream))
+            })
             && self.erasure_list.as_ref() == registry.erasure_list(entity)
             && self.generations.as_ref() == registry.generations.get(&definition.id)
             && self.regions == registry.residency_regions(definition.residency)
@@ -128,15 +178,61 @@ impl CatalogView {
         match &self.kind {
             ViewKind::Rows => &self.features,
             ViewKind::Aggregate(aggregate) => &aggregate.event_fields,
+            ViewKind::Stream(fields) => fields,
         }
     }
 
     /// For code that only concerns aggregate views. Other code matches [`Self::kind`].
     pub fn as_aggregate(&self) -> Option<&AggregateView> {
         match &self.kind {
-            ViewKind::Rows => None,
+            ViewKind::Rows | ViewKind::Stream(_) => None,
             ViewKind::Aggregate(aggregate) => Some(aggregate),
         }
+    }
+
+    pub const fn is_stream(&self) -> bool {
+        matches!(self.kind, ViewKind::Stream(_))
+    }
+
+    /// Set for a view of a stream.
+    pub fn feed(&self) -> Option<&StreamFeed> {
+        self.as_aggregate()?.feed.as_ref()
+    }
+
+    /// Whether this generation can serve a feature. A new feature of a stream's view has to wait for a build.
+    pub fn is_built(&self, feature: FeatureId) -> bool {
+        self.as_aggregate().is_none_or(|aggregate| {
+            usize::from(feature.0) < aggregate.stored.schema.feature_count()
+        })
+    }
+
+    /// Refuses a read that has no way to report one of these features as unavailable.
+    pub fn check_is_built(
+        &self,
+        features: impl IntoIterator<Item = FeatureId>,
+    ) -> Result<(), RequestError> {
+        let Some(feature) = features.into_iter().find(|feature| !self.is_built(*feature)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "view {} is being built, so its feature {} has no values yet; try again when the build \
+             has finished",
+            self.definition.label(),
+            self.features[feature].name
+        );
+        Err(RequestError::for_field(ErrorReason::IncompatibleChange, "view", message))
+    }
+
+    /// Refuses a write or a deletion that the next build would undo.
+    pub fn check_is_not_fed_by_stream(&self) -> Result<(), RequestError> {
+        let Some(feed) = self.feed() else { return Ok(()) };
+        let stream = &feed.stream.name;
+        let message = format!(
+            "view {} is computed from stream {stream}; write or load events to {stream} instead, and \
+             use `atoll erase` to remove a person",
+            self.definition.name
+        );
+        Err(RequestError::for_field(ErrorReason::InvalidRequest, "view", message))
     }
 
     /// The second row set that a reader of a key needs, if the view has one.
@@ -163,9 +259,12 @@ impl CatalogView {
     }
 
     /// How long the changes of this row set are kept for training sets. Overlays have no history,
-    /// because events are archived with the view's other row set.
+    /// because events are archived with the view's other row set. The views of a stream have
+    /// none either, because the stream's history contains their events.
     pub fn history(&self) -> Option<Duration> {
-        self.definition.history().filter(|_| !self.is_overlay())
+        self.definition
+            .history()
+            .filter(|_| !self.is_overlay() && self.definition.stream_id().is_none())
     }
 
     /// The maximum age of the values that lookups return.
@@ -182,7 +281,9 @@ impl CatalogView {
 
     /// The generation that a job is writing, if the view is being replaced.
     pub fn replacement(&self) -> Option<RowSetId> {
-        Some(self.generations.as_ref()?.replacement?.generation)
+        let generations =
+            self.generations.as_ref().filter(|generations| generations.builds.is_empty())?;
+        Some(generations.replacement?.generation)
     }
 
     /// Refuses a write that the switch to a replacement would drop.
@@ -195,16 +296,54 @@ impl CatalogView {
 }
 
 impl AggregateView {
-    fn new(registry: &Registry, view: &View, aggregation: &Aggregation) -> Self {
+    fn new(
+        registry: &Registry,
+        view: &View,
+        aggregation: &Aggregation,
+        entity: &Entity,
+        row_set: RowSetId,
+    ) -> Self {
         let schema = view.aggregate_schema().ok().flatten().expect("the planner has checked it");
+        let defined_schema = Arc::new(schema);
+        let mut builds = registry
+            .generations
+            .get(&view.id)
+            .into_iter()
+            .flat_map(|generations| &generations.builds);
+        let build = builds
+            .find(|(generation, _)| [**generation, overlay_of(**generation)].contains(&row_set));
+        let stored = match build {
+            Some((generation, build)) => ViewAggregates {
+                schema: Arc::new(
+                    view.schema_of(&build.computations).expect("the planner has checked it"),
+                ),
+                overlay: overlay_of(*generation),
+            },
+            None => {
+                ViewAggregates { schema: Arc::clone(&defined_schema), overlay: aggregation.overlay }
+            }
+        };
+        let feed = build.and_then(|(_, build)| {
+            let stream = registry.stored_view(view.stream_id()?)?;
+            Some(StreamFeed {
+                stream: Arc::clone(stream),
+                build: build.clone(),
+                loads: stream.stream.as_ref()?.timeline_at(build.revision),
+                key_fields: aggregation.events.find_key_fields(entity)?,
+            })
+        });
         let defined = registry.views.range(..view.id).map(|(_, older)| older);
         let removed = registry.removed_views.range(..view.id).map(|(_, removed)| &removed.view);
         Self {
             definition: aggregation.clone(),
-            stored: ViewAggregates { schema: Arc::new(schema), overlay: aggregation.overlay },
+            stored,
+            defined_schema,
+            feed,
             event_fields: FeatureTable::for_events(view, &aggregation.events.fields),
             earlier_versions: defined
                 .chain(removed)
+                // Builds and training sets know only erasures, so the view of a stream inherits no deletions.
+                .filter(|_| aggregation.input.is_none())
                 .filter(|older| older.entity == view.entity && older.name == view.name)
                 .map(|older| older.id)
                 .collect(),

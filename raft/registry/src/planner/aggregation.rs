@@ -11,8 +11,14 @@ use super::{
     },
     draft::PlanDraft,
 };
-use aggregate::{AggregateSchema, FloatSums, limits::PARTIAL_BYTES};
-use proto::{limits::MAX_FUTURE, reason::ErrorReason, time::EventTime, version::OrderBy};
+use aggregate::{AggregateSchema, FloatSums};
+use proto::{
+    id::{ProjectId, SourceId},
+    name::Name,
+    reason::ErrorReason,
+    time::EventTime,
+    version::OrderBy,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -39,6 +45,7 @@ impl PlanDraft {
         };
         view.aggregation = Some(Aggregation {
             events,
+            input: self.find_input(view.project, definition),
             float_sums,
             overlay,
             retention: Duration::ZERO,
@@ -54,31 +61,17 @@ impl PlanDraft {
         self.fit_rows(view, &schema, object);
     }
 
-    fn max_future(&self) -> Duration {
-        let settings = self.registry.cluster_settings.as_ref();
-        settings.map_or(MAX_FUTURE, |settings| Duration::from_millis(settings.max_future_millis))
-    }
-
     /// Keeps the rows of a view as long as its windows need them, and refuses rows that could grow too large.
     fn fit_rows(&mut self, view: &mut View, schema: &AggregateSchema, object: &str) {
-        let max_future = self.max_future();
+        let max_future = self.registry.max_future();
         view.aggregation
             .iter_mut()
             .for_each(|aggregation| aggregation.retention = schema.retention(max_future));
-        // Reproducible sums need more space, but every view that release 0.2.0 accepted must still fit.
-        let mut plain_view = view.clone();
-        if let Some(aggregation) = &mut plain_view.aggregation {
-            aggregation.float_sums = FloatSums::Plain;
-        }
-        let plain_schema = plain_view.aggregate_schema().ok().flatten();
-        let bytes = plain_schema.as_ref().unwrap_or(schema).max_partial_bytes(max_future);
-        if bytes > PARTIAL_BYTES {
-            let message = format!(
-                "{object}: the window data that one region stores for each key could grow to \
-                 {bytes} bytes, but the limit is {PARTIAL_BYTES}; move lists or long windows to a \
-                 view of their own, or lower `n`"
-            );
-            self.refuse(ErrorReason::InvalidDefinition, object, message);
+        // The views of streams are checked at the end of the plan.
+        if view.stream_id().is_none()
+            && let Some(problem) = view.describe_oversized_rows(max_future)
+        {
+            self.refuse(ErrorReason::InvalidDefinition, object, format!("{object}: {problem}"));
         }
     }
 
@@ -102,30 +95,47 @@ impl PlanDraft {
 
     fn resolve_event_sources(&mut self, view: &mut View, object: &str) {
         let aggregation = view.aggregation.as_mut().expect("the view has events");
-        let sources = aggregation.events.sources.iter();
+        let names = &aggregation.events.sources;
+        aggregation.sources =
+            self.find_event_sources(view.project, names, &mut aggregation.topics, object);
+    }
+
+    /// Finds the sources of a view or a stream, and adds them to the `topics` that have ever fed it.
+    pub(super) fn find_event_sources(
+        &mut self,
+        project: ProjectId,
+        names: &[Name],
+        topics: &mut BTreeMap<String, SourceId>,
+        object: &str,
+    ) -> BTreeSet<SourceId> {
         let sources: Vec<_> =
-            sources.filter_map(|name| self.find_source(view.project, name, object)).collect();
-        aggregation.sources = sources.iter().map(|source| source.id).collect();
-        for source in sources {
+            names.iter().filter_map(|name| self.find_source(project, name, object)).collect();
+        for source in &sources {
             let brokers = source.settings.brokers.as_deref().unwrap_or_default();
             let topic =
                 format!("{}/{brokers}/{}", self.region_name(source.region), source.settings.topic);
-            if *aggregation.topics.entry(topic).or_insert(source.id) != source.id {
+            if *topics.entry(topic).or_insert(source.id) != source.id {
+                let (kind, successor) = if object.starts_with("stream") {
+                    ("stream", "another stream")
+                } else {
+                    ("view", "the next version of the view")
+                };
                 let message = format!(
-                    "{object}: another source feeds or used to feed this view from topic {}, so \
-                     source {} would count those records again; remove this source, or define the \
-                     next version of the view",
+                    "{object}: another source feeds or used to feed this {kind} from topic {}, so \
+                     source {} would count those records again; remove this source, or define \
+                     {successor}",
                     source.settings.topic, source.name
                 );
                 self.refuse(ErrorReason::InvalidDefinition, object, message);
             }
         }
+        sources.iter().map(|source| source.id).collect()
     }
 
     /// Checks a source that feeds an aggregate view. It may have to read its topic again, and each key must
     /// then meet the same records as before.
     pub(super) fn check_event_source(&mut self, view: &View, source: &Source) {
-        let object = format!("view {}", view.label());
+        let object = view.object_name();
         let name = &source.name;
         let fed_before: BTreeSet<_> =
             self.original_registry.views_of_source(source.id).map(|view| view.id).collect();
@@ -137,7 +147,12 @@ impl PlanDraft {
                 .aggregation
                 .as_ref()
                 .is_some_and(|aggregation| aggregation.events.since.is_some());
-        let message = if let Some(other) = fed.iter().find(|other| other.aggregation.is_none()) {
+        let message = if view.stream.is_some() && fed.len() > 1 {
+            format!(
+                "{object}: a source that feeds a stream can feed nothing else; define a second \
+                 source with the same topic as {name}"
+            )
+        } else if let Some(other) = fed.iter().find(|other| other.events().is_none()) {
             format!(
                 "{object}: source {name} also writes rows to view {}, but one source cannot feed \
                  both rows and events; define a second source with the same topic",
@@ -167,10 +182,11 @@ impl PlanDraft {
             view.aggregation
                 .iter()
                 .flat_map(|aggregation| aggregation.topics.values())
+                .chain(view.stream.iter().flat_map(|stream| stream.topics.values()))
                 .any(|id| *id == present.id)
         };
         let Some(view) =
-            self.original_registry.views.values().find(was_fed).map(|view| view.label())
+            self.original_registry.views.values().find(was_fed).map(|view| view.object_name())
         else {
             return;
         };
@@ -182,12 +198,12 @@ impl PlanDraft {
             != (&new.topic, &new.brokers, new.start)
         {
             format!(
-                "{object}: its topic, brokers and start cannot change, because view {view} counts its records by their offsets; \
+                "{object}: its topic, brokers and start cannot change, because {view} counts its records by their offsets; \
                  for a topic with other records, define another source"
             )
         } else if present.region != source.region && !has_ended {
             format!(
-                "{object}: region {} may have events of view {view} that the others lack; evacuate or decommission it \
+                "{object}: region {} may have events of {view} that the others lack; evacuate or decommission it \
                  before the source moves",
                 region.settings.name
             )
@@ -205,6 +221,17 @@ impl PlanDraft {
         definition: &ViewDefinition,
         object: &str,
     ) -> bool {
+        let stream = self.find_input(present.project, definition).map(|input| input.stream);
+        if stream != present.stream_id() {
+            let message = format!(
+                "{object}: its `stream` cannot change; define the next version of the view, and switch services to it"
+            );
+            self.refuse(ErrorReason::IncompatibleChange, object, message);
+            return false;
+        }
+        if stream.is_some() {
+            return true;
+        }
         let events = match (&present.aggregation, &definition.events) {
             (None, None) => return true,
             (Some(old), Some(new)) if !old.topics.is_empty() && old.events.keys != new.keys => {
@@ -271,11 +298,11 @@ impl PlanDraft {
             return self.require_new_version(present, object, reason);
         }
         aggregation.window_builds.insert(view.schema, RegionBuilds::new());
-        if after.retention(self.max_future()) > aggregation.retention
+        if after.retention(self.registry.max_future()) > aggregation.retention
             && view.expiry_watermark > aggregation.halted_watermark
         {
             aggregation.forgotten_before =
-                before.forgotten_by(view.expiry_watermark, self.max_future());
+                before.forgotten_by(view.expiry_watermark, self.registry.max_future());
             aggregation.halted_watermark = view.expiry_watermark;
         }
         self.fit_rows(view, &after, object);

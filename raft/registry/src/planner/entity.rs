@@ -154,6 +154,17 @@ impl PlanDraft {
             part_of: present.part_of.clone(),
             ..new_entity(present.id, present.project, definition)
         };
+        if let (None, Some(owner)) = (&present.part_of, &definition.part_of)
+            && requested.keys == present.keys
+            && requested.shard_by != present.shard_by
+        {
+            let message = format!(
+                "{object} cannot get `part_of: {owner}`, because its rows are not sharded by the \
+                 keys of {owner}; define an entity with another name and with `part_of`, and \
+                 define new views for it"
+            );
+            return self.refuse(ErrorReason::IncompatibleChange, object, message);
+        }
         if requested != **present {
             let message = format!(
                 "the keys of {object} are fixed, since they determine where its rows are stored: it has {}, and the file \

@@ -54,7 +54,7 @@ impl PlanDraft {
             self.registry.views.values().filter(|view| view.project == project).cloned().collect();
         let mut needed_views = Vec::new();
         for view in views {
-            let object = format!("view {}", view.label());
+            let object = view.object_name();
             let mut readers = self.registry.readers(view.id);
             readers.retain(|reader| self.is_defined(project, &format!("service {reader}")));
             if self.is_defined(project, &object) {
@@ -103,9 +103,9 @@ impl PlanDraft {
         for source in sources {
             let object = format!("source {}", source.name);
             let view = self.registry.views_of_source(source.id).next();
-            let view = view.map(|view| view.label());
+            let view = view.map(|view| view.object_name());
             if let Some(view) = view.filter(|_| !self.is_defined(project, &object)) {
-                self.note_needed(&object, &format!("feeds view {view}"));
+                self.note_needed(&object, &format!("feeds {view}"));
             } else if self.must_remove(project, &object) {
                 self.registry.sources.remove(&source.id);
                 self.add_change(project, DefinitionAction::Remove, object);
@@ -124,9 +124,15 @@ impl PlanDraft {
             .filter(|entity| entity.project == project && entity.declared_name().is_some())
             .cloned()
             .collect();
+        let is_named_by_field = |entity: &Entity| {
+            let events = needed_views.iter().filter_map(|view| view.events());
+            let mut fields = events.flat_map(|events| &events.fields);
+            fields.any(|field| field.erase_with.as_ref() == Some(&entity.name))
+        };
         let is_needed = |entity: &&Arc<Entity>| {
             self.is_defined(project, &format!("entity {}", entity.name))
                 || needed_views.iter().any(|view| view.entity == entity.id)
+                || is_named_by_field(entity)
         };
         let owners: Vec<_> =
             entities.iter().filter(is_needed).filter_map(|part| part.part_of.clone()).collect();
@@ -137,6 +143,8 @@ impl PlanDraft {
                 self.note_needed(&object, &format!("the entity of view {}", view.label()));
             } else if owners.contains(&entity.name) && !self.is_defined(project, &object) {
                 self.note_needed(&object, "another entity is part of it");
+            } else if is_named_by_field(&entity) && !self.is_defined(project, &object) {
+                self.note_needed(&object, "a field of a stream is erased with it");
             } else if self.must_remove(project, &object) {
                 self.registry.entities.remove(&entity.id);
                 self.add_change(project, DefinitionAction::Remove, object);

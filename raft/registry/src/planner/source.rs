@@ -228,7 +228,7 @@ impl PlanDraft {
                 if let Some(mapping) = view.mapping(source).filter(|_| !is_unchanged) {
                     self.check_view_source(view, &mapping, source);
                 }
-                if view.aggregation.is_some() {
+                if view.events().is_some() {
                     self.check_event_source(view, source);
                 }
             }
@@ -241,7 +241,7 @@ impl PlanDraft {
         definition: &ViewSourceDefinition,
         source: &Source,
     ) {
-        let object = format!("view {}", view.label());
+        let object = view.object_name();
         let regions = self.registry.residencies.get(&view.residency);
         if regions.is_some_and(|regions| !regions.contains(&source.region)) {
             let message = format!(
@@ -254,11 +254,10 @@ impl PlanDraft {
         }
         let entity = Arc::clone(&self.registry.entities[&view.entity]);
         let keys: Vec<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
-        let (section, features): (_, Vec<&str>) = match &view.aggregation {
-            Some(aggregation) => (
-                "events",
-                aggregation.events.fields.iter().map(|field| field.name.as_str()).collect(),
-            ),
+        let (section, features): (_, Vec<&str>) = match view.events() {
+            Some(events) => {
+                ("events", events.fields.iter().map(|field| field.name.as_str()).collect())
+            }
             None => ("from", view.features.iter().map(|feature| feature.name.as_str()).collect()),
         };
         let named_keys = definition.keys.keys().map(|name| (name, &keys, "join keys"));

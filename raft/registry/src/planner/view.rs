@@ -21,7 +21,6 @@ use proto::{
     name::Name,
     reason::{ErrorReason, RequestError},
     suggestion,
-    time::EventTime,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,12 +31,19 @@ impl PlanDraft {
     pub(super) fn plan_views(&mut self, file: &DefinitionFile) {
         let project = self.find_or_create_project(&file.project);
         for definition in &file.views {
-            let definition = &definition.with_types();
             let object = format!("view {}@{}", definition.name, definition.version);
             if !self.register_object(project, &object) {
                 continue;
             }
             let Some(entity) = self.resolve_entity(project, definition, &object) else {
+                continue;
+            };
+            let namesake = self.registry.view(project, definition.name.as_str(), None).cloned();
+            if let Some(stream) = namesake.filter(|view| view.stream.is_some()) {
+                self.refuse_shared_name(&stream, &object);
+                continue;
+            }
+            let Some(expanded) = self.expand_stream(project, definition, &entity, &object) else {
                 continue;
             };
             let mut names = definition
@@ -60,7 +66,8 @@ impl PlanDraft {
                 self.refuse(ErrorReason::InvalidDefinition, &object, message);
                 continue;
             }
-            let residency = match self.resolve_residency(definition, &object) {
+            let definition = &expanded.with_types();
+            let residency = match self.resolve_residency(definition.regions.as_ref(), &object) {
                 Ok(residency) => residency,
                 Err(error) => {
                     self.plan.refusals.push(error);
@@ -147,29 +154,18 @@ impl PlanDraft {
         let mut settings = self.resolve_settings(definition, &ViewOptions::default());
         settings.source = self.resolve_view_source(entity.project, definition, None, &object);
         let mut view = View {
-            id,
-            project: entity.project,
-            name: definition.name.clone(),
             version: definition.version,
-            entity: entity.id,
-            schema,
             features: definition
                 .features
                 .iter()
                 .map(|feature| new_feature(feature, schema))
                 .collect(),
-            aggregation: None,
             order_by: definition.order_by.unwrap_or_default(),
             residency,
             max_late,
             longest_max_late: max_late,
-            expiry_watermark: EventTime::default(),
-            retention_cut: std::time::Duration::ZERO,
-            earlier_settings: Vec::new(),
-            purges: Vec::new(),
-            has_replaced_backfills: false,
             settings,
-            revisions: Default::default(),
+            ..View::without_features(id, definition.name.clone(), entity)
         };
         self.add_aggregation(&mut view, definition, &object);
         // A rollback has brought back the views that still had their rows.
@@ -178,15 +174,20 @@ impl PlanDraft {
             (removed.view.project, removed.view.label()) == (view.project, view.label())
         });
         let rows_note = match self.omitted_objects {
+            _ if definition.stream.is_some() => "",
             OmittedObjects::Deprecate => "; without the rows that it had",
             _ if has_kept_rows => {
                 "; EMPTY and without a history: to get those of the removed view back, use `atoll registry rollback` instead"
             }
             OmittedObjects::Keep | OmittedObjects::Remove => "",
         };
-        let kind = match view.aggregation {
-            Some(_) => "computed from events".to_owned(),
-            None => format!("ttl {}", view.settings.ttl),
+        let kind = match (&definition.stream, &view.aggregation) {
+            (Some(stream), _) => {
+                let warning = self.warn_of_missing_owner(entity).unwrap_or_default();
+                format!("computed from stream {stream}{warning}")
+            }
+            (None, Some(_)) => "computed from events".to_owned(),
+            (None, None) => format!("ttl {}", view.settings.ttl),
         };
         let summary = format!(
             "{} features of {}, {kind}{rows_note}",
@@ -240,14 +241,18 @@ impl PlanDraft {
         view.max_late = max_late;
         self.alter_events(&mut view, definition, object);
         self.alter_features(&mut view, definition, object);
-        self.plan_window_build(present, &mut view, object);
+        if definition.stream.is_some() {
+            self.plan_corrections(present, &mut view, definition, object);
+        } else {
+            self.plan_window_build(present, &mut view, object);
+        }
         if view != **present {
             self.registry.views.insert(view.id, Arc::new(view));
         }
     }
 
     /// A shorter TTL or history takes values from lookups or training sets, so it needs the same confirmation as a removal.
-    fn mark_as_breaking(&mut self, before: &View, object: &str, field: &str) {
+    pub(super) fn mark_as_breaking(&mut self, before: &View, object: &str, field: &str) {
         if !self.registry.has_erasure_lists() {
             return;
         }
@@ -328,7 +333,9 @@ impl PlanDraft {
                 .view(view.project, view.name.as_str(), None)
                 .map_or(view.version, |v| v.version);
             let next = newest.saturating_add(1);
-            let fill = if view.aggregation.is_some() {
+            let fill = if view.stream_id().is_some() {
+                "wait for its build"
+            } else if view.aggregation.is_some() {
                 "give it `events.since`, load its past events"
             } else {
                 "write its rows"
@@ -376,7 +383,7 @@ impl PlanDraft {
         }
     }
 
-    fn alter_settings(
+    pub(super) fn alter_settings(
         &mut self,
         project: ProjectId,
         object: &str,
@@ -412,12 +419,12 @@ impl PlanDraft {
 
     /// Returns the residency for the regions that a definition names. A new set of regions gets an
     /// id.
-    fn resolve_residency(
+    pub(super) fn resolve_residency(
         &mut self,
-        definition: &ViewDefinition,
+        regions: Option<&ViewResidency>,
         object: &str,
     ) -> Result<Option<ResidencyId>, RequestError> {
-        let names = match &definition.regions {
+        let names = match regions {
             None => return Ok(None),
             Some(ViewResidency::All) => return Ok(Some(ALL_REGIONS)),
             Some(ViewResidency::Only(names)) => names,

@@ -64,7 +64,8 @@ impl EventFeed {
             match self.operation {
                 Some(EventOperation::Fill) => apply(format!("{DEFINITIONS}{NEW_FEATURES}")).await?,
                 Some(EventOperation::DataLoss) => {
-                    accept_loss(DataLoss::from_seed(seed).region, &workload).await?;
+                    accept_loss(DataLoss::from_seed(seed).region, || workload.is_load_over())
+                        .await?;
                 }
                 Some(EventOperation::Move) => self.move_source().await?,
                 Some(EventOperation::Delete | EventOperation::Skew) | None => {}
@@ -159,7 +160,7 @@ async fn change_region(operation: &str, goal: &str) -> Result<()> {
 }
 
 /// Recovers whatever looks lost, also shards whose nodes are only down, until the faults have ended.
-async fn accept_loss(region: usize, workload: &ConflictWorkload) -> Result<()> {
+pub async fn accept_loss(region: usize, have_faults_ended: impl Fn() -> bool) -> Result<()> {
     let mut admin = connect(hosts_in_region(region).next().expect("a region has hosts"))?;
     let request = v1::RecoverRequest {
         region: REGIONS[region].into(),
@@ -167,7 +168,7 @@ async fn accept_loss(region: usize, workload: &ConflictWorkload) -> Result<()> {
         ..Default::default()
     };
     loop {
-        let is_last = workload.is_load_over();
+        let is_last = have_faults_ended();
         let response = timeout(CALL_TIMEOUT, admin.recover(request.clone())).await;
         if is_last && matches!(response, Ok(Ok(plan)) if plan.get_ref().shards.is_empty()) {
             return Ok(());

@@ -17,6 +17,8 @@ fn view_schema() -> ViewSchema {
         created_revision: 1,
         view: ClientView {
             events: None,
+            stream: None,
+            is_stream: false,
             name: "activity".to_owned(),
             version: 1,
             entity: Some("customer".to_owned()),

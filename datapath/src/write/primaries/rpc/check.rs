@@ -9,6 +9,7 @@ use crate::write::{
 };
 use proto::{
     erasure::KeyDigest,
+    event_stream::StreamRowKey,
     id::ShardId,
     key::EntityKey,
     reason::{ErrorReason, RequestError},
@@ -30,7 +31,7 @@ pub fn check_part(message: &PartWriteMessage, catalog: &Catalog) -> Result<(), R
             && view.definition.residency == message.part.residency
             && row.key.hash() == row.hash
             && shard_of(view, &row.key, &record.sharding) == Some(message.part.shard);
-        if !is_consistent || !matches_schema(row, schema) {
+        if !is_consistent || !matches_schema(row, view, schema) {
             return Err(mismatch_error(row, view));
         }
     }
@@ -40,6 +41,11 @@ pub fn check_part(message: &PartWriteMessage, catalog: &Catalog) -> Result<(), R
 /// The shard of an entity key; `None` if the key does not match the view's entity.
 pub fn shard_of(view: &CatalogView, key: &EntityKey, sharding: &Sharding) -> Option<ShardId> {
     let entity = &view.entity;
+    if view.is_stream() {
+        return Some(
+            StreamRowKey::decode(key.as_bytes()).ok()?.partition.shard(view.row_set, sharding),
+        );
+    }
     if view.is_erasure_list() {
         let digest = KeyDigest::from_bytes(key.as_bytes())?;
         return Some(sharding.shard_of_hash(digest.shard_hash(), entity.distribution));
@@ -52,11 +58,11 @@ pub fn shard_of(view: &CatalogView, key: &EntityKey, sharding: &Sharding) -> Opt
     Some(sharding.shard_of(view.definition.project, &shard_key, entity.distribution))
 }
 
-fn matches_schema(row: &WriteRow, schema: &RowSchema) -> bool {
+fn matches_schema(row: &WriteRow, view: &CatalogView, schema: &RowSchema) -> bool {
     let write = match &row.content {
         WriteContent::Row(write) => write,
         // The primary checks the fields.
-        WriteContent::Event(_) => return schema.has_aggregates(),
+        WriteContent::Event(_) => return schema.has_aggregates() || view.is_stream(),
     };
     let cells = match &write.change {
         RowChange::Set(cells) | RowChange::Replace(cells) => cells,

@@ -209,7 +209,7 @@ fn count_columns_before_features(table: &TableDefinition) -> usize {
 }
 
 /// A region that the backup does not know becomes null.
-fn map_regions(earlier: &EarlierHistory, ids: &ArrayRef) -> ArrayRef {
+pub(super) fn map_regions(earlier: &EarlierHistory, ids: &ArrayRef) -> ArrayRef {
     let find_successor = |id: Option<i32>| {
         Some(i32::from(earlier.regions.get(&RegionId(id?.try_into().ok()?))?.successor.0))
     };

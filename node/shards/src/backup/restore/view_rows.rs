@@ -4,9 +4,17 @@
 //! would seem to have deleted them.
 
 use super::{RestoreWriter, row_routing::route_row};
-use datapath::{error::ApiError, write::writer::BatchKind};
+use datapath::{
+    error::ApiError,
+    write::{
+        stream::route_stream_row,
+        writer::{BatchKind, EventBatch, EventOrigin, EventWrite, WriteContent},
+    },
+};
 use proto::{
+    cell_list::CellList,
     codec::DecodeError,
+    event_stream::{StreamPartition, StreamRowKey, StreamRowKind},
     id::{FeatureId, Position, RowSetId, SchemaVersion},
     key::EntityKey,
     reason::ErrorReason,
@@ -36,6 +44,9 @@ impl BackedUpView {
         mut records: &[u8],
         target: &CatalogView,
     ) -> Result<Vec<(EntityKey, Row)>, ApiError> {
+        if self.view.stream.is_some() {
+            return Err(refuse(target, "in the backup, it is a stream of events"));
+        }
         if self.view.aggregation.is_some() {
             return Err(refuse(target, "in the backup, its features are computed from events"));
         }
@@ -127,6 +138,26 @@ impl RestoreWriter {
             return Err(ended_replacement_error(&view.definition.label()).into());
         }
         self.write_cells(view, rows, BatchKind::Request).await
+    }
+
+    /// Makes sure that all further chunks of a stream in this region have at least the revision that
+    /// this node knows. Fails while a shard is getting lost rows back, and after a data loss.
+    pub async fn write_barriers(
+        &self,
+        stream: &CatalogView,
+        incarnations: u64,
+    ) -> Result<(), ApiError> {
+        let sharding = *self.global.catalog().sharding()?;
+        let barriers = StreamPartition::all().map(|partition| {
+            let key = StreamRowKey { partition, kind: StreamRowKind::Barrier };
+            let content =
+                WriteContent::Event(EventWrite { fields: CellList::default(), offset: None });
+            route_stream_row(stream, &key, content, &sharding)
+        });
+        let origin =
+            EventOrigin::WindowBuild { origin: self.region.id(), version: SchemaVersion(1) };
+        let kind = BatchKind::Events(EventBatch { origin, incarnations });
+        self.write_project(stream.definition.project, barriers.collect(), kind).await
     }
 
     /// Like [`Self::write_to_replacement`], for any view. Primaries refuse a batch of events after a data loss.

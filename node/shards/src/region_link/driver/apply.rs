@@ -192,7 +192,8 @@ impl RegionLinks {
         rows.retain(|record| {
             let view = || shards.catalog().view(record.row_set());
             !(is_erasure(record)
-                && view().is_some_and(|view| view.entity.is_owner_key(record.key())))
+                && view()
+                    .is_some_and(|view| view.is_stream() || view.entity.is_owner_key(record.key())))
         });
         // No row may follow an erasure in the log without having been checked against it.
         let last_rows = self.merge_records(shards, source, rows)?;
@@ -220,7 +221,11 @@ impl RegionLinks {
             };
             let hash = record.index_hash();
             let key = HashedRowKey { view: record.row_set(), hash };
-            if merged_rows.must_append_first(key, &record) {
+            // The history takes chunks of events from the log, so a deletion must not replace one.
+            let hides_chunk = view.is_stream()
+                && record.kind().is_tombstone()
+                && merged_rows.newest(key).is_some();
+            if hides_chunk || merged_rows.must_append_first(key, &record) {
                 self.append_all(shards, source, mem::take(&mut merged_rows))?;
             }
             let overlay = PendingRowOverlay {
@@ -236,7 +241,9 @@ impl RegionLinks {
                 always_write: source.always_write,
             };
             let MergeOutcome { row, conflict } = merge_row(&record, view, hash, &overlay, options)?;
-            if let Some(conflict) = conflict.filter(|_| !view.is_erasure_list()) {
+            if let Some(conflict) =
+                conflict.filter(|_| !view.is_erasure_list() && !view.is_stream())
+            {
                 self.record_conflict(shards, view, &conflict);
             }
             let Some(row) = row else {

@@ -6,7 +6,7 @@ use crate::shard::{
     event::PartWriteRequest,
     pieces::{PartPieces, fingerprint},
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare, would_redate_row_before},
-    write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
+    write_preparer::{PreparedWrite, PrimaryRows, appends_to_stream, locate_rows},
 };
 use datapath::write::writer::{
     BatchKind, EventBatch, EventOrigin, ReaderToken, WritePart, WriteRow,
@@ -131,7 +131,10 @@ impl ShardDriver {
         let other_disks_check = configuration
             .map_or(Ok(()), |configuration| self.disk_space.check(self.host.node, configuration));
         let has_new_key = || self.writer.store().has_new_key(part.shard, rows());
-        let quota_check = self.storage_quotas.check(write.batch.project, part, has_new_key);
+        let quota_check = self
+            .storage_quotas
+            .check(write.batch.project, part, has_new_key)
+            .or_else(|error| if self.is_work_of_stream(write) { Ok(()) } else { Err(error) });
         if let Err(error) =
             own_disk_check.map_err(RequestError::from).and(other_disks_check).and(quota_check)
         {
@@ -145,7 +148,10 @@ impl ShardDriver {
             return Err(Refusal { error, retry_after: None });
         }
         let is_known = |row: &WriteRow| self.catalog.schema(row.row_set, row.schema).is_some();
-        if part.rows.iter().all(is_known) {
+        // A barrier, and a Kafka reader after a recovery, rely on the definitions that they know.
+        let is_behind_sender = self.catalog.revision() < write.batch.revision
+            && appends_to_stream(part, &self.catalog);
+        if part.rows.iter().all(is_known) && !is_behind_sender {
             return Ok(());
         }
         Err(Refusal {
@@ -154,6 +160,18 @@ impl ShardDriver {
                 "the definitions of these rows have not reached this node yet; try again",
             ),
             retry_after: Some(RETRY_AFTER),
+        })
+    }
+
+    /// Whether a follower or a build sends the part. A quota must stop only new events, because a
+    /// stream frees its space by counting, archiving and deleting the events that it has.
+    fn is_work_of_stream(&self, write: &PartWriteRequest) -> bool {
+        let is_build =
+            matches!(write.batch.kind.event_origin(), Some(EventOrigin::WindowBuild { .. }));
+        write.part().rows.iter().all(|row| {
+            self.catalog.view(row.row_set).is_some_and(|view| {
+                view.feed().is_some() || view.is_stream() && (is_build || !row.content.is_event())
+            })
         })
     }
 
@@ -388,6 +406,8 @@ impl ShardDriver {
             region: self.host.region,
             value_region: write.batch.value_region,
             event_origin: write.batch.kind.event_origin(),
+            // The replica refuses a write with another fence than its own.
+            incarnation: Some(write.fence.incarnation),
             injected_bug: self.injected_bug,
             min_write_time,
             default_event_time: min_write_time.max(after_log).event_time(),

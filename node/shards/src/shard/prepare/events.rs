@@ -4,7 +4,7 @@ mod injected_bugs;
 
 use super::{
     AdmittedRow, CurrentRows, IndexedRowKey, KnownRowState, PreparedPart, SERVED,
-    ValidationContext, current_row, damaged, encode_row, find_view, new_version, too_large,
+    ValidationContext, current_row, damaged, encode_row, find_view, new_version, stream, too_large,
     without_erased, wrong_kind,
 };
 use aggregate::{
@@ -22,6 +22,7 @@ use proto::{
     record::{RecordKind, RecordView},
     request::{RowRejection, RowSummary},
     row::{EventWriter, PartialAggregate, Row},
+    time::EventTime,
     version::CellVersion,
 };
 use registry::catalog::{AggregateView, CatalogView};
@@ -35,13 +36,13 @@ const MAX_EVENTS_PER_KEY: usize = 1_024;
 const MAX_EVENT_BYTES_PER_KEY: usize = 64 << 10;
 
 /// What adjacent events of one key do.
-struct KeyChange {
-    row: PreparedRow,
+pub(super) struct KeyChange {
+    pub row: PreparedRow,
     outcome: RowSummary,
 }
 
 impl KeyChange {
-    fn without_records(outcome: RowSummary) -> Self {
+    pub fn without_records(outcome: RowSummary) -> Self {
         Self {
             row: PreparedRow { records: SmallVec::new(), order: WriteOrder::WriteTime },
             outcome,
@@ -77,8 +78,10 @@ pub(super) fn prepare_key(
     prepared.outcome.add(change.outcome);
     prepared.rows.extend(Some(change.row).filter(|row| !row.records.is_empty()));
     // Further events of the key must be added to the row that this entry writes.
+    // Likewise, any further append to a stream must see its new head.
+    let is_append = context.catalog.view(rows[0].row_set).is_some_and(|view| view.is_stream());
     match rest.first() {
-        Some(next) if next.is_event_of_same_key(&rows[0]) => ControlFlow::Break(()),
+        Some(next) if is_append || next.is_event_of_same_key(&rows[0]) => ControlFlow::Break(()),
         Some(_) | None => ControlFlow::Continue(()),
     }
 }
@@ -94,7 +97,7 @@ fn reserve(change: &KeyChange, capacity: &mut EntryCapacity) -> bool {
     fits
 }
 
-fn reject(row: &WriteRow, error: RequestError) -> RowRejection {
+pub(super) fn reject(row: &WriteRow, error: RequestError) -> RowRejection {
     RowRejection { write: row.write, row: row.row, error }
 }
 
@@ -110,6 +113,9 @@ fn change_key(
 ) -> Result<KeyChange, RequestError> {
     let first = &rows[0];
     let view = find_view(rows[0].row_set, context.catalog)?;
+    if view.is_stream() {
+        return stream::append(rows, view, context, current_rows);
+    }
     let aggregate = view.as_aggregate().ok_or_else(|| wrong_kind(view, "rows, and no events"))?;
     let mut events = Vec::with_capacity(rows.len());
     let mut rejected = Vec::new();
@@ -153,7 +159,11 @@ fn change_key(
         version: new_version(first, WriteOrder::WriteTime, context),
         // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
         now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
-        expiry_watermark: view.expiry_watermark,
+        // The view of a stream has no deletions to forget, and its windows may reach below its watermark.
+        expiry_watermark: aggregate
+            .feed
+            .as_ref()
+            .map_or(view.expiry_watermark, |_| EventTime::default()),
         small_partial_bytes: SMALL_PARTIAL_BYTES,
     };
     // New totals must record that they began after the erasure, as they would after a tombstone.
@@ -230,17 +240,37 @@ fn find_earlier_deletion(
     })
 }
 
+pub(super) fn check_time(
+    row: &WriteRow,
+    view: &CatalogView,
+    context: &ValidationContext<'_>,
+) -> Result<EventTime, RequestError> {
+    let time = row.event_time.ok_or_else(|| {
+        let message = "an event needs an event_time, which decides the windows that it counts in";
+        RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
+    })?;
+    check_event_time(time, view, context.catalog, context.min_write_time)?;
+    Ok(time)
+}
+
 fn check_event<'a>(
     row: &'a WriteRow,
     view: &CatalogView,
     aggregate: &AggregateView,
     context: &ValidationContext<'_>,
 ) -> Result<Event<'a>, RequestError> {
-    let time = row.event_time.ok_or_else(|| {
-        let message = "an event needs an event_time, which decides the windows that it counts in";
-        RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
-    })?;
-    check_event_time(time, view, context.catalog, context.min_write_time)?;
+    let event = row.content.as_event().expect("only events are prepared key by key");
+    let offset = context.event_origin.zip(event.offset).map(|(origin, place)| TopicOffset {
+        topic: origin.sequence_id(),
+        partition: place.partition,
+        offset: place.offset,
+    });
+    if aggregate.feed.is_some()
+        && let Some(time) = row.event_time
+    {
+        return Ok(Event::from_stream(&aggregate.stored.schema, time, &event.fields, offset));
+    }
+    let time = check_time(row, view, context)?;
     let is_load = matches!(context.event_origin, Some(EventOrigin::Load { .. }));
     let since = aggregate.definition.events.since;
     if is_load != since.is_some_and(|since| time < since.event_time())
@@ -255,12 +285,6 @@ fn check_event<'a>(
         };
         return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
     }
-    let event = row.content.as_event().expect("only events are prepared key by key");
-    let offset = context.event_origin.zip(event.offset).map(|(origin, place)| TopicOffset {
-        topic: origin.sequence_id(),
-        partition: place.partition,
-        offset: place.offset,
-    });
     Event::new(&aggregate.stored.schema, time, &event.fields, offset)
         .map_err(|error| view.definition.describe_event_error(error))
 }

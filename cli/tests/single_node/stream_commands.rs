@@ -1,0 +1,127 @@
+//! The commands and the console pages for an event stream and its views.
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value as Json, json};
+use test_harness::{process::CommandOutput, single_node::SingleNode};
+
+const DEFINITIONS: &str = "
+project: lab
+entities: [{ name: user, keys: [{ name: id, type: int64 }] }]
+streams:
+  - name: orders
+    fields:
+      - { name: id, type: int64 }
+      - { name: value, type: float64 }
+      - { name: device, type: string, erase_with: user }
+views:
+  - name: spending
+    entity: user
+    stream: orders
+    features:
+      - { name: total, aggregate: count, window: 30d }
+";
+const LOAD: &str = "load --stream orders --event-time ts --known-after 5s --batch-rows 1 --file";
+
+/// Runs a command in the node's folder, for the project `lab`.
+fn run(node: &SingleNode, line: &str) -> CommandOutput {
+    let arguments: Vec<&str> = line.split(' ').chain(["--project", "lab"]).collect();
+    let mut command = node.command(&arguments);
+    command.args(["--gateway", &node.grpc_address().to_string()]).current_dir(node.file(""));
+    CommandOutput::from(command.output().unwrap())
+}
+
+fn days_ago(days: i64) -> String {
+    (Timestamp::now() - SignedDuration::from_hours(24 * days)).to_string()
+}
+
+fn read_total(node: &SingleNode) -> Json {
+    node.row("spending", 1)["total"][0].clone()
+}
+
+#[track_caller]
+fn check_contains(text: &str, words: &[&str]) {
+    assert!(words.iter().all(|word| text.contains(word)), "not all of {words:?} in:\n{text}");
+}
+
+#[test]
+fn load_replaces_its_period_or_changes_nothing_and_can_be_undone() {
+    let node = SingleNode::start();
+    node.apply(DEFINITIONS);
+    node.write_file("live.jsonl", &json!({ "id": 1, "event_time": days_ago(0) }).to_string());
+    run(&node, "write --stream orders --file live.jsonl").expect_success();
+    assert_eq!(read_total(&node), 1);
+
+    let time = days_ago(3);
+    let full = json!({ "id": 1, "value": 2.5, "device": "phone", "ts": time });
+    let sparse = json!({ "id": 1, "ts": time });
+    node.write_file("three.jsonl", &format!("{full}\n{sparse}\n{sparse}\n"));
+    let loaded = run(&node, &format!("{LOAD} three.jsonl")).expect_success();
+    check_contains(&loaded, &["loaded 3 events"]);
+    assert_eq!(read_total(&node), 4);
+
+    node.write_file("one.jsonl", &full.to_string());
+    node.write_file("sparse.jsonl", &sparse.to_string());
+    node.write_file("infinite.csv", &format!("id,value,device,ts\n1,1,a,{time}\n1,inf,a,{time}\n"));
+    let load_period = |from: i64, to: i64| {
+        format!("{LOAD} one.jsonl --period {}/{}", days_ago(from), days_ago(to))
+    };
+    for (line, status, problem) in [
+        (format!("{LOAD} sparse.jsonl"), 1, "no column for value, device"),
+        (format!("{LOAD} infinite.csv"), 1, "row 2 is not a valid event"),
+        (load_period(2, 1), 1, "outside the period"),
+        (load_period(4, -1), 1, "ends in the future"),
+        (load_period(4, 2), 1, "smaller"),
+        (format!("{LOAD} one.jsonl --backfill"), 2, "without --backfill"),
+        ("load --stream orders --file one.jsonl --replace".into(), 2, "leave out --replace"),
+        ("load --view orders --file one.jsonl".into(), 2, "--stream orders"),
+        ("load --view spending --file one.jsonl".into(), 1, "--stream orders"),
+        ("export --view orders --to exported".into(), 1, "is a stream"),
+    ] {
+        run(&node, &line).expect_failure(status, &[problem]);
+    }
+    assert_eq!(read_total(&node), 4);
+
+    let reloaded = run(&node, &(load_period(4, 2) + " --allow-smaller --no-wait"));
+    check_contains(&reloaded.expect_success(), &["replaces 3 earlier events"]);
+    let builds = run(&node, "view builds orders --wait").expect_success();
+    check_contains(&builds, &["lab/spending@1", "ready"]);
+    assert_eq!(read_total(&node), 2);
+
+    check_contains(&run(&node, "view undo orders").expect_success(), &["last load"]);
+    assert_eq!(read_total(&node), 4);
+    let shown = run(&node, "registry show orders").expect_success();
+    check_contains(&shown, &["# stream lab/orders", "spending@1", ", undone", ", active"]);
+    check_contains(&node.get("/console/projects/lab/streams/orders").unwrap(), &["undone"]);
+}
+
+#[test]
+fn plans_exports_and_the_console_show_streams_and_builds() {
+    let node = SingleNode::start();
+    node.write_file("first.yaml", DEFINITIONS);
+    let plan = run(&node, "plan first.yaml").expect_success();
+    check_contains(&plan, &["an erased user keep event_time, value\n"]);
+    assert!(!plan.contains("will be built"), "{plan}");
+    node.apply(DEFINITIONS);
+
+    node.write_file("exported.yaml", &run(&node, "registry export").expect_success());
+    check_contains(&run(&node, "plan exported.yaml --prune").expect_success(), &["no changes"]);
+    check_contains(&run(&node, "registry search device").expect_success(), &["3 fields, 1 view"]);
+    for (page, words) in [
+        ("catalog", ["/projects/lab/streams/orders", "from stream orders"]),
+        ("projects/lab/streams/orders", ["erased with user", "/views/spending@1"]),
+        ("projects/lab/views/spending@1", ["complete from", "/streams/orders"]),
+        ("edit?project=lab&kind=stream&name=orders", ["streams:", "erase_with: user"]),
+        ("edit?project=lab&kind=view&name=spending", ["views:", "stream: orders"]),
+    ] {
+        check_contains(&node.get(&format!("/console/{page}")).unwrap(), &words);
+    }
+
+    let added = "      - { name: spent, aggregate: sum, of: value, window: 1d }\n";
+    node.write_file("added.yaml", &format!("{DEFINITIONS}{added}"));
+    let plan = run(&node, "plan added.yaml").expect_success();
+    check_contains(&plan, &["view spending@1 will be built", "spent as UNAVAILABLE"]);
+
+    node.apply(&DEFINITIONS.replace("30d", "7d"));
+    check_contains(&run(&node, "view undo spending").expect_success(), &["last correction"]);
+    check_contains(&run(&node, "plan first.yaml").expect_success(), &["no changes"]);
+}

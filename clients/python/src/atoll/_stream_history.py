@@ -1,0 +1,172 @@
+"""The tables of a stream: which of their files a query needs, and which events they lack.
+
+Each file contains one class of rows: erasure notices, or the originals or copies of one region's live events
+or of one load. So the statistics in a table's log tell which files need no download.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from . import _messages as messages
+from ._features import format_micros
+from ._history import Gap, merge_gaps
+from ._plan import reach_micros
+from ._stream_timeline import LIVE, Period, Timeline, find_creation_time, list_timelines
+from ._training_sql import NEVER, ViewRead
+
+if TYPE_CHECKING:
+    from ._history_access import HistoryTable
+
+# The times in a table's log are cut to milliseconds.
+PRECISION_MICROS = 1_000
+
+
+@dataclass(frozen=True)
+class StreamFile:
+    """The statistics of one file. A file of notices names no regions."""
+
+    name: str
+    row_count: int
+    event_times: Period
+    known_times: Period
+    origin: int | None
+    archived_by: int | None
+    load: int
+    has_copies: bool
+    has_notices: bool
+
+
+@dataclass(frozen=True)
+class StreamScan:
+    """What a query reads of a stream.
+
+    Attributes:
+        event_files, notice_files: The names of the files.
+        copied: The known times in which copies are read, so that events may repeat.
+        first_live_event: The time of the oldest event in the history that was not loaded.
+    """
+
+    timelines: list[Timeline]
+    event_files: frozenset[str]
+    notice_files: frozenset[str]
+    copied: Period | None
+    first_live_event: int
+
+
+def list_stream_files(
+    tables: list[HistoryTable], view: messages.TrainingView, archiving_origins: Collection[int]
+) -> list[StreamFile]:
+    """Returns all files except the copies of events that the tables of `archiving_origins` must have."""
+    restored_at = view.restore.at_us
+    return [
+        file
+        for table in tables
+        for file in _read_files(table)
+        if not file.has_copies
+        or file.origin == file.archived_by
+        or file.origin not in archiving_origins
+        or file.known_times[0] <= restored_at
+    ]
+
+
+def _read_files(table: HistoryTable) -> Iterator[StreamFile]:
+    import pyarrow as pa
+
+    if not table.delta.file_uris():
+        return
+    actions = pa.table(table.delta.get_add_actions(flatten=True))
+    names = ["num_records", "min._origin", "min._archived_by", "min._load", "max._is_copy"]
+    names += [f"{end}.{time}" for end in ("min", "max") for time in ("event_time", "_known_time")]
+    numbers = pa.table({name: actions[name].cast(pa.int64()) for name in names})
+    for name, row in zip(actions["path"].to_pylist(), numbers.to_pylist()):
+        yield StreamFile(
+            name=name,
+            row_count=row["num_records"],
+            event_times=(row["min.event_time"], row["max.event_time"] + PRECISION_MICROS),
+            known_times=(row["min._known_time"], row["max._known_time"] + PRECISION_MICROS),
+            origin=row["min._origin"],
+            archived_by=row["min._archived_by"],
+            load=LIVE if row["min._load"] is None else row["min._load"],
+            has_copies=bool(row["max._is_copy"]),
+            has_notices=row["min._origin"] is None,
+        )
+
+
+def plan_scan(read: ViewRead, files: list[StreamFile], earliest: int, latest: int) -> StreamScan:
+    """Chooses the files for the examples between two times."""
+    timelines = list_timelines(read, earliest, latest)
+    periods: dict[int, set[Period]] = {}
+    for timeline in timelines:
+        for start, end, load in timeline.supplies:
+            periods.setdefault(load, set()).add((start, end))
+
+    def is_supplied(file: StreamFile) -> bool:
+        first, last = file.event_times
+        return any(first < end and start < last for start, end in periods.get(file.load, ()))
+
+    with_events = [file for file in files if not file.has_notices]
+    needed = list(filter(is_supplied, with_events))
+    copied = [time for file in needed if file.has_copies for time in file.known_times]
+    live = [file for file in with_events if file.load == LIVE]
+    return StreamScan(
+        timelines=timelines,
+        event_files=frozenset(file.name for file in needed),
+        notice_files=frozenset(file.name for file in files if file.has_notices),
+        copied=(min(copied), max(copied)) if copied else None,
+        first_live_event=min((file.event_times[0] for file in live), default=NEVER),
+    )
+
+
+def find_stream_gaps(
+    read: ViewRead, files: list[StreamFile], recorded: list[Gap], earliest: int, latest: int
+) -> list[Gap]:
+    """Returns the periods in which examples may lack events. `recorded` are the gaps of the stream itself."""
+    stream = read.view.stream
+    loads = {load.id: load for load in stream.loads}
+    row_counts: Counter[int] = Counter()
+    for file in files:
+        row_counts[file.load] += file.row_count
+    expired = [gap for gap in recorded if gap.folded_through]
+    expired_through = max((gap.end for gap in expired), default=0)
+    created_at = find_creation_time(stream)
+    lost = [replace(gap, start=max(gap.start, created_at)) for gap in recorded if not gap.folded_through]
+
+    def list_missing(supplier: int) -> list[Gap]:
+        if supplier == LIVE:
+            return expired + lost
+        load = loads[supplier]
+        if row_counts[supplier] >= load.event_count:
+            return []
+        if expired_through >= (load.start_us if row_counts[supplier] else load.end_us - 1):
+            return expired
+        reason = (
+            f"events of the load from {format_micros(load.start_us)} to {format_micros(load.end_us)} are not"
+            f" in the table of stream {stream.name}"
+        )
+        return [Gap(load.start_us, load.end_us, reason)]
+
+    reach = reach_micros(read.columns.values()) + read.view.events.max_future_us
+    gaps = _list_forgotten_builds(read)
+    for timeline in list_timelines(read, earliest, latest):
+        for supply in timeline.supplies:
+            for gap in list_missing(supply.load):
+                missing = (max(gap.start, supply.start), min(gap.end + 1, supply.end))
+                if missing[0] < missing[1]:
+                    examples = timeline.find_examples(missing, reach)
+                    gaps += [Gap(start, end - 1, gap.reason) for start, end in examples]
+    # A rebuild only warns of retention, so such a gap must not swallow another one.
+    of_retention = merge_gaps([gap for gap in gaps if gap.is_from_retention])
+    return of_retention + merge_gaps([gap for gap in gaps if not gap.is_from_retention])
+
+
+def _list_forgotten_builds(read: ViewRead) -> list[Gap]:
+    stream = read.view.stream
+    if read.visibility.known != "served" or not stream.loads:
+        return []
+    known_since = max(stream.builds[0].at_us, read.view.restore.at_us)
+    reason = "it is no longer known which loads were served at that time"
+    return [Gap(0, known_since - 1, reason)] if known_since else []

@@ -1,0 +1,135 @@
+"""Says which events of a stream count for which examples. This module has no IO.
+
+For each event time, the newest load that covers it supplies all events, and live events count only where no
+load does. Times are microseconds since 1970, and periods include their start but not their end.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from . import _messages as messages
+from ._plan import list_fields, list_window_steps, reach_micros
+from ._training_sql import NEVER, ViewRead
+
+# Stands for the live events where the id of a load is expected.
+LIVE = -1
+
+# A hole that is shorter than this share of a window does not make the window incomplete.
+TOLERATED_HOLE_SHARE = 0.001
+
+Period = tuple[int, int]
+
+
+class Supply(NamedTuple):
+    """A period of event times, and the load whose events count in it."""
+
+    start: int
+    end: int
+    load: int
+
+
+class Timeline(NamedTuple):
+    """The supplies that the examples of a period see. They are those of one revision of the registry."""
+
+    examples: Period
+    revision: int
+    supplies: list[Supply]
+
+    def find_examples(self, events: Period, reach: int) -> list[Period]:
+        """Returns the period of the examples whose windows can contain these events, unless it is empty."""
+        start = max(events[0], self.examples[0])
+        end = min(events[1] + reach, self.examples[1])
+        return [(start, end)] if start < end else []
+
+
+def list_supplies(loads: Iterable[messages.TrainingLoad], revision: int = NEVER) -> list[Supply]:
+    """Divides all event times among the live events and the loads that counted at a revision."""
+    starts = [0]
+    suppliers = [LIVE]
+    for load in loads:
+        if load.completed_at > revision or (load.HasField("undone_at") and load.undone_at <= revision):
+            continue
+        covered = slice(bisect_left(starts, load.start_us), bisect_right(starts, load.end_us))
+        suppliers[covered] = [load.id, suppliers[covered.stop - 1]]
+        starts[covered] = [load.start_us, load.end_us]
+    return list(map(Supply, starts, [*starts[1:], NEVER], suppliers))
+
+
+def list_build_periods(stream: messages.TrainingStream) -> list[tuple[messages.TrainingBuild, Period]]:
+    """Returns when each build was served. The first one also stands for all that are forgotten."""
+    switches = [build.at_us for build in stream.builds[1:]]
+    return list(zip(stream.builds, zip([0, *switches], [*switches, NEVER])))
+
+
+def list_timelines(read: ViewRead, earliest: int, latest: int) -> list[Timeline]:
+    """Returns the timelines of the examples between two times, with the supplies that their windows reach."""
+    stream = read.view.stream
+    revisions = [(NEVER, (0, NEVER))]
+    if read.visibility.known == "served":
+        revisions = [(build.built_from, period) for build, period in list_build_periods(stream)]
+    reach = reach_micros(read.columns.values())
+    timelines = []
+    for revision, (since, until) in revisions:
+        if since <= latest and earliest < until:
+            oldest = max(since, earliest) - reach
+            newest = min(until, latest) + read.view.events.max_future_us
+            supplies = list_supplies(stream.loads, revision)
+            reached = [supply for supply in supplies if supply.end > oldest and supply.start <= newest]
+            timelines.append(Timeline((since, until), revision, reached))
+    return timelines
+
+
+def list_used_fields(view: messages.TrainingView, columns: Iterable[messages.TrainingColumn]) -> set[str]:
+    """Returns the fields that some columns depend on, including the join keys."""
+    return {*list_fields(view, columns), *(key.table_column for key in view.keys)} - {"event_time"}
+
+
+def list_erasure_rules(read: ViewRead) -> list[messages.TrainingErasureRule]:
+    """Returns the rules that can change the columns."""
+    used = list_used_fields(read.view, read.columns.values())
+    return [rule for rule in read.view.stream.erasure_rules if used.intersection(rule.blanked_fields)]
+
+
+def find_creation_time(stream: messages.TrainingStream) -> int:
+    return min(stream.fields_added_at_us.values(), default=0)
+
+
+def find_incomplete_examples(
+    view: messages.TrainingView, column: messages.TrainingColumn, timeline: Timeline, first_live_event: int
+) -> list[Period]:
+    """Returns the times of the examples whose windows overlap a period without the events of a column."""
+    stream = view.stream
+    created_at = find_creation_time(stream)
+    added_at = max((stream.fields_added_at_us[name] for name in list_used_fields(view, [column])), default=0)
+    # A quiet moment between a load and the first write must not look like missing events.
+    live_since = min(first_live_event, created_at) if stream.loads else first_live_event
+    if added_at > created_at:
+        live_since = max(live_since, added_at)
+    without_fields = {load.id for load in stream.loads if load.written_before_us < added_at}
+    holes = merge_periods(
+        (start, min(end, live_since) if load == LIVE else end)
+        for start, end, load in timeline.supplies
+        if load == LIVE or load in without_fields
+    )
+    window = max(step.events.window_us for step in list_window_steps([column]))
+    # A load without a period ends with its last event, which leaves a short hole before the next load.
+    return merge_periods(
+        examples
+        for start, end in holes
+        if end - start >= window * TOLERATED_HOLE_SHARE
+        for examples in timeline.find_examples((start + 1, end), window)
+    )
+
+
+def merge_periods(periods: Iterable[Period]) -> list[Period]:
+    """Sorts periods, joins those that touch, and drops the empty ones."""
+    merged: list[Period] = []
+    for start, end in sorted(periods):
+        if merged and start <= merged[-1][1]:
+            merged[-1] = (merged[-1][0], max(merged[-1][1], end))
+        elif start < end:
+            merged.append((start, end))
+    return merged

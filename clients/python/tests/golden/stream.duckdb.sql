@@ -1,0 +1,129 @@
+WITH
+-- The examples, each with the generation of view view@1 that was served at its time.
+dated_examples AS (
+  SELECT *, CASE WHEN _time >= 1700001100000000 THEN 30 WHEN _time >= 1700000950000000 THEN 40 WHEN _time >= 1700000850000000 THEN 30 WHEN _time >= 1700000800000000 THEN 10 ELSE 1 END AS _served_generation FROM examples),
+-- Each key gets a number. After a replacement of the view, it counts as another key.
+example_keys AS MATERIALIZED (
+  SELECT _k0, _served_generation, min(_row) AS _key, min(_time) AS _earliest, max(_time) AS _latest
+  FROM dated_examples GROUP BY _k0, _served_generation),
+-- The examples with that number, which is null if a join key is null.
+keyed_examples AS (
+  SELECT _row, _time, _key FROM dated_examples LEFT JOIN example_keys USING (_k0, _served_generation)),
+-- Each event of the stream once.
+unique_events AS (
+  SELECT c.event_time, c._known_time, c._origin, c._load, c._load_part,
+    c."action", c."is_new", c."item", c."shop_id", c."user_id"
+  FROM changes AS c WHERE NOT c._erased AND NOT c._is_copy
+    AND NOT (epoch_us(c._known_time) BETWEEN 4000 AND 5000)
+  UNION ALL SELECT min(c.event_time), min(c._known_time), min(c._origin), min(c._load), min(c._load_part),
+    CASE WHEN count(c."action") = count(*) THEN min(c."action") END,
+    CASE WHEN count(c."is_new") = count(*) THEN min(c."is_new") END,
+    CASE WHEN count(c."item") = count(*) THEN min(c."item") END,
+    CASE WHEN count(c."shop_id") = count(*) THEN min(c."shop_id") END,
+    CASE WHEN count(c."user_id") = count(*) THEN min(c."user_id") END
+  FROM repeated_changes AS c WHERE NOT c._erased AND epoch_us(c._known_time) BETWEEN 4000 AND 5000
+  GROUP BY c._log, c._offset),
+-- The load whose events count in each period, or -1 for the live events.
+supplies AS (
+  SELECT * FROM (VALUES
+    (0, 1700000300000000, -1, 0, 4611686018427387904, 10, 10),
+    (0, 4611686018427387904, -1, 0, 4611686018427387904, 1, 1),
+    (1700000100000000, 1700000200000000, 4611686018427387924, 30000000, 1700000800000000, 30, 30),
+    (1700000200000000, 1700000250000000, 4611686018427387934, 0, 1700000800000000, 30, 30),
+    (1700000250000000, 1700000600000000, 4611686018427387924, 30000000, 1700000800000000, 30, 30),
+    (1700000300000000, 1700000400000000, 4611686018427387914, 0, 1700000800000000, 10, 10),
+    (1700000400000000, 4611686018427387904, -1, 0, 4611686018427387904, 10, 10),
+    (1700000600000000, 4611686018427387904, -1, 0, 4611686018427387904, 30, 30)
+  ) AS given(_start, _end, _supplier, _known_after, _written_before, _first_revision, _last_revision)),
+-- What the failed tasks of these loads have written.
+abandoned AS (
+  SELECT * FROM (VALUES
+    (4611686018427387924, 2)
+  ) AS given(_load, _part)),
+-- The erasures that may not have reached all files yet.
+notices AS MATERIALIZED (
+  SELECT * FROM erasures),
+-- The time through which each key of entity user is erased.
+erased0 AS (
+  SELECT c."user_id", max(epoch_us(c.event_time)) AS _through
+  FROM notices AS c WHERE _erased_entity = 'user' GROUP BY c."user_id"),
+-- The time through which each key of entity shop is erased.
+erased1 AS (
+  SELECT c."shop_id", max(epoch_us(c.event_time)) AS _through
+  FROM notices AS c WHERE _erased_entity = 'shop' GROUP BY c."shop_id"),
+-- From each known time until the next one: when all shards had delivered their earlier writes.
+slowest_delays AS (
+  SELECT origin, epoch_us(first_known_time) AS _since,
+    epoch_us(lead(first_known_time) OVER so_far) AS _next,
+    epoch_us(max(arrival_time) OVER so_far) AS _arrival
+  FROM delays
+  WHERE region = 1 AND residency = 0
+  WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)),
+-- These periods once for each of their hours.
+late AS (
+  SELECT origin, _since, least(_next, _arrival) AS _until, _arrival,
+    unnest(generate_series((_since - (_since) % 3600000000), least(_next, _arrival), 3600000000)) AS _hour
+  FROM slowest_delays WHERE _since < least(_next, _arrival)),
+-- The events of the examples' keys that can be in a window, without their erased fields.
+archived_events AS MATERIALIZED (
+  SELECT _key, _earliest, _latest, c._load, c._known_time,
+    CASE WHEN c._load IS NULL THEN CASE WHEN c._origin = 1 THEN epoch_us(c._known_time) ELSE greatest(late._arrival, epoch_us(c._known_time) + 1000000) END ELSE epoch_us(c.event_time) + 1 END AS _visible,
+    c."event_time",
+    c."action",
+    c."is_new",
+    CASE WHEN epoch_us(c.event_time) > coalesce(erased1._through, -1) THEN c."item" END AS "item"
+  FROM unique_events AS c JOIN example_keys ON c."user_id" = _k0
+  JOIN supplies ON _supplier = coalesce(c._load, -1) AND epoch_us(c._known_time) < _written_before
+    AND epoch_us(c.event_time) >= _start AND epoch_us(c.event_time) < _end
+    AND _served_generation BETWEEN _first_revision AND _last_revision
+  ANTI JOIN abandoned ON abandoned._load = c._load AND abandoned._part = c._load_part
+  LEFT JOIN erased0 ON erased0."user_id" = c."user_id"
+  LEFT JOIN erased1 ON erased1."shop_id" = c."shop_id"
+  LEFT JOIN late ON late.origin = c._origin
+    AND late._hour = (epoch_us(c._known_time) - (epoch_us(c._known_time)) % 3600000000)
+    AND epoch_us(c._known_time) >= late._since AND epoch_us(c._known_time) < late._until
+  WHERE epoch_us(c.event_time) >= _earliest - 660000000 AND epoch_us(c.event_time) > coalesce(erased0._through, -1)),
+-- Those that an example can see.
+events AS (
+  SELECT *, epoch_us(c.event_time) AS _at FROM archived_events AS c WHERE _visible <= _latest),
+-- When events enter the windows and leave each one, clamped to the period of the key's examples.
+stays AS MATERIALIZED (
+  SELECT _key, greatest(_visible, _earliest) AS _entry,
+    least(greatest((_at - (_at) % 60000000) + 660000000, greatest(_visible, _earliest)), _latest + 1) AS _exit_10m,
+    count(CASE WHEN c."item" IS NOT NULL AND hex(c."action") IN ('636C69636B', '69742773207BC3A97D5C') AND c."is_new" IN (TRUE) THEN 1 END) AS _count0
+  FROM events AS c GROUP BY ALL),
+-- What each entry adds and each exit subtracts, and the examples.
+timeline AS (
+  SELECT _key, _entry AS _time, NULL AS _row,
+    CASE WHEN _exit_10m > _entry THEN _count0 ELSE 0 END AS _count0_10m
+  FROM stays
+  UNION ALL SELECT _key, _exit_10m, NULL, CAST(-sum(_count0) AS BIGINT)
+  FROM stays WHERE _exit_10m > _entry GROUP BY _key, _exit_10m
+  UNION ALL SELECT _key, _time, _row, 0 FROM keyed_examples),
+-- The entries and exits of a key add up to zero, so one running sum serves all keys.
+running_sums AS (
+  SELECT _row, _key, _time,
+    _key < lag(_key) OVER () OR _key = lag(_key) OVER () AND _time < lag(_time) OVER () AS _is_unsorted,
+    sum(_count0_10m) OVER so_far AS _count0_10m
+  FROM (SELECT * FROM timeline ORDER BY _key, _time, _row NULLS FIRST)
+  WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)),
+-- The sums of each example.
+sums AS (
+  SELECT * FROM running_sums WHERE CASE WHEN _is_unsorted THEN error('the timeline is not sorted') ELSE _row IS NOT NULL END),
+-- The features of each example, before their defaults.
+results AS (
+  SELECT _row, _key, _time,
+    CAST(_count0_10m AS BIGINT) AS _result1
+  FROM sums),
+-- For the coverage: the oldest event of each key that was written instead of loaded.
+oldest_writes AS (
+  SELECT _key, min(epoch_us(c.event_time)) AS _oldest_write
+  FROM archived_events AS c WHERE _load IS NULL GROUP BY _key)
+SELECT _row,
+  CASE WHEN _key IS NOT NULL THEN _result1 END AS _value1,
+  CAST(CASE
+    WHEN _key IS NULL THEN 1
+    WHEN _time > _oldest_write AND _time < 3000 THEN 4
+    WHEN _time >= 1 AND _time < 1700000600000000 THEN 6 END AS TINYINT) AS _reason1
+FROM results
+LEFT JOIN oldest_writes USING (_key)

@@ -1,0 +1,150 @@
+"""The table of a stream keeps all events through erasures and restores, and forgets who was erased."""
+
+from __future__ import annotations
+
+import shutil
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from server import find_binary, wait_for, wait_until_ready
+from test_erasure import ERASED, KEPT, OLD, find_in_files, now, start_cluster, succeed, wait_until_removed
+
+import atoll
+
+USER = {"name": "user_id", "type": "string"}
+PAGE = {"name": "page_id", "type": "int64"}
+FIELDS = [USER, PAGE, {"name": "device", "type": "string", "erase_with": "user"}]
+COUNT = {"aggregate": "count"}
+
+pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+
+
+def new_view(name: str, entity: str, feature: dict[str, Any]) -> dict[str, Any]:
+    features = [{"name": "value", "window": "24h", **feature}]
+    return {"name": name, "entity": entity, "stream": "activity", "features": features}
+
+
+def define(client: atoll.Client, fields: list[dict[str, str]], *views: dict[str, Any]) -> None:
+    client.apply(
+        {
+            "entities": [{"name": "user", "keys": [USER]}, {"name": "page", "keys": [PAGE]}],
+            "streams": [{"name": "activity", "fields": fields}],
+            "views": [new_view("visits", "user", COUNT), new_view("hits", "page", COUNT), *views],
+        }
+    )
+
+
+def new_events(**fields: Any) -> list[dict[str, Any]]:
+    """An event for each user. The device contains the key, so one search of the files finds both."""
+    return [
+        {"user_id": user, "page_id": 7, "device": f"phone of {user}", "ts": OLD, **fields}
+        for user in (ERASED, KEPT)
+    ]
+
+
+def look_up(client: atoll.Client, view: str) -> list[Any]:
+    rows = {"user_id": [ERASED, KEPT]} if view == "visits" else {"page_id": [7]}
+    return client.lookup(features=[f"{view}:value"], rows=rows, timeout=30).to_dict()[f"{view}:value"]
+
+
+def train(client: atoll.Client, view: str) -> list[Any]:
+    examples = [{"user_id": user, "page_id": 7, "at": now()} for user in (ERASED, KEPT)]
+    training = client.training_set(examples, features=[f"{view}:value"], time="at", progress=False)
+    return list(training.to_arrow()[f"{view}:value"].to_pylist())
+
+
+def test_erasure_blanks_the_files_and_survives_a_reload(tmp_path: Path) -> None:
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        client = region.client
+        define(client, FIELDS)
+        client.write("activity", new_events(), event_time="ts")
+        assert train(client, "visits") == [1, 1]
+        assert client.erase("user", {"user_id": ERASED}).views_awaiting_build == []
+        assert train(client, "visits") == [0, 1]
+        wait_until_removed(client)
+        assert find_in_files(tmp_path, ERASED) == set()
+        assert train(client, "hits") == [2, 2]
+
+        period = (OLD - timedelta(minutes=1), OLD + timedelta(minutes=1))
+        client.load("activity", new_events() * 2, event_time="ts", period=period)
+        define(client, FIELDS, new_view("readers", "page", {"aggregate": "last_n", "of": "user_id", "n": 5}))
+        client.wait_for_builds("activity")
+        assert look_up(client, "visits") == train(client, "visits") == [0, 2]
+        assert look_up(client, "hits") == [4]
+        assert look_up(client, "readers") == [[KEPT, KEPT]]
+        assert find_in_files(tmp_path / "cluster" / "bucket", ERASED) == set()
+        assert client.erase("user", {"user_id": KEPT}).views_awaiting_build == ["readers@1"]
+
+
+def test_restored_cluster_builds_a_new_view_over_the_whole_past(tmp_path: Path) -> None:
+    backup = tmp_path / "backup"
+    with start_cluster(tmp_path / "first", ["eu"]) as [region]:
+        client = region.client
+        define(client, FIELDS)
+        client.write("activity", new_events(), event_time="ts")
+        succeed(region, "backup", "--to", backup)
+        define(client, [*FIELDS, {"name": "score", "type": "string"}])
+        client.write("activity", new_events(score="high"), event_time="ts")
+        assert client.erase("user", {"user_id": ERASED}).archived
+    with start_cluster(tmp_path / "second", ["eu"], shards=7) as [region]:
+        client = region.client
+        succeed(region, "restore", "--from", backup)
+        define(client, [*FIELDS, {"name": "score", "type": "int64"}], new_view("later", "page", COUNT))
+        client.write("activity", new_events(score=3), event_time="ts")
+        client.wait_for_builds("activity")
+        assert look_up(client, "later") == look_up(client, "hits") == [6]
+        assert look_up(client, "visits") == [0, 3]
+
+
+def test_build_does_not_replace_restored_totals_from_an_older_history(tmp_path: Path) -> None:
+    bucket = tmp_path / "first" / "bucket"
+    with start_cluster(tmp_path / "first", ["eu"]) as [region]:
+        define(region.client, FIELDS)
+        region.client.write("activity", new_events(), event_time="ts")
+        succeed(region, "history", "flush")
+        region.kill()
+        shutil.copytree(bucket, tmp_path / "lagging_replica")
+        region.start()
+        wait_until_ready(region.process, region.port)
+        region.client.write("activity", new_events(), event_time="ts", timeout=60)
+        succeed(region, "backup", "--to", tmp_path / "backup")
+    shutil.rmtree(bucket)
+    (tmp_path / "lagging_replica").rename(bucket)
+    with start_cluster(tmp_path / "second", ["eu"]) as [region]:
+        succeed(region, "restore", "--from", tmp_path / "backup")
+        wait_for("the problem", lambda: "not archived" in (region.client.builds("hits")[0].problem or ""))
+        assert look_up(region.client, "hits") == [4]
+
+
+def test_load_repairs_a_period_whose_files_are_missing(tmp_path: Path) -> None:
+    period = (OLD - timedelta(minutes=1), OLD + timedelta(minutes=1))
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        client = region.client
+        define(client, FIELDS)
+        client.load("activity", new_events(), event_time="ts", period=period)
+        [file] = tmp_path.glob("**/streams/**/*.parquet")
+        file.unlink()
+        with pytest.raises(atoll.InvalidArgument, match="cannot be counted"):
+            client.load("activity", new_events() * 2, event_time="ts", period=period)
+        client.load("activity", new_events() * 2, event_time="ts", period=period, allow_smaller=True)
+        client.wait_for_builds("activity")
+        assert look_up(client, "hits") == [4]
+
+
+def test_view_that_a_rollback_brings_back_loses_the_users_erased_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ATOLL_BINARY", find_binary())
+    with atoll.local(data_dir=tmp_path) as client:
+        define(client, FIELDS)
+        without_readers = client.definitions().content
+        define(client, FIELDS, new_view("readers", "page", {"aggregate": "last_n", "of": "user_id", "n": 5}))
+        client.write("activity", new_events(), event_time="ts")
+        client.wait_for_builds("activity")
+        revision = client.definitions().revision
+        client.apply(without_readers, prune=True, break_readers=True)
+        client.erase("user", {"user_id": ERASED})
+        client.rollback(revision)
+        wait_for("the build", lambda: look_up(client, "readers") == [[KEPT]])

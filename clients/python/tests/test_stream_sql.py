@@ -1,0 +1,271 @@
+"""The query for a view of a stream equals a plain count, with loads, copies, erasures and delays."""
+
+from __future__ import annotations
+
+import json
+import random
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+import test_aggregate_sql
+from deltalake import DeltaTable, write_deltalake
+from test_aggregate_sql import VALUES, look_up
+from test_training_sql import REGION, REGIONS, SECOND, START, run_on_duckdb, to_plan
+
+from atoll import _messages as messages
+from atoll._coverage import Coverage, Reason, Shortfall
+from atoll._features import format_micros
+from atoll._history import Gap
+from atoll._history_access import HistoryTable
+from atoll._manifest import Manifest
+from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
+from atoll._stream_history import find_stream_gaps, list_stream_files, plan_scan
+from atoll._stream_timeline import LIVE, find_incomplete_examples, list_supplies, list_timelines
+from atoll._training_sql import NEVER, Known, ViewRead
+from atoll.errors import InvalidArgument
+
+KEY_COUNT = 12
+REMOVED_REGION = 3
+
+
+def at(seconds: int) -> int:
+    return START + seconds * SECOND
+
+
+def new_load(revision: int, start: int, end: int, **options: Any) -> messages.TrainingLoad:
+    return messages.TrainingLoad(
+        id=2**62 + revision,
+        start_us=at(start),
+        end_us=at(end),
+        event_count=1,
+        written_before_us=at(800),
+        completed_at=revision,
+        **options,
+    )
+
+
+LOADS = [
+    new_load(10, 300, 400),
+    new_load(20, 100, 600, known_after_us=30 * SECOND, abandoned_parts=[2]),
+    new_load(30, 200, 250),
+    new_load(40, 500, 750, undone_at=50),
+]
+# The time of each switch, and the revision of its build. The last switch is an undo.
+BUILDS = [(0, 1), (at(800), 10), (at(850), 30), (at(950), 40), (at(1100), 30)]
+# For some shards of region 2: the first and last known time of their late writes, and their arrival.
+DELAYS = [(at(900), at(1000), at(1001)), (at(900), at(920), at(921)), (at(950), at(1200), at(1201))]
+RULES = {"user": ("user_id", ["user_id"]), "shop": ("shop_id", ["shop_id", "item"])}
+ERASURES = [("user", 1, at(300)), ("user", 1, at(900)), ("user", 2, at(220)), ("shop", 0, at(1000))]
+
+
+def new_read(known: Known) -> ViewRead:
+    read = test_aggregate_sql.new_read(known)
+    read.view.events.fields.update({"user_id": "int64", "shop_id": "int64"})
+    read.view.events.max_future_us = 60 * SECOND
+    stream = read.view.stream
+    stream.fields_added_at_us.update(dict.fromkeys(read.view.events.fields, START))
+    stream.loads.extend(LOADS)
+    for time, revision in BUILDS:
+        stream.builds.add(at_us=time, built_from=revision)
+    for entity, (key, blanked) in RULES.items():
+        stream.erasure_rules.add(entity=entity, key_fields=[key], blanked_fields=blanked)
+    return read
+
+
+def new_event(draw: random.Random, offset: int) -> dict[str, Any]:
+    choices = VALUES | {"user_id": range(KEY_COUNT), "shop_id": range(3)}
+    event = {name: None if draw.random() < 0.1 else draw.choice(values) for name, values in choices.items()}
+    if draw.random() < 0.4:
+        load = draw.choice(LOADS)
+        origin = REMOVED_REGION if load == LOADS[2] else 2
+        known = at(draw.choice([790, 790, 800]))
+        time = draw.randrange(load.start_us, load.end_us, 5 * SECOND)
+        event |= {"_load": load.id, "_load_part": draw.randrange(3), "seen": time + load.known_after_us}
+    else:
+        origin = draw.choice(REGIONS)
+        known = at(5 * draw.randrange(200 if origin == REMOVED_REGION else 300))
+        time = known - draw.choice([0, 0, 0, 5, 130, 700, -50]) * SECOND
+        arrivals = [arrival for first, last, arrival in DELAYS if origin == 2 and first <= known <= last]
+        event |= {"_load": None, "seen": known if origin == REGION else max([known + SECOND, *arrivals])}
+    place = {"_origin": origin, "_log": offset % 2, "_offset": offset // 2}
+    return event | place | {"event_time": time, "_known_time": known, "_erased": False}
+
+
+def archive(draw: random.Random, event: dict[str, Any]) -> list[dict[str, Any]]:
+    """Returns the rows for an event. Region 1 has recovered from a data loss, and region 3 is gone."""
+    origin = event["_origin"]
+    rows = [event | {"_archived_by": region, "_is_copy": region != origin} for region in (1, 2)]
+    if origin == 1 and at(1000) < event["_known_time"] < at(1200):
+        rows.append(rows[0] | {"_is_copy": True})
+        return rows[draw.randrange(2) :]
+    if origin == REMOVED_REGION and draw.random() < 0.2:
+        # Only one region has finished an erasure.
+        event["user_id"] = rows[0]["user_id"] = None
+    return rows
+
+
+def is_supplied(event: dict[str, Any], revision: int) -> bool:
+    for load in reversed(LOADS):
+        counts = load.completed_at <= revision < (load.undone_at or NEVER)
+        if counts and load.start_us <= event["event_time"] < load.end_us:
+            is_own = event["_load"] == load.id and event["_known_time"] < load.written_before_us
+            return is_own and event["_load_part"] not in load.abandoned_parts
+    return event["_load"] is None
+
+
+def blank(event: dict[str, Any]) -> dict[str, Any]:
+    return event | {
+        name: None
+        for entity, key, through in ERASURES
+        for name in RULES[entity][1]
+        if event[RULES[entity][0]] == key and event["event_time"] <= through
+    }
+
+
+def write_table(folder: Path, schema: pa.Schema, files: list[list[dict[str, Any]]]) -> None:
+    """Writes a Delta table with only those statistics that the server writes."""
+    DeltaTable.create(folder, schema)
+    actions = []
+    for number, rows in enumerate(files):
+        path = folder / f"{number}.parquet"
+        pq.write_table(pa.Table.from_pylist(rows, schema), path)
+        names = [] if rows[0]["_erased"] else ["_origin", "_archived_by", "_is_copy", "_load"]
+        common = {name: rows[0][name] for name in names if rows[0][name] is not None}
+        stats: dict[str, Any] = {"numRecords": len(rows)}
+        for key, choose in ("minValues", min), ("maxValues", max):
+            stats[key] = common | {
+                time: format_micros(choose(row[time] for row in rows))
+                for time in ("event_time", "_known_time")
+            }
+        file = {"path": path.name, "size": path.stat().st_size, "stats": json.dumps(stats)}
+        actions.append({"add": file | {"partitionValues": {}, "modificationTime": 0, "dataChange": True}})
+    (folder / "_delta_log" / f"{1:020}.json").write_text("\n".join(map(json.dumps, actions)))
+
+
+class StreamHistories:
+    """The table of a stream, and examples for it."""
+
+    def __init__(self, folder: Path) -> None:
+        draw = random.Random(0)
+        events = [new_event(draw, offset) for offset in range(1_500)]
+        rows = [row for event in events for row in archive(draw, event)]
+        self._events = list(map(blank, events))
+        for entity, key, through in ERASURES:
+            notice = {"_erased": True, "_erased_entity": entity, RULES[entity][0]: key, "_is_copy": False}
+            rows.append(
+                notice | {"event_time": through, "_known_time": through, "_origin": 1, "_archived_by": 1}
+            )
+        files: dict[object, list[dict[str, Any]]] = {}
+        for row in rows:
+            kind = tuple(map(row.get, ["_origin", "_archived_by", "_is_copy", "_load", "_erased"]))
+            files.setdefault(kind, []).append(row)
+        read = new_read("served")
+        others = {"_archived_by": "int32", "_log": "int64", "_offset": "int64", "_erased_entity": "string"}
+        schema = pa.schema([*new_changes_schema(read), *pa.schema(others)])
+        write_table(folder / "stream", schema, list(files.values()))
+        delays = [(REGION, 2, 0, shard, *times) for shard, times in enumerate(DELAYS)]
+        write_deltalake(folder / "delays", pa.table(list(zip(*delays)), schema=new_delays_schema()))
+        tables = [HistoryTable(DeltaTable(folder / "stream"))]
+        self.history = ViewHistory(
+            tables,
+            [HistoryTable(DeltaTable(folder / "delays"))],
+            stream_files=list_stream_files(tables, read.view, {1, 2}),
+        )
+        keys = [draw.randrange(KEY_COUNT) for _ in range(400)]
+        times = [at(5 * draw.randrange(350)) + draw.choice([0, -1, 1]) for _ in keys]
+        self.examples = pa.table({"user_id": keys, "at": times})
+
+    def check(self, result: pa.Table, known: Known) -> None:
+        numbers = {"latest": pa.int64(), "times": pa.list_(pa.int64())}
+        table = pa.table(
+            {name: result[name].cast(numbers.get(name, result[name].type)) for name in result.column_names}
+        )
+        for row, example in zip(table.to_pylist(), self.examples.to_pylist(), strict=True):
+            _, served = max(build for build in BUILDS if build[0] <= example["at"])
+            events = [event for event in self._events if event["user_id"] == example["user_id"]]
+            events = [event for event in events if is_supplied(event, served if known == "served" else 99)]
+            assert row.items() <= look_up(events, known, example["at"]).items(), example
+
+
+@pytest.fixture(scope="module")
+def histories(tmp_path_factory: pytest.TempPathFactory) -> StreamHistories:
+    return StreamHistories(tmp_path_factory.mktemp("stream"))
+
+
+@pytest.mark.parametrize(("known", "is_local"), [("available", True), ("served", True), ("event", False)])
+def test_duckdb_equals_the_plain_count(
+    histories: StreamHistories, known: Known, is_local: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: is_local)
+    histories.check(run_on_duckdb(histories.examples, new_read(known), histories.history), known)
+
+
+def test_hidden_loads_and_needless_copies_are_not_read(histories: StreamHistories) -> None:
+    files = histories.history.stream_files
+    scan = plan_scan(new_read("available"), files, at(0), at(2000))
+    needed = [file for file in files if file.name in scan.event_files]
+    assert {file.load for file in needed} == {LIVE, LOADS[1].id, LOADS[2].id}
+    assert {(file.origin, file.archived_by) for file in needed if file.has_copies} == {(1, 1), (3, 1), (3, 2)}
+    assert len(scan.notice_files) == 1
+
+
+def test_a_load_repairs_a_gap_and_a_deleted_load_is_one(histories: StreamHistories) -> None:
+    read = new_read("available")
+    # The window, its hop and `max_future` add up to 195 seconds.
+    read = replace(read, columns={0: read.columns[0]})
+    files = histories.history.stream_files
+    recorded = [Gap(at(150), at(300), "repaired"), Gap(at(550), at(700), "partly repaired")]
+    assert find_stream_gaps(read, files, recorded, at(0), at(2000)) == [
+        Gap(at(600), at(895), "partly repaired")
+    ]
+    remaining = [file for file in files if file.load != LOADS[2].id]
+    [gap] = find_stream_gaps(read, remaining, [], at(0), at(2000))
+    assert (gap.start, gap.end) == (at(200), at(445) - 1)
+
+
+def test_windows_are_incomplete_outside_loads_until_the_stream_or_a_field_begins() -> None:
+    read = new_read("available")
+    added_at = read.view.stream.fields_added_at_us
+    added_at.update(dict.fromkeys(added_at, at(700)))
+    [timeline] = list_timelines(read, at(0), at(2000))
+    incomplete = find_incomplete_examples(read.view, read.columns[0], timeline, NEVER)
+    assert incomplete == [(1, at(225)), (at(600) + 1, at(825))]
+    added_at["action"] = at(900)
+    assert find_incomplete_examples(read.view, read.columns[0], timeline, NEVER) == [(1, at(1025))]
+
+
+@pytest.mark.parametrize(("hole", "is_reported"), [(SECOND, True), (SECOND // 10, False)])
+def test_only_a_tiny_hole_after_a_load_is_ignored(hole: int, is_reported: bool) -> None:
+    read = new_read("available")
+    added_at = read.view.stream.fields_added_at_us
+    added_at.update(dict.fromkeys(added_at, at(600) + hole))
+    [timeline] = list_timelines(read, at(600), at(700))
+    incomplete = find_incomplete_examples(read.view, read.columns[0], timeline, NEVER)
+    assert any(start <= at(650) < end for start, end in incomplete) == is_reported
+
+
+def test_warning_also_names_the_features_with_fewer_incomplete_windows() -> None:
+    view = new_read("available").view
+    counts = {"a": 100, "b": 90, "c": 90, "d": 25}
+    shortfalls = [Shortfall(name, view, Reason.INCOMPLETE_WINDOW, count) for name, count in counts.items()]
+    assert "a, b, c and 1 more: for 25 to 100 examples" in str(Coverage(shortfalls, 100).to_warning())
+
+
+def test_a_manifest_keeps_its_loads_and_steps_but_cannot_name_unknown_fields() -> None:
+    plan = to_plan(new_read("available"))
+    plan.plan_version = 1
+    saved = json.dumps(
+        Manifest("lab", None, "eu", "available", "at", 0, (0, 0), plan, [[]], [0], []).to_dict()
+    )
+    present = to_plan(new_read("available"))
+    present.views[0].stream.loads.append(new_load(60, 0, 700))
+    present.columns[0].steps[0].events.ClearField("conditions")
+    pinned = Manifest.from_dict(json.loads(saved)).pin(present)
+    assert list_supplies(pinned.views[0].stream.loads) == list_supplies(LOADS)
+    assert pinned.columns[0].steps == plan.columns[0].steps
+    with pytest.raises(InvalidArgument, match="was redefined"):
+        Manifest.from_dict(json.loads(saved.replace("action", "other"))).pin(present)

@@ -1,0 +1,332 @@
+//! Applies erasures to the events of a stream. The event of an erased key stays, but it is
+//! *blanked*: the entity's join keys, and the fields with `erase_with`, become null.
+//!
+//! A stream's shard cannot see the erasure lists, which are in the shards of their keys. So the
+//! archiver, the maintenance and builds all use the archived lists, and share one copy of them.
+
+use crate::{
+    ErasureFile, History,
+    data_file::{FileName, FileTag, times},
+    delta::list_current_log,
+    maintenance::rows::try_read_key,
+    run_in_background,
+    table::{ERASED_ENTITY, STREAM_COLUMNS, stream_fields, view_path},
+};
+use anyhow::Context as _;
+use arrow_array::{Array as _, BooleanArray, RecordBatch, cast::AsArray as _};
+use arrow_buffer::BooleanBuffer;
+use arrow_select::nullif::nullif;
+use hashbrown::HashTable;
+use proto::{
+    erasure::{Erasure, KeyDigest},
+    id::{FeatureId, RowSetId},
+    key::KeyHash,
+    name::{EVENT_TIME, Name},
+    time::EventTime,
+};
+use registry::{Catalog, catalog::CatalogView, stream::ErasureRule};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use tokio::sync::Mutex;
+
+/// The erasures that concern one stream.
+#[derive(Clone, Default)]
+pub struct StreamErasures {
+    rules: Vec<Rule>,
+    /// See [`FileTag::AppliedEntries`].
+    pub(crate) entry_count: u64,
+}
+
+/// An [`ErasureRule`] with the names of its columns and its erased keys.
+#[derive(Clone)]
+struct Rule {
+    list: RowSetId,
+    entity: Name,
+    key_columns: Vec<Name>,
+    blanked_columns: Vec<Name>,
+    listed: Arc<ErasedKeys>,
+    /// From notices, and from the lists of other clusters.
+    added: ErasedKeys,
+}
+
+/// The event time through which each key is erased.
+#[derive(Clone, Default)]
+struct ErasedKeys(HashTable<(KeyDigest, EventTime)>);
+
+/// The archived erasure lists that this node has read for its streams. It takes less than 100 bytes
+/// for each erased key, however many streams there are.
+#[derive(Default)]
+pub struct ErasureCache(Mutex<BTreeMap<RowSetId, CachedList>>);
+
+#[derive(Default)]
+struct CachedList {
+    keys: Arc<ErasedKeys>,
+    /// The names of the files whose entries are in `keys`.
+    files: BTreeSet<String>,
+    /// The number of rows in this region's files.
+    entry_count: u64,
+    /// The files of the table's log when the list was last read completely.
+    log: Vec<(String, u64)>,
+}
+
+/// When the table of a cached list is opened again, which can take a hundred requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    Always,
+    /// This overlooks the backlog of a stuck table.
+    IfLogHasChanged,
+}
+
+impl StreamErasures {
+    /// Reads the erasure lists as they are archived in this region's store now.
+    pub async fn read(
+        history: &History,
+        stream: &CatalogView,
+        catalog: &Catalog,
+    ) -> anyhow::Result<Self> {
+        Self::read_with(history, stream, catalog, Refresh::Always).await
+    }
+
+    pub(crate) async fn read_with(
+        history: &History,
+        stream: &CatalogView,
+        catalog: &Catalog,
+        refresh: Refresh,
+    ) -> anyhow::Result<Self> {
+        let mut erasures = Self::without_entries(stream, catalog);
+        let mut cache = history.erasure_cache.0.lock().await;
+        for rule in &mut erasures.rules {
+            let list = catalog.view(rule.list).expect("the registry never drops an erasure list");
+            let cached = cache.entry(rule.list).or_default();
+            cached.update(history, list, catalog, refresh).await?;
+            rule.listed = Arc::clone(&cached.keys);
+            erasures.entry_count += cached.entry_count;
+        }
+        Ok(erasures)
+    }
+
+    pub(crate) fn without_entries(stream: &CatalogView, catalog: &Catalog) -> Self {
+        let name_of = |field: &FeatureId| stream_fields(stream)[usize::from(field.0)].name.clone();
+        let to_rule = |rule: &ErasureRule| Rule {
+            list: rule.list.row_set(),
+            entity: rule.list.entity.name.clone(),
+            key_columns: rule.key_fields.iter().map(name_of).collect(),
+            blanked_columns: rule.blanked_fields.iter().map(name_of).collect(),
+            listed: Arc::default(),
+            added: ErasedKeys::default(),
+        };
+        let rules = catalog.registry().erasure_rules(&stream.definition);
+        Self { rules: rules.iter().map(to_rule).collect(), entry_count: 0 }
+    }
+
+    pub(crate) fn add_entries(&mut self, list: RowSetId, entries: &[(KeyDigest, Erasure)]) {
+        if let Some(rule) = self.rules.iter_mut().find(|rule| rule.list == list) {
+            rule.added.extend(entries);
+        }
+    }
+
+    /// Adds the notices among some rows of the stream's table.
+    pub(crate) fn add_notices(&mut self, batch: &RecordBatch) {
+        let through = times(batch, EVENT_TIME).expect("the table of a stream has it");
+        let fields = &batch.columns()[STREAM_COLUMNS.len()..];
+        for rule in &mut self.rules {
+            let Ok(columns) = rule.find_key_columns(batch) else { continue };
+            for (row, entity) in batch[ERASED_ENTITY].as_string::<i32>().iter().enumerate() {
+                // An entity that was removed may have had the same name and other keys.
+                if entity == Some(rule.entity.as_str())
+                    && fields.iter().filter(|field| field.is_valid(row)).count() == columns.len()
+                    && let Ok(key) = try_read_key(batch, columns.iter().copied(), row)
+                {
+                    let through = EventTime::saturating(through[row].cast_unsigned());
+                    rule.added.insert(KeyDigest::new(key.as_bytes(), 0), through);
+                }
+            }
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rules_with_entries().next().is_none()
+    }
+
+    pub fn has_entries(&self, list: RowSetId) -> bool {
+        self.rules_with_entries().any(|rule| rule.list == list)
+    }
+
+    /// The latest erasure of a canonical key of one of the stream's views, or of the key's owner.
+    pub fn erased_through(&self, view: &CatalogView, key: &[u8]) -> Option<EventTime> {
+        let list = view.erasure_list.as_ref()?;
+        let find_rule = |list: RowSetId| self.rules_with_entries().find(|rule| rule.list == list);
+        let own = find_rule(list.row_set()).and_then(|rule| rule.find(key));
+        let owner = list.owner.and_then(find_rule);
+        own.max(owner.and_then(|rule| rule.find(view.entity.shard_key(key).as_bytes())))
+    }
+
+    /// Blanks the events of erased keys. The batch may have only some of the table's columns, but
+    /// it needs `event_time`, and the join keys of each entity that blanks one of its columns.
+    pub fn blank(&self, batch: RecordBatch) -> anyhow::Result<RecordBatch> {
+        Ok(self.blank_if_erased(&batch)?.unwrap_or(batch))
+    }
+
+    /// Like [`Self::blank`], but returns `None` if no event has an erased key.
+    pub(crate) fn blank_if_erased(
+        &self,
+        batch: &RecordBatch,
+    ) -> anyhow::Result<Option<RecordBatch>> {
+        let mut blanked = None;
+        for rule in self.rules_with_entries() {
+            let indexes: Vec<_> =
+                rule.blanked_columns.iter().filter_map(|name| find_column(batch, name)).collect();
+            if indexes.is_empty() {
+                continue;
+            }
+            // Each rule sees the original keys, which another rule may blank too.
+            let is_erased = rule.find_erased_rows(batch)?;
+            if is_erased.true_count() > 0 {
+                let columns = blanked.get_or_insert_with(|| batch.columns().to_vec());
+                for index in indexes {
+                    columns[index] = nullif(&columns[index], &is_erased)?;
+                }
+            }
+        }
+        Ok(blanked.map(|columns| RecordBatch::try_new(batch.schema(), columns)).transpose()?)
+    }
+
+    fn rules_with_entries(&self) -> impl Iterator<Item = &Rule> {
+        self.rules.iter().filter(|rule| !rule.listed.0.is_empty() || !rule.added.0.is_empty())
+    }
+}
+
+fn find_column(batch: &RecordBatch, name: &Name) -> Option<usize> {
+    Some(batch.schema_ref().column_with_name(name.as_str())?.0)
+}
+
+impl Rule {
+    fn find(&self, key: &[u8]) -> Option<EventTime> {
+        let hash = KeyHash::from_canonical(key);
+        self.listed.find(key, hash).max(self.added.find(key, hash))
+    }
+
+    fn find_key_columns(&self, batch: &RecordBatch) -> anyhow::Result<Vec<usize>> {
+        let find = |name: &Name| {
+            find_column(batch, name).with_context(|| format!("erasures need the column {name}"))
+        };
+        self.key_columns.iter().map(find).collect()
+    }
+
+    fn find_erased_rows(&self, batch: &RecordBatch) -> anyhow::Result<BooleanArray> {
+        let columns = self.find_key_columns(batch)?;
+        let event_times = times(batch, EVENT_TIME).context("erasures need the event times")?;
+        let is_erased = |row: usize| {
+            let time = EventTime::saturating(event_times[row].cast_unsigned());
+            // A field can be longer than any key.
+            columns.iter().all(|index| batch.column(*index).is_valid(row))
+                && try_read_key(batch, columns.iter().copied(), row)
+                    .is_ok_and(|key| self.find(key.as_bytes()) >= Some(time))
+        };
+        Ok(BooleanBuffer::collect_bool(batch.num_rows(), is_erased).into())
+    }
+}
+
+impl ErasedKeys {
+    fn extend(&mut self, entries: &[(KeyDigest, Erasure)]) {
+        for (digest, erasure) in entries {
+            self.insert(*digest, erasure.through);
+        }
+    }
+
+    fn insert(&mut self, digest: KeyDigest, through: EventTime) {
+        let entry = self.0.entry(
+            digest.key_hash().0,
+            |(other, _)| *other == digest,
+            |(other, _)| other.key_hash().0,
+        );
+        let (_, latest) = entry.or_insert((digest, through)).into_mut();
+        *latest = through.max(*latest);
+    }
+
+    /// A notice does not know the shard of its key, so one key can have two digests.
+    fn find(&self, key: &[u8], hash: KeyHash) -> Option<EventTime> {
+        self.0
+            .iter_hash(hash.0)
+            .filter(|(digest, _)| digest.key_hash() == hash && digest.is_digest_of(key))
+            .map(|(_, through)| *through)
+            .max()
+    }
+}
+
+impl CachedList {
+    /// Reads the files that are new. If the caller gives up, the next call continues from there.
+    async fn update(
+        &mut self,
+        history: &History,
+        list: &CatalogView,
+        catalog: &Catalog,
+        refresh: Refresh,
+    ) -> anyhow::Result<()> {
+        let root = history.root()?;
+        let log = list_current_log(&root.join(&view_path(list, catalog))).await?;
+        if refresh == Refresh::IfLogHasChanged && log == self.log {
+            return Ok(());
+        }
+        let files = ErasureFile::list(root, list, catalog).await?;
+        let mut entry_count = 0;
+        for entries in &files {
+            let path = &entries.file.path;
+            if !self.files.contains(path) {
+                self.add(history, entries.read(history.blocking).await?).await?;
+                self.files.insert(path.clone());
+            }
+            if FileName::parse(path).is_some_and(|name| name.region == history.region) {
+                entry_count += FileTag::Rows.get(&entries.file).unwrap_or(0);
+            }
+        }
+        self.files = files.into_iter().map(|entries| entries.file.path).collect();
+        self.entry_count = entry_count;
+        self.log = log;
+        Ok(())
+    }
+
+    /// Works on a copy, because builds may still be using the present keys.
+    async fn add(
+        &mut self,
+        history: &History,
+        entries: Vec<(KeyDigest, Erasure)>,
+    ) -> anyhow::Result<()> {
+        let mut keys = Arc::clone(&self.keys);
+        let extend = move || {
+            Arc::make_mut(&mut keys).extend(&entries);
+            Ok(keys)
+        };
+        self.keys = run_in_background(history.blocking, extend).await?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{delta::json_arrow, table::TableDefinition, testing::stream_catalog};
+    use serde_json::{Value, json};
+
+    #[test]
+    fn event_of_an_erased_key_loses_only_the_key_and_its_fields_up_to_the_erasure() {
+        let catalog = stream_catalog();
+        let stream = catalog.streams().next().unwrap();
+        let schema = TableDefinition::for_view(stream, &catalog).schema;
+        let to_batch = |rows: &[Value]| json_arrow::to_batch(&schema, rows).unwrap();
+        let mut erasures = StreamErasures::without_entries(stream, &catalog);
+        assert!(erasures.is_empty());
+        let notice = json!({ "event_time": 5, "_erased_entity": "user", "user_id": "ada" });
+        erasures.add_notices(&to_batch(&[notice]));
+
+        let event = |time: i64, user: &str| json!({ "event_time": time, "user_id": user, "device": "phone", "page": 7 });
+        let mut events =
+            [event(5, "ada"), event(6, "ada"), event(5, "bo"), event(5, &"x".repeat(2_000))];
+        let blanked = erasures.blank(to_batch(&events)).unwrap();
+        events[0] = json!({ "event_time": 5, "page": 7 });
+        assert_eq!(json_arrow::to_rows(&blanked), events);
+        assert!(erasures.blank_if_erased(&blanked).unwrap().is_none());
+    }
+}

@@ -1,0 +1,174 @@
+//! Reads a stream's table of real Parquet files with copies, loads and Kafka records.
+
+use super::*;
+use crate::{
+    data_file::{DataFile, FileName, encode_rows},
+    delta::{Action, DeltaTable, Metadata},
+    gap::Gap,
+    table::TableDefinition,
+    window_build::tests::{NOW, Totals, finish, key_of},
+};
+use net::object_location::ObjectLocation;
+use object_store::memory::InMemory;
+use proto::{
+    event_stream::KafkaOffset,
+    id::{SourceId, SourcePartition},
+};
+use registry::{
+    RegistryRequest,
+    command::RegistryCommand,
+    stream::{StreamChange, load::LoadRequest},
+};
+use runtime::BlockingExecutor;
+use serde_json::{Value, json};
+use store::disk::FaultDisk;
+
+const MINUTE: i64 = 60_000_000;
+const KEY_COUNT: i64 = 40;
+const DEFINITIONS: &str = "project: lab
+entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
+streams:
+  - name: activity
+    fields: [{ name: note, type: string }, { name: id, type: int64 }, { name: amount, type: int64 }]
+views:
+  - name: seen
+    entity: thing
+    stream: activity
+    features: [{ name: total, aggregate: sum, of: amount, window: 1h }]";
+
+fn minutes_ago(minutes: i64) -> EventTime {
+    EventTime::saturating((NOW - minutes * MINUTE).cast_unsigned())
+}
+
+/// Returns a catalog in which load 7 has started a build, and the generation of that build.
+fn begin_build() -> (Catalog, Arc<CatalogView>) {
+    let catalog = registry::testing::catalog_with(&["eu"], DEFINITIONS);
+    let stream = catalog.streams().next().unwrap().definition.id;
+    let change = StreamChange::CompleteLoad(LoadRequest {
+        id: LoadId(7),
+        period: Period { start: minutes_ago(30), end: minutes_ago(20) },
+        known_after_micros: 0,
+        event_count: KEY_COUNT.cast_unsigned(),
+        region: RegionId(1),
+        written_before: minutes_ago(0),
+        abandoned_parts: [1].into(),
+    });
+    let mut registry = catalog.registry().clone();
+    registry.apply(RegistryCommand {
+        idempotency_key: None,
+        author: "test".into(),
+        at_millis: NOW.cast_unsigned() / 1_000,
+        request: RegistryRequest::ChangeStream { stream, change },
+    });
+    let catalog = Catalog::from_registry(&registry, &catalog);
+    let view = Arc::clone(catalog.generations_fed_by(stream).next().unwrap());
+    (catalog, view)
+}
+
+/// Stores one file for each kind of event, with one event for each key.
+async fn store_events(catalog: &Catalog, kinds: &[Value]) -> StreamReader {
+    let table = TableDefinition::for_view(catalog.streams().next().unwrap(), catalog);
+    let root = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://");
+    let folder = root.join(&table.path);
+    let mut actions = vec![Action::MetaData(Metadata::new(&table, 1, 0))];
+    for (random, kind) in (0_u64..).zip(kinds) {
+        let new_event = |id: i64| {
+            let mut event = json!({
+                "id": id, "amount": 1_000, "event_time": NOW, "_known_time": NOW - MINUTE,
+                "_origin": 1, "_archived_by": 1, "_is_copy": false, "_log": random, "_offset": id,
+                "_revision": 1, "_erased": false,
+            });
+            event.as_object_mut().unwrap().extend(kind.as_object().unwrap().clone());
+            event
+        };
+        let events: Vec<_> = (0..KEY_COUNT).map(new_event).collect();
+        let name = FileName { region: RegionId(1), began_at_millis: 0, random };
+        let DataFile { add, bytes } = encode_rows(&table, &events, name).unwrap().unwrap();
+        folder.join(&add.path).put(bytes).await.unwrap();
+        actions.push(Action::Add(add));
+    }
+    DeltaTable::open(folder).await.unwrap().commit("WRITE", actions, 0).await.unwrap();
+    StreamReader {
+        roots: vec![root],
+        table,
+        region: RegionId(1),
+        interrupted_origins: BTreeSet::new(),
+        blocking: BlockingExecutor::Inline,
+    }
+}
+
+#[tokio::test]
+async fn shares_of_a_build_together_count_each_visible_event_once() {
+    let (catalog, view) = begin_build();
+    let loaded = NOW - 25 * MINUTE;
+    let kinds = [
+        json!({ "amount": 1 }),
+        json!({ "amount": 10, "_is_copy": true }),
+        json!({ "amount": 100, "event_time": loaded, "_load": 7, "_load_part": 0 }),
+        // These do not count.
+        json!({ "amount": 1, "_is_copy": true, "_log": 0 }),
+        json!({ "_origin": 2 }),
+        json!({ "id": null }),
+        json!({ "_revision": catalog.revision().0 }),
+        json!({ "event_time": loaded }),
+        json!({ "event_time": loaded, "_load": 7, "_load_part": 1 }),
+        json!({ "event_time": loaded, "_load": 7, "_load_part": 2, "_known_time": NOW }),
+        json!({ "event_time": loaded, "_load": 8, "_load_part": 0 }),
+    ];
+    let time = minutes_ago(0);
+    let mut totals = Totals::new();
+    for first_slice in [0, 1] {
+        let slices = (first_slice..SLICE_COUNT).step_by(2).collect();
+        let share = BuildShare { view: Arc::clone(&view), origin: RegionId(1), slices };
+        let reader = store_events(&catalog, &kinds).await;
+        let root = reader.roots[0].clone();
+        let events = StreamSelection::new(reader, &share, &catalog, time).unwrap();
+        let mut build = EarlierEvents {
+            progress: BuildProgress::default(),
+            selection: Arc::new(Selection::for_stream(events, &share, &catalog, time, 1).unwrap()),
+            root,
+            blocking: BlockingExecutor::Inline,
+            disk: Arc::new(FaultDisk::new(1)),
+            reserve_bytes: 0,
+            shuffled: None,
+            next_hash: Some(0),
+        };
+        assert!(!build.has_passed_slice(first_slice));
+        finish(&mut build, &mut totals).await.unwrap();
+        assert!(build.has_passed_slice(SLICE_COUNT - 1));
+    }
+    let expected: Totals =
+        (0..KEY_COUNT).map(|id| (key_of(id).as_bytes().to_vec(), vec![111])).collect();
+    assert_eq!(totals, expected);
+}
+
+#[tokio::test]
+async fn last_offsets_come_from_the_newest_topic() {
+    let (catalog, _) = begin_build();
+    let record = |topic: u32, offset: u64, age: i64| {
+        json!({
+            "_source": 3, "_topic": topic, "_kafka_partition": 2, "_kafka_offset": offset,
+            "_known_time": NOW - age,
+        })
+    };
+    let kinds = [record(9, 500, 30), record(8, 4, 20), record(8, 5, 10), json!({})];
+    let offsets = store_events(&catalog, &kinds).await.find_last_offsets().await.unwrap();
+    assert_eq!(offsets.len(), 1);
+    assert_eq!(offsets[&SourceId(3)].0[&SourcePartition(2)], KafkaOffset { topic: 8, offset: 5 });
+}
+
+#[test]
+fn gap_stops_a_build_unless_a_load_covers_it_or_the_windows_have_passed_it() {
+    let (_, view) = begin_build();
+    let millis = |minutes| minutes_ago(minutes).micros() / 1_000;
+    let check = |start, end| {
+        let gap = Gap::until(view.definition.id, RegionId(1), millis(end), "files were lost");
+        let mut completeness = Completeness::new(&view, minutes_ago(0));
+        completeness.add_gap(&Gap { start_millis: Some(millis(start)), ..gap });
+        completeness.check(|time| window_start(&view, time))
+    };
+    assert_eq!(check(28, 22).unwrap(), 0);
+    assert_eq!(check(200, 100).unwrap(), millis(100));
+    let uncovered = Period { start: minutes_ago(20), end: minutes_ago(10) };
+    assert!(check(28, 10).unwrap_err().0.contains(&uncovered.to_string()));
+}

@@ -1,0 +1,162 @@
+//! Carries the events of streams to their views. `docs/explanation/event-streams.md` has the design.
+//!
+//! ```text
+//! writer      appends events like any other rows, and then waits until the views have counted them
+//! follower    on the primary of each partition: reads its chunks in order, and writes to the views
+//! fan_out     turns chunks into the writes for each generation of each view
+//! cleanup     saves how far a follower has got, and deletes the chunks that nobody needs any more
+//! ```
+//!
+//! This file starts and stops the followers of a node.
+
+mod cleanup;
+mod fan_out;
+mod follower;
+mod writer;
+
+use crate::local_reads::LocalShardReader;
+use datapath::{
+    routing::region_view::RegionView,
+    write::{
+        primaries::confirmations::ConfirmationWaiter,
+        writer::{ReaderToken, ShardWriter},
+    },
+};
+use follower::Follower;
+use proto::{
+    environment::{Clock, Entropy},
+    event_stream::StreamPartition,
+    id::{ClusterId, ProcessRunId, RowSetId},
+    injected_bug::BugInjection,
+};
+use raft::placement::Placement;
+use registry::Catalog;
+use runtime::{BlockingExecutor, workers::spawn_subtask};
+use std::{collections::BTreeMap, sync::Arc};
+use tokio::sync::{Semaphore, oneshot, watch};
+pub use writer::{AwaitCounted, CountWaiter, StreamWriter};
+
+/// Limits the memory of all followers of a node. A row takes about 200 bytes.
+const MAX_ROWS_IN_FLIGHT: usize = 3 * follower::MAX_BATCH_ROWS;
+
+/// What all followers of a node share.
+pub struct FollowerEnvironment {
+    pub cluster: ClusterId,
+    pub process_run: ProcessRunId,
+    pub region: RegionView,
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
+    pub placements: watch::Receiver<Arc<Placement>>,
+    pub reader: LocalShardReader,
+    /// Writes only in this region.
+    pub writer: Arc<dyn ShardWriter>,
+    pub confirmations: ConfirmationWaiter,
+    /// Whether the region has an object store by now.
+    pub has_history: Box<dyn Fn() -> bool + Send + Sync>,
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Arc<dyn Entropy>,
+    pub blocking: BlockingExecutor,
+    pub injected_bug: BugInjection,
+}
+
+/// A partition that this node follows. If any of this changes, a new follower starts at the checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Assignment {
+    stream: RowSetId,
+    partition: StreamPartition,
+    /// The partition's shard, and the epoch in which this node is its primary.
+    token: ReaderToken,
+    /// See [`Placement::incarnations`].
+    incarnations: u64,
+}
+
+type FollowerMap = BTreeMap<(RowSetId, StreamPartition), Arc<Follower>>;
+
+/// The followers of the partitions whose primary is this node.
+pub struct StreamFollowers {
+    environment: Arc<FollowerEnvironment>,
+    running: watch::Sender<FollowerMap>,
+}
+
+impl StreamFollowers {
+    pub fn new(environment: FollowerEnvironment) -> Self {
+        Self { environment: Arc::new(environment), running: watch::Sender::default() }
+    }
+
+    /// Runs a follower for each partition that this node leads, until the node stops.
+    pub async fn run(self: Arc<Self>) -> anyhow::Result<()> {
+        let mut catalogs = self.environment.catalogs.clone();
+        let mut placements = self.environment.placements.clone();
+        let row_permits = Arc::new(Semaphore::new(MAX_ROWS_IN_FLIGHT));
+        // A follower ends when its sender is dropped.
+        let mut followers = BTreeMap::<Assignment, (Arc<Follower>, oneshot::Sender<()>)>::new();
+        loop {
+            let catalog = Arc::clone(&catalogs.borrow_and_update());
+            let placement = Arc::clone(&placements.borrow_and_update());
+            let mut earlier = std::mem::take(&mut followers);
+            let mut running = FollowerMap::new();
+            for assignment in self.assign_partitions(&catalog, &placement) {
+                let (follower, stop) = earlier
+                    .remove(&assignment)
+                    .unwrap_or_else(|| self.start(assignment, &row_permits));
+                running.insert((assignment.stream, assignment.partition), Arc::clone(&follower));
+                followers.insert(assignment, (follower, stop));
+            }
+            drop(earlier);
+            self.running.send_replace(running);
+            tokio::select! {
+                biased;
+                changed = catalogs.changed() => changed?,
+                changed = placements.changed() => changed?,
+            }
+        }
+    }
+
+    fn start(
+        &self,
+        assignment: Assignment,
+        row_permits: &Arc<Semaphore>,
+    ) -> (Arc<Follower>, oneshot::Sender<()>) {
+        let environment = Arc::clone(&self.environment);
+        let follower = Arc::new(Follower::new(environment, assignment, Arc::clone(row_permits)));
+        let (stop, stopped) = oneshot::channel();
+        let running = Arc::clone(&follower);
+        spawn_subtask(async move {
+            // A follower can stop at any moment, because views skip the events that they have counted.
+            tokio::select! {
+                biased;
+                _ = stopped => {}
+                () = running.follow() => {}
+                () = running.clean_up_regularly() => {}
+            }
+        });
+        (follower, stop)
+    }
+
+    fn assign_partitions(&self, catalog: &Catalog, placement: &Placement) -> Vec<Assignment> {
+        let FollowerEnvironment { region, process_run, .. } = &*self.environment;
+        let mut assignments = Vec::new();
+        let Ok(sharding) = catalog.sharding() else { return assignments };
+        if catalog.registry().restore_progress.is_some() {
+            return assignments;
+        }
+        let streams = catalog.views().filter(|view| view.is_stream());
+        for stream in streams.filter(|stream| stream.regions.contains(&region.id())) {
+            let incarnations = placement.incarnations();
+            for partition in StreamPartition::all() {
+                let shard = partition.shard(stream.row_set, sharding);
+                let Some(config) = placement.shards.get(&shard) else { continue };
+                if config.primary.node == region.node_id() && config.process_run == *process_run {
+                    let token =
+                        ReaderToken { shard, incarnation: config.incarnation, epoch: config.epoch };
+                    assignments.push(Assignment {
+                        stream: stream.row_set,
+                        partition,
+                        token,
+                        incarnations,
+                    });
+                }
+            }
+        }
+        assignments
+    }
+}

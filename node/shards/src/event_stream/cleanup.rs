@@ -1,0 +1,189 @@
+//! Saves a follower's checkpoint, and deletes the chunks that are counted, archived and replicated.
+
+use super::follower::{Follower, WRITE_TIMEOUT};
+use datapath::{
+    deadline::Deadline,
+    write::{
+        group::group,
+        primaries::confirmations::entries_of,
+        stream::route_stream_row,
+        writer::{AckLevel, BatchKind, RowChange},
+    },
+};
+use proto::{
+    event_stream::{StreamRowKey, StreamRowKind},
+    id::{FeatureId, Position},
+    record::RecordView,
+    row::CellValue,
+    token::ConsistencyToken,
+};
+use registry::Catalog;
+use runtime::{wait_for_next_period, workers::record_error};
+use std::{sync::Arc, time::Duration};
+
+/// After a failover, the events of this much time are sent to the views again.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+const PAGE_BYTES: usize = 256 << 10;
+/// Further chunks wait for the next round.
+const MAX_DELETIONS: usize = 1 << 15;
+
+/// What a follower has cleaned up so far.
+#[derive(Default)]
+struct CleanupState {
+    saved_chunk_count: u64,
+    deleted_through: Position,
+    /// A write that some region lacked in the last round. Listing chunks is useless until it has arrived.
+    unconfirmed: Option<ConsistencyToken>,
+}
+
+impl Follower {
+    /// Runs until it is dropped.
+    pub async fn clean_up_regularly(self: &Arc<Self>) {
+        let mut state = CleanupState::default();
+        let mut has_failed = false;
+        loop {
+            wait_for_next_period(CHECKPOINT_INTERVAL).await;
+            let result = self.clean_up(&mut state).await;
+            // A single failure is usual while a shard fails over.
+            let is_repeated = std::mem::replace(&mut has_failed, result.is_err());
+            if is_repeated && let Err(error) = result {
+                record_error(error.context("clean up the log of a stream"));
+            }
+        }
+    }
+
+    async fn clean_up(self: &Arc<Self>, state: &mut CleanupState) -> anyhow::Result<()> {
+        let catalog = self.environment.reader.catalog();
+        let region = catalog.registry().regions.get(&self.environment.region.id());
+        let counted_through = self.progress.borrow().counted_through;
+        let checkpoint = self.progress.borrow().checkpoint.clone();
+        let Some(checkpoint) =
+            checkpoint.filter(|_| region.is_some_and(|region| region.state.accepts_writes()))
+        else {
+            return Ok(());
+        };
+        if checkpoint.chunk_count > state.saved_chunk_count {
+            self.save_checkpoint(&catalog).await?;
+            state.saved_chunk_count = checkpoint.chunk_count;
+        }
+        let through = counted_through.min(self.archived_through(&catalog).unwrap_or_default());
+        if through <= state.deleted_through {
+            return Ok(());
+        }
+        if let Some(token) = &state.unconfirmed
+            && !self.is_in_all_regions(token).await
+        {
+            return Ok(());
+        }
+        state.unconfirmed = None;
+        let follower = Arc::clone(self);
+        let definitions = Arc::clone(&catalog);
+        let chunks = self
+            .environment
+            .blocking
+            .run(move || follower.list_chunks(&definitions, through))
+            .await?;
+        let is_last_round = chunks.len() < MAX_DELETIONS;
+        if !chunks.is_empty() {
+            // A region that has this write also has the chunks, which precede it on the same link.
+            let token = self.save_checkpoint(&catalog).await?;
+            if !self.is_in_all_regions(&token).await {
+                state.unconfirmed = Some(token);
+                return Ok(());
+            }
+            let deletions = chunks.into_iter().map(|chunk| (chunk, RowChange::Delete));
+            self.change_rows(&catalog, deletions.collect()).await?;
+        }
+        if is_last_round {
+            state.deleted_through = through;
+        }
+        Ok(())
+    }
+
+    /// The position in the shard's log up to which the history needs no chunks. `None` if it may need all.
+    fn archived_through(&self, catalog: &Catalog) -> Option<Position> {
+        if !(self.environment.has_history)() {
+            return Some(Position(u64::MAX));
+        }
+        let placement = self.environment.region.placement();
+        let stream = catalog.view(self.assignment.stream)?;
+        let archived = placement.archive.positions.get(&self.assignment.token.shard)?;
+        let state = stream.definition.stream.as_ref()?;
+        let is_complete = archived.incarnation == self.assignment.token.incarnation
+            && !archived.paused_views.contains(&stream.row_set)
+            && !archived.skipped_views.contains(&stream.row_set)
+            && !state.needs_recovery(self.environment.region.id(), placement.losses());
+        is_complete.then_some(archived.position)
+    }
+
+    /// Lists the partition's chunks up to a position that this region or a removed one has appended.
+    /// That includes the logs from before a data loss or a restore. May wait for the disk.
+    fn list_chunks(
+        &self,
+        catalog: &Catalog,
+        through: Position,
+    ) -> anyhow::Result<Vec<StreamRowKind>> {
+        let stream = self.find_stream(catalog)?;
+        let store = self.environment.reader.store();
+        let mut scan = store.scan_row_set(self.assignment.token.shard, stream.row_set)?;
+        let mut chunks = Vec::new();
+        while chunks.len() < MAX_DELETIONS
+            && let Some(page) = scan.next_records(PAGE_BYTES)?
+        {
+            for record in RecordView::parse_all(&page) {
+                let record = record?;
+                let origin = record.version().origin;
+                let is_removed = catalog
+                    .registry()
+                    .regions
+                    .get(&origin)
+                    .is_some_and(|region| !region.state.holds_data());
+                let key = StreamRowKey::decode(record.key())?;
+                if matches!(key.kind, StreamRowKind::Chunk { .. })
+                    && key.partition == self.assignment.partition
+                    && record.position() <= through
+                    && (origin == self.environment.region.id() || is_removed)
+                {
+                    chunks.push(key.kind);
+                }
+            }
+        }
+        Ok(chunks)
+    }
+
+    async fn is_in_all_regions(&self, token: &ConsistencyToken) -> bool {
+        let waiter = &self.environment.confirmations;
+        let entries = entries_of(token);
+        let deadline =
+            self.environment.clock.now().monotonic_micros() + WRITE_TIMEOUT.as_micros() as u64;
+        let confirmed = waiter.wait(&entries, AckLevel::All, Deadline(deadline)).await;
+        waiter.expected_regions(&entries).is_subset(&confirmed)
+    }
+
+    pub async fn save_checkpoint(&self, catalog: &Catalog) -> anyhow::Result<ConsistencyToken> {
+        let _turn = self.saving.lock().await;
+        let checkpoint = self.progress.borrow().checkpoint.clone().unwrap_or_default();
+        let bytes = checkpoint.encode(self.assignment.incarnations, self.environment.cluster);
+        let cells = [(FeatureId(0), CellValue::Value(bytes.into()))].into_iter().collect();
+        self.change_rows(
+            catalog,
+            vec![(StreamRowKind::Checkpoint(self.log), RowChange::Set(cells))],
+        )
+        .await
+    }
+
+    async fn change_rows(
+        &self,
+        catalog: &Catalog,
+        changes: Vec<(StreamRowKind, RowChange)>,
+    ) -> anyhow::Result<ConsistencyToken> {
+        let stream = self.find_stream(catalog)?;
+        let sharding = catalog.sharding()?;
+        let partition = self.assignment.partition;
+        let rows = changes.into_iter().map(|(kind, change)| {
+            route_stream_row(stream, &StreamRowKey { partition, kind }, change.into(), sharding)
+        });
+        let parts = group(rows.collect());
+        self.write(catalog, BatchKind::Rows { reader: self.assignment.token }, parts).await
+    }
+}

@@ -1,0 +1,192 @@
+//! Appends events to a partition of a stream. The new chunk, the log's head and the Kafka offsets
+//! are written in one entry, so they are committed or lost together.
+
+use super::{
+    CurrentRows, IndexedRowKey, ValidationContext, damaged, encode_row,
+    events::{KeyChange, check_time, reject},
+    new_version,
+};
+use aggregate::{EventError, limits::PARTITIONS};
+use bytes::Bytes;
+use datapath::write::{
+    stream::check_event,
+    writer::{EventOrigin, EventTopic, WriteRow},
+};
+use proto::{
+    event_stream::{
+        Chunk, ChunkOrigin, KafkaOffset, KafkaOffsets, LogHead, LogId, StreamEvent, StreamRowKey,
+        StreamRowKind, read_cell,
+    },
+    id::{FeatureId, Position},
+    injected_bug::InjectedBug,
+    reason::{ErrorReason, RequestError},
+    record::{RecordKind, RecordView},
+    request::RowSummary,
+    row::{Cell, CellValue, EventWriter, Row},
+};
+use registry::catalog::CatalogView;
+
+/// Appends adjacent events with the same key as one chunk, or writes a barrier.
+pub(super) fn append(
+    rows: &[WriteRow],
+    stream: &CatalogView,
+    context: &ValidationContext<'_>,
+    current_rows: &impl CurrentRows,
+) -> Result<KeyChange, RequestError> {
+    let StreamRowKey { partition, kind } =
+        StreamRowKey::decode(rows[0].key.as_bytes()).map_err(damaged)?;
+    let read = |kind| read_stream_row(stream, &StreamRowKey { partition, kind }, current_rows);
+    let cluster = context.catalog.cluster_settings().expect("the cluster has a stream").id;
+    let incarnation = context.incarnation.expect("only the log thread appends to streams");
+    let log = LogId::new(cluster, context.region, incarnation, partition);
+    let head = read(StreamRowKind::Head(log))?.map(|row| LogHead::decode(&row.cell));
+    let mut head = head.transpose().map_err(damaged)?.unwrap_or_default();
+    head.revision = head.revision.max(context.catalog.definitions_revision());
+
+    let mut outcome = RowSummary { accepted: rows.len() as u32, ..RowSummary::default() };
+    let mut new_rows = Vec::new();
+    if kind != StreamRowKind::Barrier {
+        let origin = find_origin(&kind, context.event_origin)?;
+        let mut events = Vec::with_capacity(rows.len());
+        for row in rows {
+            match admit_event(row, origin, stream, context) {
+                Ok(event) => events.push(event),
+                Err(error) => outcome.rejected.push(reject(row, error)),
+            }
+        }
+        outcome.accepted = events.len() as u32;
+        if let ChunkOrigin::Kafka { source, topic } = origin {
+            let stored =
+                read(StreamRowKind::Offsets(source))?.map(|row| row.cell).unwrap_or_default();
+            let mut offsets = KafkaOffsets::decode(&stored).map_err(damaged)?;
+            let state = stream.definition.stream.iter();
+            let state =
+                state.filter(|_| !context.injected_bug.has(InjectedBug::ArchivedOffsetsIgnored));
+            let archived: Vec<_> = state.flat_map(|state| state.archived_offsets(source)).collect();
+            skip_repeated_records(&mut events, topic, &mut offsets, &archived);
+            outcome.superseded = outcome.accepted - events.len() as u32;
+            new_rows.push((StreamRowKind::Offsets(source), offsets.encode()));
+        }
+        if events.is_empty() {
+            return Ok(KeyChange::without_records(outcome));
+        }
+        if !matches!(origin, ChunkOrigin::Load(_)) {
+            // These events are stored anyway, because an undo of the load uncovers them.
+            let hidden =
+                events.iter().filter(|event| stream.stream_loads.load_at(event.time).is_some());
+            outcome.superseded += hidden.count() as u32;
+        }
+        let chunk = Chunk {
+            cluster,
+            revision: head.revision,
+            first_offset: head.event_count,
+            origin,
+            events,
+        };
+        new_rows.push((StreamRowKind::Chunk { log, number: head.chunk_count }, chunk.encode()));
+        head.chunk_count += 1;
+        head.event_count += chunk.events.len() as u64;
+    }
+    new_rows.push((StreamRowKind::Head(log), head.encode()));
+
+    let mut change = KeyChange::without_records(outcome);
+    let version = new_version(&rows[0], change.row.order, context);
+    for (kind, bytes) in new_rows {
+        let mut row = Row::default();
+        row.set(FeatureId(0), Cell::Latest { version, content: CellValue::Value(bytes.into()) });
+        let key = StreamRowKey { partition, kind }.encode();
+        let record =
+            encode_row(&row, RecordKind::ImageAndDelta, key.as_bytes(), stream.newest_schema())?;
+        change.row.records.push(record);
+    }
+    Ok(change)
+}
+
+/// A stored row of a stream.
+pub(crate) struct StreamRow {
+    pub cell: Bytes,
+    /// The entry that has written the row.
+    pub position: Position,
+}
+
+/// Reads one of a stream's rows. Returns `None` if the row does not exist or is deleted.
+pub(crate) fn read_stream_row(
+    stream: &CatalogView,
+    key: &StreamRowKey,
+    rows: &impl CurrentRows,
+) -> Result<Option<StreamRow>, RequestError> {
+    let key = key.encode();
+    let row_set = stream.row_set;
+    let row =
+        IndexedRowKey { row_set, hash: key.hash().with_row_set(row_set), key: key.as_bytes() };
+    let Some(bytes) = rows.read(row)?.map(Bytes::from) else {
+        return Ok(None);
+    };
+    let record = RecordView::parse(&bytes).map_err(damaged)?;
+    let schema = stream.schema(record.schema_version()).ok_or_else(|| {
+        let message = "the newest fields of the stream have not reached this node yet; try again";
+        RequestError::new(ErrorReason::RevisionChanged, message)
+    })?;
+    Ok(read_cell(&record, schema)
+        .map_err(damaged)?
+        .map(|cell| StreamRow { cell: bytes.slice_ref(cell), position: record.position() }))
+}
+
+fn find_origin(
+    kind: &StreamRowKind,
+    sender: Option<EventOrigin>,
+) -> Result<ChunkOrigin, RequestError> {
+    match (kind, sender) {
+        (StreamRowKind::LiveEvent, None) => Ok(ChunkOrigin::WriteApi),
+        (StreamRowKind::LoadedEvent(part), None) => Ok(ChunkOrigin::Load(*part)),
+        (
+            StreamRowKind::LiveEvent,
+            Some(EventOrigin::Topic {
+                topic: EventTopic { writer: EventWriter::Source(source), id_hash },
+                ..
+            }),
+        ) => Ok(ChunkOrigin::Kafka { source, topic: id_hash }),
+        _ => Err(RequestError::new(
+            ErrorReason::InvalidRequest,
+            "a stream takes events only from writes, from its sources and from loads",
+        )),
+    }
+}
+
+fn admit_event(
+    row: &WriteRow,
+    origin: ChunkOrigin,
+    stream: &CatalogView,
+    context: &ValidationContext<'_>,
+) -> Result<StreamEvent, RequestError> {
+    let time = check_time(row, stream, context)?;
+    let event = row.content.as_event().expect("only events are appended");
+    check_event(stream, &event.fields, context.catalog)?;
+    let mut record = None;
+    if matches!(origin, ChunkOrigin::Kafka { .. }) {
+        let place = event.offset.filter(|place| (place.partition.0 as usize) < PARTITIONS);
+        let place = place
+            .ok_or_else(|| stream.definition.describe_event_error(EventError::TooManyPartitions))?;
+        record = Some((place.partition, place.offset));
+    }
+    Ok(StreamEvent { time, record, fields: event.fields.clone() })
+}
+
+/// Drops the Kafka records that the stream already has, and advances `offsets` past the others.
+fn skip_repeated_records(
+    events: &mut Vec<StreamEvent>,
+    topic: u32,
+    offsets: &mut KafkaOffsets,
+    archived: &[&KafkaOffsets],
+) {
+    events.retain(|event| {
+        let (partition, offset) = event.record.expect("the event came from Kafka");
+        let record = KafkaOffset { topic, offset };
+        let is_repeated = offsets.covers(partition, record)
+            || archived.iter().any(|archived| archived.covers(partition, record));
+        if !is_repeated {
+            offsets.0.insert(partition, record);
+        }
+        !is_repeated
+    });
+}

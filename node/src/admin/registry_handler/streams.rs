@@ -1,0 +1,187 @@
+//! Says what a change of definitions means for streams: which views will be built, and which cannot.
+//!
+//! The registry cannot refuse a build itself, because only a node knows whether it has a default
+//! store for its history.
+
+use super::{RegistryHandler, responses};
+use datapath::error::ApiError;
+use proto::{
+    name::Name,
+    reason::{ErrorReason, RequestError},
+};
+use registry::{Registry, RegistryPlan, plan::shorten_list, state::View};
+use std::collections::BTreeSet;
+use wire::v1;
+
+/// What to add to a plan.
+#[derive(Debug, Default)]
+pub(super) struct StreamReview {
+    pub warnings: Vec<String>,
+    pub refusals: Vec<RequestError>,
+}
+
+impl RegistryHandler {
+    /// Reviews the projects that `plan` changes. `next` is the draft of the registry after the plan.
+    pub(super) fn review_streams(
+        &self,
+        present: &Registry,
+        next: &Registry,
+        plan: &RegistryPlan,
+    ) -> StreamReview {
+        let mut review = StreamReview::default();
+        if !plan.is_possible() {
+            return review;
+        }
+        let projects: BTreeSet<_> = plan.changes.iter().map(|change| &change.project).collect();
+        let views = next.views.values();
+        for view in views.filter(|view| projects.contains(&next.projects[&view.project])) {
+            if view.stream.is_some() && present.stored_view(view.id).is_none() {
+                review.warnings.extend(describe_surviving_fields(next, view));
+            }
+            // A view that is created with its stream needs no build.
+            if let Some(stream) = view.stream_id().and_then(|id| present.stored_view(id)) {
+                review.add_view(present, view, self.find_region_without_store(present, stream));
+            }
+        }
+        review
+    }
+
+    /// Refuses a change that would build this view, or the views of this stream, without a history.
+    pub fn check_can_build(&self, view: &View) -> Result<(), RequestError> {
+        let catalog = self.catalog();
+        let region = self.find_region_without_store(catalog.registry(), view);
+        region.map_or(Ok(()), |region| Err(missing_store_error(view, region)))
+    }
+
+    fn find_region_without_store<'a>(
+        &self,
+        registry: &'a Registry,
+        view: &View,
+    ) -> Option<&'a Name> {
+        if self.has_default_store {
+            return None;
+        }
+        let regions = registry.residency_regions(view.residency).into_iter();
+        let mut settings = regions.map(|region| &registry.regions[&region].settings);
+        settings.find(|settings| settings.objects.is_none()).map(|settings| &settings.name)
+    }
+}
+
+impl StreamReview {
+    /// Fails if anything is refused. The error names the line in `files`.
+    pub fn check(&self, files: &[v1::DefinitionFile]) -> Result<(), ApiError> {
+        if self.refusals.is_empty() {
+            return Ok(());
+        }
+        Err(responses::refusals_to_error(self.refusals.clone(), files))
+    }
+
+    fn add_view(&mut self, present: &Registry, view: &View, region_without_store: Option<&Name>) {
+        let generations = present.generations.get(&view.id);
+        let served = generations.and_then(|generations| generations.served_build());
+        let built = served.map(|build| build.computations.as_slice()).unwrap_or_default();
+        if !built.is_empty() && view.can_be_served_by(built) {
+            return;
+        }
+        let defined = view.computations();
+        let is_changed =
+            present.views.get(&view.id).is_none_or(|old| old.computations() != defined);
+        let label = view.label();
+        if let Some(region) = region_without_store.filter(|_| is_changed) {
+            if built.is_empty() {
+                self.warnings.push(format!(
+                    "view {label} will start empty, without the earlier events of region {region}, \
+                     because that region has no object store and thus no history"
+                ));
+            } else {
+                self.refusals.push(missing_store_error(view, region));
+            }
+            return;
+        }
+
+        let mut effects = Vec::new();
+        let added = view.features.iter().skip(built.len());
+        let added: Vec<_> = added.map(|feature| feature.name.as_str()).collect();
+        if !added.is_empty() {
+            effects.push(format!("report {} as UNAVAILABLE", shorten_list(&added.join(", "))));
+        }
+        if !defined.starts_with(built) {
+            effects.push("return the corrected features as they were defined before".to_owned());
+        }
+        let verb = if is_changed { "will be" } else { "is still being" };
+        self.warnings.push(format!(
+            "view {label} {verb} built from its stream's history. Until the build is done, lookups \
+             {}; `atoll view builds` shows the progress",
+            effects.join(", and ")
+        ));
+    }
+}
+
+fn missing_store_error(view: &View, region: &Name) -> RequestError {
+    let object = view.object_name();
+    let message = format!(
+        "{object}: this change needs a build from the stream's history, but region {region} has no \
+         object store, so the present totals would be lost; define a new view, which starts empty. \
+         To keep a history from now on, run `atoll region set-object-store`"
+    );
+    RequestError::for_field(ErrorReason::IncompatibleChange, &object, message)
+}
+
+/// A time and an item can still identify a person, so the author should check what remains.
+fn describe_surviving_fields(registry: &Registry, stream: &View) -> Vec<String> {
+    let fields = stream.events().map(|events| events.fields.as_slice()).unwrap_or_default();
+    let names: BTreeSet<_> = fields.iter().filter_map(|field| field.erase_with.as_ref()).collect();
+    let describe = |name: &Name| {
+        let keys = &registry.entity(stream.project, name.as_str())?.keys;
+        let surviving = fields.iter().filter(|field| {
+            field.erase_with.as_ref() != Some(name) && keys.iter().all(|key| key.name != field.name)
+        });
+        let surviving: Vec<_> =
+            ["event_time"].into_iter().chain(surviving.map(|field| field.name.as_str())).collect();
+        Some(format!(
+            "in stream {}, the events of an erased {name} keep {}",
+            stream.name,
+            surviving.join(", ")
+        ))
+    };
+    names.into_iter().filter_map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use registry::{OmittedObjects, parse_yaml, testing::catalog_with};
+
+    const NEWS: &str = "
+project: news
+entities: [{ name: user, keys: [{ name: id, type: int64 }] }]
+streams: [{ name: activity, fields: [{ name: id, type: int64 }] }]
+views:
+  - name: visits
+    entity: user
+    stream: activity
+    features: [{ name: total, aggregate: count, window: 1h }]
+";
+
+    fn review_without_store(yaml: &str) -> StreamReview {
+        let catalog = catalog_with(&["eu"], NEWS);
+        let files = parse_yaml("news.yaml", yaml).unwrap();
+        let (_, next) = catalog.registry().draft(&files, OmittedObjects::Keep);
+        let view = next.views.values().next_back().unwrap();
+        let mut review = StreamReview::default();
+        review.add_view(catalog.registry(), view, Some(&Name::new("eu").unwrap()));
+        review
+    }
+
+    #[test]
+    fn without_an_object_store_a_new_view_starts_empty_and_a_correction_is_refused() {
+        let added = review_without_store(&NEWS.replace("visits", "views"));
+        assert!(added.refusals.is_empty() && added.warnings[0].contains("will start empty"));
+        let corrected = review_without_store(&NEWS.replace("1h", "2h"));
+        assert!(corrected.refusals[0].message.contains("region eu has no object store"));
+        let ratio = review_without_store(
+            &NEWS.replace("1h }", "1h }, { name: one, ratio: [total, total] }"),
+        );
+        assert!(ratio.refusals.is_empty() && ratio.warnings.is_empty(), "{ratio:?}");
+    }
+}

@@ -1,0 +1,175 @@
+//! Reports what this gateway serves for the views of streams, and how far their builds are.
+
+use super::AdminHandler;
+use datapath::error::ApiError;
+use gateway::access::{Caller, Permission};
+use proto::{
+    id::{RegionId, Revision},
+    reason::ErrorReason,
+    time::EventTime,
+};
+use raft::placement::archive::CopyState;
+use registry::{
+    Catalog,
+    catalog::{CatalogView, StreamFeed},
+    region::RegionState,
+    stream::build::Build,
+};
+use std::collections::BTreeSet;
+use wire::v1;
+
+impl AdminHandler {
+    pub(super) async fn list_builds(
+        &self,
+        caller: &Caller,
+        request: &v1::ListBuildsRequest,
+    ) -> Result<v1::ListBuildsResponse, ApiError> {
+        let v1::ListBuildsRequest { project, name, min_revision } = request;
+        if !project.is_empty() {
+            caller.require_in_project(Permission::See, project)?;
+        }
+        self.catalog_feed.wait_for_revision(Revision(*min_revision)).await;
+        let catalog = self.catalog_feed.current();
+        if catalog.revision().0 < *min_revision {
+            let message =
+                format!("this gateway does not know revision {min_revision} yet; try again");
+            return Err(ApiError::new(ErrorReason::Deadline, message));
+        }
+        // A misspelled name must not look like a stream whose builds are done.
+        if !project.is_empty() {
+            let known = catalog.project(project)?;
+            if !name.is_empty() {
+                known.view(name)?;
+            }
+        }
+        let is_selected = |status: &v1::ViewBuildStatus| {
+            let without_version = status.view.split('@').next().unwrap_or_default();
+            let names = ["", status.stream.as_str(), status.view.as_str(), without_version];
+            caller.can_see(&status.project)
+                && (project.is_empty() || *project == status.project)
+                && names.contains(&name.as_str())
+        };
+        let statuses =
+            catalog.current_views().filter_map(|view| self.describe_build(view, &catalog));
+        Ok(v1::ListBuildsResponse { views: statuses.filter(is_selected).collect() })
+    }
+
+    /// The warnings of `atoll status` about recoveries, and about builds that make no progress.
+    pub(super) fn warn_of_streams(&self, catalog: &Catalog) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for view in catalog.current_views() {
+            let project = &catalog.registry().projects[&view.definition.project];
+            if self.is_recovering(view) {
+                warnings.push(format!(
+                    "stream {project}/{} is being recovered, so its sources wait and its views may \
+                     lack events; if this lasts, see `stream-build` in `atoll status --workers`",
+                    view.definition.name
+                ));
+            }
+            if let Some(status) = self.describe_build(view, catalog)
+                && !status.problem.is_empty()
+            {
+                warnings.push(format!(
+                    "the build of view {project}/{} makes no progress: {}",
+                    status.view, status.problem
+                ));
+            }
+        }
+        warnings
+    }
+
+    fn is_recovering(&self, stream: &CatalogView) -> bool {
+        let region = self.node.region.id();
+        stream.definition.stream.as_ref().is_some_and(|state| {
+            stream.regions.contains(&region)
+                && state.needs_recovery(region, self.node.regional.latest().losses())
+        })
+    }
+
+    /// Returns `None` for a view that has no stream.
+    fn describe_build(&self, view: &CatalogView, catalog: &Catalog) -> Option<v1::ViewBuildStatus> {
+        let registry = catalog.registry();
+        let feed = view.feed()?;
+        let unavailable = view.definition.features.iter().skip(feed.build.computations.len());
+        let mut status = v1::ViewBuildStatus {
+            project: registry.projects[&view.definition.project].to_string(),
+            view: view.definition.label(),
+            stream: feed.stream.name.to_string(),
+            progress: 1.0,
+            unavailable_features: unavailable.map(|feature| feature.name.to_string()).collect(),
+            complete_from_us: find_complete_from(view, catalog)
+                .map(|time| time.micros().cast_signed()),
+            ..Default::default()
+        };
+        if self.is_recovering(catalog.current_view(feed.stream.id)?) {
+            status.is_building = true;
+            status.progress = 0.0;
+            status.waiting_for = vec![self.node.region.name()];
+            if matches!(self.node.regional.latest().archive.copy, Some(CopyState::Failed(_))) {
+                status.problem = "the history from before the restore could not be copied; see \
+                    `atoll history status`"
+                    .into();
+            }
+        } else if let Some((_, build)) = view.generations.as_ref()?.running_build() {
+            status.is_building = true;
+            status.progress = build.progress();
+            status.began_at_us = Some(build.began_at_millis.cast_signed() * 1_000);
+            status.waiting_for = list_pending_origins(build)
+                .map(|origin| registry.regions[&origin].settings.name.to_string())
+                .collect();
+            status.problem = describe_absent_builder(build, feed, catalog)
+                .or_else(|| build.problem.clone())
+                .unwrap_or_default();
+        }
+        Some(status)
+    }
+}
+
+fn list_pending_origins(build: &Build) -> impl Iterator<Item = RegionId> {
+    build.pending_slices.iter().filter(|(_, slices)| !slices.is_empty()).map(|(origin, _)| *origin)
+}
+
+/// A region that is out of service cannot report this problem itself.
+fn describe_absent_builder(build: &Build, feed: &StreamFeed, catalog: &Catalog) -> Option<String> {
+    let registry = catalog.registry();
+    let region = list_pending_origins(build)
+        .filter_map(|origin| registry.regions.get(&registry.builder_of(&feed.stream, origin)?))
+        .find(|region| !region.state.accepts_writes() && region.state != RegionState::Joining)?;
+    Some(format!(
+        "region {} is {}, so it cannot add up its events; return the region to service, or \
+         decommission it so that another region takes over",
+        region.settings.name,
+        region.state.name()
+    ))
+}
+
+/// The time from which a generation is known to contain all events. `None` if it has no features.
+fn find_complete_from(view: &CatalogView, catalog: &Catalog) -> Option<EventTime> {
+    let to_time = |millis: u64| EventTime::saturating(millis * 1_000);
+    let feed = view.feed().filter(|feed| !feed.build.computations.is_empty())?;
+    let stream = feed.stream.stream.as_ref()?;
+    let used_fields = view.as_aggregate()?.stored.schema.used_fields();
+    // Fields are added at the end, and the first one is as old as the stream.
+    let newest_field = used_fields.iter().chain(&feed.key_fields).map(|field| field.0).max();
+    let has_fields_since =
+        to_time(*stream.fields_added_at_millis.get(usize::from(newest_field.unwrap_or(0)))?);
+    // A source may have read older records, but nothing tells which ones its topic still had.
+    let sources = stream.sources.iter().filter_map(|id| catalog.registry().sources.get(id));
+    let last_start = sources.filter_map(|source| source.start_millis()).max();
+    let mut complete_from = has_fields_since.max(to_time(last_start.unwrap_or(0)));
+
+    let loads_with_fields: BTreeSet<_> = stream
+        .loads
+        .iter()
+        .filter(|load| load.request.written_before > has_fields_since)
+        .map(|load| load.request.id)
+        .collect();
+    let periods: Vec<_> = feed.loads.periods().collect();
+    for (period, load) in periods.iter().rev() {
+        if period.end >= complete_from && loads_with_fields.contains(load) {
+            complete_from = complete_from.min(period.start);
+        }
+    }
+    let expired_before = to_time(feed.build.began_at_millis).minus(feed.stream.history()?);
+    Some(complete_from.max(expired_before).max(to_time(feed.build.lacks_before_millis)))
+}

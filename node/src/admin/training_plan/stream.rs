@@ -1,0 +1,81 @@
+//! What a training set needs to know about a stream: its loads, its erasure rules, and what each
+//! generation of a view has contained.
+
+use history::table::lookups_path;
+use proto::id::FeatureId;
+use registry::{
+    Catalog,
+    catalog::CatalogView,
+    generation::Switch,
+    stream::{ErasureRule, Stream, load::Load},
+};
+use wire::v1;
+
+/// The stream of a view. Unlike [`CatalogView::feed`], this also works for a view of a trial.
+pub(super) fn find_stream<'a>(view: &CatalogView, catalog: &'a Catalog) -> Option<&'a CatalogView> {
+    Some(catalog.current_view(view.definition.stream_id()?)?)
+}
+
+pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v1::TrainingStream> {
+    let definition = &find_stream(view, catalog)?.definition;
+    let stream = definition.stream.as_ref()?;
+    let fields = &stream.events.fields;
+    let name_of = |field: &FeatureId| fields[usize::from(field.0)].name.to_string();
+    let describe_rule = |rule: &ErasureRule| v1::TrainingErasureRule {
+        entity: rule.list.entity.name.to_string(),
+        key_fields: rule.key_fields.iter().map(name_of).collect(),
+        blanked_fields: rule.blanked_fields.iter().map(name_of).collect(),
+    };
+    let registry = catalog.registry();
+    Some(v1::TrainingStream {
+        name: definition.name.to_string(),
+        lookups_path: lookups_path(view, catalog),
+        fields_added_at_us: fields
+            .iter()
+            .zip(&stream.fields_added_at_millis)
+            .map(|(field, millis)| (field.name.to_string(), millis.cast_signed() * 1_000))
+            .collect(),
+        loads: stream.loads.iter().map(describe_load).collect(),
+        builds: describe_builds(view, stream),
+        erasure_rules: registry.erasure_rules(definition).iter().map(describe_rule).collect(),
+    })
+}
+
+fn describe_load(load: &Load) -> v1::TrainingLoad {
+    let request = &load.request;
+    v1::TrainingLoad {
+        id: request.id.0,
+        start_us: request.period.start.micros().cast_signed(),
+        end_us: request.period.end.micros().cast_signed(),
+        known_after_us: request.known_after_micros,
+        event_count: request.event_count,
+        written_before_us: request.written_before.micros().cast_signed(),
+        abandoned_parts: request.abandoned_parts.iter().copied().collect(),
+        completed_at: load.completed_at.0,
+        undone_at: load.undone_at.map(|revision| revision.0),
+    }
+}
+
+fn describe_builds(view: &CatalogView, stream: &Stream) -> Vec<v1::TrainingBuild> {
+    let Some(generations) = &view.generations else {
+        return Vec::new();
+    };
+    let definition = &view.definition;
+    let defined = definition.computations();
+    let input = definition.aggregation.as_ref().and_then(|aggregation| aggregation.input.as_ref());
+    let built_from = |switch: &Switch| switch.built_from.unwrap_or_default();
+    let damaged = generations.switches().rfind(|switch| built_from(switch) < stream.damaged_at);
+    let describe = |switch: &Switch| v1::TrainingBuild {
+        at_us: switch.at_millis.cast_signed() * 1_000,
+        revision: switch.revision.0,
+        built_from: built_from(switch).0,
+        may_have_other_definitions: match generations.builds.get(&switch.generation) {
+            Some(build) => !defined.starts_with(&build.computations),
+            // The registry has forgotten what a dropped generation computed.
+            None => built_from(switch) < definition.revisions.changed,
+        },
+        may_have_erased_values: input.is_some_and(|input| built_from(switch) < input.erased_at),
+        may_lack_events: damaged == Some(switch),
+    };
+    generations.switches().map(describe).collect()
+}

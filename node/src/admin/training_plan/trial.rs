@@ -1,0 +1,77 @@
+//! Trials: training sets with definitions that were never applied.
+
+use super::stream::find_stream;
+use crate::admin::registry_handler::responses::{parse_files, refusals_to_error};
+use datapath::error::ApiError;
+use proto::{id::FeatureId, name::Name, reason::ErrorReason};
+use registry::{Catalog, OmittedObjects, catalog::CatalogView};
+use wire::v1;
+
+/// The catalog as it would be with the request's definitions, or `None` if it has none. Changes
+/// that would break readers are accepted, because nobody else sees this catalog.
+pub(super) fn draft_catalog(
+    applied: &Catalog,
+    request: &v1::DescribeTrainingSetRequest,
+) -> Result<Option<Catalog>, ApiError> {
+    if request.definitions.is_empty() {
+        return Ok(None);
+    }
+    // Without a project, the files could name projects that the caller may not see.
+    let project = applied.project(&request.project)?;
+    let files = parse_files(&request.definitions, project.name.as_str())?;
+    let (plan, drafted) = applied.registry().draft(&files, OmittedObjects::Keep);
+    if !plan.is_possible() {
+        return Err(refusals_to_error(plan.refusals, &request.definitions));
+    }
+    Ok(Some(Catalog::from_registry(&drafted, applied)))
+}
+
+/// Refuses a feature of a drafted view if the history has nothing to compute it from.
+pub(super) fn check_has_history(
+    view: &CatalogView,
+    feature: FeatureId,
+    applied: &Catalog,
+) -> Result<(), ApiError> {
+    let index = usize::from(feature.0);
+    let name = &view.definition.features[index].name;
+    let problem = if view.definition.stream_id().is_some() {
+        describe_missing_events(view, name, applied)
+    } else {
+        let is_archived = applied.current_view(view.definition.id).is_some_and(|present| {
+            present.history().is_some() && index < present.definition.features.len()
+        });
+        (!is_archived).then(|| {
+            "only a view with `stream` can compute new features from past events; use such a \
+             view, or apply the definitions and write the data first"
+                .to_owned()
+        })
+    };
+    let Some(problem) = problem else { return Ok(()) };
+    let message = format!("{}:{name} has no history, because {problem}", view.definition.name);
+    Err(ApiError::for_field(ErrorReason::InvalidRequest, "definitions", message))
+}
+
+fn describe_missing_events(
+    view: &CatalogView,
+    feature: &Name,
+    applied: &Catalog,
+) -> Option<String> {
+    let Some(stream) = find_stream(view, applied) else {
+        return Some("its stream is new; apply the stream and load its events first".to_owned());
+    };
+    let windows = view.definition.window_computations(feature);
+    let is_read = |field: &Name| {
+        view.entity.keys.iter().any(|key| key.name == *field)
+            || windows.iter().any(|window| {
+                window.of.as_deref() == Some(field.as_str()) || window.filters.contains_key(field)
+            })
+    };
+    let applied_count = stream.definition.events()?.fields.len();
+    let mut new_fields = view.definition.events()?.fields.iter().skip(applied_count);
+    let field = new_fields.find(|field| is_read(&field.name))?;
+    Some(format!(
+        "no event of stream {} contains the new field {}; apply the field and load events with \
+         it first",
+        stream.definition.name, field.name
+    ))
+}

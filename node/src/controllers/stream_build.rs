@@ -1,0 +1,231 @@
+//! Runs the builds and recoveries of event streams, on every node.
+//!
+//! The registry and the placement say which [jobs](Job) a node has. Each job is repeated until its
+//! result is in the registry, and is dropped as soon as it is no longer listed. A job can stop at
+//! any moment, and two nodes can run it at once. `docs/explanation/event-streams.md` has the design.
+
+pub mod flush;
+mod steps;
+
+use crate::{admin::AdminHandler, node::Node};
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{AbortHandle, abortable},
+    stream::FuturesUnordered,
+};
+use history::BuildBlockedError;
+use proto::{
+    event_stream::StreamPartition,
+    id::{RegionId, Revision, RowSetId, ViewId},
+};
+use raft::placement::Placement;
+use registry::{Catalog, catalog::CatalogView, stream::build::BuildChange};
+use runtime::{wait_for_next_period, workers::record_error};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use steps::StreamBuilder;
+use tokio::time::{Instant, sleep};
+
+/// How soon a new leader or primary is noticed. Changes of the registry are noticed at once.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a failed attempt doubles from the first value to the second.
+const MIN_PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_secs(15);
+/// Clients stop waiting when a build reports a problem, so a failover must not count as one.
+const PROBLEM_AFTER: Duration = Duration::from_mins(1);
+const FAILURES_BEFORE_PROBLEM: u32 = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Job {
+    stream: ViewId,
+    /// [`Placement::incarnations`] when the job was listed. A data loss thus ends all jobs.
+    incarnations: u64,
+    task: Task,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    /// Archives what is left of the stream, and records the last Kafka offsets.
+    Recover { losses: u64, disrupted_at: Revision },
+    /// Computes this node's slices from the events of one origin.
+    Compute { generation: RowSetId, origin: RegionId },
+    /// Switches to a generation whose slices are all computed.
+    Switch { generation: RowSetId },
+    /// Asks for a new build if the served generation may contain erased values.
+    Erase { generation: RowSetId },
+}
+
+/// Starts and stops this node's jobs for as long as the node runs.
+pub async fn run(admin: Arc<AdminHandler>) -> anyhow::Result<()> {
+    let mut catalogs = admin.catalog_feed.subscribe();
+    let builder = StreamBuilder::new(Arc::clone(&admin));
+    let mut handles = BTreeMap::<Job, AbortHandle>::new();
+    let mut running = FuturesUnordered::new();
+    loop {
+        let catalog = Arc::clone(&catalogs.borrow_and_update());
+        let mut obsolete = std::mem::take(&mut handles);
+        for job in list_jobs(&admin.node, &catalog) {
+            if let Some(handle) = obsolete.remove(&job) {
+                handles.insert(job, handle);
+            } else {
+                let (future, handle) = abortable(repeat(&builder, job).boxed());
+                running.push(future);
+                handles.insert(job, handle);
+            }
+        }
+        obsolete.values().for_each(AbortHandle::abort);
+        builder.forget_removed_streams(&catalog);
+        tokio::select! {
+            biased;
+            changed = catalogs.changed() => changed?,
+            () = wait_for_next_period(CHECK_INTERVAL) => {}
+            Some(_) = running.next() => {}
+        }
+    }
+}
+
+fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<Job> {
+    let registry = catalog.registry();
+    let region = node.region.id();
+    let accepts_writes =
+        registry.regions.get(&region).is_some_and(|own| own.state.accepts_writes());
+    if !accepts_writes || registry.restore_progress.is_some() {
+        return Vec::new();
+    }
+    let placement = node.regional.latest();
+    let mut jobs = Vec::new();
+    for stream in catalog.streams().filter(|stream| stream.regions.contains(&region)) {
+        let incarnations = placement.incarnations();
+        let tasks = list_tasks(node, stream, catalog, &placement).into_iter();
+        jobs.extend(tasks.map(|task| Job { stream: stream.definition.id, incarnations, task }));
+    }
+    jobs
+}
+
+fn list_tasks(
+    node: &Node,
+    stream: &CatalogView,
+    catalog: &Catalog,
+    placement: &Placement,
+) -> Vec<Task> {
+    let registry = catalog.registry();
+    let region = node.region.id();
+    let is_leader = node.regional.status().is_leader;
+    let losses = placement.losses();
+    let mut tasks = Vec::new();
+    if let Some(state) = &stream.definition.stream
+        && state.needs_recovery(region, losses)
+    {
+        tasks.extend(
+            is_leader.then_some(Task::Recover { losses, disrupted_at: state.disrupted_at }),
+        );
+        return tasks;
+    }
+    let own_slices = list_own_slices(node, stream, catalog, placement);
+    // The other half of the time is for the build, and for dropping the old generation.
+    let max_age_millis = node.settings.store.erase_within.0.as_millis() as u64 / 2;
+    let now_millis = node.clock().now().wall_millis();
+    for view in registry.views_of_stream(stream.definition.id) {
+        let Some(generations) = registry.generations.get(&view.id) else { continue };
+        if let Some((generation, build)) = generations.running_build() {
+            for (&origin, pending) in &build.pending_slices {
+                if registry.builder_of(&stream.definition, origin) == Some(region)
+                    && !pending.is_disjoint(&own_slices)
+                {
+                    tasks.push(Task::Compute { generation, origin });
+                }
+            }
+            if is_leader && build.has_all_slices() {
+                tasks.push(Task::Switch { generation });
+            }
+        } else if is_leader
+            && let Some(served) = generations.served_build()
+            // A view that a rollback has brought back may have been removed during an erasure.
+&& (served.began_at_millis + max_age_millis < now_millis || served.revision < view.revisions.created)
+            && !registry.erasure_rules_needing_build(view).is_empty()
+        {
+            tasks.push(Task::Erase { generation: generations.current.generation });
+        }
+    }
+    tasks
+}
+
+/// A slice belongs to the primary of the stream's partition with the same number. That spreads the
+/// work over the nodes, and a failover moves it without any further agreement.
+fn list_own_slices(
+    node: &Node,
+    stream: &CatalogView,
+    catalog: &Catalog,
+    placement: &Placement,
+) -> BTreeSet<u8> {
+    let Ok(sharding) = catalog.sharding() else { return BTreeSet::new() };
+    let is_led_here = |partition: &StreamPartition| {
+        let config = placement.shards.get(&partition.shard(stream.row_set, sharding));
+        config.is_some_and(|config| config.primary.node == node.region.node_id())
+    };
+    StreamPartition::all().filter(is_led_here).map(|partition| partition.0).collect()
+}
+
+/// Repeats a job until it is dropped. Even after a success, the node may have got further slices.
+async fn repeat(builder: &StreamBuilder, job: Job) {
+    let mut pause = MIN_PAUSE;
+    let mut failing_since: Option<Instant> = None;
+    let mut failures = 0;
+    let mut has_reported_block = false;
+    loop {
+        if let Err(error) = builder.attempt(job).await {
+            let message = format!("{error:#}");
+            let context = describe(job, &builder.catalog());
+            tracing::warn!("{context}: {message}");
+            record_error(format!("{context}: {message}"));
+            let is_blocked = error.is::<BuildBlockedError>();
+            let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
+            failures += 1;
+            let is_lasting = failures >= FAILURES_BEFORE_PROBLEM && failing_for >= PROBLEM_AFTER;
+            // Nodes with different problems must not keep replacing each other's reports.
+            if (is_blocked || is_lasting)
+                && let Some(view) = find_built_view(job, &builder.catalog())
+                && (!has_problem(&view) || is_blocked && !has_reported_block)
+            {
+                match builder.change_build(&view, BuildChange::ReportProblem { message }).await {
+                    Ok(()) => has_reported_block = is_blocked,
+                    Err(error) => record_error(error),
+                }
+            }
+            pause = MAX_PAUSE.min(2 * pause);
+        } else {
+            failing_since = None;
+            failures = 0;
+            pause = MIN_PAUSE;
+        }
+        sleep(pause).await;
+    }
+}
+
+fn find_built_view(job: Job, catalog: &Catalog) -> Option<Arc<CatalogView>> {
+    match job.task {
+        Task::Compute { generation, .. } | Task::Switch { generation } => {
+            catalog.view(generation).cloned()
+        }
+        Task::Recover { .. } | Task::Erase { .. } => None,
+    }
+}
+
+fn has_problem(view: &CatalogView) -> bool {
+    view.feed().is_some_and(|feed| feed.build.problem.is_some())
+}
+
+fn describe(job: Job, catalog: &Catalog) -> String {
+    let (action, object) = match job.task {
+        Task::Recover { .. } => ("recover", catalog.current_view(job.stream)),
+        Task::Compute { generation, .. } | Task::Switch { generation } => {
+            ("build", catalog.view(generation))
+        }
+        Task::Erase { generation } => ("look for erased values in", catalog.view(generation)),
+    };
+    let name = object.map(|view| view.definition.object_name());
+    format!("{action} {}", name.as_deref().unwrap_or("a removed view"))
+}

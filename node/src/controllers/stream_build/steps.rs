@@ -1,0 +1,336 @@
+//! Makes one attempt at a job of a stream.
+
+use super::{
+    Job, Task,
+    flush::{flush_stream, is_only_node},
+    list_own_slices,
+};
+use crate::admin::AdminHandler;
+use anyhow::{anyhow, ensure};
+use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
+use history::{
+    BuildBlockedError, BuildShare, EarlierEvents, ErasureFile, History, STREAM_BUILD_VERSION,
+    StreamReader,
+};
+use parking_lot::Mutex;
+use proto::{
+    event_stream::KafkaOffsets,
+    id::{RegionId, Revision, SourceId, ViewId},
+    injected_bug::InjectedBug,
+    key::EntityKey,
+    row::Row,
+};
+use registry::{
+    Catalog, RegistryRequest,
+    catalog::CatalogView,
+    stream::{Recovery, StreamChange, build::BuildChange},
+};
+use runtime::workers::record_error;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
+
+/// Each scan needs memory and a thread. With two, a long build does not hold up the short ones.
+const MAX_SCANS: usize = 2;
+const ROWS_PER_WRITE: usize = 1_024;
+/// Each report is a change of the registry, which reaches every node.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+/// A write is repeated for this long, because a new attempt would have to read the history again.
+const WRITE_PATIENCE: Duration = Duration::from_mins(1);
+const WRITE_PAUSE: Duration = Duration::from_millis(250);
+/// The erasure lists are checked this many times within `store.erase_within`.
+const ERASURE_CHECKS: u32 = 32;
+
+/// Says that a stream's table contains all events from before a revision.
+#[derive(Clone, Copy)]
+struct Cut {
+    revision: Revision,
+    incarnations: u64,
+    store_epoch: u32,
+}
+
+/// Locked while a cut is made, so that the builds of several views share it.
+type LastCut = Arc<tokio::sync::Mutex<Option<Cut>>>;
+
+/// What the jobs of one node share.
+pub(super) struct StreamBuilder {
+    admin: Arc<AdminHandler>,
+    cuts: Mutex<BTreeMap<ViewId, LastCut>>,
+    scans: Semaphore,
+}
+
+/// The state of the cluster when an attempt began.
+struct Attempt<'a> {
+    catalog: &'a Catalog,
+    stream: &'a CatalogView,
+    incarnations: u64,
+}
+
+impl StreamBuilder {
+    pub fn new(admin: Arc<AdminHandler>) -> Self {
+        Self { admin, cuts: Mutex::default(), scans: Semaphore::new(MAX_SCANS) }
+    }
+
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.admin.catalog_feed.current()
+    }
+
+    pub fn forget_removed_streams(&self, catalog: &Catalog) {
+        self.cuts.lock().retain(|stream, _| catalog.current_view(*stream).is_some());
+    }
+
+    pub async fn attempt(&self, job: Job) -> anyhow::Result<()> {
+        let catalog = self.catalog();
+        let Some(stream) = catalog.current_view(job.stream) else { return Ok(()) };
+        let attempt = Attempt { catalog: &catalog, stream, incarnations: job.incarnations };
+        match job.task {
+            Task::Recover { losses, disrupted_at } => {
+                let archived_offsets = self.archive_remaining_events(&attempt).await?;
+                let recovery = Recovery { losses, disrupted_at, archived_offsets };
+                let region = self.admin.node.region.id();
+                let change = StreamChange::RecordRecovery { region, recovery };
+                self.check_no_loss(&attempt)?;
+                self.propose(RegistryRequest::ChangeStream { stream: job.stream, change }).await
+            }
+            Task::Compute { generation, origin } => {
+                let Some(view) = catalog.view(generation) else { return Ok(()) };
+                self.compute(&attempt, view, origin).await
+            }
+            Task::Switch { generation } => {
+                let Some(view) = catalog.view(generation) else { return Ok(()) };
+                self.switch(&attempt, view).await
+            }
+            Task::Erase { generation } => {
+                let Some(view) = catalog.view(generation) else { return Ok(()) };
+                if self.may_have_erased_values(view, &catalog).await? {
+                    self.change_build(view, BuildChange::Erase).await?;
+                }
+                sleep(self.admin.node.settings.store.erase_within.0 / ERASURE_CHECKS).await;
+                Ok(())
+            }
+        }
+    }
+
+    async fn compute(
+        &self,
+        attempt: &Attempt<'_>,
+        view: &Arc<CatalogView>,
+        origin: RegionId,
+    ) -> anyhow::Result<()> {
+        let node = &self.admin.node;
+        let build = &view.feed().expect("only views of streams are built").build;
+        let own = list_own_slices(node, attempt.stream, attempt.catalog, &node.regional.latest());
+        let slices = &own & &build.pending_slices[&origin];
+        if slices.is_empty() {
+            return Ok(());
+        }
+        let share = BuildShare { view: Arc::clone(view), origin, slices };
+        let Some(history) = node.history.current() else {
+            return self.finish_without_history(attempt, share).await;
+        };
+        self.make_cut(attempt, &history, build.revision).await?;
+        let _permit = self.scans.acquire().await?;
+        let disk = Arc::clone(&node.disk);
+        let events = EarlierEvents::open_stream(&history, disk, &share, attempt.catalog).await?;
+        self.write_slices(attempt, share, events).await
+    }
+
+    /// Writes the barriers and flushes the history, unless another build has done so in time.
+    async fn make_cut(
+        &self,
+        attempt: &Attempt<'_>,
+        history: &History,
+        revision: Revision,
+    ) -> anyhow::Result<()> {
+        let &Attempt { catalog, stream, incarnations } = attempt;
+        let store_epoch = history.store_epoch;
+        let shared = Arc::clone(self.cuts.lock().entry(stream.definition.id).or_default());
+        let mut last = shared.lock().await;
+        if last.is_some_and(|cut| {
+            cut.revision >= revision
+                && cut.incarnations == incarnations
+                && cut.store_epoch == store_epoch
+        }) {
+            return Ok(());
+        }
+        if !self.has_bug(InjectedBug::BuildWithoutBarrier) {
+            self.admin.restore_writer.write_barriers(stream, incarnations).await?;
+        }
+        if !self.has_bug(InjectedBug::BuildWithoutFlush) {
+            flush_stream(&self.admin.node, history, stream, catalog).await?;
+        }
+        *last = Some(Cut { revision: catalog.definitions_revision(), incarnations, store_epoch });
+        Ok(())
+    }
+
+    async fn write_slices(
+        &self,
+        attempt: &Attempt<'_>,
+        share: BuildShare,
+        mut events: EarlierEvents,
+    ) -> anyhow::Result<()> {
+        let BuildShare { view, origin, slices: mut pending } = share;
+        let kind = BatchKind::Events(EventBatch {
+            origin: EventOrigin::WindowBuild { origin, version: STREAM_BUILD_VERSION },
+            incarnations: attempt.incarnations,
+        });
+        let lacks_before_millis = events.progress.lacks_before_millis;
+        let mut reported_at = Instant::now();
+        while !pending.is_empty() {
+            let rows = events.next().await?.unwrap_or_default();
+            for rows in rows.chunks(ROWS_PER_WRITE) {
+                self.write_rows(&view, rows, kind).await?;
+            }
+            let slices: BTreeSet<u8> =
+                pending.iter().copied().filter(|slice| events.has_passed_slice(*slice)).collect();
+            let is_last = slices == pending;
+            if is_last || !slices.is_empty() && reported_at.elapsed() >= REPORT_INTERVAL {
+                self.check_no_loss(attempt)?;
+                let remaining = &pending - &slices;
+                let change = BuildChange::FinishSlices { origin, slices, lacks_before_millis };
+                match self.change_build(&view, change).await {
+                    Ok(()) => pending = remaining,
+                    Err(error) if is_last => return Err(error),
+                    // The next report includes these slices.
+                    Err(error) => record_error(error),
+                }
+                reported_at = Instant::now();
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_rows(
+        &self,
+        view: &CatalogView,
+        rows: &[(EntityKey, Row)],
+        kind: BatchKind,
+    ) -> anyhow::Result<()> {
+        let started = Instant::now();
+        while let Err(error) = self.admin.restore_writer.write_cells(view, rows, kind).await {
+            ensure!(error.reason.is_temporary() && started.elapsed() < WRITE_PATIENCE, error);
+            sleep(WRITE_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// A new view starts empty, as its plan has said. A served view must keep its totals.
+    async fn finish_without_history(
+        &self,
+        attempt: &Attempt<'_>,
+        share: BuildShare,
+    ) -> anyhow::Result<()> {
+        let node = &self.admin.node;
+        let BuildShare { view, origin, slices } = share;
+        let served = view.generations.as_ref().and_then(|generations| generations.served_build());
+        if served.is_some_and(|build| !build.computations.is_empty()) {
+            let message = format!(
+                "region {} has no object store, so it has not kept the stream's events; give it one \
+                 with `atoll region set-object-store`, and load the events again",
+                node.region.name()
+            );
+            return Err(BuildBlockedError(message).into());
+        }
+        self.admin.restore_writer.write_barriers(attempt.stream, attempt.incarnations).await?;
+        let lacks_before_millis = node.clock().now().wall_millis();
+        let change = BuildChange::FinishSlices { origin, slices, lacks_before_millis };
+        self.change_build(&view, change).await
+    }
+
+    async fn switch(&self, attempt: &Attempt<'_>, view: &CatalogView) -> anyhow::Result<()> {
+        // The only replica has all rows, however stale it may seem.
+        let complete_at_millis =
+            if is_only_node(&self.admin.node) || self.has_bug(InjectedBug::SwitchBeforeArrival) {
+                0
+            } else {
+                self.admin.wait_until_ready_to_switch(view).await?
+            };
+        self.check_no_loss(attempt)?;
+        self.change_build(view, BuildChange::Complete { complete_at_millis }).await
+    }
+
+    /// Returns [`Recovery::archived_offsets`].
+    async fn archive_remaining_events(
+        &self,
+        attempt: &Attempt<'_>,
+    ) -> anyhow::Result<Option<BTreeMap<SourceId, KafkaOffsets>>> {
+        let &Attempt { catalog, stream, incarnations } = attempt;
+        let node = &self.admin.node;
+        let region = node.region.id();
+        let state = stream.definition.stream.as_ref().expect("the job belongs to a stream");
+        let may_follow_restore =
+            state.complete_archives.is_empty() && !state.recoveries.contains_key(&region);
+        if may_follow_restore && stream.regions.len() > 1 {
+            // The backup's chunks and offsets may have been written in another region.
+            self.admin.wait_until_all_regions_are_complete(stream).await?;
+        }
+        self.admin.restore_writer.write_barriers(stream, incarnations).await?;
+        let history =
+            node.history.current().filter(|_| !self.has_bug(InjectedBug::NoBuildAfterLoss));
+        let Some(history) = history else { return Ok(None) };
+        let mut reader = StreamReader::open(&history, stream, catalog).await?;
+        flush_stream(node, &history, stream, catalog).await?;
+        if state.topics.is_empty() {
+            return Ok(Some(BTreeMap::new()));
+        }
+        for &origin in catalog.registry().regions.keys() {
+            // A store that is gone must not stop the sources forever. The builds report it.
+            if catalog.registry().builder_of(&stream.definition, origin) == Some(region)
+                && let Err(error) = reader.include_store_of(origin, &history, stream, catalog).await
+            {
+                tracing::warn!(%origin, "the history of another region cannot be read: {error:#}");
+            }
+        }
+        let _permit = self.scans.acquire().await?;
+        reader.find_last_offsets().await.map(Some)
+    }
+
+    /// Even an old erasure counts, because late events of an erased key still reach the view.
+    async fn may_have_erased_values(
+        &self,
+        view: &CatalogView,
+        catalog: &Catalog,
+    ) -> anyhow::Result<bool> {
+        let Some(history) = self.admin.node.history.current() else { return Ok(false) };
+        let root = history.root.as_ref().map_err(|reason| anyhow!("{reason}"))?;
+        for rule in catalog.registry().erasure_rules_needing_build(&view.definition) {
+            if let Some(list) = catalog.view(rule.list.row_set())
+                && !ErasureFile::list(root, list, catalog).await?.is_empty()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn check_no_loss(&self, attempt: &Attempt<'_>) -> anyhow::Result<()> {
+        let incarnations = self.admin.node.regional.latest().incarnations();
+        ensure!(incarnations == attempt.incarnations, "a shard has lost data in the meantime");
+        Ok(())
+    }
+
+    pub async fn change_build(
+        &self,
+        view: &CatalogView,
+        change: BuildChange,
+    ) -> anyhow::Result<()> {
+        let generation = view.row_set;
+        self.propose(RegistryRequest::ChangeBuild { view: view.definition.id, generation, change })
+            .await
+    }
+
+    async fn propose(&self, request: RegistryRequest) -> anyhow::Result<()> {
+        self.admin.node.global.change("atoll", None, request).await?;
+        Ok(())
+    }
+
+    fn has_bug(&self, bug: InjectedBug) -> bool {
+        self.admin.node.components.injected_bug.has(bug)
+    }
+}

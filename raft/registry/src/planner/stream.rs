@@ -1,0 +1,413 @@
+//! Streams, and the views that read them. A stream can gain fields, and a view's features can be
+//! corrected, because a [build](crate::stream::build) computes the view again.
+
+use super::draft::PlanDraft;
+use crate::{
+    aggregation::{Computation, EventField, EventsDefinition},
+    definition::{DefinitionFile, ViewDefinition},
+    plan::{COMPUTATION_FIELD, DefinitionAction, HISTORY_FIELD},
+    state::{ALL_REGIONS, Entity, JoinKey, View, ViewOptions, feature_id},
+    stream::{Stream, StreamDefinition, build::StreamInput},
+    validate,
+};
+use aggregate::limits::FIELDS;
+use proto::{
+    id::{ProjectId, ResidencyId, Revision, SchemaVersion},
+    name::Name,
+    reason::ErrorReason,
+    suggestion::suggest_names,
+    version::OrderBy,
+};
+use serde_json::json;
+use std::sync::Arc;
+
+impl PlanDraft {
+    pub(super) fn plan_streams(&mut self, file: &DefinitionFile) {
+        let project = self.find_or_create_project(&file.project);
+        for definition in &file.streams {
+            let object = format!("stream {}", definition.name);
+            if !self.register_object(project, &object) {
+                continue;
+            }
+            let residency = match self.resolve_residency(definition.regions.as_ref(), &object) {
+                Ok(residency) => residency,
+                Err(error) => {
+                    self.plan.refusals.push(error);
+                    continue;
+                }
+            };
+            match self.registry.view(project, definition.name.as_str(), None).cloned() {
+                None => {
+                    let residency = residency.unwrap_or(ALL_REGIONS);
+                    self.create_stream(project, definition, residency, &object);
+                }
+                Some(present) if present.stream.is_none() => {
+                    self.refuse_shared_name(&present, &object);
+                }
+                Some(present) if residency.is_some_and(|regions| regions != present.residency) => {
+                    let message = format!(
+                        "{object}: the regions that hold it cannot change; define another stream"
+                    );
+                    self.refuse(ErrorReason::IncompatibleChange, &object, message);
+                }
+                Some(present) => self.alter_stream(&present, definition, &object),
+            }
+        }
+    }
+
+    pub(super) fn refuse_shared_name(&mut self, present: &View, object: &str) {
+        let message = format!(
+            "{object} has the name of {}, so a write could mean either; choose another name",
+            present.object_name()
+        );
+        self.refuse(ErrorReason::InvalidDefinition, object, message);
+    }
+
+    fn create_stream(
+        &mut self,
+        project: ProjectId,
+        definition: &StreamDefinition,
+        residency: ResidencyId,
+        object: &str,
+    ) {
+        let entity = self.find_or_create_no_entity(project);
+        let id = self.registry.next_ids.view;
+        self.registry.next_ids.take_row_set();
+        let mut complete_archives = self.registry.residency_regions(residency);
+        complete_archives
+            .retain(|region| self.registry.regions[region].state.can_have_unreplicated_writes());
+        let mut stream = Stream { complete_archives, ..Stream::default() };
+        stream.events.fields.clone_from(&definition.fields);
+        self.resolve_stream_sources(project, &mut stream, definition, object);
+        self.check_erased_fields(project, &stream.events, &[], object);
+        let view = View {
+            stream: Some(stream),
+            order_by: OrderBy::WriteTime,
+            residency,
+            settings: self.resolve_stream_settings(definition, &ViewOptions::default()),
+            ..View::without_features(id, definition.name.clone(), &entity)
+        };
+        let fields: Vec<_> = definition.fields.iter().map(|field| field.name.as_str()).collect();
+        let summary = format!("fields {}; history {}", fields.join(", "), view.settings.history);
+        self.add_change(project, DefinitionAction::Create, object.to_owned()).to = Some(summary);
+        self.registry.views.insert(id, Arc::new(view));
+    }
+
+    fn alter_stream(&mut self, present: &View, definition: &StreamDefinition, object: &str) {
+        let project = present.project;
+        let mut view = present.clone();
+        view.settings = self.resolve_stream_settings(definition, &present.settings);
+        self.alter_settings(project, object, &present.settings, &view.settings);
+        if view.settings.history.span() < present.settings.history.span() {
+            self.mark_as_breaking(present, object, HISTORY_FIELD);
+        }
+        let stream = view.stream.as_mut().expect("the caller has found a stream");
+        let before = stream.events.clone();
+        for field in &definition.fields {
+            self.alter_field(project, &mut stream.events.fields, field, object);
+        }
+        if stream.events.fields.len() > FIELDS {
+            let message = format!(
+                "{object} can have at most {FIELDS} fields, including those that the file no longer lists"
+            );
+            self.refuse(ErrorReason::InvalidDefinition, object, message);
+        }
+        if stream.events.fields.len() > before.fields.len() {
+            view.schema = SchemaVersion(view.schema.0 + 1);
+        }
+        self.resolve_stream_sources(project, stream, definition, object);
+        self.check_erased_fields(project, &stream.events, &before.fields, object);
+        let describe_sources = |events: &EventsDefinition| {
+            events.sources.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
+        };
+        let [from, to] = [&before, &stream.events].map(describe_sources);
+        self.add_setting_change(project, object, "sources", from, to);
+        let [from, to] =
+            [&before, &stream.events].map(|events| json!(events.event_time).to_string());
+        self.add_setting_change(project, object, "event_time", from, to);
+
+        if stream.events.fields != before.fields {
+            let readers = self.registry.views.values_mut();
+            for reader in readers.filter(|reader| reader.stream_id() == Some(present.id)) {
+                if let Some(aggregation) = &mut Arc::make_mut(reader).aggregation {
+                    aggregation.events.fields.clone_from(&stream.events.fields);
+                }
+            }
+        }
+        if view != *present {
+            self.registry.views.insert(view.id, Arc::new(view));
+        }
+    }
+
+    /// Fields are never removed, because events contain them by position.
+    fn alter_field(
+        &mut self,
+        project: ProjectId,
+        fields: &mut Vec<EventField>,
+        wanted: &EventField,
+        object: &str,
+    ) {
+        let name = &wanted.name;
+        let setting = format!("field {name}");
+        let Some(present) = fields.iter_mut().find(|field| field.name == *name) else {
+            self.add_setting_change(
+                project,
+                object,
+                &setting,
+                String::new(),
+                describe_field(wanted),
+            );
+            return fields.push(wanted.clone());
+        };
+        let problem = if present.ty != wanted.ty {
+            format!(
+                "is {} in the stored events, and cannot become {}",
+                present.ty.as_str(),
+                wanted.ty.as_str()
+            )
+        } else if present.erase_with != wanted.erase_with {
+            "cannot change its `erase_with`, because the events of erased people can no longer be found"
+                .to_owned()
+        } else {
+            let from = describe_field(present);
+            self.add_setting_change(project, object, &setting, from, describe_field(wanted));
+            return present.clone_from(wanted);
+        };
+        let message = format!("{object}: field {name} {problem}; add a field with another name");
+        self.refuse(ErrorReason::IncompatibleChange, object, message);
+    }
+
+    /// An erasure finds the events of a person by the join keys, so the stream must have those.
+    fn check_erased_fields(
+        &mut self,
+        project: ProjectId,
+        events: &EventsDefinition,
+        earlier_fields: &[EventField],
+        object: &str,
+    ) {
+        for field in &events.fields[earlier_fields.len()..] {
+            let Some(name) = &field.erase_with else { continue };
+            let entity = self.registry.entity(project, name.as_str());
+            let problem = match entity.filter(|entity| !entity.keys.is_empty()) {
+                None => "that entity does not exist; define it".to_owned(),
+                Some(entity) => match describe_missing_key(events, entity) {
+                    Some(problem) => problem,
+                    None => continue,
+                },
+            };
+            let message =
+                format!("{object}: field {} is erased with {name}, but {problem}", field.name);
+            self.refuse(ErrorReason::InvalidDefinition, object, message);
+        }
+    }
+
+    fn resolve_stream_sources(
+        &mut self,
+        project: ProjectId,
+        stream: &mut Stream,
+        definition: &StreamDefinition,
+        object: &str,
+    ) {
+        stream.events.sources.clone_from(&definition.sources);
+        stream.events.event_time.clone_from(&definition.event_time);
+        stream.sources =
+            self.find_event_sources(project, &definition.sources, &mut stream.topics, object);
+    }
+
+    fn resolve_stream_settings(
+        &self,
+        definition: &StreamDefinition,
+        present: &ViewOptions,
+    ) -> ViewOptions {
+        let defaults = ViewOptions::default();
+        let StreamDefinition { history, owner, description, tags, .. } = definition;
+        ViewOptions {
+            history: self.resolve_setting(history.as_ref(), &present.history, defaults.history),
+            owner: self.resolve_setting(owner.as_ref(), &present.owner, String::new()),
+            description: self.resolve_setting(
+                description.as_ref(),
+                &present.description,
+                String::new(),
+            ),
+            tags: self.resolve_setting(tags.as_ref(), &present.tags, Vec::new()),
+            ..defaults
+        }
+    }
+
+    /// Gives a view the fields and the regions of its stream, so that it can be planned like a view
+    /// with `events`. Returns `None` if the view is refused.
+    pub(super) fn expand_stream(
+        &mut self,
+        project: ProjectId,
+        definition: &ViewDefinition,
+        entity: &Entity,
+        object: &str,
+    ) -> Option<ViewDefinition> {
+        let Some(name) = &definition.stream else {
+            return Some(definition.clone());
+        };
+        let found = self.registry.view(project, name.as_str(), None).cloned();
+        let Some((view, stream)) =
+            found.as_ref().and_then(|view| Some((view, view.stream.as_ref()?)))
+        else {
+            let views = self.registry.views.values();
+            let streams = views.filter(|view| view.project == project && view.stream.is_some());
+            let hint =
+                suggest_names(name.as_str(), streams.map(|view| view.name.as_str()), "streams");
+            let message =
+                format!("{object} names stream {name}, which does not exist; define it ({hint})");
+            self.refuse(ErrorReason::InvalidDefinition, object, message);
+            return None;
+        };
+        let expanded = ViewDefinition {
+            events: Some(EventsDefinition {
+                fields: stream.events.fields.clone(),
+                ..EventsDefinition::default()
+            }),
+            regions: self.registry.view_regions(view),
+            ..definition.clone()
+        };
+        let mut problems = validate::validate_computed_features(&expanded);
+        problems.extend(describe_missing_key(&stream.events, entity));
+        for problem in &problems {
+            self.refuse(ErrorReason::InvalidDefinition, object, format!("{object}: {problem}"));
+        }
+        problems.is_empty().then_some(expanded)
+    }
+
+    /// Ends the description of a new view whose entity may need a `part_of`. The warning is in the
+    /// description so that an apply without a plan shows it. The Python client logs its "WARNING".
+    pub(super) fn warn_of_missing_owner(&self, entity: &Entity) -> Option<String> {
+        let entities = self.registry.entities.values();
+        let owners: Vec<_> = entities
+            .filter(|other| other.project == entity.project && other.part_of.is_none())
+            .filter(|other| (1..entity.keys.len()).contains(&other.keys.len()))
+            .filter(|other| other.keys.iter().all(|key| entity.keys.contains(key)))
+            .map(|other| other.name.as_str())
+            .collect();
+        (entity.part_of.is_none() && !owners.is_empty()).then(|| {
+            format!(
+                "; WARNING: entity {} has no `part_of`, so this view serves an erased {} until its \
+                 next build; for personal data, use an entity with `part_of`",
+                entity.name,
+                owners.join(" or ")
+            )
+        })
+    }
+
+    /// The stream of a definition that [`Self::expand_stream`] has accepted.
+    pub(super) fn find_input(
+        &self,
+        project: ProjectId,
+        definition: &ViewDefinition,
+    ) -> Option<StreamInput> {
+        let stream = self.registry.view(project, definition.stream.as_ref()?.as_str(), None)?.id;
+        Some(StreamInput { stream, before_correction: Vec::new(), erased_at: Revision(0) })
+    }
+
+    /// Gives the features of a stream's view the computations of its definition.
+    pub(super) fn plan_corrections(
+        &mut self,
+        present: &View,
+        view: &mut View,
+        definition: &ViewDefinition,
+        object: &str,
+    ) {
+        for feature in &mut view.features {
+            if let Some(computation) = definition.find_computation(&feature.name) {
+                feature.computation = Some(computation);
+            }
+        }
+        // `check_views_of_streams` reports features that no longer fit together.
+        let (Ok(Some(before)), Ok(Some(after))) =
+            (present.aggregate_schema(), view.aggregate_schema())
+        else {
+            return;
+        };
+        let mut has_corrections = false;
+        for (index, old) in present.features.iter().enumerate() {
+            let id = feature_id(index);
+            let new = &view.features[index];
+            if old.ty() != new.ty() || before.list_length(id) != after.list_length(id) {
+                let message = format!(
+                    "{object}: the type and the `n` of {} cannot change, because models rely on \
+                     them; add a feature with another name",
+                    new.name
+                );
+                self.refuse(ErrorReason::IncompatibleChange, object, message);
+            }
+            let has_same_events = present.resolve_feature(old) == view.resolve_feature(new);
+            if has_same_events && before.list_columns(id) == after.list_columns(id) {
+                // Another spelling of the same computation needs no build.
+                // But the old operands of a ratio may mean something else now.
+                if view.resolve_feature(old) == view.resolve_feature(new) {
+                    view.features[index].computation.clone_from(&old.computation);
+                }
+                continue;
+            }
+            has_corrections |= !has_same_events;
+            let describe = |view: &View| {
+                let parts = view.window_computations(&old.name).into_iter();
+                parts
+                    .map(|part| Computation::Window(part).to_string())
+                    .collect::<Vec<_>>()
+                    .join(" / ")
+            };
+            let note = if has_same_events { ", lined up with other lists than before" } else { "" };
+            let read_by = self.original_registry.readers_of_feature(view.id, id);
+            let label = format!("feature {}:{}", view.label(), new.name);
+            let change = self.add_change(view.project, DefinitionAction::Alter, label);
+            change.field = COMPUTATION_FIELD.to_owned();
+            change.from = Some(describe(present));
+            change.to = Some(describe(view) + note);
+            change.breaks_readers = !read_by.is_empty();
+            change.read_by = read_by;
+        }
+        let input = view.aggregation.as_mut().and_then(|aggregation| aggregation.input.as_mut());
+        if let Some(input) = input.filter(|_| has_corrections) {
+            input.before_correction = present.computations();
+        }
+    }
+
+    /// Checks each view against its stream, after both have got their changes.
+    pub(super) fn check_views_of_streams(&mut self) {
+        let registry = self.registry.clone();
+        for view in registry.views.values() {
+            let Some(id) = view.stream_id() else { continue };
+            let object = view.object_name();
+            let problem = match registry.views.get(&id) {
+                Some(stream) => view.find_obstacle_to_build(stream, registry.max_future()),
+                None => Some(format!(
+                    "it reads {}, which therefore cannot be removed; keep the stream in the files, \
+                     or remove its views too",
+                    self.original_registry.views[&id].object_name()
+                )),
+            };
+            if let Some(problem) = problem {
+                self.refuse(
+                    ErrorReason::InvalidDefinition,
+                    &object,
+                    format!("{object}: {problem}"),
+                );
+            }
+        }
+    }
+}
+
+fn describe_field(field: &EventField) -> String {
+    let path = field.field.as_ref().map(|path| format!(" from {path}"));
+    let owner = field.erase_with.as_ref().map(|entity| format!(", erased with {entity}"));
+    format!("{}{}{}", field.ty.as_str(), path.unwrap_or_default(), owner.unwrap_or_default())
+}
+
+fn describe_missing_key(events: &EventsDefinition, entity: &Entity) -> Option<String> {
+    let is_field = |key: &JoinKey| {
+        events.fields.iter().any(|field| field.name == key.name && field.ty == key.ty)
+    };
+    let JoinKey { name, ty } = entity.keys.iter().find(|key| !is_field(key))?;
+    Some(format!(
+        "the stream has no field {name} of type {}, which is a join key of {}; add it to the stream's `fields`",
+        ty.as_str(),
+        entity.name
+    ))
+}

@@ -1,0 +1,392 @@
+//! Event streams: named sequences of events that feed aggregate views.
+//!
+//! The registry stores a stream as a [`View`] without an entity and without features. A stream thus
+//! gets a name, a residency, a row set and a table in the history in the same way as a view.
+//! `docs/explanation/event-streams.md` has the design.
+
+pub mod build;
+pub mod load;
+
+use self::load::{Load, LoadRequest};
+use crate::{
+    aggregation::{Computation, EventField, EventsDefinition, fields_schema, sources_schema},
+    definition::ViewResidency,
+    duration::DurationLimit,
+    erasure_list::ErasureList,
+    schema,
+    source::EventTimeDefinition,
+    state::{Entity, Registry, View, feature_id},
+};
+use proto::{
+    event_stream::KafkaOffsets,
+    id::{FeatureId, RegionId, Revision, SourceId, ViewId},
+    name::Name,
+    reason::{ErrorReason, RequestError},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// An event stream. You write each event to it once, and all its views count the event.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StreamDefinition {
+    /// The name of the stream. No view may have the same name.
+    #[schemars(schema_with = "schema::name")]
+    pub name: Name,
+    /// The Kafka sources whose records are events, usually one in each region. The write API takes events too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "sources_schema")]
+    pub sources: Vec<Name>,
+    /// The field of a Kafka record with the event time; the record's timestamp by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event_time: Option<EventTimeDefinition>,
+    /// How long events are kept for training sets and for building views; `1y` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<DurationLimit>,
+    /// The regions that hold the stream and its views; `all` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub regions: Option<ViewResidency>,
+    /// The person or team to contact.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// A description for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
+    /// Labels for searches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::tags")]
+    pub tags: Option<Vec<String>>,
+    /// The fields of an event, including the join keys of its views. Each field may be null.
+    #[schemars(schema_with = "fields_schema")]
+    pub fields: Vec<EventField>,
+}
+
+/// What only a stream has. Times are milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Stream {
+    /// The sources and the fields. New fields are added at the end, and raise [`View::schema`].
+    pub events: EventsDefinition,
+    /// The ids of [`EventsDefinition::sources`].
+    pub sources: BTreeSet<SourceId>,
+    /// The source of each topic that has ever fed the stream. Another one would add its records again.
+    pub topics: BTreeMap<String, SourceId>,
+    /// When each field was added, so the first time is that of the stream itself. Only in a plan
+    /// can some be missing.
+    pub fields_added_at_millis: Vec<u64>,
+    /// The regions that have archived the events of all regions since the stream began.
+    pub complete_archives: BTreeSet<RegionId>,
+    /// The completed loads, oldest first.
+    pub loads: Vec<Load>,
+    /// Only a load that was completed after this revision can be undone.
+    pub undoable_after: Revision,
+    /// The revision of the last restore, removal of a region or move of a source, after which every
+    /// region recovers.
+    pub disrupted_at: Revision,
+    /// The last recovery of each region.
+    pub recoveries: BTreeMap<RegionId, Recovery>,
+    /// Totals whose build began before this revision may lack events.
+    pub damaged_at: Revision,
+}
+
+/// Says that a region has archived what was left of a stream after a data loss, a restore or the
+/// removal of a region. Until then, the region neither reads the stream's sources nor builds its views.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Recovery {
+    /// How often the region's shards had lost data when the recovery began.
+    pub losses: u64,
+    /// [`Stream::disrupted_at`] when the recovery began.
+    pub disrupted_at: Revision,
+    /// The last Kafka records in the history. The shards may have forgotten them, and must not add
+    /// them again. `None` if the region has no object store, so that nothing can be built again.
+    pub archived_offsets: Option<BTreeMap<SourceId, KafkaOffsets>>,
+}
+
+/// A change of a stream that is no change of its definition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum StreamChange {
+    /// The proposer has checked that the history contains exactly the load's events.
+    CompleteLoad(LoadRequest),
+    RecordRecovery {
+        region: RegionId,
+        recovery: Recovery,
+    },
+}
+
+/// What erasing a key of one entity does to the events of a stream.
+#[derive(Debug, Clone)]
+pub struct ErasureRule {
+    pub list: Arc<ErasureList>,
+    /// The fields with the entity's join keys, in the entity's order.
+    pub key_fields: Vec<FeatureId>,
+    /// The fields that become null: the join keys, and those with `erase_with`.
+    pub blanked_fields: BTreeSet<FeatureId>,
+}
+
+impl Stream {
+    /// Whether a region whose shards have lost data so many times still owes a [`Recovery`].
+    pub fn needs_recovery(&self, region: RegionId, losses: u64) -> bool {
+        match self.recoveries.get(&region) {
+            Some(last) => last.losses != losses || last.disrupted_at != self.disrupted_at,
+            None => losses > 0 || self.disrupted_at > Revision(0),
+        }
+    }
+
+    /// The last records of a source that the recoveries have found in the history.
+    pub fn archived_offsets(&self, source: SourceId) -> impl Iterator<Item = &KafkaOffsets> {
+        let recoveries = self.recoveries.values();
+        recoveries.filter_map(move |recovery| recovery.archived_offsets.as_ref()?.get(&source))
+    }
+}
+
+impl EventsDefinition {
+    /// The fields with the names and types of an entity's join keys. `None` if one is missing.
+    pub fn find_key_fields(&self, entity: &Entity) -> Option<Vec<FeatureId>> {
+        let find = |name: &Name, ty| {
+            self.fields.iter().position(|field| field.name == *name && field.ty == ty)
+        };
+        entity.keys.iter().map(|key| find(&key.name, key.ty).map(feature_id)).collect()
+    }
+}
+
+impl View {
+    /// The stream that feeds this view.
+    pub fn stream_id(&self) -> Option<ViewId> {
+        Some(self.aggregation.as_ref()?.input.as_ref()?.stream)
+    }
+
+    /// The events of a stream or of an aggregate view.
+    pub fn events(&self) -> Option<&EventsDefinition> {
+        let of_view = self.aggregation.as_ref().map(|aggregation| &aggregation.events);
+        self.stream.as_ref().map(|stream| &stream.events).or(of_view)
+    }
+
+    /// The name in plans and messages, such as `view popularity@1` or `stream activity`.
+    pub fn object_name(&self) -> String {
+        match self.stream {
+            Some(_) => format!("stream {}", self.name),
+            None => format!("view {}", self.label()),
+        }
+    }
+
+    /// Refuses to read features from a stream.
+    pub fn check_has_features(&self) -> Result<(), RequestError> {
+        if self.stream.is_none() {
+            return Ok(());
+        }
+        let name = &self.name;
+        let message = format!(
+            "{name} is a stream, which has events but no features; name a view with `stream: {name}`"
+        );
+        Err(RequestError::for_field(ErrorReason::UnknownView, name.as_str(), message))
+    }
+
+    /// The event fields that the view's join keys and features read.
+    pub fn used_fields(&self, entity: &Entity) -> BTreeSet<FeatureId> {
+        let mut names: BTreeSet<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
+        for feature in &self.features {
+            if let Some(Computation::Window(computation)) = &feature.computation {
+                names.extend(computation.of.as_deref());
+                names.extend(computation.filters.keys().map(Name::as_str));
+            }
+        }
+        let fields = self.events().into_iter().flat_map(|events| &events.fields).enumerate();
+        let used = fields.filter(|(_, field)| names.contains(field.name.as_str()));
+        used.map(|(index, _)| feature_id(index)).collect()
+    }
+}
+
+impl Registry {
+    /// Finds a view or a stream that is defined, or that was removed and still has its rows.
+    pub fn stored_view(&self, id: ViewId) -> Option<&Arc<View>> {
+        self.views.get(&id).or_else(|| Some(&self.removed_views.get(&id)?.view))
+    }
+
+    pub fn views_of_stream(&self, stream: ViewId) -> impl Iterator<Item = &Arc<View>> {
+        self.views.values().filter(move |view| view.stream_id() == Some(stream))
+    }
+
+    /// One rule for each entity of the project whose join keys are all fields of the stream.
+    pub fn erasure_rules(&self, stream: &View) -> Vec<ErasureRule> {
+        let to_rule = |list: &Arc<ErasureList>| {
+            let events = &stream.stream.as_ref()?.events;
+            let key_fields = events.find_key_fields(&list.entity)?;
+            let mut blanked_fields: BTreeSet<_> = key_fields.iter().copied().collect();
+            // Erasing a pair such as (user, category) blanks the user's key too. A later erasure of
+            // the user could not find these events, so the user's fields have to go now.
+            let loses_its_key = |name: &Name| {
+                let owner = self.entity(stream.project, name.as_str());
+                let owner_fields =
+                    owner.and_then(|owner| events.find_key_fields(owner)).unwrap_or_default();
+                *name == list.entity.name
+                    || owner_fields.iter().any(|field| key_fields.contains(field))
+            };
+            for (index, field) in events.fields.iter().enumerate() {
+                if field.erase_with.as_ref().is_some_and(loses_its_key) {
+                    blanked_fields.insert(feature_id(index));
+                }
+            }
+            Some(ErasureRule { list: Arc::clone(list), key_fields, blanked_fields })
+        };
+        let lists = self.erasure_lists.values();
+        lists.filter(|list| list.entity.project == stream.project).filter_map(to_rule).collect()
+    }
+
+    /// The erasures that reach a view only through a build, because the view reads a blanked field
+    /// without being keyed by the erased entity. An example is the list of an article's last readers.
+    pub fn erasure_rules_needing_build(&self, view: &View) -> Vec<ErasureRule> {
+        let stream = view.stream_id().and_then(|id| self.stored_view(id));
+        let Some((stream, entity)) = stream.zip(self.entities.get(&view.entity)) else {
+            return Vec::new();
+        };
+        let used_fields = view.used_fields(entity);
+        let own_list = self.erasure_list(entity);
+        let mut rules = self.erasure_rules(stream);
+        rules.retain(|rule| {
+            let list = rule.list.row_set();
+            let removes_rows =
+                own_list.is_some_and(|own| own.row_set() == list || own.owner == Some(list));
+            !removes_rows && !rule.blanked_fields.is_disjoint(&used_fields)
+        });
+        rules
+    }
+
+    pub(crate) const fn next_revision(&self) -> Revision {
+        Revision(self.revision.0 + 1)
+    }
+
+    fn stream_mut(&mut self, id: ViewId) -> Result<&mut Stream, RequestError> {
+        let stream = self.views.get_mut(&id).and_then(|view| Arc::make_mut(view).stream.as_mut());
+        stream.ok_or_else(|| RequestError::new(ErrorReason::UnknownView, "the stream was removed"))
+    }
+
+    /// All streams that have rows, including removed ones, which a rollback can bring back.
+    fn streams_mut(&mut self) -> impl Iterator<Item = &mut Stream> {
+        let removed =
+            self.removed_views.values_mut().filter(|removed| removed.view.stream.is_some());
+        let removed = removed.map(|removed| &mut Arc::make_mut(removed).view);
+        let defined = self.views.values_mut().filter(|view| view.stream.is_some());
+        defined.chain(removed).filter_map(|view| Arc::make_mut(view).stream.as_mut())
+    }
+
+    pub(crate) fn change_stream(
+        &mut self,
+        id: ViewId,
+        change: StreamChange,
+        now_millis: u64,
+    ) -> Result<Vec<String>, RequestError> {
+        self.check_not_restoring()?;
+        let revision = self.next_revision();
+        let stream = self.stream_mut(id)?;
+        let action = match change {
+            StreamChange::CompleteLoad(request) => {
+                if stream.loads.iter().any(|load| load.request.id == request.id) {
+                    return Ok(Vec::new());
+                }
+                let action = format!("load the events {} into", request.period);
+                self.add_load(id, request, now_millis)?;
+                action
+            }
+            StreamChange::RecordRecovery { region, recovery } => {
+                let is_outdated = recovery.disrupted_at != stream.disrupted_at;
+                if is_outdated || !stream.needs_recovery(region, recovery.losses) {
+                    return Ok(Vec::new());
+                }
+                if recovery.archived_offsets.is_some() {
+                    stream.damaged_at = revision;
+                }
+                stream.recoveries.insert(region, recovery);
+                "recover".to_owned()
+            }
+        };
+        let view = &self.views[&id];
+        Ok(vec![format!("{action} stream {}/{}", self.projects[&view.project], view.name)])
+    }
+
+    /// The backup's totals lack the later events of the history, and its regions may have other ids here.
+    pub(crate) fn adopt_restored_streams(&mut self, region_ids: &BTreeMap<RegionId, RegionId>) {
+        let revision = self.next_revision();
+        for stream in self.streams_mut() {
+            stream.disrupted_at = revision;
+            stream.recoveries.clear();
+            stream.complete_archives.clear();
+            for Load { request, .. } in &mut stream.loads {
+                request.region = region_ids.get(&request.region).copied().unwrap_or(request.region);
+            }
+        }
+    }
+
+    /// Notes who owes a recovery after a region was added or a source has moved.
+    fn settle_recoveries(&mut self, previous: &Self) {
+        // A new region has nothing to recover from earlier disruptions.
+        let added = self.regions.values().filter(|region| {
+            region.state.holds_data() && !previous.regions.contains_key(&region.id)
+        });
+        for region in added.map(|region| region.id).collect::<Vec<_>>() {
+            for stream in self.streams_mut() {
+                let recovery = Recovery {
+                    losses: 0,
+                    disrupted_at: stream.disrupted_at,
+                    archived_offsets: None,
+                };
+                stream.recoveries.insert(region, recovery);
+            }
+        }
+        // An evacuated region may have appended records that it has not counted. The source's new
+        // region will skip them, so only a build can count them.
+        let moved = self.sources.values().filter(|source| {
+            previous.sources.get(&source.id).is_some_and(|before| {
+                before.region != source.region
+                    && previous.regions[&before.region].state.holds_data()
+            })
+        });
+        let moved: BTreeSet<_> = moved.map(|source| source.id).collect();
+        let revision = self.next_revision();
+        if !moved.is_empty() {
+            for stream in self.streams_mut() {
+                if stream.topics.values().any(|source| moved.contains(source)) {
+                    stream.disrupted_at = revision;
+                }
+            }
+        }
+    }
+
+    /// Brings streams and builds in line with a command that has led from `previous` to this
+    /// registry. Returns whether readers of the definitions must notice.
+    pub(crate) fn settle_streams(&mut self, previous: &Self, now_millis: u64) -> bool {
+        let revision = self.next_revision();
+        let mut has_changed = false;
+        for (id, before) in &previous.regions {
+            let state = self.regions[id].state;
+            if state == before.state || state.can_have_unreplicated_writes() {
+                continue;
+            }
+            for stream in self.streams_mut() {
+                // The other regions no longer keep their chunks until this one has them.
+                stream.complete_archives.remove(id);
+                if !state.holds_data() {
+                    stream.disrupted_at = revision;
+                }
+                has_changed = true;
+            }
+        }
+        self.settle_recoveries(previous);
+        let has_new_fields =
+            |stream: &Stream| stream.fields_added_at_millis.len() < stream.events.fields.len();
+        for view in self.views.values_mut() {
+            if view.stream.as_ref().is_some_and(has_new_fields)
+                && let Some(stream) = &mut Arc::make_mut(view).stream
+            {
+                stream.fields_added_at_millis.resize(stream.events.fields.len(), now_millis);
+            }
+        }
+        let has_new_builds = self.schedule_builds(now_millis);
+        has_changed || has_new_builds
+    }
+}

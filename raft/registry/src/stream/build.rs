@@ -1,0 +1,430 @@
+//! Builds, which compute a view of a stream again as a new [generation](crate::generation).
+//!
+//! Nobody asks for a build. After each command, the registry compares what each view serves with its
+//! definition and with its stream's loads, and begins a build if they differ. New views, corrections,
+//! loads, undos and data losses therefore all take the same path.
+
+use super::Stream;
+use crate::{
+    aggregation::{Aggregation, Computation, ComputationError},
+    generation::{Generations, Replacement, Switch},
+    state::{NextIds, Registry, View},
+};
+use aggregate::AggregateSchema;
+use proto::{
+    id::{RegionId, Revision, RowSetId, SchemaVersion, ViewId},
+    reason::{ErrorReason, RequestError},
+    time::EventTime,
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+/// A build divides the keys into this many slices by their hashes. Each slice is computed by one
+/// node, and is not computed again after a failure.
+pub const SLICE_COUNT: u8 = 16;
+/// Every stored generation costs an update for each event, so only the previous one stays for long.
+const OLDER_GENERATION_MILLIS: u64 = 30_000;
+
+/// Connects an aggregate view with its stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StreamInput {
+    pub stream: ViewId,
+    /// The features before their last correction, for an undo. Empty if there is nothing to undo.
+    pub before_correction: Vec<Computation>,
+    /// Totals whose build began before this revision may contain erased values.
+    pub erased_at: Revision,
+}
+
+/// What one generation of a stream's view contains, and how far it is computed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Build {
+    /// The revision that began the build. The generation gets the chunks of this revision and later
+    /// ones from the stream's log, and earlier events and loads from the history.
+    pub revision: Revision,
+    pub began_at_millis: u64,
+    /// The first features of the view. Lookups of further features are `UNAVAILABLE`.
+    pub computations: Vec<Computation>,
+    /// For each region that may have accepted events, the slices that still lack those events.
+    pub pending_slices: BTreeMap<RegionId, BTreeSet<u8>>,
+    /// Why the last attempt failed, unless a slice has been finished since.
+    pub problem: Option<String>,
+    /// The history lacked events up to this time, in milliseconds since 1970.
+    pub lacks_before_millis: u64,
+}
+
+/// A step of a build.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum BuildChange {
+    FinishSlices {
+        origin: RegionId,
+        slices: BTreeSet<u8>,
+        lacks_before_millis: u64,
+    },
+    ReportProblem {
+        message: String,
+    },
+    /// Switches to the generation. The proposer has checked that all regions have its rows.
+    Complete {
+        complete_at_millis: u64,
+    },
+    /// Says that the served generation may contain erased values, which leads to a new build.
+    Erase,
+}
+
+impl Build {
+    /// The share of the slices that are computed, from 0 to 1.
+    pub fn progress(&self) -> f64 {
+        let total = self.pending_slices.len().max(1) as u32 * u32::from(SLICE_COUNT);
+        let pending: usize = self.pending_slices.values().map(BTreeSet::len).sum();
+        1.0 - f64::from(pending as u32) / f64::from(total)
+    }
+
+    pub fn has_all_slices(&self) -> bool {
+        self.pending_slices.values().all(BTreeSet::is_empty)
+    }
+}
+
+/// The row set with the overlays of a generation of an aggregate view.
+pub const fn overlay_of(generation: RowSetId) -> RowSetId {
+    RowSetId(generation.0 + 1)
+}
+
+impl NextIds {
+    /// Assigns ids to a generation of an aggregate view, and to [its overlays](overlay_of).
+    pub(crate) const fn take_generation(&mut self) -> RowSetId {
+        let generation = self.take_row_set();
+        self.take_row_set();
+        generation
+    }
+}
+
+impl Generations {
+    pub(crate) fn with_build(generation: RowSetId, build: Build) -> Self {
+        let mut generations = Self::new(generation);
+        generations.current.built_from = Some(build.revision);
+        generations.builds.insert(generation, build);
+        generations
+    }
+
+    /// The build of the generation that lookups read, if this is a view of a stream.
+    pub fn served_build(&self) -> Option<&Build> {
+        self.builds.get(&self.current.generation)
+    }
+
+    pub fn running_build(&self) -> Option<(RowSetId, &Build)> {
+        let generation = self.replacement?.generation;
+        Some((generation, self.builds.get(&generation)?))
+    }
+
+    fn switch_to_build(&mut self, next: Switch) {
+        for retired in &mut self.retired {
+            let limit = next.at_millis + OLDER_GENERATION_MILLIS;
+            retired.drop_at_millis = retired.drop_at_millis.min(limit);
+        }
+        self.replacement = None;
+        self.switch_to(next, false);
+    }
+
+    pub(crate) fn forget_dropped_builds(&mut self) {
+        let stored: BTreeSet<_> = self.stored().collect();
+        self.builds.retain(|generation, _| stored.contains(generation));
+    }
+}
+
+impl View {
+    /// How each feature of an aggregate view is computed according to its definition.
+    pub fn computations(&self) -> Vec<Computation> {
+        self.features.iter().filter_map(|feature| feature.computation.clone()).collect()
+    }
+
+    /// What a generation stores if the view's first features have these computations.
+    pub fn schema_of(
+        &self,
+        computations: &[Computation],
+    ) -> Result<AggregateSchema, ComputationError> {
+        self.extended_schema(computations, computations.len())
+    }
+
+    /// Like [`Self::schema_of`], but the features from `built_count` on were added after the build.
+    fn extended_schema(
+        &self,
+        computations: &[Computation],
+        built_count: usize,
+    ) -> Result<AggregateSchema, ComputationError> {
+        let Aggregation { events, float_sums, .. } =
+            self.aggregation.as_ref().ok_or(ComputationError::WithoutEvents)?;
+        let mut schema = events.empty_schema().with_float_sums(*float_sums);
+        for (index, computation) in computations.iter().enumerate() {
+            if index == built_count {
+                schema.begin_version(SchemaVersion(2));
+            }
+            let aggregate = events.resolve(computation, |name| {
+                let (operand, _) = self.feature(name)?;
+                computations.get(usize::from(operand.0)).cloned()
+            })?;
+            schema.add_feature(&aggregate)?;
+        }
+        Ok(schema)
+    }
+
+    /// Whether totals that were built for some features can serve all that the view defines. A new
+    /// ratio of two existing counts, for example, needs no build.
+    pub fn can_be_served_by(&self, built: &[Computation]) -> bool {
+        let defined = self.computations();
+        if defined == built {
+            return true;
+        }
+        defined.starts_with(built)
+            && self.schema_of(built).is_ok_and(|before| {
+                let after = self.extended_schema(&defined, built.len());
+                after.is_ok_and(|after| before.has_same_state(&after))
+            })
+    }
+
+    /// Whether a generation contains what a new build would compute.
+    fn is_up_to_date(&self, build: &Build, stream: &Stream, now_millis: u64) -> bool {
+        let Some(aggregation) = &self.aggregation else { return true };
+        let erased_at = aggregation.input.as_ref().map(|input| input.erased_at).unwrap_or_default();
+        let earliest = EventTime::saturating(now_millis * 1_000).minus(aggregation.retention);
+        build.revision >= stream.damaged_at.max(erased_at)
+            && !stream.has_other_loads_than(build.revision, earliest)
+            && self.can_be_served_by(&build.computations)
+    }
+}
+
+impl Registry {
+    /// The region that adds up the archived events which `origin` has accepted: the origin itself,
+    /// or one heir if it was evacuated or removed.
+    pub fn builder_of(&self, stream: &View, origin: RegionId) -> Option<RegionId> {
+        let mut holders = self.residency_regions(stream.residency);
+        holders.retain(|region| !self.regions[region].state.has_handed_over());
+        let mut complete = holders.intersection(&stream.stream.as_ref()?.complete_archives);
+        holders.get(&origin).or_else(|| complete.next()).or_else(|| holders.first()).copied()
+    }
+
+    /// Begins and cancels builds as necessary. Returns whether it has changed anything.
+    pub(super) fn schedule_builds(&mut self, now_millis: u64) -> bool {
+        let mut has_changed = false;
+        let views = self.views.values().filter(|view| view.stream_id().is_some());
+        for view in views.cloned().collect::<Vec<_>>() {
+            let generations = self.schedule_build(&view, now_millis);
+            self.keep_rows_of_all_generations(&view, &generations);
+            if self.generations.get(&view.id).is_none_or(|before| **before != generations) {
+                self.generations.insert(view.id, Arc::new(generations));
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    fn schedule_build(&mut self, view: &View, now_millis: u64) -> Generations {
+        let revision = self.next_revision();
+        let stream_id = view.stream_id().expect("only views of streams are built");
+        let stream_view = Arc::clone(&self.views[&stream_id]);
+        let stream = stream_view.stream.as_ref().expect("the planner has checked the stream");
+        let mut generations = match self.generations.get(&view.id) {
+            Some(generations) => Generations::clone(generations),
+            None => self.first_generations(view, &stream_view, now_millis),
+        };
+        if generations.running_build().is_some_and(|(_, build)| {
+            // A stuck build must not hold up the load or the correction that would help it.
+            let is_stuck =
+                build.problem.is_some() && !view.is_up_to_date(build, stream, now_millis);
+            let has_undone_load = stream
+                .loads
+                .iter()
+                .any(|load| load.undone_at.is_some() && load.counts_at(build.revision));
+            is_stuck
+                || has_undone_load
+                || build.revision < stream.damaged_at.max(stream.disrupted_at)
+        }) {
+            generations.replacement = None;
+        }
+
+        let retired = generations.retired.iter().map(|retired| retired.switch);
+        let up_to_date = [generations.current].into_iter().chain(retired).find(|switch| {
+            view.is_up_to_date(&generations.builds[&switch.generation], stream, now_millis)
+        });
+        if let Some(switch) = up_to_date {
+            generations.replacement = None;
+            if switch != generations.current {
+                generations.switch_to_build(Switch { at_millis: now_millis, revision, ..switch });
+            }
+            let served = generations.builds.get_mut(&switch.generation);
+            served.expect("each generation has a build").computations = view.computations();
+        } else if generations.replacement.is_none() {
+            self.begin_build(view, &mut generations, now_millis);
+        }
+        generations.forget_dropped_builds();
+        generations
+    }
+
+    /// A view that is created with its stream has missed no event, and serves at once. Any other
+    /// view begins with a generation that has no features.
+    fn first_generations(&self, view: &View, stream: &View, now_millis: u64) -> Generations {
+        let mut build = self.new_build(view, now_millis);
+        if stream.revisions.created != build.revision {
+            build.computations.clear();
+        }
+        Generations::with_build(view.id.first_generation(), build)
+    }
+
+    fn new_build(&self, view: &View, now_millis: u64) -> Build {
+        Build {
+            revision: self.next_revision(),
+            began_at_millis: now_millis,
+            computations: view.computations(),
+            pending_slices: BTreeMap::new(),
+            problem: None,
+            lacks_before_millis: 0,
+        }
+    }
+
+    fn begin_build(&mut self, view: &View, generations: &mut Generations, now_millis: u64) {
+        let generation = self.next_ids.take_generation();
+        let mut build = self.new_build(view, now_millis);
+        let residency = self.residencies.get(&view.residency);
+        for origin in self.regions.keys() {
+            if residency.is_none_or(|regions| regions.contains(origin)) {
+                build.pending_slices.insert(*origin, (0..SLICE_COUNT).collect());
+            }
+        }
+        generations.replacement = Some(Replacement {
+            generation,
+            revision: build.revision,
+            lease_millis: 0,
+            expires_at_millis: u64::MAX,
+            began_at_millis: None,
+        });
+        generations.builds.insert(generation, build);
+    }
+
+    /// All generations share one expiry watermark, so the longest window of any of them decides.
+    fn keep_rows_of_all_generations(&mut self, view: &View, generations: &Generations) {
+        let max_future = self.max_future();
+        let builds = generations.builds.values().filter(|build| !build.computations.is_empty());
+        let schemas = builds.filter_map(|build| view.schema_of(&build.computations).ok());
+        let retention: Option<Duration> = schemas.map(|schema| schema.retention(max_future)).max();
+        if let Some(retention) = retention.filter(|needed| view.retention() != Some(*needed))
+            && let Some(view) = self.views.get_mut(&view.id)
+            && let Some(aggregation) = &mut Arc::make_mut(view).aggregation
+        {
+            aggregation.retention = retention;
+        }
+    }
+
+    /// Takes a step of a build. A step of a build that has ended has no effect.
+    pub(crate) fn change_build(
+        &mut self,
+        id: ViewId,
+        generation: RowSetId,
+        change: BuildChange,
+        now_millis: u64,
+    ) -> Option<String> {
+        let revision = self.next_revision();
+        let view = self.views.get_mut(&id)?;
+        let label = format!("view {}/{}", self.projects[&view.project], view.label());
+        let generations = Arc::make_mut(self.generations.get_mut(&id)?);
+        let running = generations.replacement.map(|replacement| replacement.generation);
+        let build = generations.builds.get_mut(&generation)?;
+        match change {
+            BuildChange::Erase => {
+                if running.is_some() || generations.current.generation != generation {
+                    return None;
+                }
+                Arc::make_mut(view).aggregation.as_mut()?.input.as_mut()?.erased_at = revision;
+                Some(format!("build {label} again without erased values"))
+            }
+            _ if running != Some(generation) => None,
+            BuildChange::FinishSlices { origin, slices, lacks_before_millis } => {
+                build.pending_slices.get_mut(&origin)?.retain(|slice| !slices.contains(slice));
+                build.lacks_before_millis = build.lacks_before_millis.max(lacks_before_millis);
+                build.problem = None;
+                Some(format!("continue to build {label}"))
+            }
+            BuildChange::ReportProblem { message } => {
+                let earlier = build.problem.replace(message);
+                (earlier != build.problem).then(|| format!("fail to build {label}"))
+            }
+            BuildChange::Complete { complete_at_millis } => {
+                if !build.has_all_slices() {
+                    return None;
+                }
+                build.problem = None;
+                let switch = Switch {
+                    at_millis: now_millis,
+                    revision,
+                    complete_at_millis: Some(complete_at_millis),
+                    built_from: Some(build.revision),
+                    ..Switch::initial(generation)
+                };
+                generations.switch_to_build(switch);
+                Some(format!("serve the new build of {label}"))
+            }
+        }
+    }
+
+    /// Gives the features of a view the definitions that they had before their last correction.
+    /// Lookups return to the earlier generation at once if it is still stored, which it is for
+    /// ten minutes, and otherwise after a build.
+    pub(crate) fn undo_correction(&mut self, id: ViewId) -> Result<Vec<String>, RequestError> {
+        let mut view = View::clone(&self.views[&id]);
+        let label = view.label();
+        let input = view.aggregation.as_mut().and_then(|aggregation| aggregation.input.as_mut());
+        let input = input.expect("the caller has checked that the view has a stream");
+        let stream = &self.views[&input.stream];
+        let earlier = std::mem::take(&mut input.before_correction);
+        let refuse =
+            |message| RequestError::for_field(ErrorReason::InvalidRequest, "view", message);
+        if earlier.is_empty() {
+            return Err(refuse(format!(
+                "view {label} has no corrected feature to undo; to change its features, edit its \
+                 definition and apply it"
+            )));
+        }
+        for (feature, computation) in view.features.iter_mut().zip(earlier) {
+            feature.computation = Some(computation);
+        }
+        if let Some(problem) = view.find_obstacle_to_build(stream, self.max_future()) {
+            return Err(refuse(format!(
+                "the correction of view {label} cannot be undone: {problem}"
+            )));
+        }
+        view.revisions.changed = self.next_revision();
+        let project = &self.projects[&view.project];
+        self.views.insert(id, Arc::new(view));
+        Ok(vec![format!("undo the last correction of view {project}/{label}")])
+    }
+}
+
+impl View {
+    /// Says why the features of this view cannot be computed from its stream, if they cannot.
+    pub(crate) fn find_obstacle_to_build(
+        &self,
+        stream: &Self,
+        max_future: Duration,
+    ) -> Option<String> {
+        if let Err(error) = self.aggregate_schema() {
+            return Some(error.to_string());
+        }
+        if let Some(problem) = self.describe_oversized_rows(max_future) {
+            return Some(problem);
+        }
+        self.features.iter().find_map(|feature| {
+            let Some(Computation::Window(computation)) = &feature.computation else { return None };
+            (Some(computation.window.duration()) > stream.history()).then(|| {
+                format!(
+                    "the window of {} is {}, but stream {} keeps its events for only {}; give the stream a longer `history`",
+                    feature.name, computation.window, stream.name, stream.settings.history
+                )
+            })
+        })
+    }
+}

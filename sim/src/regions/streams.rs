@@ -1,0 +1,375 @@
+//! Feeds an event stream from a topic and from a client in each region, while an operator adds
+//! views, corrects a filter, loads overlapping periods and erases a user. The [`ledger`] checks
+//! every lookup. Events keep flowing until the last build has ended, which may be after the faults.
+
+mod ledger;
+mod operations;
+
+use super::{
+    FORMATION_TIME, HOST_COUNT, MultiRegionCoverage, MultiRegionScenario,
+    events::{EventTopics, MAX_AGES, PARTITIONS, SECOND, SimulatedTopics},
+    faults::{DataLoss, RegionLoss},
+    gateway_address, hosts_in_region, operator, region_of_host,
+};
+use crate::{
+    conflicts::{PROJECT, REGIONS, calls, new_request_id},
+    faults::Host,
+    random::Random,
+    run::EPOCH,
+    shared_history::{gateway_channel, wall_micros},
+    simulation::{HostResult, RunTrace},
+};
+use anyhow::{Context, Result, anyhow, ensure};
+use futures::future::{join_all, join3};
+use ledger::{EventNumber, Feature, Ledger, Lookup, Sender};
+use parking_lot::Mutex;
+use std::{cell::Cell, ops::Range, rc::Rc, time::Duration};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Request, Response, Status, transport::Channel};
+use wire::v1::{self, feature_service_client::FeatureServiceClient, lookup_request::Select};
+
+const STREAM: &str = "activity";
+const PAUSE: Duration = Duration::from_millis(400);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a step may still take once the faults have ended.
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+const EVENTS_PER_WRITE: usize = 2;
+const ACK_ALL_PERCENT: u64 = 15;
+const REPLAY_PERCENT: u64 = 2;
+
+/// What happens to the stream besides the faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum StreamOperation {
+    /// Views are added, a filter is corrected, periods are loaded, and a user is erased.
+    Builds,
+    /// A region also loses all replicas of some shards, and continues without their data.
+    DataLoss,
+    /// A region is also lost with its object store. It is decommissioned, and its source moves.
+    RegionLoss,
+}
+
+/// A region loses some or all of its data.
+#[derive(Debug, Clone, Copy)]
+struct Loss {
+    operation: StreamOperation,
+    region: usize,
+    /// In microseconds since 1970.
+    at: u64,
+}
+
+impl Loss {
+    fn from_scenario(scenario: &MultiRegionScenario) -> Option<Self> {
+        let operation = scenario.stream_operation?;
+        let (region, at) = match operation {
+            StreamOperation::Builds => return None,
+            StreamOperation::DataLoss => {
+                let loss = DataLoss::from_seed(scenario.seed);
+                (loss.region, loss.outage.start)
+            }
+            StreamOperation::RegionLoss => {
+                let loss = RegionLoss::from_seed(scenario.seed);
+                (loss.region, loss.at)
+            }
+        };
+        Some(Self { operation, region, at: to_wall_micros(at) })
+    }
+}
+
+/// All clients of a run with a stream.
+pub(super) struct StreamClients {
+    seed: u64,
+    loss: Option<Loss>,
+    /// In microseconds since 1970.
+    fault_period: Range<u64>,
+    topics: SimulatedTopics,
+    trace: RunTrace,
+    random: Mutex<Random>,
+    ledger: Mutex<Ledger>,
+    violation: Mutex<Option<String>>,
+    /// The decommissioned region, whose source the first region reads.
+    removed_region: Cell<Option<usize>>,
+}
+
+impl StreamClients {
+    pub fn new(
+        scenario: &MultiRegionScenario,
+        topics: SimulatedTopics,
+        trace: RunTrace,
+    ) -> Rc<Self> {
+        let loss = Loss::from_scenario(scenario);
+        let faults = scenario.fault_period();
+        Rc::new(Self {
+            seed: scenario.seed,
+            loss,
+            fault_period: to_wall_micros(faults.start)..to_wall_micros(faults.end),
+            topics,
+            trace,
+            random: Mutex::new(Random::for_purpose(scenario.seed, "stream clients")),
+            ledger: Mutex::new(Ledger::new(loss)),
+            violation: Mutex::default(),
+            removed_region: Cell::default(),
+        })
+    }
+
+    pub fn violation(&self) -> Option<String> {
+        self.violation.lock().clone()
+    }
+
+    pub fn coverage(&self) -> MultiRegionCoverage {
+        self.ledger.lock().coverage
+    }
+
+    /// Runs until the final checks or the first violation. Fails if a step takes too long.
+    pub async fn run(self: Rc<Self>) -> HostResult {
+        self.apply_definitions().await?;
+        operator::wait_until_current(Duration::MAX, FORMATION_TIME).await?;
+        let run_region = |region| {
+            join3(self.run_producer(region), self.run_writer(region), self.run_reader(region))
+        };
+        tokio::select! {
+            biased;
+            _ = join_all((0..REGIONS.len()).map(run_region)) => return Ok(()),
+            result = Box::pin(self.run_operations()) => result?,
+        }
+        if let Err(error) = self.retry("the final check", async || self.verify().await).await {
+            self.report_violation(error.to_string());
+        } else if self.removed_region.get().is_none() {
+            operator::wait_until_current_since(Instant::now()).await?;
+            if let Some(difference) = operator::compare_replicas().await? {
+                self.report_violation(difference);
+            }
+        }
+        Ok(())
+    }
+
+    fn report_violation(&self, violation: String) {
+        self.violation.lock().get_or_insert(violation);
+    }
+
+    async fn run_producer(&self, region: usize) {
+        let mut random = Random::for_purpose(self.seed, &format!("producer {region}"));
+        let start = wall_micros();
+        while self.violation().is_none() {
+            let time = self.draw_event_time();
+            let number = self.ledger.lock().add_event(Sender::Topic, region, time);
+            let mut record = serde_json::json!({ "at": time });
+            for (field, value) in EventNumber::FIELDS.into_iter().zip(number.values()) {
+                record[field] = value.into();
+            }
+            let partition = random.next_below(PARTITIONS.into()) as u32;
+            let published = self.topics.publish(region, partition, record.to_string()).await;
+            published.expect("simulated topics have no faults");
+            self.ledger.lock().events[number.0].accepted_at = Some(wall_micros());
+            if random.next_chance(REPLAY_PERCENT) {
+                let from = random.next_in(start..wall_micros() + 1);
+                let is_accepted = self.topics.replay(region, from, &mut random).await;
+                self.ledger.lock().coverage.event_replays +=
+                    usize::from(is_accepted.unwrap_or(false));
+            }
+            sleep(PAUSE / 2).await;
+        }
+    }
+
+    /// Sends each request twice, even if it has succeeded, and reads its events with its token.
+    async fn run_writer(&self, region: usize) {
+        while self.violation().is_none() && !self.is_destroyed(region) {
+            let times = [(); EVENTS_PER_WRITE].map(|()| self.draw_event_time());
+            let events =
+                times.map(|time| self.ledger.lock().add_event(Sender::Client, region, time));
+            let mut request = self.build_write(STREAM, &events);
+            if self.draw(0..100) < ACK_ALL_PERCENT {
+                request.set_ack(v1::Ack::All);
+            }
+            for reader in [region, self.pick_safe_region()] {
+                if let Ok(response) = self.write(region, request.clone(), &events).await {
+                    self.check_lookup(reader, &response.token, &events).await;
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn run_reader(&self, region: usize) {
+        while self.violation().is_none() && !self.is_destroyed(region) {
+            self.check_lookup(region, &[], &[]).await;
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn build_write(&self, target: &str, events: &[EventNumber]) -> v1::WriteRequest {
+        let ledger = self.ledger.lock();
+        let to_column = |(index, field): (usize, &str)| v1::Column {
+            feature: field.into(),
+            r#type: v1::Type::Int64.into(),
+            i64: events.iter().map(|number| number.values()[index]).collect(),
+            ..v1::Column::default()
+        };
+        let times = events.iter().map(|number| ledger.events[number.0].time.cast_signed());
+        let rows = v1::ViewRows {
+            view: target.into(),
+            keys: Vec::new(),
+            features: EventNumber::FIELDS.into_iter().enumerate().map(to_column).collect(),
+            event_times_us: times.collect(),
+        };
+        let request_id = new_request_id(wall_micros(), &mut self.random.lock());
+        v1::WriteRequest {
+            project: PROJECT.into(),
+            request_id: request_id.into(),
+            writes: vec![rows],
+            ..v1::WriteRequest::default()
+        }
+    }
+
+    /// Fails unless all events are acknowledged.
+    async fn write(
+        &self,
+        region: usize,
+        request: v1::WriteRequest,
+        events: &[EventNumber],
+    ) -> Result<v1::WriteResponse> {
+        let mut gateway = FeatureServiceClient::new(connect(self.pick_host(region))?);
+        let response = call(request, CALL_TIMEOUT, |request| gateway.write(request)).await?;
+        ensure!(response.accepted == events.len() as u64, "{response:?}");
+        let mut ledger = self.ledger.lock();
+        ledger.coverage.acknowledged_rows += events.len();
+        for number in events {
+            let event = &mut ledger.events[number.0];
+            event.accepted_at.get_or_insert_with(wall_micros);
+            event.is_replicated |= response.confirmed.len() > 1;
+        }
+        Ok(response)
+    }
+
+    /// A lookup may fail because of a fault, but its answer must be right.
+    async fn check_lookup(&self, region: usize, token: &[u8], token_events: &[EventNumber]) {
+        let host = self.pick_host(region);
+        let features = self.ledger.lock().features();
+        let mut result = self.look_up(host, &features, token).await;
+        if result.is_err() && features != Feature::INITIAL {
+            // The gateway may not know the new views yet.
+            result = self.look_up(host, &Feature::INITIAL, token).await;
+        }
+        let Ok(mut lookup) = result else { return };
+        lookup.token_events = token_events.to_vec();
+        let now = Duration::from_micros(lookup.answered_at).saturating_sub(EPOCH);
+        self.trace.add_event_at(now, format_args!("{lookup:?}"));
+        let checked = self.ledger.lock().check(&lookup);
+        if let Err(error) = checked {
+            let Lookup { revision, complete_until, .. } = lookup;
+            self.report_violation(format!(
+                "host {host} at {now:?} and revision {revision}, complete until \
+                 {complete_until:?}, with the token of {token_events:?}: {error}"
+            ));
+        }
+    }
+
+    async fn look_up(&self, host: Host, features: &[Feature], token: &[u8]) -> Result<Lookup> {
+        let key_count = self.ledger.lock().key_count();
+        let names = features.iter().map(|feature| feature.name().to_owned()).collect();
+        let request = v1::LookupRequest {
+            project: PROJECT.into(),
+            select: Some(Select::Features(v1::Features { names })),
+            rows: ["user_id", "item_id"].map(|name| build_key_column(name, 0..key_count)).into(),
+            token: token.to_vec().into(),
+            ..v1::LookupRequest::default()
+        };
+        let mut gateway = FeatureServiceClient::new(connect(host)?);
+        let sent_at = wall_micros();
+        let response = call(request, CALL_TIMEOUT / 3, |request| gateway.lookup(request)).await?;
+        let mut columns = Vec::new();
+        for (column, feature) in features.iter().enumerate() {
+            let read_sum = |row| Some(calls::decode_value(&response, column, row)?.unwrap_or(0));
+            columns.push((*feature, (0..key_count).map(read_sum).collect()));
+        }
+        Ok(Lookup {
+            region: region_of_host(host),
+            revision: response.revision,
+            answered_at: wall_micros(),
+            columns,
+            complete_until: calls::find_complete_times(&response, sent_at),
+            has_unknown_staleness: response.staleness.iter().any(|claim| claim.micros.is_none()),
+            ..Lookup::default()
+        })
+    }
+
+    /// Checks that all remaining gateways serve the final totals, and know their staleness again.
+    async fn verify(&self) -> Result<()> {
+        let features = self.ledger.lock().features();
+        let mut lookups = Vec::new();
+        for host in self.remaining_hosts() {
+            let lookup = Lookup { is_final: true, ..self.look_up(host, &features, &[]).await? };
+            self.ledger.lock().check(&lookup).with_context(|| format!("host {host}"))?;
+            ensure!(!lookup.has_unknown_staleness, "the staleness of host {host} stays unknown");
+            lookups.push(lookup);
+        }
+        self.ledger.lock().check_agreement(&lookups)
+    }
+
+    /// Repeats a step until it succeeds, or until it has had enough time without faults.
+    async fn retry<T>(&self, step: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+        let deadline = wall_micros().max(self.fault_period.end) + STEP_TIMEOUT.as_micros() as u64;
+        loop {
+            match attempt().await {
+                Err(_) if wall_micros() < deadline => sleep(PAUSE).await,
+                result => return result.map_err(|error| anyhow!("{step} failed: {error:#}")),
+            }
+        }
+    }
+
+    fn is_destroyed(&self, region: usize) -> bool {
+        self.loss.is_some_and(|loss| {
+            loss.operation == StreamOperation::RegionLoss
+                && loss.region == region
+                && loss.at <= wall_micros()
+        })
+    }
+
+    fn remaining_hosts(&self) -> Vec<Host> {
+        (0..HOST_COUNT).map(Host).filter(|host| !self.is_destroyed(region_of_host(*host))).collect()
+    }
+
+    fn draw(&self, range: Range<u64>) -> u64 {
+        self.random.lock().next_in(range)
+    }
+
+    /// All events are late, and some of them fall into the periods of the loads.
+    fn draw_event_time(&self) -> u64 {
+        let max_age = *self.random.lock().pick(&MAX_AGES) * SECOND;
+        wall_micros() - self.draw(0..max_age)
+    }
+
+    fn pick_host(&self, region: usize) -> Host {
+        let hosts: Vec<_> = hosts_in_region(region).collect();
+        *self.random.lock().pick(&hosts)
+    }
+
+    /// Picks a region that loses no data in this run.
+    fn pick_safe_region(&self) -> usize {
+        let is_safe = |region: &usize| self.loss.is_none_or(|loss| loss.region != *region);
+        let regions: Vec<_> = (0..REGIONS.len()).filter(is_safe).collect();
+        *self.random.lock().pick(&regions)
+    }
+}
+
+fn to_wall_micros(since_start: Duration) -> u64 {
+    (EPOCH + since_start).as_micros() as u64
+}
+
+fn build_key_column(name: &str, keys: impl IntoIterator<Item = usize>) -> v1::KeyColumn {
+    let ints = keys.into_iter().map(|key| key as i64).collect();
+    v1::KeyColumn { name: name.into(), ints, ..v1::KeyColumn::default() }
+}
+
+fn connect(host: Host) -> Result<Channel> {
+    Ok(gateway_channel(&gateway_address(host))?)
+}
+
+/// Sends a request with a deadline, and gives up even if the gateway never answers.
+async fn call<M, T, F>(message: M, limit: Duration, send: impl FnOnce(Request<M>) -> F) -> Result<T>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let mut request = Request::new(message);
+    request.set_timeout(limit);
+    Ok(timeout(limit + PAUSE, Box::pin(send(request))).await??.into_inner())
+}

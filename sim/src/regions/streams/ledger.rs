@@ -1,0 +1,361 @@
+//! Records every event and every change of a run, and checks lookups against them.
+//!
+//! Each feature is a sum, and each event of a key adds 1 to another octal digit of that sum. A
+//! lookup thus shows how often every single event has counted, so that a lost event cannot make up
+//! for a repeated one.
+
+use super::{Loss, StreamOperation};
+use crate::{conflicts::REGIONS, regions::MultiRegionCoverage};
+use anyhow::{Result, bail, ensure};
+use std::{
+    collections::BTreeMap,
+    ops::{Range, RangeInclusive},
+};
+
+const DIGIT_BITS: usize = 3;
+const MAX_DIGIT: i64 = (1 << DIGIT_BITS) - 1;
+const EVENTS_PER_KEY: usize = 20;
+/// Events go to this many keys at a time, until those keys have used all their digits.
+const KEYS_PER_BLOCK: usize = 32;
+const EVENTS_PER_BLOCK: usize = KEYS_PER_BLOCK * EVENTS_PER_KEY;
+pub const ERASED_USER: usize = 3;
+
+/// The position of an event in the ledger, which determines all its fields.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EventNumber(pub usize);
+
+impl EventNumber {
+    pub const FIELDS: [&str; 4] = ["user_id", "item_id", "kind", "amount"];
+
+    /// The values of [`Self::FIELDS`].
+    pub const fn values(self) -> [i64; 4] {
+        let amount = 1 << (self.digit() * DIGIT_BITS);
+        [self.user() as i64, self.item() as i64, self.kind() as i64, amount]
+    }
+
+    const fn digit(self) -> usize {
+        self.0 % EVENTS_PER_BLOCK / KEYS_PER_BLOCK
+    }
+
+    const fn first_key(self) -> usize {
+        self.0 / EVENTS_PER_BLOCK * KEYS_PER_BLOCK
+    }
+
+    const fn user(self) -> usize {
+        self.first_key() + self.0 % KEYS_PER_BLOCK
+    }
+
+    const fn item(self) -> usize {
+        self.first_key() + (self.0 + self.digit()) % KEYS_PER_BLOCK
+    }
+
+    const fn kind(self) -> usize {
+        self.0 % 3
+    }
+}
+
+/// The features of the run, in the order in which they are defined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    OfUser,
+    OfItem,
+    /// Its filter is corrected from kind 0 to kind 1.
+    Filtered,
+    /// Its view is added during the faults.
+    Added,
+    /// Its view is added after the erasure and the loss.
+    Last,
+    /// The events of the erased user by item, which only a build can leave out.
+    OfErasedUser,
+}
+
+impl Feature {
+    pub const INITIAL: [Self; 3] = [Self::OfUser, Self::OfItem, Self::Filtered];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::OfUser => "users:total",
+            Self::OfItem => "items:total",
+            Self::Filtered => "items:filtered",
+            Self::Added => "added:total",
+            Self::Last => "latest:total",
+            Self::OfErasedUser => "latest:of_erased_user",
+        }
+    }
+
+    const fn is_keyed_by_user(self) -> bool {
+        matches!(self, Self::OfUser | Self::Added)
+    }
+
+    /// How often an event has counted in the sums of all keys. `None` if its key is unavailable.
+    fn read_count(self, sums: &[Option<i64>], number: EventNumber) -> Option<i64> {
+        let key = if self.is_keyed_by_user() { number.user() } else { number.item() };
+        Some((sums[key]? >> (number.digit() * DIGIT_BITS)) & MAX_DIGIT)
+    }
+}
+
+/// Something that leads to a build.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    AddView,
+    CorrectFilter,
+    /// Replaces the events of these times.
+    Load(Range<u64>),
+    AddLastView,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sender {
+    Client,
+    Topic,
+    /// The load with this index in [`Ledger::changes`].
+    Load(usize),
+}
+
+/// Times are in microseconds since 1970.
+#[derive(Debug, Clone, Copy)]
+pub struct SentEvent {
+    pub sender: Sender,
+    pub region: usize,
+    pub time: u64,
+    /// `None` while the outcome is unknown.
+    pub accepted_at: Option<u64>,
+    /// Whether another region has received the event, so that it must survive a loss.
+    pub is_replicated: bool,
+}
+
+/// A lookup of all keys. Times are in microseconds since 1970.
+#[derive(Debug, Default)]
+pub struct Lookup {
+    pub region: usize,
+    pub revision: u64,
+    pub answered_at: u64,
+    /// The sum of each key, or `None` if it is unavailable.
+    pub columns: Vec<(Feature, Vec<Option<i64>>)>,
+    /// For each region, the time before which the sums must contain its events.
+    pub complete_until: [u64; REGIONS.len()],
+    pub has_unknown_staleness: bool,
+    /// The events of the write whose token the lookup has sent.
+    pub token_events: Vec<EventNumber>,
+    /// Whether all events, changes and builds must have taken effect.
+    pub is_final: bool,
+}
+
+#[derive(Default)]
+pub struct Ledger {
+    loss: Option<Loss>,
+    pub events: Vec<SentEvent>,
+    /// A change is listed before it is sent, and after the one before it has succeeded. Each
+    /// generation therefore reflects the first few of them.
+    pub changes: Vec<Change>,
+    pub is_erasure_sent: bool,
+    pub coverage: MultiRegionCoverage,
+    /// How many changes each feature is known to have reflected at a revision.
+    served_changes: BTreeMap<(Feature, u64), usize>,
+}
+
+impl Ledger {
+    pub(super) fn new(loss: Option<Loss>) -> Self {
+        Self { loss, ..Self::default() }
+    }
+
+    pub fn add_event(&mut self, sender: Sender, region: usize, time: u64) -> EventNumber {
+        let event = SentEvent { sender, region, time, accepted_at: None, is_replicated: false };
+        self.events.push(event);
+        EventNumber(self.events.len() - 1)
+    }
+
+    /// The number of users, which is also the number of items.
+    pub const fn key_count(&self) -> usize {
+        EventNumber(self.events.len()).first_key() + KEYS_PER_BLOCK
+    }
+
+    pub fn features(&self) -> Vec<Feature> {
+        let mut features = Feature::INITIAL.to_vec();
+        if self.changes.contains(&Change::AddView) {
+            features.push(Feature::Added);
+        }
+        if self.changes.contains(&Change::AddLastView) {
+            features.extend([Feature::Last, Feature::OfErasedUser]);
+        }
+        features
+    }
+
+    /// Checks that each feature reflects the same changes for all keys, and no fewer than before.
+    pub fn check(&mut self, lookup: &Lookup) -> Result<()> {
+        let are_shards_readable = lookup.columns.iter().any(|(_, sums)| !sums.contains(&None));
+        for (feature, sums) in &lookup.columns {
+            let name = feature.name();
+            ensure!(!lookup.is_final || !sums.contains(&None), "{name} stays unavailable");
+            let earlier = self.served_changes.range((*feature, 0)..=(*feature, lookup.revision));
+            let served = earlier.map(|(_, count)| *count).max();
+            if sums.iter().all(Option::is_none) {
+                let is_new = served.is_none() && !Feature::INITIAL.contains(feature);
+                ensure!(is_new || !are_shards_readable, "{name} has become unavailable");
+                continue;
+            }
+            let fewest = if lookup.is_final { self.changes.len() } else { served.unwrap_or(0) };
+            let count = self.count_reflected_changes(lookup, *feature, sums, fewest)?;
+            self.served_changes.insert((*feature, lookup.revision), count);
+            self.coverage.switches += usize::from(!lookup.is_final && count > fewest);
+        }
+        self.coverage.honoured_tokens += usize::from(!lookup.token_events.is_empty());
+        self.coverage.unknown_staleness += usize::from(lookup.has_unknown_staleness);
+        self.coverage.staleness_claims += usize::from(!lookup.has_unknown_staleness);
+        // After a loss, the staleness also passes the events that are gone.
+        if are_shards_readable && self.loss.is_some_and(|loss| lookup.answered_at < loss.at) {
+            for event in self.events.iter_mut().filter(|event| event.region != lookup.region) {
+                event.is_replicated |= lookup.covers(event);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the smallest number of changes, from `fewest` on, that explains the sums.
+    fn count_reflected_changes(
+        &self,
+        lookup: &Lookup,
+        feature: Feature,
+        sums: &[Option<i64>],
+        fewest: usize,
+    ) -> Result<usize> {
+        let mut mismatches = Vec::new();
+        for change_count in fewest..=self.changes.len() {
+            let changes = &self.changes[..change_count];
+            let find_mismatch = |number: EventNumber| {
+                let count = feature.read_count(sums, number)?;
+                let allowed = self.allowed_counts(lookup, feature, changes, number);
+                (!allowed.contains(&count)).then(|| {
+                    format!(
+                        "after {change_count} changes, event {} must count {allowed:?} times and \
+                         not {count} ({:?})",
+                        number.0,
+                        self.events.get(number.0)
+                    )
+                })
+            };
+            match (0..sums.len() * EVENTS_PER_KEY).map(EventNumber).find_map(find_mismatch) {
+                Some(mismatch) => mismatches.push(mismatch),
+                None => return Ok(change_count),
+            }
+        }
+        bail!("{} fits none of {:?}: {}", feature.name(), self.changes, mismatches.join("; "));
+    }
+
+    /// Whether an event passes the feature's filter, and is not hidden by a load.
+    fn is_selected(&self, feature: Feature, changes: &[Change], number: EventNumber) -> bool {
+        let Some(event) = self.events.get(number.0) else { return false };
+        let covers_event = |change: &Change| matches!(change, Change::Load(period) if period.contains(&event.time));
+        let own_load = match event.sender {
+            Sender::Load(index) => Some(index),
+            Sender::Client | Sender::Topic => None,
+        };
+        let passes_filter = match feature {
+            Feature::Filtered => {
+                number.kind() == usize::from(changes.contains(&Change::CorrectFilter))
+            }
+            Feature::OfErasedUser => false,
+            Feature::OfUser | Feature::OfItem | Feature::Added | Feature::Last => true,
+        };
+        passes_filter && changes.iter().rposition(covers_event) == own_load
+    }
+
+    const fn is_erased(&self, feature: Feature, number: EventNumber) -> bool {
+        self.is_erasure_sent && feature.is_keyed_by_user() && number.user() == ERASED_USER
+    }
+
+    fn allowed_counts(
+        &self,
+        lookup: &Lookup,
+        feature: Feature,
+        changes: &[Change],
+        number: EventNumber,
+    ) -> RangeInclusive<i64> {
+        let is_erased = self.is_erased(feature, number);
+        if !self.is_selected(feature, changes, number) || (is_erased && lookup.is_final) {
+            return 0..=0;
+        }
+        let event = &self.events[number.0];
+        let mut is_required = lookup.covers(event) || lookup.token_events.contains(&number);
+        let mut may_repeat = false;
+        if let Some(loss) = self.loss
+            && loss.region == event.region
+            && loss.at <= lookup.answered_at
+        {
+            if event.sender == Sender::Topic {
+                // Other regions learn of the loss late.
+                is_required &= lookup.is_final || lookup.region == loss.region;
+            } else {
+                // A shard that loses data also forgets the ids of its requests.
+                is_required = event.is_replicated && lookup.is_final;
+                may_repeat = loss.operation == StreamOperation::DataLoss;
+            }
+        }
+        i64::from(is_required && !is_erased)..=if may_repeat { MAX_DIGIT } else { 1 }
+    }
+
+    /// Checks that each event counts in all views of all regions or in none, whatever its outcome.
+    pub fn check_agreement(&self, lookups: &[Lookup]) -> Result<()> {
+        for (index, event) in self.events.iter().enumerate() {
+            let number = EventNumber(index);
+            let mut counts = BTreeMap::new();
+            for lookup in lookups {
+                for (feature, sums) in &lookup.columns {
+                    if self.is_selected(*feature, &self.changes, number)
+                        && !self.is_erased(*feature, number)
+                    {
+                        let place = (feature.name(), REGIONS[lookup.region]);
+                        counts.insert(feature.read_count(sums, number), place);
+                    }
+                }
+            }
+            ensure!(counts.len() <= 1, "event {index} has the counts {counts:?} ({event:?})");
+        }
+        Ok(())
+    }
+}
+
+impl Lookup {
+    /// Whether the lookup claims to be fresh enough to contain an event.
+    fn covers(&self, event: &SentEvent) -> bool {
+        event.accepted_at.is_some_and(|at| self.is_final || at < self.complete_until[event.region])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A fresh lookup in which the first events have these counts.
+    fn look_up(counts: [i64; 2]) -> Lookup {
+        let mut sums = counts.map(Some).to_vec();
+        sums.resize(KEYS_PER_BLOCK, Some(0));
+        let columns = vec![(Feature::OfUser, sums)];
+        Lookup { columns, complete_until: [100; REGIONS.len()], ..Lookup::default() }
+    }
+
+    #[test]
+    fn load_must_replace_its_period_at_one_moment_and_for_good() {
+        let mut ledger = Ledger::new(None);
+        for sender in [Sender::Client, Sender::Load(0)] {
+            let number = ledger.add_event(sender, 0, 5);
+            ledger.events[number.0].accepted_at = Some(50);
+        }
+        ledger.changes.push(Change::Load(0..10));
+        ledger.check(&look_up([1, 0])).unwrap();
+        for wrong in [[0, 0], [1, 1], [2, 0]] {
+            assert!(ledger.check(&look_up(wrong)).is_err(), "{wrong:?}");
+        }
+        ledger.check(&look_up([0, 1])).unwrap();
+        assert!(ledger.check(&look_up([1, 0])).is_err());
+    }
+
+    #[test]
+    fn event_with_an_unknown_outcome_must_count_everywhere_or_nowhere() {
+        let mut ledger = Ledger::new(None);
+        ledger.add_event(Sender::Client, 0, 5);
+        let lookups = [look_up([0, 0]), look_up([1, 0])];
+        assert!(lookups.iter().all(|lookup| ledger.check(lookup).is_ok()));
+        assert!(ledger.check_agreement(&lookups).is_err());
+    }
+}
