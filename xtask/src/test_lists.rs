@@ -171,7 +171,11 @@ const LONG_TESTS: TestList = &[
             "no_seed_violates",
         ],
     ),
-    ("sim::simulations", "streams", &["equal_seeds", "every_injected_bug", "no_seed_violates"]),
+    (
+        "sim::simulations",
+        "streams",
+        &["equal_seeds", "every_injected_bug", "first_seed_of_each", "no_seed_violates"],
+    ),
     ("store::engine", "crashes", &["disk_error_at_any_operation"]),
 ];
 

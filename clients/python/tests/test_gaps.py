@@ -184,4 +184,4 @@ def test_baseline_ends_the_lost_changes(
 
 def test_server_gives_folds_the_reason_that_the_client_looks_for() -> None:
     source = Path(__file__).parents[3] / "node/history/src/maintenance/round.rs"
-    assert f'reason = "{FOLD_REASON}"' in source.read_text()
+    assert f'const EXPIRED: &str = "{FOLD_REASON}"' in source.read_text()
