@@ -40,7 +40,7 @@ const GROUPS: [CommandGroup; 4] = [
                 "load",
                 &[
                     "atoll load --project shop --view customer_activity --file activity.parquet",
-                    "atoll load --project shop --stream orders --file november.parquet --event-time ts --period 2026-11-01/2026-12-01",
+                    "atoll load --project shop --stream orders --file november.parquet --event-time ts",
                 ],
             ),
             (
