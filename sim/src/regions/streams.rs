@@ -1,5 +1,5 @@
 //! Feeds an event stream from a topic and from a client in each region, while an operator adds
-//! views, corrects a filter, loads overlapping periods and erases a user. The [`ledger`] checks
+//! views, corrects a filter, loads overlapping periods and erases a user. The `ledger` checks
 //! every lookup. Events keep flowing until the last build has ended, which may be after the faults.
 
 mod ledger;
