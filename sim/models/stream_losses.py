@@ -4,8 +4,11 @@ Three regions each have two shards and their own object store. A shard stores on
 and the totals of one key. Its link to another region is one ordered stream of entries and totals. A total
 lists event ids instead of counting them, so that a lost or repeated event shows.
 
-A build recomputes totals from entries, so a region applies a total only once it has the total's entries.
-This wait cannot deadlock: an entry is committed before any total that includes it, so the oldest message on
+A build recomputes totals from entries. In the strict design, a region therefore applies a total only once it
+has the total's entries. Atoll leaves out that wait (decision 0200), and the model shows that this gives up
+`Promise.STRONG` and no other promise, provided that keys recognize repeated Kafka records.
+
+The wait cannot deadlock: an entry is committed before any total that includes it, so the oldest message on
 an origin's links never waits. Only a loss breaks that argument, and a fence then ends the wait.
 
 `Promise` lists what is checked, and `Flaw` lists the rules by breaking each one. The model leaves out tiles,
@@ -416,12 +419,30 @@ class World:
     def check_lookup(self, region):
         """Runs whenever a served total changes. The region becomes a witness of each newly counted event."""
         events = region.lookup(self.served)
+        if self.flaw is Flaw.OVERTAKING:
+            events = self.lookup_with_kafka_offsets(region)
         counted = set(events)
         self.check(Promise.ONCE, len(counted) == len(events))
         for event in counted - self.seen[region.name, self.served]:
             self.witnesses[Promise.STRONG, event].add(region.name)
         self.seen[region.name, self.served] |= counted
         return counted
+
+    def lookup_with_kafka_offsets(self, region):
+        """Without the wait, a moved source reads records again that its old region has already counted.
+
+        In Atoll, all regions share one live total for each source, whose offsets recognize those records.
+        The model assumes that this works, and `sim regions --streams region-loss` tests it.
+        """
+        records = {event for source in self.sources for event in source.records}
+        live_records = set()
+        events = []
+        for total in region.totals.values():
+            if total.row.generation is self.served:
+                recognized = records.intersection(total.events) if total.row.part == "live" else set()
+                live_records |= recognized
+                events += [event for event in total.events if event not in recognized]
+        return events + sorted(live_records)
 
     def excuse_data_loss(self, region, shard):
         """The limit of the promises: a region is no survivor for the entries of a shard that lost data.
@@ -511,6 +532,12 @@ def check_design(seeds):
     return True
 
 
+def check_without_wait(seeds):
+    broken = set().union(*(World(seed, Flaw.OVERTAKING).run() for seed in range(seeds)))
+    print(f"Without the wait, {seeds} seeds show that:", "; ".join(sorted(each.value for each in broken)))
+    return broken <= {Promise.STRONG}
+
+
 def detect(flaw):
     description, promise = flaw.value
     for seed in range(MAX_SEEDS_PER_FLAW):
@@ -522,5 +549,6 @@ def detect(flaw):
 
 
 if __name__ == "__main__":
-    results = [check_design(int(sys.argv[1]) if sys.argv[1:] else DESIGN_SEEDS), *map(detect, Flaw)]
+    seed_count = int(sys.argv[1]) if sys.argv[1:] else DESIGN_SEEDS
+    results = [check_design(seed_count), check_without_wait(seed_count), *map(detect, Flaw)]
     sys.exit(0 if all(results) else 1)

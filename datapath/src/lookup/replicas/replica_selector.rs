@@ -1,5 +1,5 @@
 //! Selects the replicas that answer each shard of one lookup, and decides when to hedge or retry.
-//! Pure. How long to wait before a hedge comes from `routing_history.rs`.
+//! Pure. `routing_history.rs` ranks the candidates, and says how long to wait before a hedge.
 //!
 //! Shards are identified by their index in the fetch. Each shard has a list of candidates in order
 //! of preference. An *attempt* is one request to one node for some shards. For each shard, the
