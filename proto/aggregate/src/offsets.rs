@@ -13,13 +13,14 @@ use proto::{
     codec::{ByteReader, DecodeError, put_difference, put_varint},
     id::SourcePartition,
 };
+use smallvec::SmallVec;
 
 /// The largest size of encoded offsets.
 pub(crate) const MAX_BYTES: usize = PARTITIONS * (2 + 4 + 10);
 
 /// The last offset of each partition, ordered by partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Offsets(Vec<TopicOffset>);
+pub(crate) struct Offsets(SmallVec<[TopicOffset; 4]>);
 
 impl Offsets {
     fn search(&self, partition: SourcePartition) -> Result<usize, usize> {
@@ -52,20 +53,48 @@ impl Offsets {
             put_difference(last.offset, previous.offset, out);
         }
     }
+}
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = ByteReader::new(bytes, "offsets of events");
+/// Encoded [`Offsets`].
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct OffsetsView<'a>(pub(crate) &'a [u8]);
+
+impl OffsetsView<'_> {
+    /// Decodes only as far as necessary, because most updates have events from a single partition.
+    pub(crate) fn last_of(
+        self,
+        partition: SourcePartition,
+    ) -> Result<Option<TopicOffset>, DecodeError> {
+        let mut reader = ByteReader::new(self.0, "offsets of events");
         let mut last = TopicOffset::FIRST;
-        let mut offsets = Vec::with_capacity(bytes.len() / 2);
         while !reader.rest().is_empty() {
-            let head: u16 = reader.varint_as()?;
-            last.partition.0 = last.partition.0.saturating_add((head >> 1).into());
-            if head & 1 == 1 {
-                last.topic = reader.u32()?;
+            last = read_next(last, &mut reader)?;
+            if last.partition >= partition {
+                return Ok((last.partition == partition).then_some(last));
             }
-            last.offset = reader.difference(last.offset)?;
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn decode(self) -> Result<Offsets, DecodeError> {
+        let mut reader = ByteReader::new(self.0, "offsets of events");
+        let mut last = TopicOffset::FIRST;
+        let mut offsets = SmallVec::with_capacity(self.0.len() / 3);
+        while !reader.rest().is_empty() {
+            last = read_next(last, &mut reader)?;
             offsets.push(last);
         }
-        Ok(Self(offsets))
+        Ok(Offsets(offsets))
     }
+}
+
+#[inline]
+fn read_next(
+    previous: TopicOffset,
+    reader: &mut ByteReader<'_>,
+) -> Result<TopicOffset, DecodeError> {
+    let head: u16 = reader.varint_as()?;
+    let partition = SourcePartition(previous.partition.0.saturating_add((head >> 1).into()));
+    let topic = if head & 1 == 1 { reader.u32()? } else { previous.topic };
+    Ok(TopicOffset { topic, partition, offset: reader.difference(previous.offset)? })
 }

@@ -7,7 +7,7 @@
 
 use crate::{
     list::ListEntry,
-    offsets::Offsets,
+    offsets::{Offsets, OffsetsView},
     schema::AggregateSchema,
     tiles::{TileGrid, Tiles, TilesView},
 };
@@ -54,19 +54,19 @@ pub(crate) struct Partial {
 }
 
 impl Partial {
-    /// Adds the events of an earlier partial aggregate, and drops what no lookup at `time` or later needs.
+    /// Adds the events of an earlier partial aggregate, and drops what no lookup from the time of the grid on needs.
     pub(crate) fn add_earlier(
         &mut self,
         earlier: &PartialView<'_>,
-        schema: &AggregateSchema,
-        time: EventTime,
+        grid: &TileGrid<'_>,
     ) -> Result<(), DecodeError> {
-        self.tiles = earlier.tiles.decode(schema)?.merge(&self.tiles, &TileGrid::new(schema, time));
-        let later_offsets = std::mem::replace(&mut self.offsets, earlier.offsets()?);
+        let schema = grid.schema;
+        self.tiles = earlier.tiles.merge(&self.tiles, grid)?;
+        let later_offsets = std::mem::replace(&mut self.offsets, earlier.offsets()?.decode()?);
         self.offsets.set_all(&later_offsets);
         earlier.append_lists(schema, &mut self.lists)?;
         for (list, entries) in schema.lists.iter().zip(&mut self.lists) {
-            list.keep_newest(entries, time);
+            list.keep_newest(entries, grid.time);
         }
         Ok(())
     }
@@ -116,8 +116,8 @@ impl<'a> PartialView<'a> {
         Ok((reader.take(length.into())?, reader))
     }
 
-    pub(crate) fn offsets(&self) -> Result<Offsets, DecodeError> {
-        Offsets::decode(self.split_rest()?.0)
+    pub(crate) fn offsets(&self) -> Result<OffsetsView<'a>, DecodeError> {
+        Ok(OffsetsView(self.split_rest()?.0))
     }
 
     /// Appends the entries of each list of the schema to the list with the same index.

@@ -118,7 +118,8 @@ impl Total {
 /// The starts that tiles may have at one time. The older a tile is, the longer it may be.
 #[derive(Debug)]
 pub(crate) struct TileGrid<'a> {
-    schema: &'a AggregateSchema,
+    pub(crate) schema: &'a AggregateSchema,
+    pub(crate) time: EventTime,
     /// The start and the hop of each window, from the shortest to the longest.
     windows: SmallVec<[(u32, u32); 8]>,
 }
@@ -128,7 +129,7 @@ impl<'a> TileGrid<'a> {
     pub(crate) fn new(schema: &'a AggregateSchema, time: EventTime) -> Self {
         let windows =
             schema.windows.keys().map(|window| (to_ticks(window.start(time)), window.hop_ticks()));
-        Self { schema, windows: windows.collect() }
+        Self { schema, time, windows: windows.collect() }
     }
 
     /// Rounds down to the hop of the shortest window that contains `start`, if any does.
@@ -141,7 +142,7 @@ impl<'a> TileGrid<'a> {
 /// Decoded tiles, the newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Tiles {
-    starts: Vec<u32>,
+    starts: SmallVec<[u32; 4]>,
     /// All totals of one tile after the other.
     totals: Vec<i128>,
 }
@@ -149,7 +150,9 @@ pub(crate) struct Tiles {
 /// Tiles that each have only their own events, the newest first.
 #[derive(Debug, Default)]
 pub(crate) struct SeparateTiles {
-    starts: SmallVec<[u32; 2]>,
+    /// The start of each tile, and the index of its first total.
+    starts: SmallVec<[(u32, u32); 2]>,
+    /// In the order in which the tiles were created, so that a new tile moves no totals.
     totals: Vec<i128>,
 }
 
@@ -164,13 +167,14 @@ impl SeparateTiles {
         let (Some(start), totals) = (grid.round(to_ticks(event.time)), &grid.schema.totals) else {
             return;
         };
-        let tile = self.starts.binary_search_by(|other| start.cmp(other)).unwrap_or_else(|tile| {
-            self.starts.insert(tile, start);
-            self.totals.resize(self.totals.len() + totals.len(), 0);
-            self.totals[tile * totals.len()..].rotate_right(totals.len());
-            tile
-        });
-        let values = self.totals[tile * totals.len()..].iter_mut();
+        let tile =
+            self.starts.binary_search_by(|(other, _)| start.cmp(other)).unwrap_or_else(|tile| {
+                self.starts.insert(tile, (start, self.totals.len() as u32));
+                self.totals.resize(self.totals.len() + totals.len(), 0);
+                tile
+            });
+        let (_, first_total) = self.starts[tile];
+        let values = self.totals[first_total as usize..].iter_mut();
         for (total, value) in totals.iter().zip(values).filter(|(total, _)| is_counted(total)) {
             *value = total.kind.combine(*value, total.of(event));
         }
@@ -185,8 +189,8 @@ impl SeparateTiles {
         let mut tiles = Tiles::default();
         let count = schema.totals.len();
         let mut running: SmallVec<[i128; 16]> = smallvec![0; count];
-        for (tile, start) in self.starts.iter().enumerate() {
-            let own = schema.totals.iter().zip(&self.totals[tile * count..]);
+        for (start, first_total) in &self.starts {
+            let own = schema.totals.iter().zip(&self.totals[*first_total as usize..]);
             for (running, (total, own)) in running.iter_mut().zip(own) {
                 *running = total.kind.combine(*running, *own);
             }
@@ -219,32 +223,6 @@ impl Tiles {
             self.starts.push(start);
             self.totals.extend_from_slice(totals);
         }
-    }
-
-    /// The tiles of the events of both, moved to the grid.
-    pub(crate) fn merge(&self, other: &Self, grid: &TileGrid<'_>) -> Self {
-        let totals = &grid.schema.totals;
-        let mut merged = Self {
-            starts: Vec::with_capacity(self.starts.len() + other.starts.len()),
-            totals: Vec::with_capacity(self.totals.len() + other.totals.len()),
-        };
-        let mut combined: SmallVec<[i128; 16]> = smallvec![0; totals.len()];
-        // How many tiles of each side start at or after the present one.
-        let mut own = 0;
-        let mut others = 0;
-        while let Some(start) = self.starts.get(own).max(other.starts.get(others)) {
-            let Some(rounded) = grid.round(*start) else { break };
-            own += usize::from(self.starts.get(own) == Some(start));
-            others += usize::from(other.starts.get(others) == Some(start));
-            for (index, (total, combined)) in totals.iter().zip(&mut combined).enumerate() {
-                let oldest_of = |tiles: &Self, count: usize| {
-                    count.checked_sub(1).map_or(0, |tile| tiles.totals[tile * totals.len() + index])
-                };
-                *combined = total.kind.combine(oldest_of(self, own), oldest_of(other, others));
-            }
-            merged.push(rounded, &combined);
-        }
-        merged
     }
 
     pub(crate) fn encode(&self, schema: &AggregateSchema, out: &mut Vec<u8>) {
@@ -365,24 +343,50 @@ impl<'a> TilesView<'a> {
         tile
     }
 
-    /// Fails if the tiles have totals that the schema lacks, which an update would lose.
-    pub(crate) fn decode(&self, schema: &AggregateSchema) -> Result<Tiles, DecodeError> {
-        if self.widths.len() > schema.totals.len() {
+    fn start_of(&self, tile: usize) -> Option<u32> {
+        let short_age = self.short_ages.get(tile).map(|age| u16::from_le_bytes(*age).into());
+        let age =
+            short_age.or_else(|| self.long_ages.get(tile).copied().map(u32::from_le_bytes))?;
+        Some(self.newest.saturating_sub(age.saturating_mul(self.unit)))
+    }
+
+    /// The tiles of the events of both, moved to the grid. Fails if these tiles have totals that the
+    /// schema lacks, which an update would lose.
+    pub(crate) fn merge(&self, later: &Tiles, grid: &TileGrid<'_>) -> Result<Tiles, DecodeError> {
+        let totals = &grid.schema.totals;
+        if self.widths.len() > totals.len() {
             return Err(DecodeError { format: "tiles", fault: "they have unknown totals" });
         }
-        let short_ages = self.short_ages.iter().map(|age| u16::from_le_bytes(*age).into());
-        let ages = short_ages.chain(self.long_ages.iter().map(|age| u32::from_le_bytes(*age)));
-        let starts: Vec<_> =
-            ages.map(|age| self.newest.saturating_sub(age.saturating_mul(self.unit))).collect();
-        let mut places: SmallVec<[_; 16]> = smallvec![TotalPlace::default(); schema.totals.len()];
+        let mut places: SmallVec<[_; 16]> = smallvec![TotalPlace::default(); totals.len()];
         self.locate(&mut places);
-        let mut totals = Vec::with_capacity(starts.len() * places.len());
-        for tile in 0..starts.len() {
-            totals.extend(
-                places.iter().map(|place| place.read(&self.bytes[tile * self.tile_bytes..])),
-            );
+        let capacity = self.short_ages.len() + self.long_ages.len() + later.starts.len();
+        let mut merged = Tiles {
+            starts: SmallVec::with_capacity(capacity),
+            totals: Vec::with_capacity(capacity * totals.len()),
+        };
+        let mut combined: SmallVec<[i128; 8]> = smallvec![0; totals.len()];
+        // How many tiles of each side start at or after the present one.
+        let mut own_count = 0;
+        let mut later_count = 0;
+        loop {
+            let own_start = self.start_of(own_count);
+            let later_start = later.starts.get(later_count).copied();
+            let start = own_start.max(later_start);
+            let Some(rounded) = start.and_then(|start| grid.round(start)) else {
+                return Ok(merged);
+            };
+            own_count += usize::from(own_start == start);
+            later_count += usize::from(later_start == start);
+            let own_tile =
+                own_count.checked_sub(1).map(|tile| &self.bytes[tile * self.tile_bytes..]);
+            let later_tile =
+                later_count.checked_sub(1).map(|tile| &later.totals[tile * totals.len()..]);
+            for (index, (value, place)) in combined.iter_mut().zip(&places).enumerate() {
+                let own = own_tile.map_or(0, |tile| place.read(tile));
+                *value = totals[index].kind.combine(own, later_tile.map_or(0, |tile| tile[index]));
+            }
+            merged.push(rounded, &combined);
         }
-        Ok(Tiles { starts, totals })
     }
 }
 

@@ -6,7 +6,7 @@
 use crate::{
     event::{Event, TopicOffset},
     limits::CLOCK_MARGIN,
-    offsets::Offsets,
+    offsets::{Offsets, OffsetsView},
     partial::{BaseId, Partial, PartialHeader, PartialView},
     schema::AggregateSchema,
     tiles::{TileGrid, Tiles},
@@ -17,6 +17,7 @@ use proto::{
     time::EventTime,
     version::CellVersion,
 };
+use smallvec::SmallVec;
 
 /// One of the two rows of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,14 +101,14 @@ pub fn add_events(
         base.as_ref().map_or(deletion.max(context.expiry_watermark), |base| base.deleted_through);
 
     let schema = context.schema;
-    let time = context.now.minus(CLOCK_MARGIN);
+    let grid = TileGrid::new(schema, context.now.minus(CLOCK_MARGIN));
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
-    let stored_offsets = stored_offsets.collect::<Result<Vec<_>, _>>()?;
+    let stored_offsets = stored_offsets.collect::<Result<SmallVec<[_; 2]>, _>>()?;
     // A replay could bring back events whose deletion is forgotten. An event load is meant to bring old events.
     let hidden_through =
         if context.writer == EventWriter::Load { deletion } else { deleted_through };
     let (mut partial, added, skipped) =
-        collect_events(events, &stored_offsets, hidden_through, context);
+        collect_events(events, &stored_offsets, hidden_through, context.writer, &grid)?;
     if added.is_empty() {
         return Ok(Update { change: None, added: Vec::new(), skipped });
     }
@@ -123,7 +124,7 @@ pub fn add_events(
         Ok(Update { change: Some((layer, row)), added, skipped })
     };
     if let Some(overlay) = &overlay {
-        partial.add_earlier(&overlay.view, schema, time)?;
+        partial.add_earlier(&overlay.view, &grid)?;
     }
     if let Some(base) = &base {
         // An overlay that names a later base would stay in the way of a new overlay of this one.
@@ -132,7 +133,7 @@ pub fn add_events(
         {
             return to_update(Layer::Overlay, bytes);
         }
-        partial.add_earlier(&base.view, schema, time)?;
+        partial.add_earlier(&base.view, &grid)?;
     }
     let header = PartialHeader { base: BaseId::new(context.now, newest_id), rewritten_bytes: 0 };
     to_update(Layer::Base, partial.encode(header, schema))
@@ -157,26 +158,21 @@ fn find_partial<'a>(
 /// Makes a partial aggregate of the events that count, and lists those. `stored_offsets` begins with the newest ones.
 fn collect_events(
     events: &[Event<'_>],
-    stored_offsets: &[Offsets],
+    stored_offsets: &[OffsetsView<'_>],
     hidden_through: EventTime,
-    context: &UpdateContext<'_>,
-) -> (Partial, Vec<usize>, EventCounts) {
-    let schema = context.schema;
-    let time = context.now.minus(CLOCK_MARGIN);
+    writer: EventWriter,
+    grid: &TileGrid<'_>,
+) -> Result<(Partial, Vec<usize>, EventCounts), DecodeError> {
+    let &TileGrid { schema, time, .. } = grid;
     let mut offsets = Offsets::default();
     let mut skipped = EventCounts::default();
     let earliest = schema.longest_window().start(time);
     let mut indexes = Vec::with_capacity(events.len());
-    let is_load = context.writer == EventWriter::Load;
+    let is_load = writer == EventWriter::Load;
     for (index, event) in events.iter().enumerate() {
-        let is_repeated = |TopicOffset { topic, partition, offset }| {
-            let last = [&offsets]
-                .into_iter()
-                .chain(stored_offsets)
-                .find_map(|offsets| offsets.last_of(partition));
-            last.is_some_and(|last| last.topic == topic && last.offset >= offset)
-        };
-        if event.offset.is_some_and(is_repeated) {
+        if let Some(place) = event.offset
+            && is_repeated(place, &offsets, stored_offsets)?
+        {
             skipped.repeated += 1;
         } else if event.time < earliest.max(schema.forgotten_before) && !is_load {
             skipped.expired += 1;
@@ -188,14 +184,29 @@ fn collect_events(
             indexes.push(index);
         }
     }
-    let added: Vec<_> = indexes.iter().map(|index| &events[*index]).collect();
+    let added: SmallVec<[_; 4]> = indexes.iter().map(|index| &events[*index]).collect();
     let lists = schema.lists.iter().map(|list| {
         let mut entries: Vec<_> = added.iter().filter_map(|event| list.entry_of(event)).collect();
         list.keep_newest(&mut entries, time);
         entries
     });
-    let tiles = Tiles::from_events(&added, &TileGrid::new(schema, time));
-    (Partial { tiles, offsets, lists: lists.collect() }, indexes, skipped)
+    let tiles = Tiles::from_events(&added, grid);
+    Ok((Partial { tiles, offsets, lists: lists.collect() }, indexes, skipped))
+}
+
+/// Whether the key has passed this place, in the present update or in an earlier one.
+fn is_repeated(
+    place: TopicOffset,
+    new_offsets: &Offsets,
+    stored_offsets: &[OffsetsView<'_>],
+) -> Result<bool, DecodeError> {
+    let mut last = new_offsets.last_of(place.partition);
+    for stored in stored_offsets {
+        if last.is_none() {
+            last = stored.last_of(place.partition)?;
+        }
+    }
+    Ok(last.is_some_and(|last| last.topic == place.topic && last.offset >= place.offset))
 }
 
 /// Encodes the next overlay of a base, unless it is time for a new base.

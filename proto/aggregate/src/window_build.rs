@@ -51,7 +51,7 @@ impl<'a> WindowBuild<'a> {
     /// Adds an event that a primary has added under an earlier version.
     pub fn add(&self, key: &mut BuiltKey, event: &Event<'_>) {
         key.tiles.add(event, &self.grid, |total| total.since == self.version);
-        key.lists.resize(self.schema.lists.len(), Vec::new());
+        key.lists.resize_with(self.schema.lists.len(), Vec::new);
         for (list, entries) in self.schema.lists.iter().zip(&mut key.lists) {
             if list.since == self.version
                 && let Some(entry) = list.entry_of(event)

@@ -199,19 +199,24 @@ impl<'a> RecordView<'a> {
 
     /// Decodes the row. `schema` is the record's own schema.
     pub fn to_row(&self, schema: &RowSchema) -> Result<Row, DecodeError> {
+        let copy = Bytes::copy_from_slice(self.bytes());
+        RecordView::parse(&copy)?.to_row_sharing(&copy, schema)
+    }
+
+    /// Like [`Self::to_row`], but the values refer to `buffer` instead of a copy.
+    ///
+    /// # Panics
+    /// If the record was not parsed from `buffer`.
+    pub fn to_row_sharing(&self, buffer: &Bytes, schema: &RowSchema) -> Result<Row, DecodeError> {
         if self.kind().is_tombstone() {
             return Ok(Row { deletion_mark: self.deletion_mark(), ..Row::deleted(self.version()) });
         }
-        let record_bytes = Bytes::copy_from_slice(self.bytes());
-        let record = RecordView::parse(&record_bytes)?;
-        let cells = record.cells(schema)?;
+        let cells = self.cells(schema)?;
         let features = (0..self.columns()).map(|index| FeatureId(index as u16));
         let mut row = Row {
             deletion: self.deletion(),
             deletion_mark: self.deletion_mark(),
-            cells: features
-                .map(|feature| cells.cell(feature, &record_bytes))
-                .collect::<Result<_, _>>()?,
+            cells: features.map(|feature| cells.cell(feature, buffer)).collect::<Result<_, _>>()?,
         };
         row.trim_empty_cells();
         Ok(row)

@@ -108,7 +108,7 @@ pub fn encode(
     if states.all_set && versions.0.len() == 1 && row.deletion.is_none() && is_latest {
         layout.flags |= FLAG_FULL;
     }
-    write_record(layout, row.deletion_mark, key, schema, &cells)
+    write_record(layout, row.deletion_mark, key, schema, &[&cells.fixed, &cells.variable])
 }
 
 /// Encodes a row of which all cells have the same version, without building a [`Row`]. The result is
@@ -286,18 +286,24 @@ impl RecordLayout {
     }
 }
 
-/// Encodes the cells: states, version indexes, fixed area, variable area.
+/// The cells of a record.
+struct EncodedCells {
+    /// The states, the version indexes and the fixed area.
+    fixed: SmallVec<[u8; 16]>,
+    variable: Vec<u8>,
+}
+
 fn encode_row_cells(
     row: &Row,
     schema: &RowSchema,
     versions: &VersionTable,
     states: &mut CellStateSummary,
     layout: &mut RecordLayout,
-) -> Vec<u8> {
+) -> EncodedCells {
     let column_count = schema.columns().len();
-    let mut state_bits = vec![0_u8; column_count.div_ceil(4)];
+    let mut state_bits = SmallVec::<[u8; 16]>::from_elem(0, column_count.div_ceil(4));
     let mut indexes = Vec::new();
-    let mut fixed = vec![0_u8; schema.fixed_bytes()];
+    let mut fixed = SmallVec::<[u8; 16]>::from_elem(0, schema.fixed_bytes());
     let mut variable = Vec::new();
     let mut unknown_time_offsets: SmallVec<[u32; 2]> = SmallVec::new();
     let mut fixed_offset = 0;
@@ -317,15 +323,14 @@ fn encode_row_cells(
         encode_cell(cell, column, fixed, &mut variable, &mut unknown_time_offsets);
         fixed_offset += column.fixed_width();
     }
-    let mut cells = if states.all_values { Vec::new() } else { state_bits };
-    cells.reserve_exact(indexes.len() + fixed.len() + variable.len());
-    cells.extend(indexes);
-    cells.extend(fixed);
+    let mut cells = if states.all_values { SmallVec::new() } else { state_bits };
+    cells.reserve_exact(indexes.len() + fixed.len());
+    cells.extend_from_slice(&indexes);
+    cells.extend_from_slice(&fixed);
     let before_variable = cells.len() as u32;
     layout.inner_offsets =
         unknown_time_offsets.iter().map(|offset| offset + before_variable).collect();
-    cells.extend(variable);
-    cells
+    EncodedCells { fixed: cells, variable }
 }
 
 /// A cell with regional values always counts as a value, so that lookups decode it.
@@ -412,7 +417,7 @@ fn write_record(
     mark: Option<DeletionMark>,
     key: &[u8],
     schema: &RowSchema,
-    cells: &[u8],
+    cell_areas: &[&[u8]],
 ) -> Result<UnsealedRecord, EncodeError> {
     let deletion_bytes = if layout.deletion.is_some() { VERSION_BYTES } else { 0 };
     let mut start =
@@ -421,7 +426,7 @@ fn write_record(
         layout.flags |= FLAG_MARK;
         start += MARK_BYTES;
     }
-    let length = align16(start + cells.len());
+    let length = align16(start + cell_areas.iter().map(|area| area.len()).sum::<usize>());
     if length > ROW_BYTES {
         return Err(EncodeError::TooLarge(length));
     }
@@ -438,7 +443,7 @@ fn write_record(
         out.bytes.extend(words.into_iter().flat_map(u64::to_le_bytes));
     }
     out.unknown_time_offsets.extend(layout.inner_offsets.iter().map(|index| index + start as u32));
-    out.bytes.extend_from_slice(cells);
+    cell_areas.iter().for_each(|area| out.bytes.extend_from_slice(area));
     out.bytes.resize(length, 0);
     Ok(out)
 }

@@ -11,9 +11,6 @@ mod preload;
 pub(crate) mod records;
 mod staging;
 
-pub use preload::UncachedRows;
-pub use staging::{RowState, StagedRow, StagingBuffer};
-
 use crate::{
     cache::{
         BUCKET_PREFETCH_DISTANCE, RECORD_PREFETCH_DISTANCE, RecordId, is_cacheable, to_prefetch,
@@ -25,6 +22,7 @@ use crate::{
     state::ShardState,
     store::{Store, counters::ReadCounts},
 };
+pub use preload::UncachedRows;
 use proto::{
     id::{Position, RowSetId, ShardId},
     record::RecordView,
@@ -32,6 +30,7 @@ use proto::{
 };
 use records::{ReadSource, RecordAddress, read_records};
 use smallvec::SmallVec;
+pub use staging::{RowState, StagedRow, StagingBuffer};
 use std::{io, sync::Arc};
 
 /// The number of rows that are read while the same locks are held.
@@ -195,22 +194,23 @@ impl Store {
             return Some(vec![RowLocation::ABSENT; rows.len()]);
         };
         let mut locations = Vec::with_capacity(rows.len());
-        let rows_by_row_set = rows.chunk_by(|row, next| row.0 == next.0);
-        for chunk in rows_by_row_set.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {
+        for chunk in rows.chunks(ROWS_PER_LOCK) {
             let shard_rows = shard.rows.read();
             if !shard_rows.is_usable() {
                 return None;
             }
-            let row_set = chunk[0].0;
+
             let segments = self.segments.lock_slots();
-            if let Some(index) = shard_rows.index.row_set(row_set) {
-                chunk.iter().for_each(|(_, hash)| index.prefetch(*hash));
+            for (row_set, hash) in chunk {
+                if let Some(index) = shard_rows.index.row_set(*row_set) {
+                    index.prefetch(*hash);
+                }
             }
-            for (_, hash) in chunk {
+            for (row_set, hash) in chunk {
                 let to_record_id = |location: RecordLocation| {
                     RecordId::new(*hash, segments.get(location.slot()).segment.id, location)
                 };
-                let location = find_only_location(&shard_rows.index, row_set, *hash)?;
+                let location = find_only_location(&shard_rows.index, *row_set, *hash)?;
                 locations.push(RowLocation(location.map(to_record_id)));
             }
         }

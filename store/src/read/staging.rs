@@ -2,6 +2,7 @@
 
 use super::RowSink;
 use crate::state::ShardState;
+use bytes::Bytes;
 use proto::{
     id::{Position, ShardId},
     record::RecordView,
@@ -56,6 +57,13 @@ impl StagingBuffer {
         (!bytes.is_empty()).then(|| {
             RecordView::parse(bytes).expect("the record was verified before it was staged")
         })
+    }
+
+    /// The state and the record of each row. The records share one buffer, and are empty for rows that
+    /// were not read.
+    pub fn into_records(self) -> impl Iterator<Item = (RowState, Bytes)> {
+        let records = Bytes::from(self.records);
+        self.rows.into_iter().map(move |row| (row.state, records.slice(row.record)))
     }
 
     /// The applied position at which each shard of the batch was read, in the order of the shards.
