@@ -36,7 +36,7 @@ MINUTE = 60_000_000
 HOUR = 60 * MINUTE
 DAY = 24 * HOUR
 ARTICLES = 20_000
-EVENTS_PER_BATCH =  2_000_000
+EVENTS_PER_BATCH = 2_000_000
 ENTITIES = {
     "user": ["user_id"],
     "article": ["article_id"],
@@ -251,7 +251,7 @@ def measure_build(server: Server, folder: Path, events: int, memory: str) -> Non
     print(f"| DuckDB {duckdb.__version__} | {1e6 * duckdb_seconds / events:.2f} | | |")
     with measure("Build"):
         server.client.apply({"views": [define_view("engagement", "user", stream="activity")]})
-        server.client.wait_for_builds("activity", timeout=3_600)
+        server.client.wait_for_builds("activity", timeout=3_600, progress=False)
 
     names = [f"engagement:{name}_30d" for name in ("views", "clicks", "dwell")]
     found = server.client.lookup(features=names, rows={"user_id": checked_users}, timeout=60)

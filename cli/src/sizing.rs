@@ -9,12 +9,20 @@ mod measurements;
 
 use datapath::admission::MAX_PENDING_RESPONSE_BYTES;
 use measurements::{
-    EVENT_LINK_BYTES, EVENT_LOG_BYTES, EVENT_SECONDS, REMOTE_LOOKUP_FACTOR, REPORT, UPSERT_SECONDS,
-    VOLUME_REPORT, WINDOWS_REPORT, lookup_seconds,
+    APPEND_SECONDS, EVENT_LINK_BYTES, EVENT_LOG_BYTES, EVENT_SECONDS, REMOTE_LOOKUP_FACTOR, REPORT,
+    STREAMS_REPORT, UPSERT_SECONDS, VOLUME_REPORT, WINDOWS_REPORT, lookup_seconds,
 };
 use proto::plural::counted;
 use replication::limits::MAX_UNCOMMITTED_BYTES;
 use store::{StoreConfig, sizing};
+
+/// A build stores a view's new totals beside the served ones, and a load builds all views of its
+/// stream at once.
+const GENERATIONS: f64 = 2.0;
+/// About what a chunk stores for an event besides its values: its time, offset and field numbers.
+const EVENT_OVERHEAD_BYTES: usize = 24;
+/// How long the shards keep an event before it is archived: the default of `history.interval`.
+const ARCHIVE_MINUTES: f64 = 5.0;
 
 /// The load of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -44,6 +52,10 @@ pub struct SizingInput {
     pub event_key_bytes: usize,
     /// Events per second, in all regions together.
     pub events_per_second: f64,
+    /// Size of an event's fields.
+    pub event_bytes: usize,
+    /// The number of aggregate views that each event feeds.
+    pub views_per_event: f64,
     /// The fraction of the cores' time that may be used.
     pub cpu_utilization: f64,
 }
@@ -91,10 +103,12 @@ pub fn estimate_requirements(
     machine: &MachineSpec,
 ) -> Result<Vec<ResourceRequirement>, MachineTooSmallError> {
     let mut needs = [memory(load), disk(load), cores(load), network(load)].concat();
-    for (name, amount, source) in events(load).into_iter().filter(|(_, amount, _)| *amount > 0.0) {
-        let need = needs.iter_mut().find(|need| need.name == name).expect("rows need it too");
-        *need.amount.number_mut() += amount;
-        need.source += &format!("; for events, {source}");
+    for (subject, additions) in [("streams", streams(load)), ("aggregate views", views(load))] {
+        for (name, amount, source) in additions.into_iter().filter(|(_, amount, _)| *amount > 0.0) {
+            let need = needs.iter_mut().find(|need| need.name == name).expect("rows need it too");
+            *need.amount.number_mut() += amount;
+            need.source += &format!("; for {subject}, {source}");
+        }
     }
     let nodes = nodes(load, machine, &needs)?;
     Ok([needs, nodes].concat())
@@ -250,30 +264,65 @@ fn network(load: &SizingInput) -> Vec<ResourceRequirement> {
     vec![requirement, cross_region]
 }
 
+/// What streams add to each requirement. Every region stores and archives each event once.
+fn streams(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
+    let bytes = load.event_bytes + EVENT_OVERHEAD_BYTES;
+    let bytes_per_second = load.events_per_second * bytes as f64;
+    let unarchived = bytes_per_second * load.copies * ARCHIVE_MINUTES * 60.0;
+    let window = StoreConfig::default().deduplication_window;
+    let size = format!("about {bytes} bytes per event (--event-bytes)");
+    vec![
+        (
+            "rows_disk",
+            unarchived / sizing::COMPACTION_LIVE_FRACTION,
+            format!("{ARCHIVE_MINUTES} minutes of events (history.interval)"),
+        ),
+        ("log_disk", bytes_per_second * load.copies * window.as_secs_f64(), size.clone()),
+        (
+            "write_cores",
+            load.events_per_second * load.copies * APPEND_SECONDS / load.cpu_utilization,
+            format!(
+                "{:.1} µs per event and replica, in batches of 1,000: {STREAMS_REPORT}",
+                APPEND_SECONDS * 1e6
+            ),
+        ),
+        (
+            "node_network",
+            bytes_per_second * (load.copies - 1.0 + load.views_per_event / load.regions),
+            format!("{size} to each other replica and each view"),
+        ),
+        ("region_network", bytes_per_second / load.regions * (load.regions - 1.0), size),
+    ]
+}
+
 /// What aggregate views add to each requirement. For bytes, each event is assumed to need an update of its own.
-fn events(load: &SizingInput) -> [(&'static str, f64, String); 7] {
+fn views(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
     let keys = load.event_keys * load.copies;
     let bytes = load.event_key_bytes;
     let key_bytes =
         (sizing::row_bytes(load.key_bytes, bytes) + sizing::row_bytes(load.key_bytes, 0)) as f64;
-    let events = load.events_per_second;
+    let events = load.events_per_second * load.views_per_event;
     let window = StoreConfig::default().deduplication_window;
-    let logged = format!("at most {EVENT_LOG_BYTES} bytes each: {VOLUME_REPORT}");
+    let logged = format!("at most {EVENT_LOG_BYTES} bytes per event and view: {VOLUME_REPORT}");
     let stored = format!("{bytes} bytes per key (--event-key-bytes)");
-    [
+    vec![
         (
             "index_memory",
-            2.0 * keys * sizing::INDEX_ROW_BYTES as f64 / sizing::INDEX_FULL_FRACTION,
-            "two rows per key".into(),
+            GENERATIONS * 2.0 * keys * sizing::INDEX_ROW_BYTES as f64 / sizing::INDEX_FULL_FRACTION,
+            "two rows per key, and as many for a build".into(),
         ),
         ("row_cache", keys * key_bytes * load.hot_fraction, stored.clone()),
-        ("rows_disk", keys * key_bytes / sizing::COMPACTION_LIVE_FRACTION, stored),
+        (
+            "rows_disk",
+            GENERATIONS * keys * key_bytes / sizing::COMPACTION_LIVE_FRACTION,
+            format!("{stored}, and as many for a build"),
+        ),
         ("log_disk", events * load.copies * EVENT_LOG_BYTES * window.as_secs_f64(), logged.clone()),
         (
             "write_cores",
             events * load.copies * EVENT_SECONDS / load.cpu_utilization,
             format!(
-                "{:.1} µs each in each replica, on a slower Xeon core: {WINDOWS_REPORT}",
+                "{:.1} µs per event, view and replica, on a slower Xeon core: {WINDOWS_REPORT}",
                 EVENT_SECONDS * 1e6
             ),
         ),
@@ -281,7 +330,7 @@ fn events(load: &SizingInput) -> [(&'static str, f64, String); 7] {
         (
             "region_network",
             events / load.regions * (load.regions - 1.0) * EVENT_LINK_BYTES,
-            format!("at most {EVENT_LINK_BYTES} bytes each: {VOLUME_REPORT}"),
+            format!("at most {EVENT_LINK_BYTES} bytes per event and view: {VOLUME_REPORT}"),
         ),
     ]
 }

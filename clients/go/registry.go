@@ -18,6 +18,7 @@ const (
 	getProjectField       protowire.Number = 1
 	getObjectField        protowire.Number = 2
 	getNameField          protowire.Number = 3
+	includeStreamsField   protowire.Number = 4
 	objectDefinitionField protowire.Number = 5
 )
 
@@ -41,6 +42,8 @@ func (c *Client) readTypes(ctx context.Context, view string) (featureTypes, erro
 	fields := appendString(nil, getProjectField, c.project)
 	fields = appendString(fields, getObjectField, "view")
 	fields = appendString(fields, getNameField, view)
+	fields = protowire.AppendTag(fields, includeStreamsField, protowire.VarintType)
+	fields = protowire.AppendVarint(fields, protowire.EncodeBool(true))
 	request, response := &emptypb.Empty{}, &emptypb.Empty{}
 	request.ProtoReflect().SetUnknown(fields)
 	if err := c.call(ctx, "RegistryService/Get", request, response); err != nil {

@@ -18,6 +18,7 @@ PAGES = {
     "catalog": ("catalog", "what a customer did lately"),
     "entity": ("projects/shop/entities/customer", "customer_profile@1"),
     "view": ("projects/shop/views/customer_profile", "United Kingdom"),
+    "stream": ("projects/shop/streams/invoice_lines", "totals are complete from"),
     "service": ("projects/shop/services/item_ranking_v1", "of its values"),
     "lookup-choice": ("lookup", "article_ranking_v1"),
     "lookup": ("lookup?project=shop&view=customer_profile&key.customer_id=17850", "United Kingdom"),
@@ -28,9 +29,9 @@ PAGES = {
     "history": ("revisions", "create project shop"),
     "revision": ("revisions/{revision}", "12 features of customer"),
     "rollback": ("rollback?to=1", "breaks readers"),
-    "sources": ("streams", "shop.purchases"),
+    "sources": ("ingestion", "shop.purchases"),
     "source": ("projects/shop/sources/purchases?peek=1", "→ last_purchase@1"),
-    "archive": ("streams/history", "item_sales@1"),
+    "archive": ("ingestion/history", "invoice_lines"),
     "nodes": ("operations", "the region has no gateway"),
     "shards": ("operations/shards", "Committed entries"),
     "workers": ("operations/workers", "peer-server"),
@@ -81,6 +82,8 @@ def test_each_page_and_each_kind_of_link_works_without_scripts(demo: Cluster, op
             links[re.sub("=[^&]*", "", link)] = link
     assert len(links) > len(PAGES)
     assert [link for link in links.values() if not page.request.get(link).ok] == []
+    for former_path in "streams", "streams/history":
+        assert page.request.get(f"{demo.url}/console/{former_path}").ok
     page.goto("catalog")
     page.get_by_role("searchbox").fill("supply@ revenue_7d")
     page.keyboard.press("Enter")
@@ -139,7 +142,7 @@ def test_editor_finds_no_change_in_what_it_opens_and_its_examples_are_valid(
         page.goto(f"edit?project=shop&kind={it['object']}&name={it['name']}")
         page.get_by_role("button", name="Show the plan").click()
         expect(page.locator("#plan")).to_contain_text("No changes")
-    for query in "kind=entity", "kind=view", "kind=service", "kind=service&project=other":
+    for query in "kind=entity", "kind=stream", "kind=view", "kind=service", "kind=service&project=other":
         page.goto(f"edit?{query}")
         page.get_by_role("button", name="Show the plan").click()
         expect(page.get_by_role("button", name="Apply")).to_be_visible()

@@ -112,7 +112,7 @@ def test_reader_of_one_project_sees_nothing_of_another(region: Region, open_cons
     expect(page.locator(".hits a")).to_have_text(["mine_activity@1", "mine_model", "user"])
     expect(page.get_by_role("navigation", name="Sections")).not_to_contain_text("Operations")
 
-    for path in "catalog?q=s", "lookup", "proposals", "revisions", "streams", "streams/history", "edit":
+    for path in "catalog?q=s", "lookup", "proposals", "revisions", "ingestion", "ingestion/history", "edit":
         response = page.request.get(path)
         assert response.ok and "secret" not in response.text(), path
     refused = [
@@ -436,7 +436,7 @@ def check_operations(region: Region, page: Page) -> None:
     target = page.request.post("/v1/admin/BeginReplacement", data=begin, headers=headers).json()["target"]
     rows = {"project": "ops", "view": target, "rows": [{"user_id": it, "clicks": 1} for it in "abc"]}
     assert page.request.post("/v1/write", data=rows, headers=headers).ok
-    page.goto("streams/history")
+    page.goto("ingestion/history")
     expect(page.get_by_label("Replacements", exact=True)).to_contain_text(
         "3 new rows; the view currently has 0"
     )

@@ -24,8 +24,8 @@ use axum::{
 use gateway::Gateway;
 use page::{PageResult, Section};
 use pages::{
-    catalog, editor, event_stream, explain, lookup, operations, overview, proposals, revisions,
-    service, streams, view,
+    catalog, editor, event_stream, explain, ingestion, lookup, operations, overview, proposals,
+    revisions, service, view,
 };
 use request::PageRequest;
 use shared_calls::SharedCalls;
@@ -51,7 +51,7 @@ struct Console {
 
 /// The routes of the console, to merge with those of the API.
 pub fn router(gateway: &Arc<Gateway>, scheme: Scheme) -> Router {
-    use Section::{Catalog, Changes, Lookup, Operations, Overview, Streams};
+    use Section::{Catalog, Changes, Ingestion, Lookup, Operations, Overview};
     let to_overview = || get(async || Redirect::temporary("/console/"));
     let console =
         Console { gateway: Arc::clone(gateway), scheme, shared_calls: SharedCalls::default() };
@@ -64,7 +64,10 @@ pub fn router(gateway: &Arc<Gateway>, scheme: Scheme) -> Router {
         .route("/console/projects/{project}/views/{name}", show(Catalog, view::show))
         .route("/console/projects/{project}/streams/{name}", show(Catalog, event_stream::show))
         .route("/console/projects/{project}/services/{name}", show(Catalog, service::show))
-        .route("/console/projects/{project}/sources/{name}", show(Streams, streams::show_source))
+        .route(
+            "/console/projects/{project}/sources/{name}",
+            show(Ingestion, ingestion::show_source),
+        )
         .route("/console/lookup", show(Lookup, lookup::show))
         .route("/console/explain", show(Lookup, explain::show))
         .route("/console/edit", show(Changes, editor::open).merge(submit(Changes, editor::submit)))
@@ -79,8 +82,11 @@ pub fn router(gateway: &Arc<Gateway>, scheme: Scheme) -> Router {
             "/console/rollback",
             show(Changes, revisions::plan_rollback).merge(submit(Changes, revisions::roll_back)),
         )
-        .route("/console/streams", show(Streams, streams::show_sources))
-        .route("/console/streams/history", show(Streams, streams::show_history))
+        .route("/console/ingestion", show(Ingestion, ingestion::show_sources))
+        .route("/console/ingestion/history", show(Ingestion, ingestion::show_history))
+        // Bookmarks may still use the addresses that these two pages had in release 0.2.0.
+        .route("/console/streams", show(Ingestion, ingestion::show_sources))
+        .route("/console/streams/history", show(Ingestion, ingestion::show_history))
         .route("/console/operations", show(Operations, operations::show_nodes))
         .route("/console/operations/shards", show(Operations, operations::show_shards))
         .route("/console/operations/workers", show(Operations, operations::show_workers))

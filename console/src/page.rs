@@ -44,7 +44,7 @@ pub enum Section {
     Catalog,
     Lookup,
     Changes,
-    Streams,
+    Ingestion,
     Operations,
 }
 
@@ -82,9 +82,9 @@ const NAVIGATION: [NavigationLink; 6] = [
         icon: "M8 2v7M4.5 5.5h7M4.5 13h7",
     },
     NavigationLink {
-        section: Section::Streams,
-        label: "Streams",
-        url: "/console/streams",
+        section: Section::Ingestion,
+        label: "Ingestion",
+        url: "/console/ingestion",
         icon: "M2 4h7M2 8h12M2 12h7m2-7 3 3-3 3",
     },
     NavigationLink {

@@ -101,8 +101,12 @@ impl PageRequest {
         kind: &str,
         name: &str,
     ) -> Result<(v1::RegistryObject, D), ApiError> {
-        let request =
-            v1::GetRequest { project: project.into(), object: kind.into(), name: name.into() };
+        let request = v1::GetRequest {
+            project: project.into(),
+            object: kind.into(),
+            name: name.into(),
+            include_streams: true,
+        };
         let object = self.client.get(request).await?;
         if object.object != kind {
             let message = format!("{name} is a {} and not a {kind}", object.object);

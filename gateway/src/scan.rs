@@ -69,7 +69,7 @@ impl ShardScan {
         let project = catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
         view.definition.check_has_features()?;
-        view.check_is_built(view.features.iter().map(|(id, _)| id))?;
+        view.check_is_available(view.features.iter().map(|(id, _)| id))?;
         let shards = find_shards(catalog.sharding()?, view.entity.distribution);
         let shard = shards.get(request.part as usize).ok_or_else(|| {
             let message = format!("the scan has parts 0 to {}", shards.len() - 1);

@@ -34,6 +34,7 @@ mod shard_status;
 mod sources;
 mod stream_builds;
 mod stream_loads;
+mod stream_losses;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
 pub mod tokens;

@@ -3,23 +3,24 @@
 //! A node reaches the machine only through them: time, randomness, network, files, and threads for
 //! blocking work. Settings, which an operator chooses, do not belong here.
 
-use peer::{
-    datagrams::{DatagramNetwork, UdpNetwork},
-    links::{LinkNetwork, QuicLinkNetwork},
-};
-use proto::environment::{Clock, Entropy};
-use runtime::detect_memory_limit;
-
 use crate::storage::{FileSystemStorage, StorageProvider};
 use ingest::topic::{KafkaTopics, TopicProvider};
 use net::{
     network::{Network, TcpNetwork},
     object_location::{ObjectLocation, ObjectStoreError},
 };
-use proto::injected_bug::BugInjection;
-use runtime::{BlockingExecutor, clock::SystemClock};
+use peer::{
+    datagrams::{DatagramNetwork, UdpNetwork},
+    links::{LinkNetwork, QuicLinkNetwork},
+};
+use proto::{
+    environment::{Clock, Entropy},
+    injected_bug::BugInjection,
+};
+use runtime::{BlockingExecutor, clock::SystemClock, detect_memory_limit};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{path::Path, sync::Arc};
+use tokio::sync::watch;
 
 /// The components that a node runs on.
 #[derive(Clone)]
@@ -49,6 +50,8 @@ pub struct Components {
     pub first_segment_bytes: u64,
     /// Whether this node is `atoll serve --single`, whose user expects no second replica or voter.
     pub is_single_server: bool,
+    /// While this is true, new definitions do not reach the node. Only the simulator sets it.
+    pub definition_hold: Option<watch::Receiver<bool>>,
     /// The bug that a test injects. A real node never has one.
     pub injected_bug: BugInjection,
 }
@@ -71,6 +74,7 @@ impl Components {
             max_memory_bytes: detect_memory_limit(),
             first_segment_bytes: 0,
             is_single_server: false,
+            definition_hold: None,
             injected_bug: BugInjection::NONE,
         }
     }

@@ -136,7 +136,9 @@ async fn run(
     let clock_offsets = ClockOffsets::new(clock);
     let clock = Arc::clone(&components.clock);
     let blocking = components.blocking;
-    let global = Arc::new(RegistryClient::new(groups.global.clone(), Arc::clone(&clock), &workers));
+    let hold = components.definition_hold.clone();
+    let global =
+        Arc::new(RegistryClient::new(groups.global.clone(), Arc::clone(&clock), hold, &workers));
     let (placements, placement) = watch::channel(groups.regional.latest());
     let shard_status_table = ShardStatusTable::default();
     let me = mesh.local_node().clone();

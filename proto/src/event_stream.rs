@@ -6,7 +6,8 @@
 //! the design.
 //!
 //! ```text
-//! chunk   cluster 16 | revision | first offset | kind of origin 1 | two numbers of the origin | events
+//! chunk   cluster 16 | revision | first offset | kind of origin 1 | two numbers of the origin |
+//!         from Kafka only: the pass | events
 //! event   time, as a difference from the previous one | from Kafka only: partition, and offset as a
 //!         difference | number of cells | length of the cells | the cells
 //! ```
@@ -300,8 +301,49 @@ pub enum ChunkOrigin {
     Kafka {
         source: SourceId,
         topic: u32,
+        pass: KafkaPass,
     },
     Load(LoadPart),
+}
+
+impl ChunkOrigin {
+    pub const fn kafka_pass(self) -> Option<KafkaPass> {
+        match self {
+            Self::Kafka { pass, .. } => Some(pass),
+            Self::WriteApi | Self::Load(_) => None,
+        }
+    }
+
+    /// See [`KafkaPass::is_replay`].
+    pub fn is_replay(self) -> bool {
+        self.kafka_pass().is_some_and(|pass| pass.is_replay)
+    }
+}
+
+/// The circumstances in which the records of a chunk were read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct KafkaPass {
+    /// The sum of the incarnations of the region's shards, which grows with each data loss.
+    pub incarnations: u64,
+    /// Whether the readers of the other partitions have sent their records at the same moment.
+    pub is_synchronized: bool,
+    /// Whether the stream had these records before. They then only repair the totals of views, and
+    /// are not archived.
+    pub is_replay: bool,
+}
+
+impl KafkaPass {
+    fn to_number(self) -> u64 {
+        self.incarnations << 2 | u64::from(self.is_synchronized) << 1 | u64::from(self.is_replay)
+    }
+
+    const fn from_number(number: u64) -> Self {
+        Self {
+            incarnations: number >> 2,
+            is_synchronized: number & 2 != 0,
+            is_replay: number & 1 != 0,
+        }
+    }
 }
 
 /// An event that its stream has accepted.
@@ -320,10 +362,11 @@ impl Chunk {
         out.reserve(self.events.iter().map(|event| event.fields.as_bytes().len() + 16).sum());
         let origin = match self.origin {
             ChunkOrigin::WriteApi => [0, 0, 0],
-            ChunkOrigin::Kafka { source, topic } => [1, source.0.into(), topic.into()],
+            ChunkOrigin::Kafka { source, topic, .. } => [1, source.0.into(), topic.into()],
             ChunkOrigin::Load(LoadPart { load, part }) => [2, load.0, part],
         };
-        for number in [self.revision.0, self.first_offset].into_iter().chain(origin) {
+        let pass = self.origin.kafka_pass().map(KafkaPass::to_number);
+        for number in [self.revision.0, self.first_offset].into_iter().chain(origin).chain(pass) {
             put_varint(number, &mut out);
         }
         let mut last_micros = 0;
@@ -351,9 +394,11 @@ impl Chunk {
         let first_offset = reader.varint()?;
         let origin = match [reader.varint()?, reader.varint()?, reader.varint()?] {
             [0, ..] => ChunkOrigin::WriteApi,
-            [1, source, topic] => {
-                ChunkOrigin::Kafka { source: SourceId(source as u32), topic: topic as u32 }
-            }
+            [1, source, topic] => ChunkOrigin::Kafka {
+                source: SourceId(source as u32),
+                topic: topic as u32,
+                pass: KafkaPass::from_number(reader.varint()?),
+            },
             [2, load, part] => ChunkOrigin::Load(LoadPart { load: LoadId(load), part }),
             _ => return Err(reader.malformed("its origin is unknown")),
         };
@@ -397,7 +442,11 @@ mod tests {
             cluster: ClusterId(0),
             revision: Revision(9),
             first_offset: 100,
-            origin: ChunkOrigin::Kafka { source: SourceId(2), topic: 77 },
+            origin: ChunkOrigin::Kafka {
+                source: SourceId(2),
+                topic: 77,
+                pass: KafkaPass { incarnations: 17, is_synchronized: true, is_replay: false },
+            },
             events: events.iter().map(to_event).collect(),
         }
     }
@@ -405,7 +454,7 @@ mod tests {
     #[test]
     fn stored_bytes_of_a_chunk_never_change() {
         let bytes = kafka_chunk(&[(5, 20, Some(vec![42]))]).encode();
-        assert_eq!(bytes[16..], [9, 100, 1, 2, 77, 10, 3, 40, 1, 7, 1, 0, 1, 0, 0, 0, 42]);
+        assert_eq!(bytes[16..], [9, 100, 1, 2, 77, 70, 10, 3, 40, 1, 7, 1, 0, 1, 0, 0, 0, 42]);
     }
 
     #[test]

@@ -114,6 +114,9 @@ impl MultiRegionScenario {
 
     /// Generates the faults of this scenario without running it.
     pub fn schedule(&self) -> FaultSchedule {
+        if self.is_scripted() {
+            return FaultSchedule::new(Vec::new());
+        }
         let has_loss = self.event_operation == Some(EventOperation::DataLoss)
             || self.stream_operation == Some(StreamOperation::DataLoss);
         let loss = has_loss.then(|| DataLoss::from_seed(self.seed));
@@ -127,18 +130,30 @@ impl MultiRegionScenario {
         }
     }
 
+    fn is_scripted(&self) -> bool {
+        self.stream_operation.is_some_and(StreamOperation::is_scripted)
+    }
+
     fn fault_period(&self) -> Range<Duration> {
-        FORMATION_TIME..FORMATION_TIME + self.fault_duration
+        let duration =
+            if self.is_scripted() { streams::scripts::FAULT_DURATION } else { self.fault_duration };
+        FORMATION_TIME..FORMATION_TIME + duration
     }
 
     /// The object store of each region. The regions share one, unless a region is lost with its own.
     fn create_history_stores(&self) -> [Option<ObjectLocation>; REGIONS.len()] {
+        // The faults of a script's store end before the stream exists.
+        let first_second = Duration::ZERO..Duration::from_secs(1);
+        let fault_period = if self.is_scripted() { first_second } else { self.fault_period() };
         let create = |index: usize| {
             let seed = self.seed.wrapping_add(index as u64);
-            let store = SimulatedObjectStore::new(seed, self.fault_period());
+            let store = SimulatedObjectStore::new(seed, fault_period.clone());
             ObjectLocation::in_store(Arc::new(store), "simulated:/")
         };
-        if self.stream_operation == Some(StreamOperation::RegionLoss) {
+        if matches!(
+            self.stream_operation,
+            Some(StreamOperation::RegionLoss | StreamOperation::LostHistory)
+        ) {
             return std::array::from_fn(|region| Some(create(region)));
         }
         let has_history =
@@ -227,7 +242,8 @@ fn simulate(
     let inspector = residency::traffic_inspector();
     let changelog = Changelog::new();
     let events = EventFeed::new(scenario.event_feed_config());
-    add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog);
+    let holds: Vec<_> = (0..HOST_COUNT).map(|_| watch::Sender::new(false)).collect();
+    add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog, &holds);
     let on_fault = |fault: HostFault| match fault {
         HostFault::Crash(host) => drop(machines[host.0].crash()),
         HostFault::LoseStore(host) => {
@@ -237,9 +253,9 @@ fn simulate(
         HostFault::SetClock(host, millis) => clocks[host.0].set_offset_micros(millis * 1_000),
         _ => {}
     };
-    if scenario.stream_operation.is_some() {
+    if let Some(operation) = scenario.stream_operation {
         let topics = SimulatedTopics::create(&changelog.topics);
-        let clients = StreamClients::new(scenario, topics, trace.clone());
+        let clients = StreamClients::new(scenario, operation, topics, holds, trace.clone());
         let mut coverage = simulate_stream(scenario, simulation, &clients, on_fault)?;
         coverage += MultiRegionCoverage::from_log(&node_log.lines());
         return Ok(MultiRegionOutcome { hash: trace.hash(), coverage });
@@ -285,7 +301,8 @@ fn simulate_stream(
 ) -> Result<MultiRegionCoverage, MultiRegionError> {
     simulation.add_client("clients", Rc::clone(clients).run());
     let schedule = scenario.schedule();
-    let result = simulation.run(&schedule, on_fault);
+    let result =
+        simulation.run_with_filter(&schedule, |_, due| clients.add_due_faults(due), on_fault);
     let violations = clients.violation().into_iter().collect();
     match MultiRegionError::from_run(scenario.seed, result.err(), violations, schedule) {
         Some(failure) => Err(failure),
@@ -333,6 +350,7 @@ fn add_nodes(
     clocks: &[HostClock],
     inspector: &TrafficInspector,
     changelog: &Changelog,
+    definition_holds: &[watch::Sender<bool>],
 ) {
     let regions: Vec<(&str, u8)> =
         REGIONS.iter().zip(REGION_SIZES).map(|(name, (_, copies))| (*name, copies)).collect();
@@ -341,13 +359,21 @@ fn add_nodes(
     if scenario.event_operation == Some(EventOperation::Skew) {
         cluster_config.cluster.max_offset.0 = faults::MAX_CLOCK_SKEW;
     }
+    if scenario.stream_operation.is_some() {
+        cluster_config.cluster.shards = streams::SHARDS;
+    }
     let history_stores = scenario.create_history_stores();
     for (index, machine) in machines.iter().enumerate() {
         let host = node_name(index);
         let storage = Arc::new(machine.clone());
         let mut node_components = build_components(scenario.seed, &host, &clocks[index], storage);
-        node_components.network = inspector.network(&host);
-        node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
+        let stream_operation = scenario.stream_operation;
+        if stream_operation.is_some() {
+            node_components.definition_hold = Some(definition_holds[index].subscribe());
+        } else {
+            node_components.network = inspector.network(&host);
+            node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
+        }
         node_components.topics = Arc::new(changelog.topics.clone());
         node_components.history_store.clone_from(&history_stores[region_of_host(Host(index))]);
         node_components.injected_bug =
@@ -356,8 +382,15 @@ fn add_nodes(
         let config = (index == 0).then(|| cluster_config.clone());
         let region = REGIONS[region_of_host(Host(index))];
         simulation.add_host(&host, move || {
-            let settings =
+            let mut settings =
                 multi_region_node_config(index, HOST_COUNT, region, DEDUPLICATION_WINDOW);
+            if let Some(operation) = stream_operation {
+                settings.history.interval.0 = operation.archive_interval();
+                if operation.is_scripted() {
+                    // Merging files would apply an erasure before a build has to.
+                    settings.history.compact_every.0 = operator::CHECKS_TIMEOUT;
+                }
+            }
             run_in_region(machine.clone(), settings, config.clone(), node_components.clone())
         });
     }

@@ -6,53 +6,73 @@ use sim::regions::MultiRegionCoverage;
 
 const OPERATIONS: [&str; 3] = ["builds", "data-loss", "region-loss"];
 const SEEDS: u64 = 6;
-/// Each injected bug is detected within so many seeds from its first one.
-const SEEDS_PER_BUG: u64 = 16;
-/// Each bug with the operation whose runs detect it, and the first seed to try.
-const INJECTED_BUGS: [(&str, &str, u64); 13] = [
-    ("cut_by_event_time", "builds", 1),
-    ("build_reads_past_cut", "builds", 1),
-    ("build_without_flush", "builds", 1),
-    ("build_without_barrier", "builds", 1),
-    ("unknown_revision_ignored", "builds", 1),
-    ("acknowledged_before_counted", "builds", 1),
-    ("overlapping_loads_add_up", "builds", 1),
-    ("live_events_ignore_loads", "builds", 1),
-    ("build_ignores_erasures", "builds", 1),
-    ("erasure_deletes_events", "builds", 1),
-    ("no_build_after_loss", "data-loss", 1),
-    ("archived_offsets_ignored", "data-loss", 1),
-    ("copies_not_archived", "region-loss", 1),
+const SCRIPTS: [&str; 7] = [
+    "correction",
+    "loads",
+    "erasure",
+    "late-definitions",
+    "failover",
+    "lost-shards",
+    "lost-history",
+];
+/// A script exposes its bugs with nearly every seed.
+const SEEDS_PER_BUG: u64 = 2;
+const MISSING: &str = "is missing";
+const REPEATED: &str = "is repeated";
+const UNWANTED: &str = "must not count";
+/// The verdict on a missing event whose write had an unknown outcome.
+const UNEQUAL: &str = "differs between views";
+/// Each bug with its script, the feature that it damages, and the possible verdicts on an event.
+const INJECTED_BUGS: [(&str, &str, &str, &[&str]); 13] = [
+    ("cut_by_event_time", "correction", "items:", &[MISSING]),
+    ("build_reads_past_cut", "correction", "items:", &[REPEATED]),
+    ("build_without_flush", "correction", "items:", &[MISSING]),
+    ("acknowledged_before_counted", "correction", ":total", &[MISSING]),
+    ("build_without_barrier", "late-definitions", "added:total", &[MISSING, UNEQUAL]),
+    ("unknown_revision_ignored", "failover", "added:total", &[MISSING, UNEQUAL]),
+    ("overlapping_loads_add_up", "loads", ":total", &[UNWANTED]),
+    ("live_events_ignore_loads", "loads", ":total", &[UNWANTED]),
+    ("build_ignores_erasures", "erasure", "latest:of_erased_user", &[UNWANTED]),
+    ("erasure_deletes_events", "erasure", "latest:total", &[MISSING]),
+    ("no_build_after_loss", "lost-shards", ":total", &[MISSING, REPEATED, UNEQUAL]),
+    ("archived_offsets_ignored", "lost-shards", ":total", &[REPEATED]),
+    ("copies_not_archived", "lost-history", ":total", &[MISSING]),
 ];
 
-fn check_seeds(seed_count: u64, extra_arguments: &[&str]) {
+fn check_seeds<const N: usize>(operations: [&str; N], seed_count: u64) {
     let failure_dir = failure_dir();
-    let processes = OPERATIONS.map(|operation| {
+    let processes = operations.map(|operation| {
         let folder = format!("{failure_dir}/streams-{operation}");
-        let mut arguments = vec!["--streams", operation, "--output-failed", &folder];
-        arguments.extend(extra_arguments);
+        let arguments = ["--streams", operation, "--output-failed", &folder];
         start_sim("regions", 1, seed_count, &arguments)
     });
-    for (operation, child) in OPERATIONS.into_iter().zip(processes) {
+    for (operation, child) in operations.into_iter().zip(processes) {
         let mut coverage = MultiRegionCoverage::default();
         for counts in wait_for_output(child).lines().filter_map(MultiRegionCoverage::parse) {
             coverage += counts;
         }
-        let counts = [coverage.honoured_tokens, coverage.staleness_claims, coverage.switches];
+        let counts = [coverage.honoured_tokens, coverage.staleness_claims];
         assert!(!counts.contains(&0), "{operation}: {coverage}");
-        assert_eq!(coverage.lost_shards > 0, operation == "data-loss", "{operation}: {coverage}");
+        assert!(coverage.switches > 0 || SCRIPTS.contains(&operation), "{operation}: {coverage}");
+        let loses_shards = matches!(operation, "data-loss" | "lost-shards");
+        assert_eq!(coverage.lost_shards > 0, loses_shards, "{operation}: {coverage}");
     }
 }
 
-/// The short form of the next test.
 #[test]
-fn first_seed_of_each_operation_violates_no_guarantee() {
-    check_seeds(1, &["--seconds", "15"]);
+fn each_event_counts_once_while_a_filter_is_corrected() {
+    check_seeds(["correction"], 1);
+}
+
+/// Uses the seeds of the injected bugs, so their violations can have no other cause.
+#[test]
+fn no_script_violates_a_guarantee() {
+    check_seeds(SCRIPTS, SEEDS_PER_BUG);
 }
 
 #[test]
 fn no_seed_violates_a_guarantee() {
-    check_seeds(SEEDS, &[]);
+    check_seeds(OPERATIONS, SEEDS);
 }
 
 #[test]
@@ -64,11 +84,13 @@ fn equal_seeds_have_equal_traces() {
 
 #[test]
 fn every_injected_bug_is_detected() {
-    let processes = INJECTED_BUGS.map(|(bug, operation, first_seed)| {
-        let arguments = ["--streams", operation, "--inject-bug", bug];
-        (bug, start_sim("regions", first_seed, SEEDS_PER_BUG, &arguments))
+    let processes = INJECTED_BUGS.map(|(bug, script, ..)| {
+        start_sim("regions", 1, SEEDS_PER_BUG, &["--streams", script, "--inject-bug", bug])
     });
-    for (bug, child) in processes {
-        println!("{bug}: {}", wait_for_output(child));
+    for ((bug, _, feature, verdicts), child) in INJECTED_BUGS.into_iter().zip(processes) {
+        let output = wait_for_output(child);
+        let violation = output.lines().last().unwrap();
+        let has_verdict = verdicts.iter().any(|verdict| violation.ends_with(verdict));
+        assert!(violation.contains(feature) && has_verdict, "{bug}: {output}");
     }
 }

@@ -49,8 +49,8 @@ const PAGES: [&str; 22] = [
     "proposals",
     "revisions",
     "rollback?to=1",
-    "streams",
-    "streams/history",
+    "ingestion",
+    "ingestion/history",
     "operations",
     "operations/shards",
     "operations/workers",
@@ -144,7 +144,7 @@ fn measure_page(gateway: &ServerProcess, page: &str) -> Result<ResultRow> {
 
 /// Fetches a live page as a browser does. Most consoles show the overview.
 fn refresh_console(gateway: &ServerProcess, index: u32, is_over: &AtomicBool) -> Result<()> {
-    let page = ["operations", "operations/shards", "streams"].get(index as usize).unwrap_or(&"");
+    let page = ["operations", "operations/shards", "ingestion"].get(index as usize).unwrap_or(&"");
     thread::sleep(REFRESH_INTERVAL * index / CONSOLES);
     while !is_over.load(Ordering::Relaxed) {
         gateway.process().get(&format!("/console/{page}"))?;

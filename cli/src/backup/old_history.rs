@@ -208,8 +208,7 @@ impl OldHistory {
             let place = own.first().map(|folder| format!(" in {}", folder.url)).unwrap_or_default();
             found.warnings.push(format!(
                 "the old cluster has no history{place}, so erasures that were made after the backup are NOT restored; repeat them. \
-                 Training sets begin at the restore, and for an aggregate view one window later. The views \
-                 of a stream cannot be built again until you load its events. If the history \
+                 Training sets begin at the restore, and for an aggregate view one window later. If the history \
                  is now in another place, restore into a new cluster with --moved-history"
             ));
         } else {
@@ -403,6 +402,23 @@ impl OldHistory {
                 Arc::make_mut(entity).part_of.clone_from(&part.part_of);
             }
         }
+    }
+
+    /// Says what becomes of the backup's streams if there is no old history.
+    pub fn warn_of_streams(&self, registry: &Registry) -> Option<String> {
+        let streams = registry.views.values().filter(|view| view.stream.is_some());
+        let names: Vec<_> = streams
+            .map(|stream| format!("stream {}/{}", registry.projects[&stream.project], stream.name))
+            .collect();
+        (self.roots.is_empty() && !names.is_empty()).then(|| {
+            format!(
+                "the views of {} serve the backup's totals and count new events, but may lack the \
+                 events since the backup began. Without the old history, a new view starts empty, \
+                 and a build for a change or an erasure waits until the view's windows have passed \
+                 the restore. To avoid that, load the earlier events with `atoll load --stream`",
+                names.join(", ")
+            )
+        })
     }
 
     /// Waits a while until the regions have copied the old tables. Returns a warning for each one that has not.

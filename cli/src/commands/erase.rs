@@ -184,8 +184,9 @@ fn format_receipt(receipt: &EraseResponse) -> String {
     let mut notes = describe_not_erased(&receipt.entities_not_erased);
     if !receipt.views_awaiting_build.is_empty() {
         notes += &format!(
-            "awaiting a build: {} may serve erased values until the next build, which Atoll runs \
-             within `store.erase_within`\n",
+            "awaiting a build: {} may serve erased values until the next build. If that build is \
+             not done within `store.erase_within`, the affected features become UNAVAILABLE, but \
+             stay on the disks beyond the dates below; see `atoll view builds`\n",
             receipt.views_awaiting_build.join(", ")
         );
     }

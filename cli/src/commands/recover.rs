@@ -16,8 +16,7 @@ const WHAT_TO_REPEAT: &str = "Recovery can lose deletions, like any other write.
      deleted events again, because their Kafka sources are read again from the start. Erasures \
      are restored from the history within seconds, if the region keeps a history.\nRun `atoll \
      ingest pause` for those sources first, and repeat the deletions before you resume them. \
-     Afterwards, repeat the `atoll load` of each such view. The views of a stream are built again \
-     automatically, which `atoll view builds` shows.";
+     Afterwards, repeat the `atoll load` of each such view.";
 
 /// The arguments of `atoll recover`.
 #[derive(Debug, Args)]
@@ -71,6 +70,7 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
         return Ok(());
     }
     context.output.print_note(WHAT_TO_REPEAT);
+    print_notes(context, &planned);
     if !arguments.accept_loss {
         print_shards(context, &planned)?;
         ensure!(
@@ -114,6 +114,7 @@ async fn recover_group(
     let output = &context.output;
     let mut request = RecoverRequest { group: name.to_owned(), ..Default::default() };
     let planned = gateways.recover(request.clone(), CHANGE_DEADLINE).await?;
+    print_notes(context, &planned);
     let Some(plan) = planned.group else {
         let text =
             || format!("nothing to recover: more than half of the voters of group {name} answer");
@@ -180,6 +181,12 @@ fn format_group(name: &str, group: &RecoveredGroup) -> String {
 
 fn group_to_json(group: &RecoveredGroup) -> Json {
     json!({ "group": wire::admin::to_json(group) })
+}
+
+fn print_notes(context: &CommandContext, response: &RecoverResponse) {
+    for note in &response.notes {
+        context.output.print_note(&format!("! {note}"));
+    }
 }
 
 fn print_shards(context: &CommandContext, response: &RecoverResponse) -> anyhow::Result<()> {

@@ -103,8 +103,8 @@ pub enum RegistrySubcommand {
         #[arg(long)]
         revision: Option<u64>,
     },
-    /// Mark a project as managed by definition files, which blocks changes from the console and
-    /// from proposals
+    /// Mark a project as managed by definition files, which blocks changes from the console,
+    /// proposals, and undos of corrected features
     Manage {
         /// Name of the project
         project: String,
@@ -246,8 +246,8 @@ async fn show_object(
         Some(project) => project,
         None => choose_project(context, &name).await?,
     };
-    let request =
-        GetRequest { project, object: object.map_or("", ObjectKind::as_str).to_owned(), name };
+    let object = object.map_or("", ObjectKind::as_str).to_owned();
+    let request = GetRequest { project, object, name, include_streams: true };
     let object = context.gateways.get(request, COMMAND_DEADLINE).await?;
     context.output.print_result(|| format_object(&object), || json::object(&object))?;
     Ok(())

@@ -108,13 +108,8 @@ pub async fn run(
     } else {
         OldHistory::find(&backup, &arguments.moved_history).await?
     };
-    // The restore cannot be repeated in this cluster. Scripts go on, because after a disaster the history may be lost.
-    if !old_history.warnings.is_empty() && io::stdin().is_terminal() && io::stderr().is_terminal() {
-        confirm(&format!(
-            "warning: {}\nRestore anyway?",
-            old_history.warnings.join("\nwarning: ")
-        ))?;
-    }
+    let stream_warning = old_history.warn_of_streams(&backup.definitions().await?.1);
+    confirm_warnings(&old_history.warnings)?;
     let peer_address = match &arguments.at {
         Some(address) => Some(address.clone()),
         None => uninitialized_peer_address(&context.gateways).await,
@@ -150,6 +145,7 @@ pub async fn run(
         None => error.into(),
     })?;
     let mut warnings = old_history.warnings.clone();
+    warnings.extend(stream_warning);
     if let Err(error) = old_history.record_successor(&gateways).await {
         warnings.push(format!(
             "could not link the old history to the new cluster, so if this backup is restored \
@@ -211,6 +207,15 @@ pub async fn run(
         warnings: &warnings,
         seconds,
     })?;
+    Ok(())
+}
+
+/// The restore cannot be repeated in this cluster. Scripts go on, because after a disaster the
+/// history may be lost.
+fn confirm_warnings(warnings: &[String]) -> anyhow::Result<()> {
+    if !warnings.is_empty() && io::stdin().is_terminal() && io::stderr().is_terminal() {
+        confirm(&format!("warning: {}\nRestore anyway?", warnings.join("\nwarning: ")))?;
+    }
     Ok(())
 }
 

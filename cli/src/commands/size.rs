@@ -7,7 +7,10 @@ use crate::{
 };
 use clap::{Args, value_parser};
 use node::config::{ByteSize, ItemCount};
-use proto::limits::{KEY_BYTES, REGIONS, ROW_BYTES};
+use proto::{
+    event_stream::EVENT_BYTES,
+    limits::{KEY_BYTES, REGIONS, ROW_BYTES},
+};
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 
@@ -56,9 +59,17 @@ pub struct SizeArguments {
     #[arg(long, value_name = "SIZE", default_value = "1200")]
     pub event_key_bytes: ByteSize,
 
-    /// Events per second, in all regions together. Count an event twice if it feeds two views
+    /// Events written to streams per second, in all regions together
     #[arg(long, value_name = "N", default_value = "0")]
     pub events_per_second: ItemCount,
+
+    /// Size of one event's fields, including its join keys. Count them as for --row-bytes
+    #[arg(long, value_name = "SIZE", default_value = "100")]
+    pub event_bytes: ByteSize,
+
+    /// Number of aggregate views that each event feeds
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub views_per_event: u16,
 
     /// Lookups per second in each region
     #[arg(long, value_name = "N", default_value = "0")]
@@ -115,6 +126,8 @@ impl SizeArguments {
             event_keys: self.event_keys.0 as f64,
             event_key_bytes: check_limit("--event-key-bytes", self.event_key_bytes, ROW_BYTES)?,
             events_per_second: self.events_per_second.0 as f64,
+            event_bytes: check_limit("--event-bytes", self.event_bytes, EVENT_BYTES)?,
+            views_per_event: self.views_per_event.into(),
             cpu_utilization: f64::from(self.busy) / 100.0,
         })
     }

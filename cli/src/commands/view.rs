@@ -50,7 +50,14 @@ pub enum ViewCommand {
     /// For a view of a stream, the command restores the definitions that the features had before
     /// their last correction. With the name of a stream, it takes back the stream's last load, which
     /// is also possible for one day.
-    Undo(NamedView),
+    Undo {
+        #[command(flatten)]
+        named: NamedView,
+
+        /// Allow undoing the correction of a feature that a service reads
+        #[arg(long)]
+        break_readers: bool,
+    },
     /// Cancel an unfinished replacement of a view's rows, without affecting lookups
     Cancel(NamedView),
     /// Restore a view's rows from a point in time in the history, or from a backup
@@ -81,7 +88,7 @@ impl ViewArguments {
             ViewCommand::Builds(arguments) => &arguments.access,
             ViewCommand::Stats(named)
             | ViewCommand::Sample { named, .. }
-            | ViewCommand::Undo(named)
+            | ViewCommand::Undo { named, .. }
             | ViewCommand::Restore(restore::RestoreViewArguments { named, .. })
             | ViewCommand::Purge(named)
             | ViewCommand::Cancel(named) => &named.access,
@@ -105,7 +112,11 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
             return Ok(context.output.print_records(|| lines.join("\n"), records)?);
         }
         ViewCommand::Builds(arguments) => return builds::run(context, arguments).await,
-        ViewCommand::Undo(named) => return undo(context, named).await,
+        ViewCommand::Undo { named: NamedView { view, project, .. }, break_readers } => {
+            let request =
+                UndoReplacementRequest { project, view, break_readers, ..Default::default() };
+            return undo(context, request).await;
+        }
         ViewCommand::Restore(arguments) => return restore::run(context, &arguments).await,
         ViewCommand::Purge(NamedView { view, project, .. }) => {
             let text = format!(
@@ -129,14 +140,9 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
     Ok(context.output.print_response(&response, |_| text.clone())?)
 }
 
-async fn undo(context: &CommandContext, named: NamedView) -> anyhow::Result<()> {
-    let NamedView { view: name, project, .. } = named;
+async fn undo(context: &CommandContext, request: UndoReplacementRequest) -> anyhow::Result<()> {
+    let UndoReplacementRequest { view: name, project, .. } = request.clone();
     let view = definition::load_view_or_stream(&context.gateways, &project, &name).await?.view;
-    let request = UndoReplacementRequest {
-        project: project.clone(),
-        view: name.clone(),
-        ..Default::default()
-    };
     let response = context.gateways.undo_replacement(request, CHANGE_DEADLINE).await?;
     let text = if view.is_stream {
         format!(
@@ -152,7 +158,12 @@ async fn undo(context: &CommandContext, named: NamedView) -> anyhow::Result<()> 
     };
     context.output.print_response(&response, |_| text)?;
     if view.is_stream || view.stream.is_some() {
-        let request = ListBuildsRequest { project, name, min_revision: response.revision };
+        let request = ListBuildsRequest {
+            project,
+            name,
+            min_revision: response.revision,
+            ..Default::default()
+        };
         if let Some(table) = builds::describe_running(context, request).await {
             context.output.print_note(&format!(
                 "lookups change when these builds are done, which `atoll view builds --wait` waits \

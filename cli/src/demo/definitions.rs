@@ -2,13 +2,15 @@
 //! define.
 
 use anyhow::Context as _;
-use client::definition::{ClientEntity, ClientView, ViewSchema};
+use client::definition::{ClientEntity, ClientFeature, ClientView, ViewSchema};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use wire::v1;
 
 /// The project that all files define.
 pub const PROJECT: &str = "shop";
+/// The stream that feeds the windows of customers and of items.
+pub const STREAM: &str = "invoice_lines";
 /// The feature service for one customer and items.
 pub const ITEM_SERVICE: &str = "item_ranking_v1";
 /// The feature service for one customer and articles.
@@ -29,7 +31,15 @@ struct File {
     #[serde(default)]
     entities: Vec<ClientEntity>,
     #[serde(default)]
+    streams: Vec<Stream>,
+    #[serde(default)]
     views: Vec<ClientView>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Stream {
+    name: String,
+    fields: Vec<ClientFeature>,
 }
 
 /// The files, in the form in which they are sent to the registry.
@@ -70,13 +80,20 @@ pub fn view_schema(view: &str) -> anyhow::Result<ViewSchema> {
     })
 }
 
+/// Returns the fields of [`STREAM`].
+pub fn stream_fields() -> anyhow::Result<Vec<ClientFeature>> {
+    let mut streams = parse_files()?.into_iter().flat_map(|file| file.streams);
+    let stream = streams.find(|stream| stream.name == STREAM);
+    Ok(stream.with_context(|| format!("examples/stream defines no stream {STREAM}"))?.fields)
+}
+
 fn parse_files() -> anyhow::Result<Vec<File>> {
     let parse = |text| {
         let mut file: Json = serde_saphyr::from_str(text)?;
         // Computed features have no `type`, and are never written.
         let views = file.get_mut("views").and_then(Json::as_array_mut).into_iter().flatten();
         views
-            .filter(|view| view.get("events").is_some())
+            .filter(|view| view.get("stream").is_some())
             .for_each(|view| view["features"] = json!([]));
         anyhow::Ok(serde_json::from_value(file)?)
     };
@@ -89,27 +106,26 @@ fn parse_files() -> anyhow::Result<Vec<File>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::shop::{customer, item};
+    use crate::demo::shop::{EVENT, customer, item};
 
     fn assert_defined(view: &str, key: &str, features: &[(&str, &str)]) {
         let view_schema = view_schema(view).unwrap();
         assert_eq!(view_schema.keys[0].name, key);
-        let defined: Vec<(String, String)> = view_schema
-            .view
-            .written_columns()
-            .iter()
-            .map(|feature| (feature.name.clone(), feature.ty.to_string()))
-            .collect();
+        assert_columns(view, view_schema.view.written_columns(), features);
+    }
+
+    fn assert_columns(target: &str, columns: &[ClientFeature], features: &[(&str, &str)]) {
+        let defined: Vec<(String, String)> =
+            columns.iter().map(|feature| (feature.name.clone(), feature.ty.to_string())).collect();
         let computed: Vec<(String, String)> =
             features.iter().map(|(name, ty)| ((*name).to_owned(), (*ty).to_owned())).collect();
-        assert_eq!(defined, computed, "{view}");
+        assert_eq!(defined, computed, "{target}");
     }
 
     #[test]
     fn written_columns_match_the_definitions() {
-        assert_defined("customer_activity", "customer_id", &customer::EVENT);
+        assert_columns(STREAM, &stream_fields().unwrap(), &EVENT);
         assert_defined("customer_profile", "customer_id", &customer::PROFILE);
-        assert_defined("item_sales", "stock_code", &item::EVENT);
         assert_defined("item_catalog", "stock_code", &item::CATALOG);
         assert_eq!(view_schema("article_features").unwrap().view.features.len(), 58);
         for service in [ITEM_SERVICE, ARTICLE_SERVICE] {

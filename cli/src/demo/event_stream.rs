@@ -1,5 +1,5 @@
 //! Writes transaction lines in their order at a steady rate, with the present time as event time.
-//! Each is an event of its customer and of its item, and also changes their rows.
+//! Each line is an event of the stream, and also changes the rows of its customer and its item.
 
 use super::{
     load_meter::LoadMeter,
@@ -115,11 +115,11 @@ impl EventStream {
             items.insert(Arc::clone(&line.item));
             lines.push(TransactionLine { time_micros: self.last_micros, ..line });
         }
-        let mut writes = self.views.events(&lines)?;
-        writes.extend([
+        let writes = vec![
+            self.views.events(&lines)?,
             self.views.profiles(customers.iter().map(|id| (*id, &self.shop.customers()[id])))?,
             self.views.catalog(items.iter().map(|code| (&**code, &self.shop.items()[code])))?,
-        ]);
+        ];
         Ok(EventBatch { events: events as u64, request: shop_views::build_write_request(writes) })
     }
 }
@@ -221,8 +221,7 @@ mod tests {
         let mut stream =
             EventStream::new(Shop::default(), lines, ShopViews::new().unwrap().into(), None);
         let batch = stream.next_batch(3, 1_000).unwrap();
-        assert_eq!(find_rows(&batch, "customer_activity").event_times_us, [1_000, 1_001]);
-        assert_eq!(find_rows(&batch, "item_sales").event_times_us, [1_000, 1_001, 1_002]);
+        assert_eq!(find_rows(&batch, "invoice_lines").event_times_us, [1_000, 1_001, 1_002]);
         assert_eq!(find_rows(&batch, "item_catalog").event_times_us, [1_002, 1_001]);
         let ids: Vec<i64> = find_rows(&batch, "customer_profile").keys[0].ints.clone();
         assert_eq!(ids, [7]);
@@ -238,8 +237,8 @@ mod tests {
         );
         let first = stream.next_batch(1, 1_000).unwrap();
         let second = stream.next_batch(1, 500).unwrap();
-        assert_eq!(find_rows(&first, "item_sales").event_times_us, [1_000]);
-        assert_eq!(find_rows(&second, "item_sales").event_times_us, [1_001]);
+        assert_eq!(find_rows(&first, "invoice_lines").event_times_us, [1_000]);
+        assert_eq!(find_rows(&second, "invoice_lines").event_times_us, [1_001]);
     }
 
     #[test]

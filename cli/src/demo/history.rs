@@ -170,7 +170,7 @@ fn write_requests(share: &RegionShare, views: &ShopViews) -> anyhow::Result<Vec<
         requests.push(shop_views::build_write_request(vec![views.catalog(part.iter().copied())?]));
     }
     for lines in share.recent_lines.chunks(LINES_PER_REQUEST) {
-        requests.push(shop_views::build_write_request(views.events(lines)?));
+        requests.push(shop_views::build_write_request(vec![views.events(lines)?]));
     }
     Ok(requests)
 }

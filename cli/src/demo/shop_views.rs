@@ -2,27 +2,22 @@
 
 use super::{
     definitions,
-    shop::{
-        customer::{self, Customer},
-        item::{self, ShopItem},
-        transaction_line::TransactionLine,
-    },
+    shop::{self, customer::Customer, item::ShopItem, transaction_line::TransactionLine},
 };
 use anyhow::Context as _;
 use client::{
-    definition::ViewSchema,
+    definition::{ClientFeature, ViewSchema},
     request_id,
     rows::{TypedRow, view_rows},
 };
 use proto::value::TypedValue;
 use wire::v1;
 
-/// The schemas of the views that transaction lines change.
+/// The schemas of the stream and the views that transaction lines change.
 #[derive(Debug)]
 pub struct ShopViews {
-    activity: ViewSchema,
+    event_fields: Vec<ClientFeature>,
     profile: ViewSchema,
-    sales: ViewSchema,
     catalog: ViewSchema,
 }
 
@@ -30,30 +25,21 @@ impl ShopViews {
     /// Reads the schemas from the definition files.
     pub fn new() -> anyhow::Result<Self> {
         Ok(Self {
-            activity: definitions::view_schema("customer_activity")?,
+            event_fields: definitions::stream_fields()?,
             profile: definitions::view_schema("customer_profile")?,
-            sales: definitions::view_schema("item_sales")?,
             catalog: definitions::view_schema("item_catalog")?,
         })
     }
 
-    /// The events of lines for their customers and their items. Each line has its time.
-    pub fn events(&self, lines: &[TransactionLine]) -> anyhow::Result<Vec<v1::ViewRows>> {
-        let row = |key, cells, line: &TransactionLine| TypedRow {
-            keys: vec![key],
-            cells,
-            event_time: Some(line.time_micros),
+    /// The events of lines, each with the time of its line.
+    pub fn events(&self, lines: &[TransactionLine]) -> anyhow::Result<v1::ViewRows> {
+        let to_row = |line: &TransactionLine| {
+            let cells = shop::event(line)?;
+            Some(TypedRow { keys: Vec::new(), cells, event_time: Some(line.time_micros) })
         };
-        let of_customers = lines.iter().filter_map(|line| {
-            Some(row(TypedValue::Int64(line.customer?), customer::event(line)?, line))
-        });
-        let of_items = lines.iter().filter_map(|line| {
-            Some(row(TypedValue::String(line.item.to_string()), item::event(line)?, line))
-        });
-        Ok(vec![
-            encode_rows(&self.activity, of_customers.collect())?,
-            encode_rows(&self.sales, of_items.collect())?,
-        ])
+        let rows: Vec<TypedRow> = lines.iter().filter_map(to_row).collect();
+        view_rows(definitions::STREAM, &[], &self.event_fields, &rows)
+            .with_context(|| format!("events of stream {}", definitions::STREAM))
     }
 
     pub fn profiles<'a>(

@@ -20,6 +20,10 @@ pub(super) const EVENT_LOG_BYTES: f64 = 810.0;
 /// What it sends to another region: 2.58 MB for 8,539 updates.
 pub(super) const EVENT_LINK_BYTES: f64 = 305.0;
 
+pub(super) const STREAMS_REPORT: &str = "benches/results/2027-01-02-events.md";
+/// CPU time to append an event to a log and to archive it, with 1,000 events in a request.
+pub(super) const APPEND_SECONDS: f64 = 5.7e-6;
+
 /// CPU time of a lookup with this many candidates and a shared row. Interpolated and extrapolated
 /// linearly from the two measurements.
 pub(super) fn lookup_seconds(candidates: f64) -> f64 {
@@ -49,6 +53,8 @@ mod tests {
             let micros: f64 = micros.trim().parse().unwrap();
             assert!((seconds * 1e6 - micros).abs() < 0.01, "{name}: {micros}");
         }
+        let append = format!("| 1,000 | log alone | {:.1} |", APPEND_SECONDS * 1e6);
+        assert!(read(STREAMS_REPORT).unwrap().contains(&append), "{append}");
         assert!(lookup_seconds(0.0) > 30e-6, "a lookup of one row is not free");
     }
 }

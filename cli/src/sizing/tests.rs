@@ -19,6 +19,8 @@ fn load() -> SizingInput {
         event_keys: 0.0,
         event_key_bytes: 1_200,
         events_per_second: 0.0,
+        event_bytes: 76,
+        views_per_event: 4.0,
         cpu_utilization: 0.5,
     }
 }
@@ -52,18 +54,20 @@ fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
 }
 
 #[test]
-fn events_add_to_what_rows_need() {
+fn event_counts_once_for_its_stream_and_once_for_each_view() {
     let with_events = SizingInput { event_keys: 50e6, events_per_second: 90e3, ..load() };
     let [rows, both] = [load(), with_events]
         .map(|workload| estimate_requirements(&workload, &MachineSpec::default()).unwrap());
     let added = |name| amount(&both, name) - amount(&rows, name);
     // 100 million replicas of keys, each with two rows that have 64 bytes besides their values.
-    check_about(added("index_memory"), 2e8 * 18.0 / 0.75);
-    check_about(added("rows_disk"), 1e8 * 1_328.0 / 0.8);
-    check_about(added("log_disk"), 90e3 * 2.0 * 810.0 * 600.0);
-    check_about(added("region_network"), 60e3 * 305.0);
-    check_about(added("write_cores"), 90e3 * 2.0 * EVENT_SECONDS / 0.5);
-    assert!(rows.iter().all(|need| !need.source.contains("events")));
+    // A build doubles them. The stream takes 100 bytes for an event, which is 9 MB per second.
+    check_about(added("index_memory"), 4e8 * 18.0 / 0.75);
+    check_about(added("rows_disk"), (2e8 * 1_328.0 + 9e6 * 2.0 * 300.0) / 0.8);
+    check_about(added("log_disk"), 90e3 * 2.0 * (100.0 + 4.0 * 810.0) * 600.0);
+    check_about(added("node_network"), 90e3 * (100.0 + 4.0 * 810.0) + 30e3 * 4.0 * 100.0);
+    check_about(added("region_network"), 60e3 * (100.0 + 4.0 * 305.0));
+    check_about(added("write_cores"), 90e3 * 2.0 * (APPEND_SECONDS + 4.0 * EVENT_SECONDS) / 0.5);
+    assert!(rows.iter().all(|need| !need.source.contains("event")));
 }
 
 #[test]

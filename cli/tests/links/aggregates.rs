@@ -294,26 +294,41 @@ fn region_that_lost_data_adds_events_only_to_what_it_has_recovered() {
 }
 
 const EVENTS_PER_KEY: i64 = 20;
+const FEED: &str = "
+project: lab
+entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
+sources: [{ name: feed, topic: feed, brokers: lab, region: b }]";
+const INLINE_VIEW: &str = "
+views:
+  - name: engagement
+    entity: thing
+    regions: [b]
+    remote_reads: fetch
+    events: { sources: [feed], fields: [{ name: action, type: string }] }
+    features: [{ name: views_30d, aggregate: count, window: 30d, where: { action: view } }]";
+const VIEW_OF_STREAM: &str = "
+streams:
+  - name: activity
+    regions: [b]
+    sources: [feed]
+    fields: [{ name: id, type: int64 }, { name: action, type: string }]
+views:
+  - name: engagement
+    entity: thing
+    remote_reads: fetch
+    stream: activity
+    features: [{ name: views_30d, aggregate: count, window: 30d, where: { action: view } }]";
 
 /// Region b loses the end of its logs, and waits for `atoll recover`. No other region has the lost events, and the
 /// checkpoint is behind them. One more event of each key waits in the topic.
-fn lose_events(broker: &KafkaBroker) -> MultiRegionCluster {
+fn lose_events(broker: &KafkaBroker, views: &str) -> MultiRegionCluster {
     const EVENTS: i64 = EVENTS_PER_KEY * IDS;
     let settings =
         format!("store.durability = 'replicated'\nkafka.lab.brokers = [{:?}]", broker.address());
     let mut cluster =
         MultiRegionCluster::start_with(&direct_settings(), |node| node.configure(&settings));
     let topic = UserTopic::create(broker, "feed", 1);
-    let definitions = DEFINITIONS
-        .replace(
-            "views:",
-            "sources: [{ name: feed, topic: feed, brokers: lab, region: b }]\nviews:",
-        )
-        .replace(
-            "    events:",
-            "    regions: [b]\n    remote_reads: fetch\n    events:\n      sources: [feed]",
-        );
-    apply_definitions(&cluster, &definitions, "engagement:ctr_1h");
+    apply_definitions(&cluster, &format!("{FEED}{views}"), "engagement:views_30d");
     let send = |count| {
         topic.send((0..count).map(|number| (0, json!({ "id": number % IDS, "action": "view" }))));
     };
@@ -337,7 +352,18 @@ fn region_that_lost_data_reads_its_events_again() {
     let Some(broker) = KafkaBroker::start("lost-events") else {
         return;
     };
-    let cluster = lose_events(&broker);
+    let cluster = lose_events(&broker, INLINE_VIEW);
+    cluster.accept_loss(1);
+    wait_for_values(&cluster, "engagement:views_30d", |_| json!(EVENTS_PER_KEY + 1));
+}
+
+/// Nothing can be built without an object store, so the topic has to repair the totals.
+#[test]
+fn region_that_lost_data_replays_kafka_into_the_views_of_a_stream() {
+    let Some(broker) = KafkaBroker::start("lost-stream") else {
+        return;
+    };
+    let cluster = lose_events(&broker, VIEW_OF_STREAM);
     cluster.accept_loss(1);
     wait_for_values(&cluster, "engagement:views_30d", |_| json!(EVENTS_PER_KEY + 1));
 }
@@ -348,7 +374,7 @@ fn region_that_lost_data_can_repeat_erasures_before_it_reads_its_events_again() 
     let Some(broker) = KafkaBroker::start("lost-erasures") else {
         return;
     };
-    let cluster = lose_events(&broker);
+    let cluster = lose_events(&broker, INLINE_VIEW);
     let run = |command: &str| cluster.gateway(1).atoll(&command.split(' ').collect::<Vec<_>>());
     wait_for("the advice", || {
         run("recover --region b --dry-run").stderr.contains("atoll ingest pause").then_some(())

@@ -41,12 +41,19 @@ class Activity:
         self.entities = ["user"]
         self.purchase_action = "buy"
         self.events: list[Event] = []
+        # The region that now reads each region's topic.
+        self.source_regions = {region: region for region in topics}
         self._topics = topics
         self._random = random.Random(1)
 
     def apply(self) -> None:
         sources = [
-            {"name": f"feed_{region}", "topic": topic.name, "brokers": "lab", "region": region}
+            {
+                "name": f"feed_{region}",
+                "topic": topic.name,
+                "brokers": "lab",
+                "region": self.source_regions[region],
+            }
             for region, topic in self._topics.items()
         ]
         fields = [{"name": name, "type": kind} for name, kind in FIELDS.items()]
@@ -261,8 +268,14 @@ def test_new_view_counts_the_events_of_a_region_that_was_lost_with_its_store(tmp
             activity.write(region, 100)
         activity.wait_until_exact()
 
+        wait_until_fresh(eu)
         ap.kill()
+        lost_at = datetime.now(timezone.utc)
         activity.regions.remove(ap)
+        plan = accept_loss(eu, "region", "decommission", "ap", "--dry-run").stdout
+        assert "the views of stream shop/activity will be built again" in plan
+        stated = datetime.fromisoformat(plan.split("accepted after ")[1][:19] + "+00:00")
+        assert lost_at - timedelta(minutes=1) < stated < lost_at
         wait_for("the removal", lambda: accept_loss(eu, "region", "decommission", "ap").returncode == 0)
         activity.entities.append("item")
         activity.apply()
@@ -270,6 +283,10 @@ def test_new_view_counts_the_events_of_a_region_that_was_lost_with_its_store(tmp
             activity.write(region, 100)
             region.client.wait_for_builds("activity", timeout=TIMEOUT_SECONDS, progress=False)
         activity.wait_until_exact()
+        assert all((build.complete_from or stated) > lost_at for build in eu.client.builds("activity"))
+        examples = [{"user_id": 1, "at": datetime.now(timezone.utc)}]
+        with pytest.raises(atoll.IncompleteHistory, match="a region was lost"):
+            eu.client.training_set(examples, features=["users:events"], time="at", progress=False).to_arrow()
 
 
 @pytest.mark.long
@@ -332,4 +349,101 @@ def test_view_is_built_while_a_region_is_evacuated(tmp_path: Path) -> None:
         succeed(eu, "region", "rejoin", "ap")
         wait_until_fresh(ap)
         activity.write(ap, 100)
+        activity.wait_until_exact()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("limit", "amount"), [("--stored-rows", "1"), ("--stored-bytes", "1KB")])
+def test_storage_quota_stops_new_events_but_no_build(
+    broker: Broker,  # noqa: F811
+    tmp_path: Path,
+    limit: str,
+    amount: str,
+) -> None:
+    def is_write_refused() -> bool:
+        # No view counts an event without keys, so it does not matter how many are accepted.
+        event = {"action": "probe", "ts": datetime.now(timezone.utc)}
+        try:
+            eu.client.write("activity", [event], event_time="ts", timeout=2)
+        except atoll.Error as error:
+            return "has reached its quota" in str(error)
+        return False
+
+    with run_regions(tmp_path, f'[kafka.lab]\nbrokers = ["{broker.address}"]\n', {"eu": "own"}) as [eu]:
+        activity = Activity([eu], {"eu": Topic(broker.address, partition_count=4)})
+        activity.apply()
+        activity.write(eu, 100)
+        activity.produce(eu, activity.draw_events(50))
+        activity.wait_until_exact()
+        succeed(eu, "quota", "set", "shop", limit, amount)
+        wait_for("the quota", is_write_refused)
+
+        activity.entities.append("item")
+        before_quota = {entity: activity.query(entity) for entity in activity.entities}
+        activity.produce(eu, activity.draw_events(50))
+        activity.apply()
+        eu.client.wait_for_builds("activity", timeout=TIMEOUT_SECONDS, progress=False)
+        for entity, totals in before_quota.items():
+            wait_for_totals(eu, entity, totals)
+
+        # The source must have kept the records that were refused.
+        succeed(eu, "quota", "set", "shop", limit, "none")
+        activity.wait_until_exact()
+        activity.write(eu, 100)
+        activity.wait_until_exact()
+
+
+@pytest.mark.long
+def test_records_count_once_if_their_topic_is_created_again(broker: Broker, tmp_path: Path) -> None:  # noqa: F811
+    topic = Topic(broker.address)
+    with run_regions(tmp_path, f'[kafka.lab]\nbrokers = ["{broker.address}"]\n', {"eu": "own"}) as [eu]:
+        activity = Activity([eu], {"eu": topic})
+        activity.apply()
+        activity.produce(eu, activity.draw_events(100))
+        activity.wait_until_exact()
+
+        # The stream has already seen all of these offsets in the old topic.
+        topic.delete_and_create_again()
+        activity.produce(eu, activity.draw_events(30))
+        activity.wait_until_exact()
+
+        eu.kill()
+        activity.produce(eu, activity.draw_events(100))
+        eu.start()
+        wait_until_fresh(eu)
+        activity.entities.append("item")
+        activity.apply()
+        activity.wait_until_exact()
+
+
+@pytest.mark.long
+def test_records_count_once_if_their_source_leaves_an_evacuated_region(
+    broker: Broker,  # noqa: F811
+    tmp_path: Path,
+) -> None:
+    with run_regions(tmp_path, f'[kafka.lab]\nbrokers = ["{broker.address}"]\n') as [eu, us, ap]:
+        activity = Activity([eu, us, ap], {"ap": Topic(broker.address, partition_count=4)})
+        activity.apply()
+        activity.produce(ap, activity.draw_events(100))
+        activity.wait_until_exact()
+        activity.source_regions["ap"] = "eu"
+        with pytest.raises(atoll.Error, match="evacuate or decommission it"):
+            activity.apply()
+
+        # The region may append some of these records without counting them.
+        activity.produce(ap, activity.draw_events(50))
+        succeed(eu, "region", "evacuate", "ap")
+        activity.produce(ap, activity.draw_events(50))
+        activity.apply()
+        activity.produce(ap, activity.draw_events(50))
+        activity.wait_until_exact([eu, us])
+
+        succeed(eu, "region", "rejoin", "ap")
+        wait_until_fresh(ap)
+        activity.produce(ap, activity.draw_events(50))
+        activity.wait_until_exact()
+
+        # A record that both regions have archived would show only in a later build.
+        activity.entities.append("item")
+        activity.apply()
         activity.wait_until_exact()

@@ -9,7 +9,18 @@ from typing import Any
 
 import pytest
 from server import find_binary, wait_for, wait_until_ready
-from test_erasure import ERASED, KEPT, OLD, find_in_files, now, start_cluster, succeed, wait_until_removed
+from test_erasure import (
+    ERASED,
+    KEPT,
+    OLD,
+    find_in_files,
+    now,
+    run_atoll,
+    start_cluster,
+    succeed,
+    wait_until_removed,
+)
+from test_regions import run_regions
 
 import atoll
 
@@ -96,6 +107,12 @@ def test_restored_cluster_builds_a_new_view_over_the_whole_past(tmp_path: Path) 
         client.wait_for_builds("activity")
         assert look_up(client, "later") == look_up(client, "hits") == [6]
         assert look_up(client, "visits") == [0, 3]
+    with start_cluster(tmp_path / "drill", ["eu"]) as [region]:
+        output = succeed(region, "restore", "--from", backup, "--skip-old-history")
+        assert "stream shop/activity serve the backup's totals" in output
+        region.client.wait_for_builds("activity")
+        region.client.write("activity", new_events(), event_time="ts")
+        assert look_up(region.client, "hits") == [4]
 
 
 def test_build_does_not_replace_restored_totals_from_an_older_history(tmp_path: Path) -> None:
@@ -148,3 +165,43 @@ def test_view_that_a_rollback_brings_back_loses_the_users_erased_meanwhile(
         client.erase("user", {"user_id": ERASED})
         client.rollback(revision)
         wait_for("the build", lambda: look_up(client, "readers") == [[KEPT]])
+
+
+def test_feature_with_erased_values_is_withheld_without_an_object_store(tmp_path: Path) -> None:
+    readers = new_view("readers", "page", {"aggregate": "last_n", "of": "user_id", "n": 5})
+    readers["features"].append({"name": "total", "window": "24h", **COUNT})
+    with run_regions(tmp_path, '[store]\nerase_within = "4s"\n', {"eu": ""}) as [region]:
+        client = region.client
+        define(client, FIELDS, readers)
+        client.write("activity", new_events(), event_time="ts")
+        client.erase("user", {"user_id": ERASED})
+        wait_for("the deadline", lambda: "withholds value," in succeed(region, "view", "builds"))
+        wait_for("the wait", lambda: "windows are full" in succeed(region, "view", "builds"))
+        features = ["readers:value", "readers:total"]
+        found = client.lookup(features=features, rows={"page_id": [7]})
+        assert found.to_dict() == {"readers:value": [None], "readers:total": [2]}
+        status = client.erasure_status("user", {"user_id": ERASED})
+        assert status.regions[0].unreadable == 1 and not status.complete
+
+
+def test_data_loss_is_announced_and_leaves_a_gap(tmp_path: Path) -> None:
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        client = region.client
+        define(client, FIELDS)
+        client.write("activity", new_events(), event_time="ts")
+        succeed(region, "history", "flush")
+        region.kill()
+        lost_at = now()
+        shutil.rmtree(tmp_path / "cluster" / "eu" / "store")
+        region.start()
+        recover = ["recover", "--region=eu"]
+        warning = "can fall by events that region eu accepted after 20"
+        wait_for("the plan", lambda: warning in run_atoll(region, *recover, "--dry-run").stderr)
+        confirmed = [*recover, "--accept-loss", "--cluster=lab"]
+        wait_for("the recovery", lambda: "done: incarnation" in run_atoll(region, *confirmed).stdout)
+        wait_until_ready(region.process, region.port)
+        client.wait_for_builds("activity")
+        assert look_up(client, "hits") == [2]
+        assert (client.builds("hits")[0].complete_from or OLD) > lost_at
+        with pytest.raises(atoll.IncompleteHistory, match="data loss"):
+            train(client, "hits")

@@ -227,6 +227,14 @@ def test_a_load_repairs_a_gap_and_a_deleted_load_is_one(histories: StreamHistori
     assert (gap.start, gap.end) == (at(200), at(445) - 1)
 
 
+def test_surplus_rows_do_not_hide_that_a_load_has_partly_expired(histories: StreamHistories) -> None:
+    expired = Gap(0, at(150), "expired", folded_through=at(150))
+    read = new_read("available")
+    read = replace(read, columns={0: read.columns[0]})
+    [gap] = find_stream_gaps(read, histories.history.stream_files, [expired], at(0), at(2000))
+    assert gap.end == at(150 + 195)
+
+
 def test_windows_are_incomplete_outside_loads_until_the_stream_or_a_field_begins() -> None:
     read = new_read("available")
     added_at = read.view.stream.fields_added_at_us

@@ -11,6 +11,8 @@ from typing import Any
 import pytest
 
 import atoll
+from atoll import _messages as messages
+from atoll._core import GET
 
 pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 
@@ -76,6 +78,15 @@ def test_loads_and_corrections_change_neither_a_manifest_nor_what_was_served(cli
     client.wait_for_builds("activity")
     client.lookup("feed", shared={"user_id": 1}, timeout=30)
     assert client.skew_report("feed").differences["cause"].to_pylist() == ["definitions"]
+    with pytest.raises(atoll.Error, match=r"service feed .*break_readers"):
+        client.undo("engagement")
+    client.undo("engagement", break_readers=True)
+
+
+def test_a_later_view_has_not_served_a_load_before_the_load_was_written(client: atoll.Client) -> None:
+    load(client, ["click", "view"])
+    client.apply({"views": [new_view("later")]})
+    assert train(client, features=["later:events"], known="served") == [0, 0, 3]
 
 
 def test_a_trial_applies_nothing_and_respects_erasures(client: atoll.Client) -> None:
@@ -107,6 +118,9 @@ def test_features_without_history_and_old_clients_are_refused(
     for message, definitions in trials.items():
         with pytest.raises(atoll.InvalidArgument, match=message):
             train(client, features=["trial:*"], definitions=definitions)
+    old_request = messages.GetRequest(project=client._core.project, object="view", name="activity")
+    with pytest.raises(atoll.InvalidArgument, match="upgrade the client"):
+        client._run(client._core.call(GET, old_request, 30))
     monkeypatch.setattr("atoll._core.PLAN_VERSION", 0)
     with pytest.raises(atoll.InvalidArgument, match="upgrade the client"):
         train(client, "feed")

@@ -79,6 +79,7 @@ def check_totals(shop: Shop, events: Any, action: str = "click", **options: Any)
 
 def test_event_is_written_once_and_counts_in_every_view(shop: Shop) -> None:
     assert [build.is_building for build in shop.builds()] == [False, False]
+    assert shop.builds("activity@1") == shop.builds()
     events = new_events(0, 2)
     shop.write("activity", events[:20], event_time="ts")
     anonymous = {"code": 1, "action": "click", "price": 7.0, "ts": PAST}
@@ -194,12 +195,24 @@ def test_bad_input_is_refused_and_changes_nothing(shop: Shop) -> None:
         shop.write("habits", other, event_time="ts")
     with pytest.raises(atoll.RowsRejected, match="write to stream activity"):
         shop.write("activity", {"id": 1})
+    local_time = PAST.replace(tzinfo=None)
+    with pytest.raises(atoll.InvalidArgument, match="no time zone"):
+        shop.write("activity", {"id": 1, "event_time": local_time})
+    with pytest.raises(atoll.InvalidArgument, match="no time zone"):
+        shop.write("activity", {"id": 1}, event_time=local_time)
     with pytest.raises(atoll.InvalidArgument, match="use erase"):
         shop.delete("habits", {"id": 1})
     check_totals(shop, events)
 
     shop.load("activity", [], period=days(0, 1), allow_smaller=True)
     check_totals(shop, events[24:])
+
+
+def test_load_warns_of_dates_in_any_time_zone(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    events = new_events(0, 2)
+    midnights = events["ts"].dt.tz_convert("America/New_York").dt.normalize()
+    shop.load("activity", events.assign(ts=midnights), event_time="ts")
+    assert 'known_after="1d"' in caplog.text
 
 
 def test_refusals_say_what_to_write_instead(shop: Shop) -> None:
@@ -221,7 +234,7 @@ def test_pairs_without_an_owner_cause_warnings(shop: Shop, caplog: pytest.LogCap
     assert "part_of" not in caplog.text
     shop.define(PAIRS)
     shop.erase("item", {"code": 1})
-    assert "`store.erase_within`: pairs@1." in caplog.text
+    assert "until their next build: pairs@1." in caplog.text
     assert "entity pair has no `part_of`" in caplog.text
     with pytest.raises(atoll.Error, match="cannot get `part_of: item`"):
         shop.define(owned)

@@ -296,6 +296,7 @@ async fn fetch_object(
         project: project.to_owned(),
         object: object.to_owned(),
         name: name.to_owned(),
+        include_streams: true,
     };
     gateways.get(request, COMMAND_DEADLINE).await
 }

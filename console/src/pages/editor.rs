@@ -63,6 +63,7 @@ pub async fn open(request: Arc<PageRequest>) -> PageResult {
             project: project.clone(),
             object: kind.into(),
             name: request.get("name").into(),
+            include_streams: true,
         };
         to_yaml(&request.client.get(get).await?)?
     };
@@ -255,6 +256,20 @@ async fn write_example(request: &PageRequest, project: &str, kind: &str) -> Stri
         request.client.call(search).await.ok()?.hits.pop().map(|hit| hit.name)
     };
     let new_entity = "entities:\n  - name: my_entity\n    description: What a row is about\n    keys:\n      - { name: my_id, type: int64 }\n";
+    let new_stream = "\
+streams:
+  - name: my_events
+    fields:
+      - { name: my_id, type: int64 }
+      - { name: my_value, type: float64 }
+views:
+  - name: my_totals
+    entity: my_entity
+    stream: my_events
+    features:
+      - { name: count_24h, aggregate: count, window: 24h }
+      - { name: sum_7d, aggregate: sum, of: my_value, window: 7d }
+";
     let new_view = |entity: &str| {
         format!(
             "views:\n  - name: my_view\n    entity: {entity}\n    owner: my-team\n    description: What these features say\n    \
@@ -273,6 +288,7 @@ async fn write_example(request: &PageRequest, project: &str, kind: &str) -> Stri
     };
     let objects = match (kind, find_first("view").await) {
         ("entity", _) => new_entity.to_owned(),
+        ("stream", _) => format!("{new_entity}{new_stream}"),
         ("service", Some(existing)) => new_service(&existing),
         ("service", None) => view + &new_service("my_view"),
         _ => view,

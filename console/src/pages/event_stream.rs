@@ -57,7 +57,7 @@ pub(super) async fn list_builds(
     let list = v1::ListBuildsRequest {
         project: object.project.clone(),
         name: object.name.clone(),
-        min_revision: 0,
+        ..Default::default()
     };
     Ok(request.client.call(list).await?.views)
 }

@@ -52,7 +52,7 @@ pub struct FeatureSelection {
     pub(super) stream_views: BTreeMap<RowSetId, Arc<CatalogView>>,
     /// Whether one of these views waits for a recovery of its stream, or for the build after it.
     pub(super) may_lack_events: bool,
-    /// Whether a selected feature waits for its first build.
+    /// Whether a selected feature is unavailable until a build.
     pub(super) has_unbuilt_features: bool,
     /// Count the lookups of its views, each view once.
     pub(super) lookup_counts: Vec<Arc<HourlyCount>>,
@@ -165,7 +165,7 @@ pub struct SelectedView {
     /// The selected columns.
     pub layout: Arc<RowLayout>,
     /// The columns to read from replicas: all of `layout`, or only its first ones if the others are
-    /// [not built](CatalogView::is_built) yet. `None` if no column is built.
+    /// [unavailable](CatalogView::is_available) until a build. `None` if all columns are.
     pub(super) built_layout: Option<Arc<RowLayout>>,
     /// Index into [`FeatureSelection::groups`].
     pub group: usize,
@@ -252,7 +252,7 @@ impl FeatureSelection {
             ));
         }
         let views = || {
-            let built = columns.iter().filter(|column| is_built(column));
+            let built = columns.iter().filter(|column| is_available(column));
             built.filter_map(|column| column.source.view())
         };
         let stream_views: BTreeMap<_, _> = views()
@@ -282,7 +282,7 @@ impl FeatureSelection {
                 .collect(),
             may_lack_events: stream_views.values().any(|view| may_lack_events(view, registry)),
             stream_views,
-            has_unbuilt_features: !columns.iter().all(is_built),
+            has_unbuilt_features: !columns.iter().all(is_available),
         };
         for column in columns {
             if !selection.views.iter().any(|known| known.source.is_same_read(&column.source)) {
@@ -309,17 +309,19 @@ impl FeatureSelection {
     fn add_view(&mut self, source: &FeatureSource, columns: &[CatalogColumn]) {
         let selected = || columns.iter().filter(|column| column.source.is_same_read(source));
         let schema = &source.features().schema;
-        let built_layout = selected().any(is_built).then(|| {
-            let built = selected().filter(|column| is_built(column));
+        let built_layout = selected().any(is_available).then(|| {
+            let built = selected().filter(|column| is_available(column));
             let layout = RowLayout::new(Arc::clone(schema), built.map(|column| column.feature));
             Arc::new(layout.with_aggregates(stored_aggregates(source)))
         });
         let layout =
-            built_layout.clone().filter(|_| selected().all(is_built)).unwrap_or_else(|| {
-                Arc::new(RowLayout::new(
-                    Arc::clone(schema),
-                    selected().map(|column| column.feature),
-                ))
+            built_layout.clone().filter(|_| selected().all(is_available)).unwrap_or_else(|| {
+                let mut features: Vec<_> =
+                    selected().map(|column| (!is_available(column), column.feature)).collect();
+                features.sort_unstable();
+                features.dedup();
+                let available_first = features.into_iter().map(|(_, feature)| feature);
+                Arc::new(RowLayout::in_order(Arc::clone(schema), available_first))
             });
         let index = self.views.len();
         let has_view =
@@ -374,8 +376,8 @@ impl FeatureSelection {
     }
 }
 
-fn is_built(column: &CatalogColumn) -> bool {
-    column.source.view().is_none_or(|view| view.is_built(column.feature))
+fn is_available(column: &CatalogColumn) -> bool {
+    column.source.view().is_none_or(|view| view.is_available(column.feature))
 }
 
 fn stored_aggregates(source: &FeatureSource) -> Option<&ViewAggregates> {

@@ -95,6 +95,15 @@ impl RowLayout {
         let mut features: Vec<FeatureId> = features.into_iter().collect();
         features.sort_unstable();
         features.dedup();
+        Self::in_order(schema, features)
+    }
+
+    /// Keeps distinct features in the given order, so that unavailable ones can come last. Such a
+    /// layout is only for assembling a response, because replicas sort the columns.
+    pub(super) fn in_order(
+        schema: Arc<RowSchema>,
+        features: impl IntoIterator<Item = FeatureId>,
+    ) -> Self {
         let mut row_bytes = 0;
         let columns: Vec<StagedColumn> = features
             .into_iter()
@@ -178,7 +187,8 @@ impl RowLayout {
 
     /// Returns the index of a feature in [`Self::columns`].
     pub fn column_index(&self, feature: FeatureId) -> Option<usize> {
-        self.columns.binary_search_by_key(&feature, |column| column.feature).ok()
+        let if_sorted = self.columns.binary_search_by_key(&feature, |column| column.feature).ok();
+        if_sorted.or_else(|| self.columns.iter().position(|column| column.feature == feature))
     }
 }
 

@@ -98,10 +98,14 @@ impl BatchKind {
         }
     }
 
-    pub const fn event_origin(self) -> Option<EventOrigin> {
+    pub fn event_origin(self) -> Option<EventOrigin> {
+        self.as_events().map(|events| events.origin)
+    }
+
+    pub const fn as_events(self) -> Option<EventBatch> {
         match self {
             Self::Request | Self::Rows { .. } => None,
-            Self::Events(events) => Some(events.origin),
+            Self::Events(events) => Some(events),
         }
     }
 }

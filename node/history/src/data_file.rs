@@ -36,6 +36,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Each group repeats the dictionaries of its columns.
 const ROWS_PER_GROUP: usize = 512 << 10;
+/// A file does not say how large the values of a dictionary are once each row has its own copy. So
+/// few rows also stay in the processor's cache while a build reads them.
+const MAX_ROWS_PER_READ: usize = 8 << 10;
 /// The approximate size of the rows that are in Arrow's form at once. Each chunk loads the dictionaries of all
 /// columns into the processor's cache again.
 pub(crate) const CHUNK_BYTES: usize = 8 << 20;
@@ -398,11 +401,22 @@ pub(crate) fn read_selected_columns(
     let row_bytes = groups.map(|group| group.total_byte_size() / group.num_rows().max(1)).max();
     // A null takes no space in the file, but it does in memory.
     let row_bytes = usize::try_from(row_bytes.unwrap_or(0))?.max(8 * schema.fields().len());
-    let batches = builder.with_batch_size((CHUNK_BYTES / row_bytes).max(1)).build()?;
+    let file_rows = usize::try_from(builder.metadata().file_metadata().num_rows())?;
+    let batch_rows = (CHUNK_BYTES / row_bytes).min(file_rows).clamp(1, MAX_ROWS_PER_READ);
+    let batches = builder.with_batch_size(batch_rows).build()?;
+    // All batches share the nulls of the columns that are not read.
+    let mut null_columns: Vec<Option<ArrayRef>> = vec![None; schema.fields().len()];
     let schema = Arc::clone(schema);
     Ok(batches.map(move |batch| {
         let batch = batch?;
-        let columns = schema.fields().iter().map(|field| read_column(&batch, field));
+        let columns = schema.fields().iter().zip(&mut null_columns).map(|(field, nulls)| {
+            let Some(column) = batch.column_by_name(field.name()) else {
+                let nulls =
+                    nulls.get_or_insert_with(|| new_null_array(field.data_type(), batch_rows));
+                return Ok(nulls.slice(0, batch.num_rows()));
+            };
+            widen_column(column, field)
+        });
         Ok(RecordBatch::try_new(Arc::clone(&schema), columns.collect::<anyhow::Result<_>>()?)?)
     }))
 }
@@ -411,6 +425,10 @@ pub(crate) fn read_column(batch: &RecordBatch, field: &Field) -> anyhow::Result<
     let Some(column) = batch.column_by_name(field.name()) else {
         return Ok(new_null_array(field.data_type(), batch.num_rows()));
     };
+    widen_column(column, field)
+}
+
+fn widen_column(column: &ArrayRef, field: &Field) -> anyhow::Result<ArrayRef> {
     Ok(match (column.data_type(), field.data_type()) {
         (stored, wanted) if stored == wanted => Arc::clone(column),
         (DataType::Int32, DataType::Int64) => {
@@ -439,6 +457,24 @@ pub fn read_rows(bytes: Bytes) -> anyhow::Result<Vec<Value>> {
 mod tests {
     use super::*;
     use arrow_array::Int64Array;
+
+    #[test]
+    fn file_is_read_in_limited_batches_whose_unselected_columns_are_null() {
+        let column: ArrayRef = Arc::new(Int64Array::from_value(7, MAX_ROWS_PER_READ + 3));
+        let columns = ["selected", "other"].map(|name| (name, Arc::clone(&column), true));
+        let written = RecordBatch::try_from_iter_with_nullable(columns).unwrap();
+        let schema = written.schema();
+        let mut writer = create_writer(&schema, &written, 0).unwrap();
+        writer.write(&written).unwrap();
+        let bytes = Bytes::from(writer.into_inner().unwrap());
+        let selection = ["selected".to_owned()];
+        let null_counts: Vec<_> = read_selected_columns(bytes, &schema, Some(&selection))
+            .unwrap()
+            .map(Result::unwrap)
+            .map(|batch| [batch["selected"].null_count(), batch["other"].null_count()])
+            .collect();
+        assert_eq!(null_counts, [[0, MAX_ROWS_PER_READ], [0, 3]]);
+    }
 
     #[test]
     fn only_columns_of_unique_values_get_no_dictionary() {

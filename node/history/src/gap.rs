@@ -1,7 +1,7 @@
 //! The rows of the table of gaps, and the changes that a baseline takes the place of.
 
 use crate::{
-    archiver::baseline::{DATA_LOSS, REMOVED_REGION},
+    archiver::baseline::{DATA_LOSS, LOST_REGION, REMOVED_REGION},
     data_file::times,
     table::{BACKFILL, BASELINE_TIME, DELETED, ERASED, ORIGIN, SHARD, WRITE_TIME},
 };
@@ -78,7 +78,8 @@ impl Gap {
     pub fn is_accepted_loss(&self) -> bool {
         // If the gap reaches back to the beginning, the whole table of that region is missing.
         let is_tail = self.start_millis > Some(0);
-        self.reason == DATA_LOSS || is_tail && [RESTORE, REMOVED_REGION].contains(&&*self.reason)
+        [DATA_LOSS, LOST_REGION].contains(&&*self.reason)
+            || is_tail && [RESTORE, REMOVED_REGION].contains(&&*self.reason)
     }
 
     pub fn contains(&self, micros: u64) -> bool {

@@ -12,7 +12,7 @@ use crate::{
     run_in_background,
     table::{ERASED_ENTITY, STREAM_COLUMNS, stream_fields, view_path},
 };
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use arrow_array::{Array as _, BooleanArray, RecordBatch, cast::AsArray as _};
 use arrow_buffer::BooleanBuffer;
 use arrow_select::nullif::nullif;
@@ -30,6 +30,9 @@ use std::{
     sync::Arc,
 };
 use tokio::sync::Mutex;
+
+/// The most memory that a cached key takes, including the unused slots of its hash table.
+const BYTES_PER_KEY: u64 = 100;
 
 /// The erasures that concern one stream.
 #[derive(Clone, Default)]
@@ -55,10 +58,18 @@ struct Rule {
 #[derive(Clone, Default)]
 struct ErasedKeys(HashTable<(KeyDigest, EventTime)>);
 
-/// The archived erasure lists that this node has read for its streams. It takes less than 100 bytes
-/// for each erased key, however many streams there are.
-#[derive(Default)]
-pub struct ErasureCache(Mutex<BTreeMap<RowSetId, CachedList>>);
+/// The archived erasure lists that this node has read, which all streams share. Evicting a key
+/// would let its data through, so reading fails if the lists do not fit.
+pub struct ErasureCache {
+    lists: Mutex<BTreeMap<RowSetId, CachedList>>,
+    max_keys: usize,
+}
+
+impl ErasureCache {
+    pub fn new(max_bytes: u64) -> Self {
+        Self { lists: Mutex::default(), max_keys: (max_bytes / BYTES_PER_KEY) as usize }
+    }
+}
 
 #[derive(Default)]
 struct CachedList {
@@ -96,11 +107,14 @@ impl StreamErasures {
         refresh: Refresh,
     ) -> anyhow::Result<Self> {
         let mut erasures = Self::without_entries(stream, catalog);
-        let mut cache = history.erasure_cache.0.lock().await;
+        let mut cache = history.erasure_cache.lists.lock().await;
         for rule in &mut erasures.rules {
             let list = catalog.view(rule.list).expect("the registry never drops an erasure list");
+            let others = cache.iter().filter(|(other, _)| **other != rule.list);
+            let other_keys: usize = others.map(|(_, cached)| cached.keys.0.len()).sum();
+            let max_keys = history.erasure_cache.max_keys.saturating_sub(other_keys);
             let cached = cache.entry(rule.list).or_default();
-            cached.update(history, list, catalog, refresh).await?;
+            cached.update(history, list, catalog, refresh, max_keys).await?;
             rule.listed = Arc::clone(&cached.keys);
             erasures.entry_count += cached.entry_count;
         }
@@ -236,6 +250,22 @@ impl ErasedKeys {
         }
     }
 
+    fn extend_up_to(
+        &mut self,
+        entries: &[(KeyDigest, Erasure)],
+        max_keys: usize,
+    ) -> anyhow::Result<()> {
+        for (digest, erasure) in entries {
+            self.insert(*digest, erasure.through);
+            ensure!(
+                self.0.len() <= max_keys,
+                "this node has memory for only {max_keys} erased keys of the entity, so it can \
+                 neither blank the events of streams nor build their views; raise `node.memory`"
+            );
+        }
+        Ok(())
+    }
+
     fn insert(&mut self, digest: KeyDigest, through: EventTime) {
         let entry = self.0.entry(
             digest.key_hash().0,
@@ -264,6 +294,7 @@ impl CachedList {
         list: &CatalogView,
         catalog: &Catalog,
         refresh: Refresh,
+        max_keys: usize,
     ) -> anyhow::Result<()> {
         let root = history.root()?;
         let log = list_current_log(&root.join(&view_path(list, catalog))).await?;
@@ -275,7 +306,7 @@ impl CachedList {
         for entries in &files {
             let path = &entries.file.path;
             if !self.files.contains(path) {
-                self.add(history, entries.read(history.blocking).await?).await?;
+                self.add(history, entries.read(history.blocking).await?, max_keys).await?;
                 self.files.insert(path.clone());
             }
             if FileName::parse(path).is_some_and(|name| name.region == history.region) {
@@ -293,10 +324,11 @@ impl CachedList {
         &mut self,
         history: &History,
         entries: Vec<(KeyDigest, Erasure)>,
+        max_keys: usize,
     ) -> anyhow::Result<()> {
         let mut keys = Arc::clone(&self.keys);
         let extend = move || {
-            Arc::make_mut(&mut keys).extend(&entries);
+            Arc::make_mut(&mut keys).extend_up_to(&entries, max_keys)?;
             Ok(keys)
         };
         self.keys = run_in_background(history.blocking, extend).await?;
@@ -309,6 +341,16 @@ mod tests {
     use super::*;
     use crate::{delta::json_arrow, table::TableDefinition, testing::stream_catalog};
     use serde_json::{Value, json};
+
+    #[test]
+    fn limit_of_the_cache_counts_a_repeated_key_once() {
+        let erasure = Erasure { through: EventTime::saturating(5), is_inherited: false };
+        let entries =
+            ["ada", "bo", "ada", "cy"].map(|key| (KeyDigest::new(key.as_bytes(), 0), erasure));
+        let mut keys = ErasedKeys::default();
+        keys.extend_up_to(&entries[..3], 2).unwrap();
+        assert!(keys.extend_up_to(&entries, 2).unwrap_err().to_string().contains("node.memory"));
+    }
 
     #[test]
     fn event_of_an_erased_key_loses_only_the_key_and_its_fields_up_to_the_erasure() {

@@ -24,11 +24,17 @@ pub struct RegistryClient {
 }
 
 impl RegistryClient {
-    pub fn new(group: MetadataGroup<Registry>, clock: Arc<dyn Clock>, workers: &Workers) -> Self {
+    /// The catalog does not change while `hold` is true.
+    pub fn new(
+        group: MetadataGroup<Registry>,
+        clock: Arc<dyn Clock>,
+        hold: Option<watch::Receiver<bool>>,
+        workers: &Workers,
+    ) -> Self {
         let first = Catalog::from_registry(&group.latest(), &Catalog::default());
         let (sender, catalogs) = watch::channel(Arc::new(first));
-        workers.spawn("catalog", (group.clone(), sender), |(group, sender)| {
-            follow_registry(group, sender)
+        workers.spawn("catalog", (group.clone(), sender, hold), |(group, sender, hold)| {
+            follow_registry(group, sender, hold)
         });
         Self { group, catalogs, clock }
     }
@@ -95,9 +101,17 @@ impl RegistryClient {
     }
 }
 
-async fn follow_registry(group: MetadataGroup<Registry>, catalogs: watch::Sender<Arc<Catalog>>) {
+async fn follow_registry(
+    group: MetadataGroup<Registry>,
+    catalogs: watch::Sender<Arc<Catalog>>,
+    mut hold: Option<watch::Receiver<bool>>,
+) {
     let mut states = group.watch();
     loop {
+        if let Some(hold) = &mut hold {
+            // A hold also ends when its sender is dropped.
+            let _ = hold.wait_for(|is_held| !is_held).await;
+        }
         let state = Arc::clone(&states.borrow_and_update());
         let previous = Arc::clone(&catalogs.borrow());
         if state.revision != previous.revision() || previous.cluster_settings().is_none() {

@@ -18,14 +18,18 @@ use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
     erasure::KeyDigest,
-    id::{FeatureId, NodeId, RegionId, RowSetId, ShardId},
+    id::{NodeId, RegionId, RowSetId, ShardId},
     reason::ErrorReason,
     time::EventTime,
 };
 use registry::{Catalog, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
 use shards::erasure::ListedErasure;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 use wire::v1;
 
@@ -55,6 +59,8 @@ pub struct ErasureReport {
     /// When the last key was erased, and the first one of which something is left, in microseconds since 1970.
     last_erased_at: Option<u64>,
     first_incomplete_at: Option<u64>,
+    /// The views of streams that may still store values of the keys.
+    views_awaiting_build: BTreeSet<String>,
     /// Why the numbers may be too low.
     problem: String,
 }
@@ -248,6 +254,7 @@ impl AdminHandler {
                 (erased_at + kafka.retention_millis * 1_000).cast_signed()
             }),
             problem: report.problem,
+            views_awaiting_build: report.views_awaiting_build.into_iter().collect(),
         }
     }
 
@@ -291,8 +298,22 @@ impl AdminHandler {
         }
         // A receipt does not wait for builds, but names their views instead.
         let list = request.entries.list;
-        let served_since = self.find_oldest_build_millis(catalog.current_views(), list, &catalog);
-        let stored_since = self.find_oldest_build_millis(catalog.views(), list, &catalog);
+        let last_written_at = keys.iter().map(|key| key.entry.written_at.millis()).max();
+        let mut served_since = u64::MAX;
+        let mut stored_since = u64::MAX;
+        for view in catalog.views().filter(|view| view.regions.contains(&self.node.region.id())) {
+            let Some((began_at_millis, is_served)) = find_affected_build(view, list, &catalog)
+            else {
+                continue;
+            };
+            stored_since = stored_since.min(began_at_millis);
+            if is_served {
+                served_since = served_since.min(began_at_millis);
+            }
+            if Some(began_at_millis) <= last_written_at {
+                report.views_awaiting_build.insert(view.definition.label());
+            }
+        }
         report.unreadable =
             keys.iter().filter(|key| key.is_gone_from_builds(served_since)).count() as u64;
         let request = CheckErasedFiles { list, keys };
@@ -316,25 +337,6 @@ impl AdminHandler {
         }
         report.first_incomplete_at = incomplete.into_iter().min();
         Ok(())
-    }
-
-    /// When the oldest of these generations began that loses the keys of a list only with a build.
-    fn find_oldest_build_millis<'a>(
-        &self,
-        generations: impl Iterator<Item = &'a Arc<CatalogView>>,
-        list: RowSetId,
-        catalog: &Catalog,
-    ) -> u64 {
-        let needs_build = |view: &CatalogView| {
-            let rules = catalog.registry().erasure_rules_needing_build(&view.definition);
-            rules.iter().any(|rule| rule.list.row_set() == list)
-        };
-        generations
-            .filter(|view| view.regions.contains(&self.node.region.id()))
-            .filter(|view| view.is_built(FeatureId(0)) && needs_build(view))
-            .filter_map(|view| Some(view.feed()?.build.began_at_millis))
-            .min()
-            .unwrap_or(u64::MAX)
     }
 
     /// Returns those of the keys that this region's list has.
@@ -428,4 +430,21 @@ impl AdminHandler {
         };
         self.node.components.blocking.run(check).await
     }
+}
+
+/// If a generation loses the keys of a list only with a build: when the generation began, and
+/// whether lookups return any of the affected features.
+fn find_affected_build(
+    view: &CatalogView,
+    list: RowSetId,
+    catalog: &Catalog,
+) -> Option<(u64, bool)> {
+    let build = &view.feed()?.build;
+    let definition = &view.definition;
+    let rules = catalog.registry().erasure_rules_needing_build(definition);
+    let fields = &rules.iter().find(|rule| rule.list.row_set() == list)?.blanked_fields;
+    let features = definition.list_features_reading(fields, &build.computations, &view.entity);
+    let is_served = catalog.current_views().any(|current| current.row_set == view.row_set)
+        && features.iter().any(|feature| view.is_available(*feature));
+    (!features.is_empty()).then_some((build.began_at_millis, is_served))
 }

@@ -184,6 +184,7 @@ impl AdminHandler {
             let mut recovered = shards.iter();
             !recovered.any(|shard| shard.shard == u32::from(lost.shard.0))
         });
+        let notes = self.describe_shard_loss(lost_shards.iter().map(|lost| lost.shard));
         if !confirmed_name.is_empty() && !lost_shards.is_empty() {
             tokio::time::sleep(clock_wait).await;
             let voters: Vec<NodeId> = self.node.regional.voters().into_keys().collect();
@@ -206,7 +207,7 @@ impl AdminHandler {
             }
             shards.push(shard);
         }
-        Ok(v1::RecoverResponse { shards, cluster_name, group: None })
+        Ok(v1::RecoverResponse { shards, cluster_name, group: None, notes })
     }
 
     pub(super) fn check_own_region(&self, region: &str) -> Result<(), ApiError> {

@@ -37,7 +37,12 @@ impl AdminHandler {
             }
             self.recover_regional_group(&nodes, request).await?
         };
-        Ok(v1::RecoverResponse { shards: Vec::new(), cluster_name, group })
+        let notes = if group.is_some() && request.group != "global" {
+            self.describe_shard_loss(self.node.region.placement().shards.keys().copied())
+        } else {
+            Vec::new()
+        };
+        Ok(v1::RecoverResponse { shards: Vec::new(), cluster_name, group, notes })
     }
 
     async fn recover_regional_group(

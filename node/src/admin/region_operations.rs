@@ -2,7 +2,10 @@
 //! proposes them to the global Raft group. The region operation driver then carries out the steps.
 //! It runs on the leader of that group, so this node may stop in the meantime.
 
-use super::{AdminHandler, dry_run_suffix};
+use super::{
+    AdminHandler, dry_run_suffix,
+    stream_losses::{SafeTimes, describe_loss},
+};
 use crate::{
     config::{RegionConfigFile, RegionSection},
     membership::cluster_init::{check_transport, region_settings},
@@ -143,6 +146,12 @@ impl AdminHandler {
                  {name}, decommission it before you stop them"
             ));
         }
+        let safe_times = if operation == RegionOperation::DeclareLost {
+            self.find_arrived_events(region, &catalog).await
+        } else {
+            SafeTimes::new()
+        };
+        notes.extend(describe_loss(name, &safe_times, &catalog));
         let is_confirmed = operation != RegionOperation::DeclareLost
             || !operate_region_request.accept_loss_of.is_empty();
         let mut response = v1::RegionOperation {
@@ -157,6 +166,10 @@ impl AdminHandler {
         };
         if !response.dry_run {
             let region = region.id;
+            // A cluster that is being restored has accepted no events, and refuses such changes.
+            if registry.restore_progress.is_none() {
+                self.record_lost_region(caller, region, safe_times).await?;
+            }
             let request = RegistryRequest::StartRegionOperation { region, change };
             response.revision = self.node.global.change(&caller.author(), key, request).await?.0;
         }

@@ -258,6 +258,13 @@ impl RegistryBackend for RegistryHandler {
             let name = request.name.strip_suffix("@1").unwrap_or(&request.name);
             let stream = registry.view(project, name, None).filter(|view| view.stream.is_some());
             if let Some(stream) = stream {
+                if request.object == "view" && !request.include_streams {
+                    let message = format!(
+                        "{name} is a stream and not a view; to write to a stream, upgrade the \
+                         client to a release after 0.2.0"
+                    );
+                    return Err(ApiError::for_field(ErrorReason::InvalidRequest, "name", message));
+                }
                 return Ok(objects::describe(registry, RegistryItem::Stream(stream)));
             }
         }

@@ -213,6 +213,9 @@ impl AdminHandler {
         if view.stream_id().is_some() {
             // Undoing a correction changes the view's definition.
             context.caller.require_in_project(Permission::Define, &request.project)?;
+            if !request.break_readers {
+                self.node.global.catalog().registry().check_undo_breaks_no_readers(view)?;
+            }
         }
         if view.stream.is_some() || view.stream_id().is_some() {
             self.registry.check_can_build(view)?;

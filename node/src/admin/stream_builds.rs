@@ -2,7 +2,10 @@
 
 use super::AdminHandler;
 use datapath::error::ApiError;
-use gateway::access::{Caller, Permission};
+use gateway::{
+    access::{Caller, Permission},
+    registry::RegistryBackend as _,
+};
 use proto::{
     id::{RegionId, Revision},
     reason::ErrorReason,
@@ -24,13 +27,30 @@ impl AdminHandler {
         caller: &Caller,
         request: &v1::ListBuildsRequest,
     ) -> Result<v1::ListBuildsResponse, ApiError> {
-        let v1::ListBuildsRequest { project, name, min_revision } = request;
-        if !project.is_empty() {
-            caller.require_in_project(Permission::See, project)?;
+        if !request.project.is_empty() {
+            caller.require_in_project(Permission::See, &request.project)?;
         }
-        self.catalog_feed.wait_for_revision(Revision(*min_revision)).await;
+        let listed = self.list_known_builds(caller, request, request.min_revision).await;
+        let is_building =
+            listed.as_ref().is_ok_and(|listed| listed.views.iter().any(|view| view.is_building));
+        if is_building || !request.confirm_completion {
+            return listed;
+        }
+        // This gateway may not have heard of an apply or a load in another region yet.
+        let newest = self.registry.newest().await?;
+        self.list_known_builds(caller, request, newest.0).await
+    }
+
+    async fn list_known_builds(
+        &self,
+        caller: &Caller,
+        request: &v1::ListBuildsRequest,
+        min_revision: u64,
+    ) -> Result<v1::ListBuildsResponse, ApiError> {
+        let v1::ListBuildsRequest { project, name, .. } = request;
+        self.catalog_feed.wait_for_revision(Revision(min_revision)).await;
         let catalog = self.catalog_feed.current();
-        if catalog.revision().0 < *min_revision {
+        if catalog.revision().0 < min_revision {
             let message =
                 format!("this gateway does not know revision {min_revision} yet; try again");
             return Err(ApiError::new(ErrorReason::Deadline, message));
@@ -41,13 +61,23 @@ impl AdminHandler {
             if !name.is_empty() {
                 known.view(name)?;
             }
+        } else if !name.is_empty() {
+            let has_name = |project: &str| {
+                caller.can_see(project)
+                    && catalog.project(project).is_ok_and(|known| known.view(name).is_ok())
+            };
+            if !catalog.registry().projects.values().any(|project| has_name(project.as_str())) {
+                let message = format!("no project has a stream or view {name:?}; check the name");
+                return Err(ApiError::for_field(ErrorReason::UnknownView, "name", message));
+            }
         }
+        let stream_name = name.strip_suffix("@1").unwrap_or(name);
         let is_selected = |status: &v1::ViewBuildStatus| {
             let without_version = status.view.split('@').next().unwrap_or_default();
-            let names = ["", status.stream.as_str(), status.view.as_str(), without_version];
+            let names = ["", status.view.as_str(), without_version];
             caller.can_see(&status.project)
                 && (project.is_empty() || *project == status.project)
-                && names.contains(&name.as_str())
+                && (status.stream == stream_name || names.contains(&name.as_str()))
         };
         let statuses =
             catalog.current_views().filter_map(|view| self.describe_build(view, &catalog));
@@ -64,6 +94,13 @@ impl AdminHandler {
                     "stream {project}/{} is being recovered, so its sources wait and its views may \
                      lack events; if this lasts, see `stream-build` in `atoll status --workers`",
                     view.definition.name
+                ));
+            }
+            if view.feed().is_some_and(|feed| !feed.withheld_features.is_empty()) {
+                warnings.push(format!(
+                    "features of view {project}/{} are UNAVAILABLE until its build has removed \
+                     erased values; see `atoll view builds`",
+                    view.definition.label()
                 ));
             }
             if let Some(status) = self.describe_build(view, catalog)
@@ -90,13 +127,17 @@ impl AdminHandler {
     fn describe_build(&self, view: &CatalogView, catalog: &Catalog) -> Option<v1::ViewBuildStatus> {
         let registry = catalog.registry();
         let feed = view.feed()?;
-        let unavailable = view.definition.features.iter().skip(feed.build.computations.len());
+        let unavailable = view.features.iter().filter(|(id, _)| !view.is_available(*id));
+        let withheld = feed.withheld_features.iter().map(|id| view.features[*id].name.to_string());
         let mut status = v1::ViewBuildStatus {
             project: registry.projects[&view.definition.project].to_string(),
             view: view.definition.label(),
             stream: feed.stream.name.to_string(),
             progress: 1.0,
-            unavailable_features: unavailable.map(|feature| feature.name.to_string()).collect(),
+            unavailable_features: unavailable
+                .map(|(_, feature)| feature.name.to_string())
+                .collect(),
+            withheld_features: withheld.collect(),
             complete_from_us: find_complete_from(view, catalog)
                 .map(|time| time.micros().cast_signed()),
             ..Default::default()

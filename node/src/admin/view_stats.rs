@@ -223,7 +223,7 @@ impl AdminHandler {
             lookups_last_hour: activity.lookups_last_hour,
             sampled_rows: columns[0].len() as u32,
             features: features
-                .map(|(feature, values)| describe_if_built(view, feature, values))
+                .map(|(feature, values)| describe_if_available(view, feature, values))
                 .collect(),
             sample: (0..columns[0].len())
                 .take(request.sample_rows as usize)
@@ -466,10 +466,15 @@ fn find_last_write_millis(mut records: &[u8]) -> Option<u64> {
     std::iter::from_fn(next).max()
 }
 
-/// A feature that is not built has no statistics. Its nulls in the sample mean nothing.
-fn describe_if_built(view: &CatalogView, feature: &Feature, values: &[Json]) -> v1::FeatureStats {
-    let is_built = view.features.find(feature.name.as_str()).is_none_or(|id| view.is_built(id));
-    describe(feature, if is_built { values } else { &[] })
+/// A feature that is not built, or is withheld because of an erasure, has no statistics.
+fn describe_if_available(
+    view: &CatalogView,
+    feature: &Feature,
+    values: &[Json],
+) -> v1::FeatureStats {
+    let is_available =
+        view.features.find(feature.name.as_str()).is_none_or(|id| view.is_available(id));
+    describe(feature, if is_available { values } else { &[] })
 }
 
 fn describe(feature: &Feature, values: &[Json]) -> v1::FeatureStats {

@@ -104,6 +104,11 @@ impl MemoryBudget {
         (self.total.max(MIN_BYTES) / 64).min(MAX_HISTORY_BATCH_BYTES) as usize
     }
 
+    /// The bytes for the erased keys that streams blank. They are part of the reserve.
+    pub fn erasure_cache_bytes(&self) -> u64 {
+        self.total.max(MIN_BYTES) / 16
+    }
+
     /// Returns the settings with the sizes that they leave open, so that these can be shown.
     pub fn fill_in(&self, settings: &NodeConfig) -> NodeConfig {
         let mut settings = settings.clone();

@@ -4,6 +4,7 @@
 //! result is in the registry, and is dropped as soon as it is no longer listed. A job can stop at
 //! any moment, and two nodes can run it at once. `docs/explanation/event-streams.md` has the design.
 
+mod erasures;
 pub mod flush;
 mod steps;
 
@@ -54,7 +55,8 @@ enum Task {
     Compute { generation: RowSetId, origin: RegionId },
     /// Switches to a generation whose slices are all computed.
     Switch { generation: RowSetId },
-    /// Asks for a new build if the served generation may contain erased values.
+    /// Asks for a new build if the served generation may contain erased values, and withholds
+    /// features if that build is too late.
     Erase { generation: RowSetId },
 }
 
@@ -67,7 +69,9 @@ pub async fn run(admin: Arc<AdminHandler>) -> anyhow::Result<()> {
     loop {
         let catalog = Arc::clone(&catalogs.borrow_and_update());
         let mut obsolete = std::mem::take(&mut handles);
-        for job in list_jobs(&admin.node, &catalog) {
+        let mut jobs = list_jobs(&admin.node, &catalog);
+        jobs.extend(list_erasure_jobs(&admin.node, &catalog));
+        for job in jobs {
             if let Some(handle) = obsolete.remove(&job) {
                 handles.insert(job, handle);
             } else {
@@ -125,9 +129,6 @@ fn list_tasks(
         return tasks;
     }
     let own_slices = list_own_slices(node, stream, catalog, placement);
-    // The other half of the time is for the build, and for dropping the old generation.
-    let max_age_millis = node.settings.store.erase_within.0.as_millis() as u64 / 2;
-    let now_millis = node.clock().now().wall_millis();
     for view in registry.views_of_stream(stream.definition.id) {
         let Some(generations) = registry.generations.get(&view.id) else { continue };
         if let Some((generation, build)) = generations.running_build() {
@@ -141,16 +142,31 @@ fn list_tasks(
             if is_leader && build.has_all_slices() {
                 tasks.push(Task::Switch { generation });
             }
-        } else if is_leader
-            && let Some(served) = generations.served_build()
-            // A view that a rollback has brought back may have been removed during an erasure.
-&& (served.began_at_millis + max_age_millis < now_millis || served.revision < view.revisions.created)
-            && !registry.erasure_rules_needing_build(view).is_empty()
-        {
-            tasks.push(Task::Erase { generation: generations.current.generation });
         }
     }
     tasks
+}
+
+/// Deadlines also pass while a region is draining or recovering, so these jobs run in any case.
+fn list_erasure_jobs(node: &Node, catalog: &Catalog) -> Vec<Job> {
+    let registry = catalog.registry();
+    if registry.restore_progress.is_some() {
+        return Vec::new();
+    }
+    // The other half of the time is for the build, and for dropping the old generation.
+    let max_age_millis = node.settings.store.erase_within.0.as_millis() as u64 / 2;
+    let now_millis = node.clock().now().wall_millis();
+    let incarnations = node.regional.latest().incarnations();
+    let to_job = |view: &Arc<CatalogView>| {
+        let feed = view.feed().filter(|_| view.regions.contains(&node.region.id()))?;
+        // A view that a rollback has brought back may have been removed during an erasure.
+        let is_due = feed.build.began_at_millis + max_age_millis < now_millis
+            || feed.build.revision < view.definition.revisions.created;
+        let task = Task::Erase { generation: view.row_set };
+        (is_due && !registry.erasure_rules_needing_build(&view.definition).is_empty())
+            .then_some(Job { stream: feed.stream.id, incarnations, task })
+    };
+    catalog.current_views().filter_map(to_job).collect()
 }
 
 /// A slice belongs to the primary of the stream's partition with the same number. That spreads the

@@ -33,7 +33,9 @@ fn open(node: &Node, region: &Region) -> Option<History> {
         store_epoch: region.store_epoch,
         default_store: components.history_store.clone(),
         lookup_archiving: tokio::sync::Mutex::default(),
-        erasure_cache: history::stream_erasure::ErasureCache::default(),
+        erasure_cache: history::stream_erasure::ErasureCache::new(
+            node.memory.erasure_cache_bytes(),
+        ),
         node: node.region.node_id(),
         region: node.region.id(),
         shares_disk: objects.is_none()

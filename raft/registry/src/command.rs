@@ -231,7 +231,9 @@ impl RegistryRequest {
             | Self::Rollback { .. }
             | Self::ChangeStream { .. }
             | Self::Restore { .. } => true,
-            Self::ChangeBuild { change, .. } => matches!(change, BuildChange::Complete { .. }),
+            Self::ChangeBuild { change, .. } => {
+                matches!(change, BuildChange::Complete { .. } | BuildChange::Withhold { .. })
+            }
             Self::ChangeGeneration { change, .. } => {
                 !matches!(change, GenerationChange::Renew { .. })
             }

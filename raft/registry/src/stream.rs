@@ -13,10 +13,12 @@ use crate::{
     definition::ViewResidency,
     duration::DurationLimit,
     erasure_list::ErasureList,
+    region::RegionState,
     schema,
     source::EventTimeDefinition,
     state::{Entity, Registry, View, feature_id},
 };
+use aggregate::Operand;
 use proto::{
     event_stream::KafkaOffsets,
     id::{FeatureId, RegionId, Revision, SourceId, ViewId},
@@ -91,6 +93,19 @@ pub struct Stream {
     pub recoveries: BTreeMap<RegionId, Recovery>,
     /// Totals whose build began before this revision may lack events.
     pub damaged_at: Revision,
+    /// The revision in which the stream was restored from a backup.
+    pub restored_at: Option<Revision>,
+    /// The regions that were removed without an evacuation.
+    pub lost_regions: BTreeMap<RegionId, LostPeriod>,
+}
+
+/// The events that a lost region accepted in this period may have reached no other region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LostPeriod {
+    /// `None` if nobody knows how far the region's events had arrived.
+    pub start_millis: Option<u64>,
+    pub end_millis: u64,
 }
 
 /// Says that a region has archived what was left of a stream after a data loss, a restore or the
@@ -113,6 +128,11 @@ pub struct Recovery {
 pub enum StreamChange {
     /// The proposer has checked that the history contains exactly the load's events.
     CompleteLoad(LoadRequest),
+    /// Precedes declaring a region lost, after which the others no longer measure their lag behind it.
+    RecordLostRegion {
+        region: RegionId,
+        arrived_through_millis: Option<u64>,
+    },
     RecordRecovery {
         region: RegionId,
         recovery: Recovery,
@@ -136,6 +156,12 @@ impl Stream {
             Some(last) => last.losses != losses || last.disrupted_at != self.disrupted_at,
             None => losses > 0 || self.disrupted_at > Revision(0),
         }
+    }
+
+    /// Whether a region passes repeated Kafka records on to the views. It does so after a recovery
+    /// without a history, because only Kafka can then give the views their lost events back.
+    pub fn replays_kafka_in(&self, region: RegionId) -> bool {
+        self.recoveries.get(&region).is_some_and(|last| last.archived_offsets.is_none())
     }
 
     /// The last records of a source that the recoveries have found in the history.
@@ -187,18 +213,51 @@ impl View {
         Err(RequestError::for_field(ErrorReason::UnknownView, name.as_str(), message))
     }
 
-    /// The event fields that the view's join keys and features read.
-    pub fn used_fields(&self, entity: &Entity) -> BTreeSet<FeatureId> {
-        let mut names: BTreeSet<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
-        for feature in &self.features {
-            if let Some(Computation::Window(computation)) = &feature.computation {
-                names.extend(computation.of.as_deref());
-                names.extend(computation.filters.keys().map(Name::as_str));
+    /// The features whose values can change if these event fields become null, given the
+    /// computations of the view's first features.
+    pub fn list_features_reading(
+        &self,
+        fields: &BTreeSet<FeatureId>,
+        computations: &[Computation],
+        entity: &Entity,
+    ) -> BTreeSet<FeatureId> {
+        let Some(events) = self.events().filter(|_| !fields.is_empty()) else {
+            return BTreeSet::new();
+        };
+        let blanked = fields.iter().filter_map(|field| events.fields.get(usize::from(field.0)));
+        let names: BTreeSet<_> = blanked.map(|field| field.name.as_str()).collect();
+        let loses_key = entity.keys.iter().any(|key| names.contains(key.name.as_str()));
+        let schema = self.schema_of(computations).ok();
+        // Lists that are lined up all skip an event in which one of their fields is null.
+        let loses_entries = |feature: FeatureId| {
+            let mut columns = schema.iter().flat_map(|schema| schema.list_columns(feature));
+            columns.any(|column| matches!(column, Operand::Field(id) if fields.contains(&id)))
+        };
+        (0..computations.len())
+            .map(feature_id)
+            .filter(|id| {
+                loses_key || loses_entries(*id) || self.reads_any_of(*id, &names, computations)
+            })
+            .collect()
+    }
+
+    fn reads_any_of(
+        &self,
+        feature: FeatureId,
+        fields: &BTreeSet<&str>,
+        computations: &[Computation],
+    ) -> bool {
+        match computations.get(usize::from(feature.0)) {
+            Some(Computation::Window(computation)) => {
+                let filtered = computation.filters.keys().map(Name::as_str);
+                filtered.chain(computation.of.as_deref()).any(|name| fields.contains(name))
             }
+            Some(Computation::Ratio(operands)) => operands
+                .iter()
+                .filter_map(|name| self.feature(name))
+                .any(|(operand, _)| self.reads_any_of(operand, fields, computations)),
+            None => false,
         }
-        let fields = self.events().into_iter().flat_map(|events| &events.fields).enumerate();
-        let used = fields.filter(|(_, field)| names.contains(field.name.as_str()));
-        used.map(|(index, _)| feature_id(index)).collect()
     }
 }
 
@@ -220,16 +279,23 @@ impl Registry {
             let mut blanked_fields: BTreeSet<_> = key_fields.iter().copied().collect();
             // Erasing a pair such as (user, category) blanks the user's key too. A later erasure of
             // the user could not find these events, so the user's fields have to go now.
-            let loses_its_key = |name: &Name| {
+            // A field with `erase_with` can in turn be the key of another entity, such as a session.
+            let loses_its_key = |name: &Name, blanked: &BTreeSet<FeatureId>| {
                 let owner = self.entity(stream.project, name.as_str());
                 let owner_fields =
                     owner.and_then(|owner| events.find_key_fields(owner)).unwrap_or_default();
                 *name == list.entity.name
-                    || owner_fields.iter().any(|field| key_fields.contains(field))
+                    || owner_fields.iter().any(|field| blanked.contains(field))
             };
-            for (index, field) in events.fields.iter().enumerate() {
-                if field.erase_with.as_ref().is_some_and(loses_its_key) {
-                    blanked_fields.insert(feature_id(index));
+            let mut has_grown = true;
+            while has_grown {
+                has_grown = false;
+                for (index, field) in events.fields.iter().enumerate() {
+                    if let Some(name) = &field.erase_with
+                        && loses_its_key(name, &blanked_fields)
+                    {
+                        has_grown |= blanked_fields.insert(feature_id(index));
+                    }
                 }
             }
             Some(ErasureRule { list: Arc::clone(list), key_fields, blanked_fields })
@@ -245,14 +311,23 @@ impl Registry {
         let Some((stream, entity)) = stream.zip(self.entities.get(&view.entity)) else {
             return Vec::new();
         };
-        let used_fields = view.used_fields(entity);
+        // After a correction, the stored totals may read fields that the definition does not.
+        let generations = self.generations.get(&view.id).into_iter();
+        let builds = generations.flat_map(|generations| generations.builds.values());
+        let defined = view.computations();
+        let mut variants: Vec<_> = builds.map(|build| &build.computations).collect();
+        variants.push(&defined);
+        variants.dedup();
         let own_list = self.erasure_list(entity);
         let mut rules = self.erasure_rules(stream);
         rules.retain(|rule| {
             let list = rule.list.row_set();
             let removes_rows =
                 own_list.is_some_and(|own| own.row_set() == list || own.owner == Some(list));
-            !removes_rows && !rule.blanked_fields.is_disjoint(&used_fields)
+            !removes_rows
+                && variants.iter().any(|variant| {
+                    !view.list_features_reading(&rule.blanked_fields, variant, entity).is_empty()
+                })
         });
         rules
     }
@@ -282,6 +357,7 @@ impl Registry {
         now_millis: u64,
     ) -> Result<Vec<String>, RequestError> {
         self.check_not_restoring()?;
+        let has_earlier_history = self.earlier_history.is_some();
         let revision = self.next_revision();
         let stream = self.stream_mut(id)?;
         let action = match change {
@@ -293,15 +369,31 @@ impl Registry {
                 self.add_load(id, request, now_millis)?;
                 action
             }
+            StreamChange::RecordLostRegion { region, arrived_through_millis: start_millis } => {
+                let period = LostPeriod { start_millis, end_millis: now_millis };
+                stream.lost_regions.insert(region, period);
+                "accept the loss of a region's last events in".to_owned()
+            }
             StreamChange::RecordRecovery { region, recovery } => {
                 let is_outdated = recovery.disrupted_at != stream.disrupted_at;
                 if is_outdated || !stream.needs_recovery(region, recovery.losses) {
                     return Ok(Vec::new());
                 }
-                if recovery.archived_offsets.is_some() {
-                    stream.damaged_at = revision;
-                }
+                let has_history = recovery.archived_offsets.is_some();
+                let known_losses = stream.recoveries.get(&region).map_or(0, |last| last.losses);
+                let follows_loss = recovery.losses != known_losses;
+                let follows_restore =
+                    !follows_loss && stream.restored_at == Some(recovery.disrupted_at);
+                // Without the old history, a build would find fewer events than the backup has counted.
+                let keeps_totals = follows_restore && !has_earlier_history;
                 stream.recoveries.insert(region, recovery);
+                self.cancel_builds(id);
+                if follows_loss || follows_restore {
+                    self.mark_totals_incomplete(id, now_millis);
+                }
+                if !keeps_totals && (has_history || !self.can_all_views_take_replays(id)) {
+                    self.stream_mut(id)?.damaged_at = revision;
+                }
                 "recover".to_owned()
             }
         };
@@ -315,10 +407,31 @@ impl Registry {
         for stream in self.streams_mut() {
             stream.disrupted_at = revision;
             stream.recoveries.clear();
+            stream.restored_at = Some(revision);
+            stream.lost_regions.clear();
             stream.complete_archives.clear();
             for Load { request, .. } in &mut stream.loads {
                 request.region = region_ids.get(&request.region).copied().unwrap_or(request.region);
             }
+        }
+    }
+
+    /// Ends the [`LostPeriod`]s of a region that has just stopped sending events.
+    fn settle_lost_periods(&mut self, region: RegionId, now_millis: u64) {
+        let is_evacuated = self.regions[&region].state == RegionState::Evacuated;
+        for stream in self.streams_mut() {
+            if is_evacuated {
+                // An attempt to declare the region lost may have failed halfway.
+                stream.lost_regions.remove(&region);
+            } else if let Some(period) = stream.lost_regions.get_mut(&region) {
+                period.end_millis = now_millis;
+            }
+        }
+        let affected = self.views.values().filter(|view| {
+            view.stream.as_ref().is_some_and(|stream| stream.lost_regions.contains_key(&region))
+        });
+        for stream in affected.map(|view| view.id).collect::<Vec<_>>() {
+            self.mark_totals_incomplete(stream, now_millis);
         }
     }
 
@@ -333,7 +446,7 @@ impl Registry {
                 let recovery = Recovery {
                     losses: 0,
                     disrupted_at: stream.disrupted_at,
-                    archived_offsets: None,
+                    archived_offsets: Some(BTreeMap::new()),
                 };
                 stream.recoveries.insert(region, recovery);
             }
@@ -367,6 +480,7 @@ impl Registry {
             if state == before.state || state.can_have_unreplicated_writes() {
                 continue;
             }
+            self.settle_lost_periods(*id, now_millis);
             for stream in self.streams_mut() {
                 // The other regions no longer keep their chunks until this one has them.
                 stream.complete_archives.remove(id);

@@ -127,7 +127,7 @@ impl MultiRegionOperator {
                 self.workload.report_violation(format!("region {name}: {error}"));
             }
         }
-        if let Some(difference) = compare_replicas().await? {
+        if let Some(difference) = compare_replicas(node::SHARDS).await? {
             self.workload.report_violation(difference);
         }
         Ok(())
@@ -135,11 +135,11 @@ impl MultiRegionOperator {
 }
 
 /// Compares all replicas of all regions, and describes the first difference.
-pub async fn compare_replicas() -> Result<Option<String>, BoxError> {
+pub async fn compare_replicas(shard_count: u16) -> Result<Option<String>, BoxError> {
     let mut last_problem = String::new();
     let comparing = async {
         loop {
-            match check_consistency().await {
+            match check_consistency(shard_count).await {
                 Ok(ConsistencyCheckOutcome::Equal) => return None,
                 Ok(ConsistencyCheckOutcome::Different(shard)) => {
                     return Some(format!("replicas differ: {shard}"));
@@ -255,7 +255,7 @@ enum ConsistencyCheckOutcome {
     Incomplete(String),
 }
 
-async fn check_consistency() -> Result<ConsistencyCheckOutcome, BoxError> {
+async fn check_consistency(shard_count: u16) -> Result<ConsistencyCheckOutcome, BoxError> {
     let host = hosts_in_region(0).next().expect("a region has hosts");
     let mut admin =
         AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(host))?);
@@ -273,7 +273,7 @@ async fn check_consistency() -> Result<ConsistencyCheckOutcome, BoxError> {
     if let Some(shard) = incomplete {
         return Ok(ConsistencyCheckOutcome::Incomplete(shard));
     }
-    if replicas < replicas_per_shard * usize::from(node::SHARDS) {
+    if replicas < replicas_per_shard * usize::from(shard_count) {
         return Ok(ConsistencyCheckOutcome::Incomplete(format!(
             "only {replicas} replicas were read"
         )));

@@ -4,6 +4,7 @@
 
 mod ledger;
 mod operations;
+pub(super) mod scripts;
 
 use super::{
     FORMATION_TIME, HOST_COUNT, MultiRegionCoverage, MultiRegionScenario,
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::{
     conflicts::{PROJECT, REGIONS, calls, new_request_id},
-    faults::Host,
+    faults::{Host, HostFault},
     random::Random,
     run::EPOCH,
     shared_history::{gateway_channel, wall_micros},
@@ -24,18 +25,27 @@ use futures::future::{join_all, join3};
 use ledger::{EventNumber, Feature, Ledger, Lookup, Sender};
 use parking_lot::Mutex;
 use std::{cell::Cell, ops::Range, rc::Rc, time::Duration};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 use tonic::{Request, Response, Status, transport::Channel};
 use wire::v1::{self, feature_service_client::FeatureServiceClient, lookup_request::Select};
 
+/// Few shards make a run cheaper. Each node of the first region still leads one.
+pub(super) const SHARDS: u16 = 4;
 const STREAM: &str = "activity";
 const PAUSE: Duration = Duration::from_millis(400);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a step may still take once the faults have ended.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long the totals may take to become final after the last build of a script.
+const SCRIPT_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause of writers and readers. The cost of a run grows with the number of their requests.
+const CLIENT_PAUSE: Duration = Duration::from_secs(1);
 const EVENTS_PER_WRITE: usize = 2;
 const ACK_ALL_PERCENT: u64 = 15;
-const REPLAY_PERCENT: u64 = 2;
+const REPLAY_PERCENT: u64 = 4;
 
 /// What happens to the stream besides the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -46,12 +56,38 @@ pub enum StreamOperation {
     DataLoss,
     /// A region is also lost with its object store. It is decommissioned, and its source moves.
     RegionLoss,
+    /// Script: a filter is corrected between two bursts of late events.
+    Correction,
+    /// Script: two loads overlap, and live events arrive for their periods.
+    Loads,
+    /// Script: a user with archived events is erased, and a view is added.
+    Erasure,
+    /// Script: two primaries append events without knowing that a build has begun.
+    LateDefinitions,
+    /// Script: nodes that do not know of a build take over from one that does.
+    Failover,
+    /// Script: an isolated region archives events, and then loses its shards.
+    LostShards,
+    /// Script: a region is lost with its object store, and a view is added.
+    LostHistory,
+}
+
+impl StreamOperation {
+    /// Whether a script takes the place of the random faults and clients.
+    pub(super) const fn is_scripted(self) -> bool {
+        !matches!(self, Self::Builds | Self::DataLoss | Self::RegionLoss)
+    }
+
+    pub(super) const fn archive_interval(self) -> Duration {
+        // Only the build's own flush may archive the events before a correction.
+        Duration::from_secs(if matches!(self, Self::Correction) { 60 } else { 2 })
+    }
 }
 
 /// A region loses some or all of its data.
 #[derive(Debug, Clone, Copy)]
 struct Loss {
-    operation: StreamOperation,
+    is_whole_region: bool,
     region: usize,
     /// In microseconds since 1970.
     at: u64,
@@ -61,7 +97,15 @@ impl Loss {
     fn from_scenario(scenario: &MultiRegionScenario) -> Option<Self> {
         let operation = scenario.stream_operation?;
         let (region, at) = match operation {
-            StreamOperation::Builds => return None,
+            StreamOperation::Builds
+            | StreamOperation::Correction
+            | StreamOperation::Loads
+            | StreamOperation::Erasure
+            | StreamOperation::LateDefinitions
+            | StreamOperation::Failover => return None,
+            StreamOperation::LostShards | StreamOperation::LostHistory => {
+                (region_of_host(scripts::LOST_HOST), scripts::LOSS_TIME)
+            }
             StreamOperation::DataLoss => {
                 let loss = DataLoss::from_seed(scenario.seed);
                 (loss.region, loss.outage.start)
@@ -71,13 +115,16 @@ impl Loss {
                 (loss.region, loss.at)
             }
         };
-        Some(Self { operation, region, at: to_wall_micros(at) })
+        let is_whole_region =
+            matches!(operation, StreamOperation::RegionLoss | StreamOperation::LostHistory);
+        Some(Self { is_whole_region, region, at: to_wall_micros(at) })
     }
 }
 
 /// All clients of a run with a stream.
 pub(super) struct StreamClients {
     seed: u64,
+    operation: StreamOperation,
     loss: Option<Loss>,
     /// In microseconds since 1970.
     fault_period: Range<u64>,
@@ -88,18 +135,25 @@ pub(super) struct StreamClients {
     violation: Mutex<Option<String>>,
     /// The decommissioned region, whose source the first region reads.
     removed_region: Cell<Option<usize>>,
+    /// For each host, whether new definitions are held back from it.
+    definition_holds: Vec<watch::Sender<bool>>,
+    /// The faults that a script wants after this tick.
+    due_faults: Mutex<Vec<HostFault>>,
 }
 
 impl StreamClients {
     pub fn new(
         scenario: &MultiRegionScenario,
+        operation: StreamOperation,
         topics: SimulatedTopics,
+        definition_holds: Vec<watch::Sender<bool>>,
         trace: RunTrace,
     ) -> Rc<Self> {
         let loss = Loss::from_scenario(scenario);
         let faults = scenario.fault_period();
         Rc::new(Self {
             seed: scenario.seed,
+            operation,
             loss,
             fault_period: to_wall_micros(faults.start)..to_wall_micros(faults.end),
             topics,
@@ -108,6 +162,8 @@ impl StreamClients {
             ledger: Mutex::new(Ledger::new(loss)),
             violation: Mutex::default(),
             removed_region: Cell::default(),
+            definition_holds,
+            due_faults: Mutex::default(),
         })
     }
 
@@ -119,27 +175,62 @@ impl StreamClients {
         self.ledger.lock().coverage
     }
 
+    /// Adds the faults that a script has asked for since the last call.
+    pub fn add_due_faults(&self, mut faults: Vec<HostFault>) -> Vec<HostFault> {
+        faults.append(&mut self.due_faults.lock());
+        faults
+    }
+
     /// Runs until the final checks or the first violation. Fails if a step takes too long.
     pub async fn run(self: Rc<Self>) -> HostResult {
-        self.apply_definitions().await?;
-        operator::wait_until_current(Duration::MAX, FORMATION_TIME).await?;
-        let run_region = |region| {
-            join3(self.run_producer(region), self.run_writer(region), self.run_reader(region))
+        let violated = async {
+            while self.violation().is_none() {
+                sleep(PAUSE).await;
+            }
         };
         tokio::select! {
             biased;
-            _ = join_all((0..REGIONS.len()).map(run_region)) => return Ok(()),
-            result = Box::pin(self.run_operations()) => result?,
+            () = violated => Ok(()),
+            result = Box::pin(self.run_to_end()) => result,
         }
-        if let Err(error) = self.retry("the final check", async || self.verify().await).await {
-            self.report_violation(error.to_string());
-        } else if self.removed_region.get().is_none() {
+    }
+
+    async fn run_to_end(&self) -> HostResult {
+        let revision = self.apply_definitions().await?;
+        operator::wait_until_current(Duration::MAX, FORMATION_TIME).await?;
+        if self.operation.is_scripted() {
+            Box::pin(self.run_script(revision)).await?;
+        } else {
+            let run_region = |region| {
+                join3(self.run_producer(region), self.run_writer(region), self.run_reader(region))
+            };
+            tokio::select! {
+                biased;
+                _ = join_all((0..REGIONS.len()).map(run_region)) => return Ok(()),
+                result = Box::pin(self.run_operations()) => result?,
+            }
+        }
+        self.check_totals().await;
+        if self.removed_region.get().is_none() {
             operator::wait_until_current_since(Instant::now()).await?;
-            if let Some(difference) = operator::compare_replicas().await? {
+            if let Some(difference) = operator::compare_replicas(SHARDS).await? {
                 self.report_violation(difference);
             }
         }
         Ok(())
+    }
+
+    /// Reports a violation unless all gateways come to serve the totals of all events so far.
+    async fn check_totals(&self) {
+        let limit = if self.operation.is_scripted() { SCRIPT_CHECK_TIMEOUT } else { STEP_TIMEOUT };
+        let started = Instant::now();
+        while let Err(error) = self.verify().await {
+            if started.elapsed() > limit {
+                self.report_violation(format!("the final check failed: {error:#}"));
+                return;
+            }
+            sleep(PAUSE).await;
+        }
     }
 
     fn report_violation(&self, violation: String) {
@@ -150,24 +241,27 @@ impl StreamClients {
         let mut random = Random::for_purpose(self.seed, &format!("producer {region}"));
         let start = wall_micros();
         while self.violation().is_none() {
-            let time = self.draw_event_time();
-            let number = self.ledger.lock().add_event(Sender::Topic, region, time);
-            let mut record = serde_json::json!({ "at": time });
-            for (field, value) in EventNumber::FIELDS.into_iter().zip(number.values()) {
-                record[field] = value.into();
-            }
-            let partition = random.next_below(PARTITIONS.into()) as u32;
-            let published = self.topics.publish(region, partition, record.to_string()).await;
-            published.expect("simulated topics have no faults");
-            self.ledger.lock().events[number.0].accepted_at = Some(wall_micros());
+            self.publish_event(region, random.next_below(PARTITIONS.into()) as u32).await;
             if random.next_chance(REPLAY_PERCENT) {
                 let from = random.next_in(start..wall_micros() + 1);
                 let is_accepted = self.topics.replay(region, from, &mut random).await;
                 self.ledger.lock().coverage.event_replays +=
                     usize::from(is_accepted.unwrap_or(false));
             }
-            sleep(PAUSE / 2).await;
+            sleep(CLIENT_PAUSE / 2).await;
         }
+    }
+
+    async fn publish_event(&self, region: usize, partition: u32) {
+        let time = self.draw_event_time();
+        let number = self.ledger.lock().add_event(Sender::Topic, region, time);
+        let mut record = serde_json::json!({ "at": time });
+        for (field, value) in EventNumber::FIELDS.into_iter().zip(number.values()) {
+            record[field] = value.into();
+        }
+        let published = self.topics.publish(region, partition, record.to_string()).await;
+        published.expect("simulated topics have no faults");
+        self.ledger.lock().events[number.0].accepted_at = Some(wall_micros());
     }
 
     /// Sends each request twice, even if it has succeeded, and reads its events with its token.
@@ -181,18 +275,19 @@ impl StreamClients {
                 request.set_ack(v1::Ack::All);
             }
             for reader in [region, self.pick_safe_region()] {
-                if let Ok(response) = self.write(region, request.clone(), &events).await {
+                let host = self.pick_host(region);
+                if let Ok(response) = self.write(host, request.clone(), &events).await {
                     self.check_lookup(reader, &response.token, &events).await;
                 }
             }
-            sleep(PAUSE).await;
+            sleep(CLIENT_PAUSE).await;
         }
     }
 
     async fn run_reader(&self, region: usize) {
         while self.violation().is_none() && !self.is_destroyed(region) {
             self.check_lookup(region, &[], &[]).await;
-            sleep(PAUSE).await;
+            sleep(CLIENT_PAUSE).await;
         }
     }
 
@@ -223,11 +318,11 @@ impl StreamClients {
     /// Fails unless all events are acknowledged.
     async fn write(
         &self,
-        region: usize,
+        host: Host,
         request: v1::WriteRequest,
         events: &[EventNumber],
     ) -> Result<v1::WriteResponse> {
-        let mut gateway = FeatureServiceClient::new(connect(self.pick_host(region))?);
+        let mut gateway = FeatureServiceClient::new(connect(host)?);
         let response = call(request, CALL_TIMEOUT, |request| gateway.write(request)).await?;
         ensure!(response.accepted == events.len() as u64, "{response:?}");
         let mut ledger = self.ledger.lock();
@@ -318,9 +413,7 @@ impl StreamClients {
 
     fn is_destroyed(&self, region: usize) -> bool {
         self.loss.is_some_and(|loss| {
-            loss.operation == StreamOperation::RegionLoss
-                && loss.region == region
-                && loss.at <= wall_micros()
+            loss.is_whole_region && loss.region == region && loss.at <= wall_micros()
         })
     }
 
@@ -338,8 +431,10 @@ impl StreamClients {
         wall_micros() - self.draw(0..max_age)
     }
 
+    /// Picks a host that gets new definitions.
     fn pick_host(&self, region: usize) -> Host {
-        let hosts: Vec<_> = hosts_in_region(region).collect();
+        let is_informed = |host: &Host| !*self.definition_holds[host.0].borrow();
+        let hosts: Vec<_> = hosts_in_region(region).filter(is_informed).collect();
         *self.random.lock().pick(&hosts)
     }
 

@@ -46,6 +46,7 @@ pub fn build_components(
         max_memory_bytes: 16 << 30,
         first_segment_bytes: 0,
         is_single_server: false,
+        definition_hold: None,
         injected_bug: BugInjection::NONE,
     }
 }

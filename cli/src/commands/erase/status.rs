@@ -4,7 +4,7 @@ use crate::{commands::context::CommandContext, output::format_table};
 use anyhow::bail;
 use client::value_text::format_micros;
 use serde::Serialize;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use wire::v1::{ErasureStatusRequest, ErasureStatusResponse, RegionErasureStatus};
 
 /// Fails if a key was never erased, if a region cannot tell, or if a promised date has been missed.
@@ -32,7 +32,7 @@ pub async fn run(
             bail!(
                 "region {name} may have missed the promised date for removing the data. If a \
                  node has just started, try again in a few minutes. Otherwise, look for errors \
-                 in `atoll status --workers`"
+                 in `atoll status --workers` and `atoll view builds`"
             );
         }
     }
@@ -67,7 +67,21 @@ fn format_status(status: &ErasureStatusResponse) -> String {
         "topics expire by",
     ];
     super::describe_not_erased(&status.entities_not_erased)
+        + &describe_awaited_builds(status)
         + &format_table(header, status.regions.iter().map(row))
+}
+
+fn describe_awaited_builds(status: &ErasureStatusResponse) -> String {
+    let views = status.regions.iter().flat_map(|region| &region.views_awaiting_build);
+    let views: BTreeSet<_> = views.map(String::as_str).collect();
+    if views.is_empty() {
+        return String::new();
+    }
+    format!(
+        "awaiting a build: {} may store erased values until ten minutes after the next build, even \
+         in features that are UNAVAILABLE; `atoll view builds` shows what a late build needs\n",
+        Vec::from_iter(views).join(", ")
+    )
 }
 
 #[derive(Serialize)]
@@ -88,6 +102,7 @@ struct RegionJson<'a> {
     removed_from_history: Option<u64>,
     due_by: Option<String>,
     overdue: bool,
+    views_awaiting_build: &'a [String],
     erased_from_topics_by: Option<String>,
     problem: Option<&'a str>,
 }
@@ -102,6 +117,7 @@ fn to_json(status: &ErasureStatusResponse) -> StatusJson<'_> {
         removed_from_history: region.removed_from_history,
         due_by: region.due_at_us.map(format_micros),
         overdue: region.is_overdue,
+        views_awaiting_build: &region.views_awaiting_build,
         erased_from_topics_by: region.erased_from_topics_at_us.map(format_micros),
         problem: Some(region.problem.as_str()).filter(|problem| !problem.is_empty()),
     });

@@ -187,7 +187,7 @@ async fn wait_for_lookups(
         context.output.print_note(&advice);
         return Ok(());
     }
-    let request = ListBuildsRequest { project, name, min_revision };
+    let request = ListBuildsRequest { project, name, min_revision, ..Default::default() };
     tokio::select! {
         built = builds::wait(context, &request) => built.context(advice)?,
         Ok(()) = ctrl_c() => bail!("stopped waiting, but the builds continue; {advice}"),

@@ -44,6 +44,7 @@ pub async fn run(context: &CommandContext, arguments: BuildsArguments) -> anyhow
         project: arguments.project.unwrap_or_default(),
         name: arguments.name.unwrap_or_default(),
         min_revision: 0,
+        confirm_completion: arguments.wait,
     };
     let mut response = context.gateways.list_builds(request.clone(), COMMAND_DEADLINE).await?;
     if arguments.wait {
@@ -117,6 +118,14 @@ fn format_builds(views: &[ViewBuildStatus]) -> String {
         ["view", "stream", "state", "complete from", "waiting for", "unavailable features"];
     let mut lines = vec![format_table(header, views.iter().map(to_row))];
     lines.extend(views.iter().filter_map(describe_problem).map(|problem| format!("! {problem}")));
+    for view in views.iter().filter(|view| !view.withheld_features.is_empty()) {
+        lines.push(format!(
+            "! view {} withholds {}, because an erasure has reached its deadline. The erased \
+             values stay on the disks until the build is done, or until you remove and purge the view",
+            view.view,
+            view.withheld_features.join(", ")
+        ));
+    }
     lines.join("\n")
 }
 

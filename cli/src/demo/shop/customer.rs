@@ -1,14 +1,10 @@
-//! A customer's events, and the profile over all time.
+//! A customer's profile over all time.
 
 use super::transaction_line::{LineKind, TransactionLine, pounds};
 use client::column::CellInput;
 use jiff::{Timestamp, civil::Weekday, tz::TimeZone};
 use proto::value::TypedValue;
 use std::sync::Arc;
-
-/// The fields of view `customer_activity`, in the order of [`event`].
-pub const EVENT: [(&str, &str); 4] =
-    [("kind", "string"), ("line", "int32"), ("item", "string"), ("value", "float64")];
 
 /// The features of view `customer_profile`, in the order of [`Customer::profile`].
 pub const PROFILE: [(&str, &str); 5] = [
@@ -33,16 +29,6 @@ pub struct Customer {
     /// The value of the purchases in each part of the week, in thousandths of a pound.
     value_thousandths_by_part: [i64; PARTS_OF_WEEK],
     last_event_at: i64,
-}
-
-/// The fields of a line's event, unless it is none.
-pub fn event(line: &TransactionLine) -> Option<Vec<CellInput>> {
-    Some(vec![
-        text_cell(Some(line.kind.event_kind()?)),
-        CellInput::Value(TypedValue::Int32(line.number)),
-        text_cell(Some(&line.item)),
-        float_cell(pounds(line.value_thousandths())),
-    ])
 }
 
 impl Customer {

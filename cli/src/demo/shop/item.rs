@@ -1,16 +1,12 @@
-//! An item's events, and its catalog entry.
+//! An item's catalog entry.
 
 use super::{
-    customer::{float_cell, integer_cell, text_cell, time_cell},
+    customer::{float_cell, text_cell, time_cell},
     transaction_line::{LineKind, TransactionLine, pounds},
 };
 use client::column::CellInput;
 use proto::value::TypedValue;
 use std::{collections::BTreeSet, sync::Arc};
-
-/// The fields of view `item_sales`, in the order of [`event`].
-pub const EVENT: [(&str, &str); 3] =
-    [("kind", "string"), ("quantity", "int64"), ("value", "float64")];
 
 /// The features of view `item_catalog`, in the order of [`ShopItem::catalog`].
 pub const CATALOG: [(&str, &str); 4] = [
@@ -28,15 +24,6 @@ pub struct ShopItem {
     descriptions: BTreeSet<Arc<str>>,
     price_thousandths: Option<i64>,
     last_event_at: i64,
-}
-
-/// The fields of a line's event, unless it is none.
-pub fn event(line: &TransactionLine) -> Option<Vec<CellInput>> {
-    Some(vec![
-        text_cell(Some(line.kind.event_kind()?)),
-        integer_cell(line.quantity),
-        float_cell(pounds(line.value_thousandths())),
-    ])
 }
 
 impl ShopItem {

@@ -7,10 +7,34 @@ pub mod customer;
 pub mod item;
 pub mod transaction_line;
 
-use customer::Customer;
+use client::column::CellInput;
+use customer::{Customer, float_cell, integer_cell, text_cell};
 use item::ShopItem;
+use proto::value::TypedValue;
 use std::{collections::BTreeMap, sync::Arc};
-use transaction_line::TransactionLine;
+use transaction_line::{TransactionLine, pounds};
+
+/// The fields of stream `invoice_lines`, in the order of [`event`].
+pub const EVENT: [(&str, &str); 6] = [
+    ("customer_id", "int64"),
+    ("stock_code", "string"),
+    ("kind", "string"),
+    ("line", "int32"),
+    ("quantity", "int64"),
+    ("value", "float64"),
+];
+
+/// The fields of a line's event, or `None` if the line is neither a sale nor a return.
+pub fn event(line: &TransactionLine) -> Option<Vec<CellInput>> {
+    Some(vec![
+        line.customer.map_or(CellInput::Null, integer_cell),
+        text_cell(Some(&line.item)),
+        text_cell(Some(line.kind.event_kind()?)),
+        CellInput::Value(TypedValue::Int32(line.number)),
+        integer_cell(line.quantity),
+        float_cell(pounds(line.value_thousandths())),
+    ])
+}
 
 /// The state of all customers and items of the shop after the lines applied so far.
 #[derive(Debug, Clone, Default)]

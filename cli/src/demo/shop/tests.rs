@@ -1,6 +1,7 @@
 use super::{
     Shop,
-    customer::{self, float_cell, integer_cell, text_cell, time_cell},
+    customer::{float_cell, integer_cell, text_cell, time_cell},
+    event,
     transaction_line::{LineKind, TransactionLine},
 };
 use crate::demo::data;
@@ -25,6 +26,6 @@ fn features_over_all_time_equal_those_of_a_query_over_the_real_lines() {
 #[test]
 fn correction_is_no_event() {
     let sale = data::lines().unwrap().swap_remove(1);
-    assert_eq!((sale.number, customer::event(&sale).unwrap()[3].clone()), (2, float_cell(20.34)));
-    assert_eq!(customer::event(&TransactionLine { kind: LineKind::Correction, ..sale }), None);
+    assert_eq!((sale.number, event(&sale).unwrap()[5].clone()), (2, float_cell(20.34)));
+    assert_eq!(event(&TransactionLine { kind: LineKind::Correction, ..sale }), None);
 }

@@ -60,7 +60,7 @@ def _list_operands(read: ViewRead, *operations: Primitive) -> list[str]:
 
 
 def _counts_from_arrival(read: ViewRead) -> str:
-    if read.has_stream and read.visibility.known != "event":
+    if read.has_stream and read.visibility.known == "available":
         return "_load IS NULL"
     return {"available": "NOT _backfill", "served": "TRUE", "event": "FALSE"}[read.visibility.known]
 

@@ -12,7 +12,7 @@ from importlib.util import find_spec
 from . import _messages as messages
 from ._calls import Operation, Pause
 from ._features import EPOCH
-from .errors import DeadlineExceeded, Error, Unavailable
+from .errors import DeadlineExceeded, Error, Overloaded, Unavailable
 
 POLL_SECONDS = 0.25
 
@@ -80,7 +80,7 @@ def poll_builds(
         while True:
             try:
                 builds = yield from list_builds()
-            except (DeadlineExceeded, Unavailable):
+            except (DeadlineExceeded, Overloaded, Unavailable):
                 if time.monotonic() >= min(deadline, healthy_at + PROBLEM_SECONDS):
                     raise
                 yield Pause(POLL_SECONDS)

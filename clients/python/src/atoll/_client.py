@@ -216,8 +216,9 @@ class Client:
                 for a single row. The client splits more than 10,000 rows into several requests.
             event_time: The name of the column that says when each row's values became true, or one datetime
                 for all rows. For a column of integers, append the unit (s, ms, us or ns), as in "ts:ms".
-                Times without a time zone are read as UTC. Defaults to the column `event_time` if it exists,
-                or else the time of the write. Events must have a time, and never get the time of the write.
+                Times without a time zone are read as UTC, except that a stream refuses them. Defaults to
+                the column `event_time` if it exists, or else the time of the write. Events must have a
+                time, and never get the time of the write.
             ack: Which regions must store the rows before the call returns. "region" waits until the rows are
                 durable in one region, "one_other" also waits for a second region, and "all" waits for all
                 regions.
@@ -472,6 +473,8 @@ class Client:
     ) -> None:
         """Waits until lookups reflect the current definitions and all loads of a stream.
 
+        This includes the changes that other clients have made before the call, in any region.
+
         Args:
             name: See `Client.builds`.
             timeout: How long to wait, in seconds. The builds continue if you stop waiting.
@@ -537,7 +540,7 @@ class Client:
             raise
         return result
 
-    def undo(self, view: str, *, timeout: float = 30.0) -> None:
+    def undo(self, view: str, *, break_readers: bool = False, timeout: float = 30.0) -> None:
         """Takes back the last replacement of a view, correction of its features, or load into a stream.
 
         When you undo a `Client.replace`, you also lose everything that was written to the view since that
@@ -547,13 +550,14 @@ class Client:
         Args:
             view: The name of a feature view to undo its replacement, of a stream's view to undo its last
                 correction, or of a stream to undo its last load.
+            break_readers: Whether to allow undoing the correction of a feature that a service reads.
             timeout: The time limit in seconds.
 
         Raises:
             InvalidArgument: There is nothing to undo. You can undo only once, and a replacement or a load
                 only within a day.
         """
-        self._run(self._core.undo(view, timeout))
+        self._run(self._core.undo(view, timeout, break_readers=break_readers))
 
     def restore(
         self,

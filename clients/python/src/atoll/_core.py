@@ -281,6 +281,8 @@ class Core:
         is_bulk = options.is_bulk or table.row_count > WRITE_ROWS
         # A gateway of another region would replace that region's value.
         only_first = options.value_region is None and not schema.combined.isdisjoint(table.columns)
+        if schema.is_stream:
+            require_time_zone(table, options)
         if options.backfill is not None:
             _warn_of_times_without_zone(table, [options.event_time, options.backfill.known_time])
         # All rows are encoded first, so that a bad one leaves nothing written.
@@ -399,8 +401,9 @@ class Core:
             raise DeadlineExceeded(message, reason="DEADLINE")
         if receipt.views_awaiting_build:
             logging.getLogger("atoll").warning(
-                "These views still serve data of the erased keys until their next build, which Atoll runs"
-                " within `store.erase_within`: %s. A view of pairs is erased at once if its entity has"
+                "These views still serve data of the erased keys until their next build: %s. If that takes"
+                " longer than `store.erase_within`, the affected features become UNAVAILABLE, but remain"
+                " stored. A view of pairs is erased at once if its entity has"
                 " `part_of: %s`",
                 ", ".join(receipt.views_awaiting_build),
                 entity,
@@ -466,10 +469,11 @@ class Core:
         with suppress(Error):
             yield from self._caller.call(CANCEL_REPLACEMENT, request, REPLACEMENT_SECONDS)
 
-    def undo(self, view: str, timeout: float) -> Operation[None]:
+    def undo(self, view: str, timeout: float, *, break_readers: bool) -> Operation[None]:
         _check_view(view)
+        require_type("break_readers", break_readers, bool, "give True or False")
         request = messages.UndoReplacementRequest(
-            project=self.project, view=view, request_id=new_request_id()
+            project=self.project, view=view, break_readers=break_readers, request_id=new_request_id()
         )
         self.observe_revision((yield from self._caller.call(UNDO_REPLACEMENT, request, timeout)).revision)
 
@@ -477,15 +481,22 @@ class Core:
         """Makes `builds` wait for a change, so that a gateway which lags cannot overlook its builds."""
         self._revision = max(self._revision, revision)
 
-    def builds(self, name: str | None, timeout: float) -> Operation[list[BuildStatus]]:
+    def builds(
+        self, name: str | None, timeout: float, *, confirm_completion: bool = False
+    ) -> Operation[list[BuildStatus]]:
         if name is not None:
             require_type("name", name, str, "give the name of a stream or of one of its views")
-        request = messages.ListBuildsRequest(project=self.project, name=name, min_revision=self._revision)
+        request = messages.ListBuildsRequest(
+            project=self.project,
+            name=name,
+            min_revision=self._revision,
+            confirm_completion=confirm_completion,
+        )
         response = yield from self._caller.call(LIST_BUILDS, request, timeout)
         return [new_build_status(status) for status in response.views]
 
     def wait_for_builds(self, name: str | None, timeout: float, *, progress: bool) -> Operation[None]:
-        list_builds = partial(self.builds, name, LIST_BUILDS_SECONDS)
+        list_builds = partial(self.builds, name, LIST_BUILDS_SECONDS, confirm_completion=True)
         return poll_builds(list_builds, parse_seconds(timeout, "timeout"), progress=progress)
 
     def stats(self, view: str, timeout: float) -> Operation[ViewStats]:
@@ -674,7 +685,9 @@ class Core:
 
     def read_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
         """Returns the present types of a view's keys and features, which the client then remembers."""
-        request = messages.GetRequest(project=self.project, object="view", name=view.partition("#")[0])
+        request = messages.GetRequest(
+            project=self.project, object="view", name=view.partition("#")[0], include_streams=True
+        )
         found = yield from self._caller.call(GET, request, timeout)
         entity = None
         if entity_name := ViewSchema.entity_of(found.definition):
@@ -880,6 +893,18 @@ def _warn_of_expired_events(view: str) -> None:
         " training sets will lack them too. The rest of the write is not affected. Add past events with"
         " `atoll load` (possible once, in a view with `events.since`) instead of writing them"
     )
+
+
+def require_time_zone(table: Table, options: WriteOptions) -> None:
+    """Refuses the events of a stream if their times could be local ones. A date means midnight UTC."""
+    name, _ = _split_event_time(options)
+    times = table.columns.get(name)
+    message = f'column {name!r} has no time zone; set it, in pandas for example with .dt.tz_localize("UTC")'
+    if isinstance(options.event_time, TIME_TYPES):
+        times = from_objects([options.event_time])
+        message = "event_time has no time zone; give one, as in datetime.now(timezone.utc)"
+    if table.row_count and times is not None and times.has_times_without_zone and not times.has_only_dates:
+        raise InvalidArgument(message, argument="event_time")
 
 
 def _warn_of_times_without_zone(table: Table, times: list[str | date | None]) -> None:

@@ -48,7 +48,8 @@ class ErasureReceipt:
             erase their rows.
         views_awaiting_build: Views of streams that store the erased values under other keys, such as an
             article's last readers, or pairs without `part_of`. They serve these values until their next
-            build, which Atoll runs within `store.erase_within`.
+            build. If that takes longer than `store.erase_within`, the affected features become
+            `UNAVAILABLE`, but remain stored until the build is done.
     """
 
     id: str

@@ -46,7 +46,7 @@ class LoadResult:
             to load only later changes. None for other sources.
         period: For a load into a stream, the start and the end of the period that the load replaced.
         hidden: For a load into a stream, the number of events that counted in that period before. None if the
-            response with this number was lost.
+            response with this number was lost, or if the files of those events could not be read.
     """
 
     accepted: int = 0

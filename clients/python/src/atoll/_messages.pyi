@@ -633,14 +633,16 @@ class ApplyResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("project", "object", "name")
+    __slots__ = ("project", "object", "name", "include_streams")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     OBJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_STREAMS_FIELD_NUMBER: _ClassVar[int]
     project: str
     object: str
     name: str
-    def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+    include_streams: bool
+    def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., name: _Optional[str] = ..., include_streams: _Optional[bool] = ...) -> None: ...
 
 class RegistryObject(_message.Message):
     __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views", "loads")
@@ -1230,7 +1232,7 @@ class ErasureStatusResponse(_message.Message):
     def __init__(self, keys: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[RegionErasureStatus, _Mapping]]] = ..., entities_not_erased: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RegionErasureStatus(_message.Message):
-    __slots__ = ("region", "listed", "unreadable", "removed_from_disks", "removed_from_history", "erased_at_us", "due_at_us", "is_overdue", "erased_from_topics_at_us", "problem")
+    __slots__ = ("region", "listed", "unreadable", "removed_from_disks", "removed_from_history", "erased_at_us", "due_at_us", "is_overdue", "erased_from_topics_at_us", "problem", "views_awaiting_build")
     REGION_FIELD_NUMBER: _ClassVar[int]
     LISTED_FIELD_NUMBER: _ClassVar[int]
     UNREADABLE_FIELD_NUMBER: _ClassVar[int]
@@ -1241,6 +1243,7 @@ class RegionErasureStatus(_message.Message):
     IS_OVERDUE_FIELD_NUMBER: _ClassVar[int]
     ERASED_FROM_TOPICS_AT_US_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    VIEWS_AWAITING_BUILD_FIELD_NUMBER: _ClassVar[int]
     region: str
     listed: int
     unreadable: int
@@ -1251,7 +1254,8 @@ class RegionErasureStatus(_message.Message):
     is_overdue: bool
     erased_from_topics_at_us: int
     problem: str
-    def __init__(self, region: _Optional[str] = ..., listed: _Optional[int] = ..., unreadable: _Optional[int] = ..., removed_from_disks: _Optional[int] = ..., removed_from_history: _Optional[int] = ..., erased_at_us: _Optional[int] = ..., due_at_us: _Optional[int] = ..., is_overdue: _Optional[bool] = ..., erased_from_topics_at_us: _Optional[int] = ..., problem: _Optional[str] = ...) -> None: ...
+    views_awaiting_build: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, region: _Optional[str] = ..., listed: _Optional[int] = ..., unreadable: _Optional[int] = ..., removed_from_disks: _Optional[int] = ..., removed_from_history: _Optional[int] = ..., erased_at_us: _Optional[int] = ..., due_at_us: _Optional[int] = ..., is_overdue: _Optional[bool] = ..., erased_from_topics_at_us: _Optional[int] = ..., problem: _Optional[str] = ..., views_awaiting_build: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class HistoryStatusRequest(_message.Message):
     __slots__ = ("project",)
@@ -1512,20 +1516,20 @@ class TrainingLoad(_message.Message):
     def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ...) -> None: ...
 
 class TrainingBuild(_message.Message):
-    __slots__ = ("at_us", "revision", "built_from", "may_have_other_definitions", "may_have_erased_values", "may_lack_events")
+    __slots__ = ("at_us", "revision", "built_from", "corrected_features", "may_have_erased_values", "may_lack_events")
     AT_US_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     BUILT_FROM_FIELD_NUMBER: _ClassVar[int]
-    MAY_HAVE_OTHER_DEFINITIONS_FIELD_NUMBER: _ClassVar[int]
+    CORRECTED_FEATURES_FIELD_NUMBER: _ClassVar[int]
     MAY_HAVE_ERASED_VALUES_FIELD_NUMBER: _ClassVar[int]
     MAY_LACK_EVENTS_FIELD_NUMBER: _ClassVar[int]
     at_us: int
     revision: int
     built_from: int
-    may_have_other_definitions: bool
+    corrected_features: _containers.RepeatedScalarFieldContainer[str]
     may_have_erased_values: bool
     may_lack_events: bool
-    def __init__(self, at_us: _Optional[int] = ..., revision: _Optional[int] = ..., built_from: _Optional[int] = ..., may_have_other_definitions: _Optional[bool] = ..., may_have_erased_values: _Optional[bool] = ..., may_lack_events: _Optional[bool] = ...) -> None: ...
+    def __init__(self, at_us: _Optional[int] = ..., revision: _Optional[int] = ..., built_from: _Optional[int] = ..., corrected_features: _Optional[_Iterable[str]] = ..., may_have_erased_values: _Optional[bool] = ..., may_lack_events: _Optional[bool] = ...) -> None: ...
 
 class TrainingErasureRule(_message.Message):
     __slots__ = ("entity", "key_fields", "blanked_fields")
@@ -1726,14 +1730,16 @@ class CancelReplacementRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ...) -> None: ...
 
 class UndoReplacementRequest(_message.Message):
-    __slots__ = ("project", "view", "request_id")
+    __slots__ = ("project", "view", "request_id", "break_readers")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    BREAK_READERS_FIELD_NUMBER: _ClassVar[int]
     project: str
     view: str
     request_id: bytes
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    break_readers: bool
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., request_id: _Optional[bytes] = ..., break_readers: _Optional[bool] = ...) -> None: ...
 
 class ReplacementResponse(_message.Message):
     __slots__ = ("revision",)
@@ -2460,14 +2466,16 @@ class RecoverRequest(_message.Message):
     def __init__(self, region: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., accept_loss_of: _Optional[str] = ..., request_id: _Optional[bytes] = ..., group: _Optional[str] = ..., lost_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RecoverResponse(_message.Message):
-    __slots__ = ("shards", "cluster_name", "group")
+    __slots__ = ("shards", "cluster_name", "group", "notes")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
+    NOTES_FIELD_NUMBER: _ClassVar[int]
     shards: _containers.RepeatedCompositeFieldContainer[RecoveredShard]
     cluster_name: str
     group: RecoveredGroup
-    def __init__(self, shards: _Optional[_Iterable[_Union[RecoveredShard, _Mapping]]] = ..., cluster_name: _Optional[str] = ..., group: _Optional[_Union[RecoveredGroup, _Mapping]] = ...) -> None: ...
+    notes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, shards: _Optional[_Iterable[_Union[RecoveredShard, _Mapping]]] = ..., cluster_name: _Optional[str] = ..., group: _Optional[_Union[RecoveredGroup, _Mapping]] = ..., notes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RecoveredGroup(_message.Message):
     __slots__ = ("survivor", "revision", "lost_nodes", "continued_shards", "lost_shards")
@@ -2986,14 +2994,16 @@ class CompleteLoadResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., events: _Optional[int] = ..., hidden_events: _Optional[int] = ...) -> None: ...
 
 class ListBuildsRequest(_message.Message):
-    __slots__ = ("project", "name", "min_revision")
+    __slots__ = ("project", "name", "min_revision", "confirm_completion")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     MIN_REVISION_FIELD_NUMBER: _ClassVar[int]
+    CONFIRM_COMPLETION_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     min_revision: int
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., min_revision: _Optional[int] = ...) -> None: ...
+    confirm_completion: bool
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., min_revision: _Optional[int] = ..., confirm_completion: _Optional[bool] = ...) -> None: ...
 
 class ListBuildsResponse(_message.Message):
     __slots__ = ("views",)
@@ -3002,7 +3012,7 @@ class ListBuildsResponse(_message.Message):
     def __init__(self, views: _Optional[_Iterable[_Union[ViewBuildStatus, _Mapping]]] = ...) -> None: ...
 
 class ViewBuildStatus(_message.Message):
-    __slots__ = ("project", "view", "stream", "is_building", "progress", "began_at_us", "waiting_for", "problem", "unavailable_features", "complete_from_us")
+    __slots__ = ("project", "view", "stream", "is_building", "progress", "began_at_us", "waiting_for", "problem", "unavailable_features", "complete_from_us", "withheld_features")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     STREAM_FIELD_NUMBER: _ClassVar[int]
@@ -3013,6 +3023,7 @@ class ViewBuildStatus(_message.Message):
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     UNAVAILABLE_FEATURES_FIELD_NUMBER: _ClassVar[int]
     COMPLETE_FROM_US_FIELD_NUMBER: _ClassVar[int]
+    WITHHELD_FEATURES_FIELD_NUMBER: _ClassVar[int]
     project: str
     view: str
     stream: str
@@ -3023,7 +3034,8 @@ class ViewBuildStatus(_message.Message):
     problem: str
     unavailable_features: _containers.RepeatedScalarFieldContainer[str]
     complete_from_us: int
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., stream: _Optional[str] = ..., is_building: _Optional[bool] = ..., progress: _Optional[float] = ..., began_at_us: _Optional[int] = ..., waiting_for: _Optional[_Iterable[str]] = ..., problem: _Optional[str] = ..., unavailable_features: _Optional[_Iterable[str]] = ..., complete_from_us: _Optional[int] = ...) -> None: ...
+    withheld_features: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., stream: _Optional[str] = ..., is_building: _Optional[bool] = ..., progress: _Optional[float] = ..., began_at_us: _Optional[int] = ..., waiting_for: _Optional[_Iterable[str]] = ..., problem: _Optional[str] = ..., unavailable_features: _Optional[_Iterable[str]] = ..., complete_from_us: _Optional[int] = ..., withheld_features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StatusDetails(_message.Message):
     __slots__ = ("code", "message", "details")

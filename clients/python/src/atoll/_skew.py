@@ -430,6 +430,7 @@ class _ViewCheck:
             if it.at_us >= self._check.start - GRACE_MICROS and it.at_us
         )
         is_switching = " OR ".join(f"(_t >= {it.at_us}) <> (_revision >= {it.revision})" for it in switches)
+        was_corrected = self._is_served_by(lambda build: column.feature in build.corrected_features)
         ttl = self._view.ttl_us if self._view.HasField("ttl_us") else "NULL"
         may_have_expired = f"{served} IS NULL OR {stored} IS NULL OR {is_combined}"
         key = " || ', ' || ".join(f"'{it.name}=' || \"{it.name}\"::VARCHAR" for it in self._view.keys)
@@ -443,7 +444,7 @@ class _ViewCheck:
                 WHEN {is_switching or "FALSE"} THEN 'in_flight'
                 WHEN {served} IS NOT DISTINCT FROM {stored} AND EXISTS ({changes_of_key} AND _backfill)
                   THEN 'backfill'
-                WHEN {self._is_served_by(lambda build: build.may_have_other_definitions)} THEN 'definitions'
+                WHEN {was_corrected} THEN 'definitions'
                 WHEN {self._may_be_blanked(number)} THEN 'erased'
                 WHEN _cause IS NOT NULL THEN _cause
                 WHEN {is_undelayed} THEN 'in_flight'

@@ -130,6 +130,7 @@ def find_stream_gaps(
     row_counts: Counter[int] = Counter()
     for file in files:
         row_counts[file.load] += file.row_count
+    copied_loads = {file.load for file in files if file.has_copies}
     expired = [gap for gap in recorded if gap.folded_through]
     expired_through = max((gap.end for gap in expired), default=0)
     created_at = find_creation_time(stream)
@@ -140,7 +141,8 @@ def find_stream_gaps(
             return expired + lost
         load = loads[supplier]
         if row_counts[supplier] >= load.event_count:
-            return []
+            # Rows that do not count can make up the number of the expired ones.
+            return expired if load.abandoned_parts or supplier in copied_loads else []
         if expired_through >= (load.start_us if row_counts[supplier] else load.end_us - 1):
             return expired
         reason = (

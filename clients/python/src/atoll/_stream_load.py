@@ -8,20 +8,29 @@ from __future__ import annotations
 import logging
 import re
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import date, datetime, timedelta
 
 import numpy as np
 
 from . import _messages as messages
 from ._calls import Caller, Delivery, Method, Operation, Pause
-from ._core import ROW_FAULTS, WRITE, Core, WriteOptions, encode_table, new_request_id
+from ._core import (
+    ROW_FAULTS,
+    WRITE,
+    WRITE_ROWS,
+    Core,
+    WriteOptions,
+    encode_table,
+    new_request_id,
+    require_time_zone,
+)
 from ._features import EPOCH, ViewSchema, datetime_to_micros, format_micros, read_times, split_time_unit
 from ._load import LoadResult
 from ._lookup_request import parse_seconds
-from ._tables import Table, TableColumn, read_table
+from ._tables import Table, read_table
 from ._write_result import RejectedRow, WriteResult
 from .errors import (
     DeadlineExceeded,
@@ -46,7 +55,11 @@ REPEAT_PAUSE_SECONDS = 1.0
 # How long the history may take to archive the events of a load.
 COMPLETION_SECONDS = 3_600.0
 
-DAY_MICROS = 86_400_000_000
+HOUR_MICROS = 3_600_000_000
+DAY_MICROS = 24 * HOUR_MICROS
+
+# In UTC, the midnight of a time zone is at one time of day in winter, and at another in summer.
+MAX_MIDNIGHTS = 2
 
 
 @dataclass
@@ -55,7 +68,8 @@ class SentPart:
 
     number: int
     events: int = 0
-    has_times_of_day: bool = False
+    # Only as many as are needed to tell times from dates.
+    times_of_day: set[int] = field(default_factory=set)
 
 
 class StreamLoad:
@@ -75,7 +89,7 @@ class StreamLoad:
         require_type("allow_smaller", allow_smaller, bool, "give True or False")
         self._project = project
         self._schema = schema
-        self._event_time = event_time
+        self._options = WriteOptions(event_time)
         self._time_column, self._time_unit = split_time_unit(event_time, "event_time")
         self._period = None if period is None else _parse_period(period)
         self._known_after_us: int | None = None
@@ -127,18 +141,10 @@ class StreamLoad:
         part = SentPart(number)
         target = replace(self._schema, name=f"{self._target}.{number}" if number else self._target)
         try:
-            for batch in batches:
-                table = read_table(batch, "source")
-                if not table.row_count:
-                    continue
-                if columns is not None:
-                    table.columns = {
-                        name: column for name, column in table.columns.items() if name in columns
-                    }
-                self.check_columns(list(table.columns))
+            for table in self._read_tables(batches, columns):
                 with renumber_rows(lambda row: part.events + row):
                     self._check_times(table, part)
-                    requests = encode_table(self._project, target, table, WriteOptions(self._event_time))
+                    requests = encode_table(self._project, target, table, self._options)
                 for start, request in requests.items():
                     yield from self._write(request, part.events + start)
                 part.events += table.row_count
@@ -172,19 +178,28 @@ class StreamLoad:
                     raise
             yield Pause(REPEAT_PAUSE_SECONDS)
         core.observe_revision(response.revision)
-        if (
-            response.events
-            and self._known_after_us is None
-            and not any(part.has_times_of_day for part in parts)
-        ):
+        if self._known_after_us is None and _is_all_at_midnight(parts):
             logging.getLogger("atoll").warning(
-                "All loaded events are at midnight. If their times are really dates, repeat the load with"
-                ' known_after="1d", so that a training example in the morning does not see the whole day'
+                "All loaded events have the same time of day. If their times are really dates, repeat the"
+                ' load with known_after="1d", so that a training example in the morning does not see the'
+                " whole day"
             )
         start = EPOCH + timedelta(microseconds=response.period.start_us)
         end = EPOCH + timedelta(microseconds=response.period.end_us)
         hidden = response.hidden_events if response.HasField("hidden_events") else None
         return LoadResult(accepted=response.events, period=(start, end), hidden=hidden)
+
+    def _read_tables(self, batches: Iterable[object], columns: Sequence[str] | None) -> Iterator[Table]:
+        """Yields small tables, so that a large frame is never encoded all at once."""
+        for batch in batches:
+            table = read_table(batch, "source")
+            if not table.row_count:
+                continue
+            if columns is not None:
+                table.columns = {name: column for name, column in table.columns.items() if name in columns}
+            self.check_columns(list(table.columns))
+            for start in range(0, table.row_count, WRITE_ROWS):
+                yield table.slice(start, start + WRITE_ROWS)
 
     def _encode_period(self) -> messages.EventPeriod | None:
         if self._period is None:
@@ -195,20 +210,15 @@ class StreamLoad:
         name = self._time_column
         column = table.columns[name]
         times = read_times(name, column, self._time_unit, "event_time")
-        if _has_only_dates(column):
-            if self._known_after_us is None:
-                raise InvalidArgument(
-                    f"column {name!r} contains dates, so a training example in the morning would see the"
-                    ' events of the whole day; say when they became known, such as known_after="1d"',
-                    argument="known_after",
-                )
-        elif column.has_times_without_zone:
+        require_time_zone(table, self._options)
+        if column.has_only_dates and self._known_after_us is None:
             raise InvalidArgument(
-                f"column {name!r} has no time zone; set it, in pandas for example with"
-                ' .dt.tz_localize("UTC")',
-                argument="event_time",
+                f"column {name!r} contains dates, so a training example in the morning would see the"
+                ' events of the whole day; say when they became known, such as known_after="1d"',
+                argument="known_after",
             )
-        part.has_times_of_day |= bool((times % DAY_MICROS).any())
+        if len(part.times_of_day) <= MAX_MIDNIGHTS:
+            part.times_of_day.update(np.unique(times % DAY_MICROS)[: MAX_MIDNIGHTS + 1].tolist())
         if self._period is None:
             return
         start, end = self._period
@@ -253,10 +263,12 @@ def _require_all_events(response: messages.WriteResponse, first_row: int) -> Non
         raise DeadlineExceeded(message, reason="DEADLINE")
 
 
-def _has_only_dates(column: TableColumn) -> bool:
-    if column.values.dtype.kind == "O":
-        return all(type(value) is date for value in column.values)
-    return column.values.dtype == np.dtype("datetime64[D]")
+def _is_all_at_midnight(parts: Sequence[SentPart]) -> bool:
+    """Whether the times look like dates that were converted in some time zone, as Spark's `cast` does."""
+    times = {time for part in parts for time in part.times_of_day}
+    if not 0 < len(times) <= MAX_MIDNIGHTS or any(time % (HOUR_MICROS // 4) for time in times):
+        return False
+    return max(times) - min(times) in (0, HOUR_MICROS, DAY_MICROS - HOUR_MICROS)
 
 
 def _parse_period(period: Period) -> tuple[int, int]:

@@ -83,8 +83,9 @@ def _visible_time(read: ViewRead) -> str:
         remote = f"greatest(late._arrival, {arrival} + {EXPECTED_DELAY_MICROS})"
         arrival = f"CASE WHEN c._origin = {read.visibility.region} THEN {arrival} ELSE {remote} END"
     if read.visibility.known == "served":
-        # A build contains its loads from the moment at which it is served.
-        return f"CASE WHEN c._load IS NULL THEN {arrival} ELSE {after_event} END"
+        # A build contains its loads from the moment at which it is served. But a view's first build also
+        # stands for the time before the view existed, when its loads may not have been written yet.
+        return f"CASE WHEN c._load IS NULL THEN {arrival} ELSE {read.known_time} END"
     known = f"CASE WHEN c._load IS NULL THEN {arrival} ELSE {read.event_time} + _known_after END"
     return f"greatest({known}, {after_event})"
 

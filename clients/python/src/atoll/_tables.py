@@ -52,6 +52,12 @@ class TableColumn:
         times = (time for time in self.values if isinstance(time, (date, np.datetime64)))
         return any(getattr(time, "tzinfo", None) is None for time in times)
 
+    @property
+    def has_only_dates(self) -> bool:
+        if self.values.dtype.kind == "O":
+            return all(type(value) is date for value in self.values)
+        return self.values.dtype == np.dtype("datetime64[D]")
+
     def slice(self, start: int, end: int) -> TableColumn:
         def cut(mask: Mask | None) -> Mask | None:
             return mask[start:end] if mask is not None and mask[start:end].any() else None

@@ -133,10 +133,10 @@ def _warn_of_changed_settings(
     settings |= {f"the default of {column.name}": column.other_defaults for column in plan.columns}
     changes = [(setting, period) for setting, periods in settings.items() for period in periods]
     changes += [
-        (f"the definition of view {view.name}", messages.TrainingPeriod(since_us=since, until_us=until))
-        for view in {view.name: view for view in plan.views}.values()
-        for build, (since, until) in list_build_periods(view.stream)
-        if known == "served" and build.may_have_other_definitions
+        (f"the definition of {column.name}", messages.TrainingPeriod(since_us=since, until_us=until))
+        for column in plan.columns
+        for build, (since, until) in list_build_periods(plan.views[column.view].stream)
+        if known == "served" and column.feature in build.corrected_features
     ]
     if not changes:
         return

@@ -67,7 +67,7 @@ late AS (
 -- The events of the examples' keys that can be in a window, without their erased fields.
 archived_events AS (
   SELECT _key, _earliest, _latest, c._load, c._known_time,
-    CASE WHEN c._load IS NULL THEN CASE WHEN c._origin = 1 THEN unix_micros(c._known_time) ELSE greatest(late._arrival, unix_micros(c._known_time) + 1000000) END ELSE unix_micros(c.event_time) + 1 END AS _visible,
+    CASE WHEN c._load IS NULL THEN CASE WHEN c._origin = 1 THEN unix_micros(c._known_time) ELSE greatest(late._arrival, unix_micros(c._known_time) + 1000000) END ELSE unix_micros(c._known_time) END AS _visible,
     c.`event_time`,
     c.`action`,
     c.`is_new`,
@@ -117,7 +117,7 @@ results AS (
 -- For the coverage: the oldest event of each key that was written instead of loaded.
 oldest_writes AS (
   SELECT _key, min(unix_micros(c.event_time)) AS _oldest_write
-  FROM archived_events AS c WHERE _load IS NULL GROUP BY _key)
+  FROM archived_events AS c WHERE TRUE GROUP BY _key)
 SELECT _row,
   CASE WHEN _key IS NOT NULL THEN _result1 END AS _value1,
   CAST(CASE

@@ -131,9 +131,20 @@ class Topic:
 
     def __init__(self, broker: str, partition_count: int = 1) -> None:
         self.name = f"model-{uuid.uuid4().hex}"
+        self._broker = broker
+        self._definition = NewTopic(self.name, partition_count)
         admin = AdminClient({"bootstrap.servers": broker})
-        admin.create_topics([NewTopic(self.name, partition_count)])[self.name].result()
+        admin.create_topics([self._definition])[self.name].result()
         self._producer = Producer({"bootstrap.servers": broker})
+
+    def delete_and_create_again(self) -> None:
+        # The old producer remembers the topic's id, and might create the topic by asking for it.
+        self._producer = Producer({"bootstrap.servers": self._broker})
+        admin = AdminClient({"bootstrap.servers": self._broker})
+        admin.delete_topics([self.name])[self.name].result()
+        wait_for(
+            "the new topic", lambda: admin.create_topics([self._definition])[self.name].exception() is None
+        )
 
     def send(self, record: dict[str, Any]) -> None:
         self._producer.produce(self.name, json.dumps(record).encode())

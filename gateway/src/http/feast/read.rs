@@ -87,9 +87,9 @@ struct RequestedFeature {
 
 impl RequestedFeature {
     /// Feast has no status for an unavailable value, so the whole request fails.
-    fn check_is_built(&self) -> Result<(), FeastError> {
+    fn check_is_available(&self) -> Result<(), FeastError> {
         let Some(view) = self.source.view() else { return Ok(()) };
-        view.check_is_built(view.features.find(self.feature.as_str())).map_err(|error| {
+        view.check_is_available(view.features.find(self.feature.as_str())).map_err(|error| {
             let message = format!("{} [{}]", error.message, ErrorReason::NotReady);
             FeastError::text(StatusCode::SERVICE_UNAVAILABLE, message)
         })
@@ -120,7 +120,7 @@ pub async fn get_online_features(
     let keys =
         guard(|| RequestedEntities::from_request(project, &features, entities, call.compat))?;
     let (complete, partial) = keys.split_by_given_keys(&features, call.compat)?;
-    complete.iter().try_for_each(|requested| requested.check_is_built())?;
+    complete.iter().try_for_each(|requested| requested.check_is_available())?;
     let feature_columns = look_up(gateway, call, &catalog, &complete, &keys).await?;
     Ok(build_response(keys, names, feature_columns, &partial))
 }

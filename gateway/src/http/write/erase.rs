@@ -56,7 +56,8 @@ pub struct ReceiptBody {
     archived: bool,
     /// Other entities that contain these join keys, and whose rows stay because they lack `part_of`.
     entities_not_erased: Vec<String>,
-    /// Views of streams that serve erased values until their next build, within `store.erase_within`.
+    /// Views of streams that serve erased values until their next build. If that takes longer than
+    /// `store.erase_within`, the affected features become `UNAVAILABLE`, but remain stored.
     views_awaiting_build: Vec<String>,
     regions: Vec<ErasedRegionBody>,
 }

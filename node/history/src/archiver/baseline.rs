@@ -21,6 +21,7 @@ use std::{
 };
 
 pub(crate) const DATA_LOSS: &str = "the shard was recovered with data loss";
+pub(crate) const LOST_REGION: &str = "a region was lost, and its last events may be missing";
 const NO_SPACE: &str = "the history had no space in the data directory";
 const LOST_FILES: &str = "the history of the view was off, or its files were lost";
 pub(crate) const REMOVED_REGION: &str =
@@ -252,6 +253,8 @@ impl<'a> Repair<'a> {
                 rows.gaps.extend(
                     catalog.views().filter_map(|view| self.find_missing_copies(view, origin)),
                 );
+                rows.gaps
+                    .extend(catalog.views().filter_map(|view| self.find_lost_period(view, origin)));
                 list_held_views(&catalog, origin)
             } else {
                 BTreeSet::new()
@@ -310,6 +313,17 @@ impl<'a> Repair<'a> {
         let residency = registry.residencies.get(&stream.definition.residency);
         residency.is_none_or(|regions| regions.contains(&removed))
             && registry.builder_of(&stream.definition, removed) == Some(self.history.region)
+    }
+
+    /// Returns a gap for the events of a stream that a lost region may not have sent to anybody.
+    /// Every region of the stream records it, because any of them may be lost next.
+    fn find_lost_period(&self, view: &CatalogView, lost: RegionId) -> Option<Gap> {
+        let period = view.definition.stream.as_ref()?.lost_regions.get(&lost)?;
+        view.regions.contains(&self.history.region).then(|| Gap {
+            start_millis: period.start_millis,
+            end_millis: period.end_millis,
+            ..self.new_gap(view, lost, LOST_REGION)
+        })
     }
 
     /// Returns a gap if this region may lack copies of a stream's events from a removed region. The

@@ -58,6 +58,9 @@ pub(super) fn encode(
             )?
         {
             let mut chunk = Chunk::decode(&change.record.slice_ref(cell))?;
+            if chunk.origin.is_replay() {
+                continue;
+            }
             let is_restored = chunk.cluster != cluster;
             if is_restored {
                 // The old cluster may have counted its revisions further than the backup has.
@@ -143,7 +146,7 @@ impl<'a> FileBuilder<'a> {
         revisions.push_repeated(chunk.revision.0, count);
         match chunk.origin {
             ChunkOrigin::WriteApi => {}
-            ChunkOrigin::Kafka { source, topic } => {
+            ChunkOrigin::Kafka { source, topic, .. } => {
                 sources.push_repeated(i64::from(source.0), count);
                 topics.push_repeated(i64::from(topic), count);
             }

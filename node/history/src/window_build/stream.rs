@@ -17,7 +17,7 @@ use crate::{
     table::REVISION,
 };
 use aggregate::{AggregateSchema, WindowBuild};
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use arrow_array::{Array as _, RecordBatch};
 use proto::{
     event_stream::LoadId,
@@ -60,6 +60,8 @@ pub(super) struct StreamSelection {
     erasures: Option<StreamErasures>,
     /// The followers deliver the live events of this revision and of later ones.
     cut: Revision,
+    /// The end of the last gap that the build has taken into account, in milliseconds since 1970.
+    last_gap_end: Option<u64>,
     /// One bit for each slice to compute.
     slices: u16,
     columns: Vec<String>,
@@ -97,12 +99,11 @@ impl EarlierEvents {
         }
         let files = reader.list_files().await?;
         // A gap is published before the change of files that it describes.
-        for gap in read_gaps(&reader.roots, stream.definition.id).await? {
-            if gap.origin == origin {
-                completeness.add_gap(&gap);
-            }
-        }
+        let mut gaps = read_gaps(&reader.roots, stream.definition.id).await?;
+        gaps.retain(|gap| gap.origin == origin);
+        gaps.iter().for_each(|gap| completeness.add_gap(gap));
         let mut events = StreamSelection::new(reader, share, catalog, time)?;
+        events.last_gap_end = gaps.iter().map(|gap| gap.end_millis).max();
         completeness.add_lost_loads(origin, &events.visible, &files);
         let lacks_before_millis = completeness.check(|time| window_start(&share.view, time))?;
 
@@ -171,6 +172,7 @@ impl StreamSelection {
             visible: VisibleEvents::new(stream, &feed.loads, reach),
             erasures: None,
             cut: feed.build.revision,
+            last_gap_end: None,
             slices: share.slices.iter().fold(0, |bits, slice| bits | (1_u16 << *slice)),
             columns,
             key_fields: feed.key_fields.iter().map(field_of).collect(),
@@ -227,6 +229,14 @@ impl StreamSelection {
         sink: EventSink<State>,
     ) -> anyhow::Result<State> {
         let mut files = self.reader.list_files().await?;
+        let stream = selection.view.definition.stream_id().expect("the view has a stream");
+        let gaps = read_gaps(&self.reader.roots, stream).await?;
+        ensure!(
+            gaps.iter()
+                .all(|gap| gap.origin != selection.origin
+                    || Some(gap.end_millis) <= self.last_gap_end),
+            "the stream's history has lost events during the build, which therefore begins again"
+        );
         files.retain(|file| file.origin == selection.origin && self.visible.may_be_in(file));
         let events = Arc::clone(self);
         let visit = move |state: &mut State, batch: RecordBatch, load: Option<LoadId>| {
@@ -253,7 +263,8 @@ impl StreamSelection {
         let values: Vec<_> = self.value_fields.iter().map(encoder_of).collect();
         let revisions = numbers(&batch, REVISION);
         let mut key = EntityKey::new();
-        let mut record = Vec::new();
+        let mut records = Vec::new();
+        let mut places = Vec::with_capacity(batch.num_rows());
         for (row, time) in self.visible.list_rows(&batch, load) {
             let is_from_follower = load.is_none() && revisions[row].cast_unsigned() >= self.cut.0;
             if is_from_follower
@@ -270,15 +281,16 @@ impl StreamSelection {
             if !has_key || !self.has_slice(slice_of(hash)) {
                 continue;
             }
-            record.clear();
+            let start = records.len();
             let deleted_through = EventTime::default();
-            EventHeader { key: key.as_bytes(), time, deleted_through }.encode(&mut record);
+            EventHeader { key: key.as_bytes(), time, deleted_through }.encode(&mut records);
             for column in &values {
-                column.encode(row, &mut record);
+                column.encode(row, &mut records);
             }
-            visit(hash, &record)?;
+            places.push((hash, start..records.len()));
         }
-        Ok(())
+        // The shuffle's writes miss the processor's cache. In a loop of their own, they overlap.
+        places.into_iter().try_for_each(|(hash, place)| visit(hash, &records[place]))
     }
 }
 

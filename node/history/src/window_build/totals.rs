@@ -1,7 +1,7 @@
 //! Computes the totals of each key from encoded events, which usually are one bucket of a shuffle.
 //!
 //! ```text
-//! an event in the shuffle: length of the key, a varint | key | event time, a varint | deleted through, a varint |
+//! an event in the shuffle: length of the key, a varint | key | event time 8 | deleted through, a varint |
 //! each field, a varint: 0 for null, or its length + 1, and then its bytes
 //! ```
 
@@ -30,7 +30,7 @@ impl<'a> EventHeader<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(self.key.len() as u64, out);
         out.extend_from_slice(self.key);
-        put_varint(self.time.micros(), out);
+        out.extend_from_slice(&self.time.micros().to_le_bytes());
         put_varint(self.deleted_through.micros(), out);
     }
 
@@ -38,7 +38,7 @@ impl<'a> EventHeader<'a> {
         let key_length = reader.varint_as()?;
         Ok(Self {
             key: reader.take(key_length)?,
-            time: EventTime::saturating(reader.varint()?),
+            time: EventTime::saturating(reader.u64()?),
             deleted_through: EventTime::saturating(reader.varint()?),
         })
     }
@@ -81,6 +81,7 @@ impl FieldEncoder {
     }
 
     /// The stored bytes of a value, or `None` for null.
+    #[inline]
     pub fn value(&self, row: usize) -> Option<&[u8]> {
         if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
             return None;
@@ -97,7 +98,12 @@ impl FieldEncoder {
     pub fn encode(&self, row: usize, out: &mut Vec<u8>) {
         let Some(value) = self.value(row) else { return put_varint(0, out) };
         put_varint(value.len() as u64 + 1, out);
-        out.extend_from_slice(value);
+        // With a constant length, the copy is one instruction instead of a call.
+        match value.len() {
+            1 => out.push(value[0]),
+            8 => out.extend_from_slice(&value[..8]),
+            _ => out.extend_from_slice(value),
+        }
     }
 }
 

@@ -23,6 +23,9 @@ pub(super) struct FanOut<'a> {
     pub stream: ViewId,
     pub partition: StreamPartition,
     pub log: LogId,
+    /// The readers will repeat the Kafka records that they read with fewer incarnations than this.
+    /// It is 0 in a region with a history, where a build repairs the views instead.
+    pub replayed_before: u64,
     pub injected_bug: BugInjection,
 }
 
@@ -57,7 +60,7 @@ impl FanOut<'_> {
                 writer: EventWriter::Region(self.region),
                 id_hash: self.log.sequence_id(),
             }),
-            ChunkOrigin::Kafka { source, topic } => {
+            ChunkOrigin::Kafka { source, topic, .. } => {
                 Some(EventTopic { writer: EventWriter::Source(source), id_hash: topic })
             }
             ChunkOrigin::Load(_) => None,
@@ -69,6 +72,15 @@ impl FanOut<'_> {
         // The build of this generation takes earlier chunks from the history.
         if chunk.revision < feed.build.revision {
             return;
+        }
+        if let Some(pass) = chunk.origin.kafka_pass() {
+            // A key that has lost its totals would skip the replay if it got later records first.
+            let awaits_replay = pass.incarnations < self.replayed_before;
+            let is_skipped =
+                if feed.build.can_take_replays() { awaits_replay } else { pass.is_replay };
+            if is_skipped {
+                return;
+            }
         }
         let entity = &view.entity;
         rows.reserve(chunk.events.len());

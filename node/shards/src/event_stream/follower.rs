@@ -91,6 +91,9 @@ struct Delivery {
     /// [`Progress::counted_through`] after the writes.
     counted_through: Position,
     has_more: bool,
+    /// Whether other followers deliver Kafka records at the same moment, so that primaries should
+    /// wait for those and update each key once.
+    is_synchronized: bool,
     /// Whether the first chunk comes from a Kafka topic that was created again. Keys then forget their
     /// offsets in the old topic, so its chunks must never be sent again.
     changes_topic: bool,
@@ -184,7 +187,8 @@ impl Follower {
                 self.save_checkpoint(catalog).await?;
             }
             for (topic, parts) in delivery.batches {
-                let origin = EventOrigin::Topic { topic, reader, is_synchronized: false };
+                let origin =
+                    EventOrigin::Topic { topic, reader, is_synchronized: delivery.is_synchronized };
                 let kind = BatchKind::Events(EventBatch { origin, incarnations });
                 delivery.checkpoint.token.merge(&self.write(catalog, kind, parts).await?);
             }
@@ -244,7 +248,7 @@ impl Follower {
             // Only chunks that were counted are deleted, so a missing one can be skipped.
             if let Some(row) = read(StreamRowKind::Chunk { log, number: checkpoint.chunk_count })? {
                 let chunk = Chunk::decode(&row.cell)?;
-                if let ChunkOrigin::Kafka { source, topic } = chunk.origin {
+                if let ChunkOrigin::Kafka { source, topic, .. } = chunk.origin {
                     let last_topic = checkpoint.topics.entry(source).or_insert(topic);
                     if *last_topic != topic && !chunks.is_empty() {
                         break;
@@ -265,11 +269,15 @@ impl Follower {
             stream: stream.definition.id,
             partition,
             log,
+            replayed_before: if (self.environment.has_history)() { 0 } else { incarnations },
             injected_bug: self.environment.injected_bug,
         };
         let has_more = checkpoint.chunk_count < head.chunk_count;
         let counted_through = if has_more { last_position } else { applied };
+        let is_synchronized =
+            |chunk: &Chunk| chunk.origin.kafka_pass().is_some_and(|pass| pass.is_synchronized);
         Ok(Delivery {
+            is_synchronized: !has_more && chunks.iter().all(is_synchronized),
             batches: fan_out.to_batches(&chunks),
             checkpoint,
             counted_through,

@@ -76,7 +76,7 @@ impl ScanHandler {
             ShardScanRequest::Open { view, shard } => {
                 let catalog = self.reader.catalog();
                 let lacks_features = catalog.view(view).is_some_and(|known| {
-                    known.features.iter().any(|(feature, _)| !known.is_built(feature))
+                    known.features.iter().any(|(feature, _)| !known.is_available(feature))
                 });
                 if lacks_features || catalog.was_removed(view) {
                     return other_definitions();

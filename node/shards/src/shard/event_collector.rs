@@ -19,7 +19,7 @@ use proto::{
     row::EventWriter,
 };
 use replication::{FencingToken, deduplication::WriteReceipt, write::WriteOutcome};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
@@ -168,7 +168,8 @@ impl EventCollector {
             .flat_map(|(rows, write)| rows.iter().map(move |row| (row, write)))
             .collect();
         // The events of a key become adjacent, and those of each partition keep their order.
-        rows.sort_by_key(|(row, _)| (row.hash, row.row_set, &row.key));
+        // Newer generations of a view stay first, as the followers of streams send them.
+        rows.sort_by_key(|(row, _)| (Reverse(row.row_set), row.hash, &row.key));
         let rows = rows.into_iter().map(|(row, write)| WriteRow { write, ..row.clone() }).collect();
         let joined = WriteBatch {
             // The next attempt of a part has other companions. Offsets keep its events from counting twice.

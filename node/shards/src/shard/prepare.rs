@@ -9,9 +9,10 @@ mod events;
 pub(crate) mod stream;
 
 use crate::erasure::{find_erasure, find_unlisted_erasure};
+use bytes::Bytes;
 use datapath::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
-    writer::{EventOrigin, RowChange, RowWrite, WriteContent, WriteRow},
+    writer::{EventBatch, EventOrigin, RowChange, RowWrite, WriteContent, WriteRow},
 };
 use prefetch_index::prefetch_index;
 use proto::{
@@ -102,6 +103,9 @@ impl<'a> IndexedRowKey<'a> {
     }
 }
 
+/// The newest record of a row, or `None` if the row does not exist.
+pub type StoredRecord = Result<Option<Bytes>, RequestError>;
+
 /// Access to the current rows of a shard, including appended but uncommitted ones.
 pub trait CurrentRows {
     /// Returns what is known about a row without reading it.
@@ -110,6 +114,12 @@ pub trait CurrentRows {
     /// Reads the newest appended record of a row. Returns `None` only if the row does not exist; an
     /// unreadable row is an error.
     fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError>;
+
+    /// Reads several rows. A store does that faster than one by one, because it takes its locks once
+    /// and prefetches the records.
+    fn read_all(&self, rows: &[IndexedRowKey<'_>]) -> Vec<StoredRecord> {
+        rows.iter().map(|row| Ok(self.read(*row)?.map(Bytes::from))).collect()
+    }
 
     /// The shard's tombstone watermark: tombstones up to this HLC timestamp may have been
     /// collected.
@@ -133,7 +143,7 @@ pub struct ValidationContext<'a> {
     /// The region whose regional value a write sets, for features with `combine`.
     pub value_region: RegionId,
     /// Set if events come from a topic.
-    pub event_origin: Option<EventOrigin>,
+    pub events: Option<EventBatch>,
     /// The shard's incarnation, which only the log thread knows.
     pub incarnation: Option<Incarnation>,
     /// The time by which event times are admitted. The primary's clock shows it, or has passed it
@@ -145,6 +155,10 @@ pub struct ValidationContext<'a> {
 }
 
 impl ValidationContext<'_> {
+    fn event_origin(&self) -> Option<EventOrigin> {
+        self.events.map(|events| events.origin)
+    }
+
     fn find_erasure(
         &self,
         view: &CatalogView,
@@ -187,8 +201,13 @@ pub fn prepare(
         let write = match &row.content {
             WriteContent::Row(write) => write,
             WriteContent::Event(_) => {
-                match events::prepare_key(rows, context, current_rows, &mut prepared, &mut capacity)
-                {
+                match events::prepare_keys(
+                    rows,
+                    context,
+                    current_rows,
+                    &mut prepared,
+                    &mut capacity,
+                ) {
                     ControlFlow::Continue(()) => continue,
                     ControlFlow::Break(()) => break,
                 }
@@ -761,6 +780,12 @@ pub(super) fn current_row(
     {
         return Ok(None);
     }
+    decode_stored_row(&bytes.into(), view)
+}
+
+/// Converts a stored record to a row with the view's newest schema. Returns `None` if it has expired.
+fn decode_stored_row(bytes: &Bytes, view: &CatalogView) -> Result<Option<Row>, RequestError> {
+    let record = RecordView::parse(bytes).map_err(damaged)?;
     let schema = view.schema(record.schema_version()).ok_or_else(|| {
         let message = format!(
             "this node does not know schema {} of view {}, which the stored row has",
@@ -769,7 +794,10 @@ pub(super) fn current_row(
         );
         RequestError::new(ErrorReason::RevisionChanged, message)
     })?;
-    let mut current = record.to_row(schema).map_err(damaged)?.widened(schema, view.newest_schema());
+    let mut current = record
+        .to_row_sharing(bytes, schema)
+        .map_err(damaged)?
+        .widened(schema, view.newest_schema());
     current.drop_expired(view.expiry_watermark);
     Ok((!current.is_empty()).then_some(current))
 }

@@ -10,7 +10,7 @@
 use super::{
     pieces::fingerprint,
     prepare::{
-        CurrentRows, IndexedRowKey, KnownRowState, PREFETCH_DISTANCE, PreparedPart,
+        CurrentRows, IndexedRowKey, KnownRowState, PREFETCH_DISTANCE, PreparedPart, StoredRecord,
         ValidationContext, prefetch_cells, prepare,
     },
 };
@@ -27,6 +27,7 @@ use proto::{
 };
 use registry::Catalog;
 use runtime::BlockingExecutor;
+use smallvec::SmallVec;
 use std::{cell::Cell, sync::Arc};
 use store::{ReadRequest, RowLocation, RowState, StagingBuffer, Store, StoreWriter};
 use tokio::sync::{Semaphore, watch};
@@ -166,7 +167,7 @@ impl PrepareTask {
             catalog: &self.catalog,
             region: self.region,
             value_region: self.batch.value_region,
-            event_origin: self.batch.kind.event_origin(),
+            events: self.batch.kind.as_events(),
             min_write_time,
             default_event_time: min_write_time.event_time(),
             injected_bug: self.injected_bug,
@@ -310,26 +311,37 @@ impl CurrentRows for CommittedRows<'_> {
     }
 
     fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError> {
-        let IndexedRowKey { row_set, hash, key } = row;
-        let requests = [ReadRequest { shard: self.shard, row_set_index: 0, hash, key }];
+        let record = self.read_all(&[row]).pop().expect("each row has a result");
+        Ok(record?.map(Vec::from))
+    }
+
+    fn read_all(&self, rows: &[IndexedRowKey<'_>]) -> Vec<StoredRecord> {
+        let mut row_sets = SmallVec::<[RowSetId; 4]>::new();
+        let to_request = |&IndexedRowKey { row_set, hash, key }| {
+            let index = row_sets.iter().position(|known| *known == row_set).unwrap_or_else(|| {
+                row_sets.push(row_set);
+                row_sets.len() - 1
+            });
+            ReadRequest { shard: self.shard, row_set_index: index as u16, hash, key }
+        };
+        let requests: SmallVec<[_; 2]> = rows.iter().map(to_request).collect();
         let mut staging = StagingBuffer::new();
-        let cold = self.store.read_cached(&requests, &[row_set], &mut staging);
+        let cold = self.store.read_cached(&requests, &row_sets, &mut staging);
         match self.access {
             _ if cold.is_empty() => {}
-            DiskAccess::Allowed => self.store.read_cold(&requests, &[row_set], cold, &mut staging),
-            // The caller discards what it makes of this row.
+            DiskAccess::Allowed => self.store.read_cold(&requests, &row_sets, cold, &mut staging),
+            // The caller discards what it makes of these rows.
             DiskAccess::Forbidden => self.has_cold_row.set(true),
         }
-        match staging.rows()[0].state {
+        let to_record = |(state, record)| match state {
             RowState::Missing => Ok(None),
-            RowState::Found | RowState::Deleted => {
-                Ok(staging.record(0).map(|record| record.bytes().to_vec()))
-            }
+            RowState::Found | RowState::Deleted => Ok(Some(record)),
             RowState::Damaged => {
                 let message = "the stored row is damaged and waits for repair from another replica; try again";
                 Err(RequestError::new(ErrorReason::Damaged, message))
             }
-        }
+        };
+        staging.into_records().map(to_record).collect()
     }
 }
 
@@ -358,6 +370,16 @@ impl CurrentRows for PrimaryRows<'_> {
             Some(record) => Ok(Some(record.to_vec())),
             None => self.committed.read(row),
         }
+    }
+
+    fn read_all(&self, rows: &[IndexedRowKey<'_>]) -> Vec<StoredRecord> {
+        let mut records = self.committed.read_all(rows);
+        for (row, record) in rows.iter().zip(&mut records) {
+            if let Some(uncommitted) = self.newest_uncommitted(*row) {
+                *record = Ok(Some(uncommitted));
+            }
+        }
+        records
     }
 }
 

@@ -33,10 +33,16 @@ impl RegistryHandler {
             return review;
         }
         let projects: BTreeSet<_> = plan.changes.iter().map(|change| &change.project).collect();
+        // The draft lacks the erasure lists of its new entities.
+        let mut with_lists = next.clone();
+        with_lists.add_erasure_lists(present.next_ids.entity);
         let views = next.views.values();
         for view in views.filter(|view| projects.contains(&next.projects[&view.project])) {
             if view.stream.is_some() && present.stored_view(view.id).is_none() {
                 review.warnings.extend(describe_surviving_fields(next, view));
+            }
+            if let Some(region) = self.find_region_without_store(next, view) {
+                review.warnings.extend(describe_slow_erasure(present, &with_lists, view, region));
             }
             // A view that is created with its stream needs no build.
             if let Some(stream) = view.stream_id().and_then(|id| present.stored_view(id)) {
@@ -125,6 +131,29 @@ fn missing_store_error(view: &View, region: &Name) -> RequestError {
          To keep a history from now on, run `atoll region set-object-store`"
     );
     RequestError::for_field(ErrorReason::IncompatibleChange, &object, message)
+}
+
+/// Warns of a view that begins to depend on builds for erasures, although a region has no history.
+fn describe_slow_erasure(
+    present: &Registry,
+    next: &Registry,
+    view: &View,
+    region: &Name,
+) -> Option<String> {
+    let rules = next.erasure_rules_needing_build(view);
+    let before = present.views.get(&view.id);
+    let known_count = before.map_or(0, |before| present.erasure_rules_needing_build(before).len());
+    let entities: Vec<_> = rules.iter().map(|rule| rule.list.entity.name.as_str()).collect();
+    (rules.len() > known_count).then(|| {
+        format!(
+            "view {} loses the values of an erased {} only with a build, which takes as long as \
+             its longest window, because region {region} has no object store. If that is more than \
+             a third of `store.erase_within`, each erasure can make features UNAVAILABLE until \
+             then; run `atoll region set-object-store`",
+            view.label(),
+            entities.join(" or ")
+        )
+    })
 }
 
 /// A time and an item can still identify a person, so the author should check what remains.

@@ -65,15 +65,23 @@ fn describe_builds(view: &CatalogView, stream: &Stream) -> Vec<v1::TrainingBuild
     let input = definition.aggregation.as_ref().and_then(|aggregation| aggregation.input.as_ref());
     let built_from = |switch: &Switch| switch.built_from.unwrap_or_default();
     let damaged = generations.switches().rfind(|switch| built_from(switch) < stream.damaged_at);
+    let list_corrected_features = |switch: &Switch| {
+        // After an undo, an older generation can match the definitions again.
+        let stored = generations.builds.get(&switch.generation);
+        if stored.is_some_and(|build| defined.starts_with(&build.computations)) {
+            return Vec::new();
+        }
+        let corrections = input.into_iter().flat_map(|input| &input.corrected_at);
+        corrections
+            .filter(|(_, revision)| built_from(switch) < **revision)
+            .map(|(feature, _)| definition.features[usize::from(feature.0)].name.to_string())
+            .collect()
+    };
     let describe = |switch: &Switch| v1::TrainingBuild {
         at_us: switch.at_millis.cast_signed() * 1_000,
         revision: switch.revision.0,
         built_from: built_from(switch).0,
-        may_have_other_definitions: match generations.builds.get(&switch.generation) {
-            Some(build) => !defined.starts_with(&build.computations),
-            // The registry has forgotten what a dropped generation computed.
-            None => built_from(switch) < definition.revisions.changed,
-        },
+        corrected_features: list_corrected_features(switch),
         may_have_erased_values: input.is_some_and(|input| built_from(switch) < input.erased_at),
         may_lack_events: damaged == Some(switch),
     };

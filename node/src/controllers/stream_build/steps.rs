@@ -1,19 +1,19 @@
 //! Makes one attempt at a job of a stream.
 
 use super::{
-    Job, Task,
+    Job, Task, erasures,
     flush::{flush_stream, is_only_node},
     list_own_slices,
 };
 use crate::admin::AdminHandler;
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
 use history::{
-    BuildBlockedError, BuildShare, EarlierEvents, ErasureFile, History, STREAM_BUILD_VERSION,
-    StreamReader,
+    BuildBlockedError, BuildShare, EarlierEvents, History, STREAM_BUILD_VERSION, StreamReader,
 };
 use parking_lot::Mutex;
 use proto::{
+    conversion::value_text::format_micros,
     event_stream::KafkaOffsets,
     id::{RegionId, Revision, SourceId, ViewId},
     injected_bug::InjectedBug,
@@ -44,8 +44,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// A write is repeated for this long, because a new attempt would have to read the history again.
 const WRITE_PATIENCE: Duration = Duration::from_mins(1);
 const WRITE_PAUSE: Duration = Duration::from_millis(250);
-/// The erasure lists are checked this many times within `store.erase_within`.
-const ERASURE_CHECKS: u32 = 32;
 
 /// Says that a stream's table contains all events from before a revision.
 #[derive(Clone, Copy)]
@@ -108,10 +106,8 @@ impl StreamBuilder {
             }
             Task::Erase { generation } => {
                 let Some(view) = catalog.view(generation) else { return Ok(()) };
-                if self.may_have_erased_values(view, &catalog).await? {
-                    self.change_build(view, BuildChange::Erase).await?;
-                }
-                sleep(self.admin.node.settings.store.erase_within.0 / ERASURE_CHECKS).await;
+                let pause = erasures::check(self, &self.admin.node, view, &catalog).await?;
+                sleep(pause).await;
                 Ok(())
             }
         }
@@ -193,7 +189,12 @@ impl StreamBuilder {
             if is_last || !slices.is_empty() && reported_at.elapsed() >= REPORT_INTERVAL {
                 self.check_no_loss(attempt)?;
                 let remaining = &pending - &slices;
-                let change = BuildChange::FinishSlices { origin, slices, lacks_before_millis };
+                let change = BuildChange::FinishSlices {
+                    origin,
+                    slices,
+                    lacks_before_millis,
+                    includes_history: true,
+                };
                 match self.change_build(&view, change).await {
                     Ok(()) => pending = remaining,
                     Err(error) if is_last => return Err(error),
@@ -220,7 +221,8 @@ impl StreamBuilder {
         Ok(())
     }
 
-    /// A new view starts empty, as its plan has said. A served view must keep its totals.
+    /// A new view starts empty, as its plan has said. A served view keeps its totals until the
+    /// windows of the new generation have passed the missing events.
     async fn finish_without_history(
         &self,
         attempt: &Attempt<'_>,
@@ -228,22 +230,28 @@ impl StreamBuilder {
     ) -> anyhow::Result<()> {
         let node = &self.admin.node;
         let BuildShare { view, origin, slices } = share;
-        let served = view.generations.as_ref().and_then(|generations| generations.served_build());
-        if served.is_some_and(|build| !build.computations.is_empty()) {
-            let message = format!(
-                "region {} has no object store, so it has not kept the stream's events; give it one \
-                 with `atoll region set-object-store`, and load the events again",
-                node.region.name()
-            );
-            return Err(BuildBlockedError(message).into());
-        }
         self.admin.restore_writer.write_barriers(attempt.stream, attempt.incarnations).await?;
         let lacks_before_millis = node.clock().now().wall_millis();
-        let change = BuildChange::FinishSlices { origin, slices, lacks_before_millis };
+        let change = BuildChange::FinishSlices {
+            origin,
+            slices,
+            lacks_before_millis,
+            includes_history: false,
+        };
         self.change_build(&view, change).await
     }
 
     async fn switch(&self, attempt: &Attempt<'_>, view: &CatalogView) -> anyhow::Result<()> {
+        let ready_at_millis = view.feed().map_or(0, |feed| feed.build.ready_at_millis);
+        if self.admin.node.clock().now().wall_millis() < ready_at_millis {
+            let message = format!(
+                "a region has no object store, so the build counts only its new events, and ends \
+                 at {} when the windows are full; to finish sooner, run `atoll region \
+                 set-object-store`, and load the earlier events",
+                format_micros(ready_at_millis.cast_signed() * 1_000)
+            );
+            return Err(BuildBlockedError(message).into());
+        }
         // The only replica has all rows, however stale it may seem.
         let complete_at_millis =
             if is_only_node(&self.admin.node) || self.has_bug(InjectedBug::SwitchBeforeArrival) {
@@ -276,7 +284,7 @@ impl StreamBuilder {
         let Some(history) = history else { return Ok(None) };
         let mut reader = StreamReader::open(&history, stream, catalog).await?;
         flush_stream(node, &history, stream, catalog).await?;
-        if state.topics.is_empty() {
+        if state.topics.is_empty() || self.has_bug(InjectedBug::ArchivedOffsetsIgnored) {
             return Ok(Some(BTreeMap::new()));
         }
         for &origin in catalog.registry().regions.keys() {
@@ -289,24 +297,6 @@ impl StreamBuilder {
         }
         let _permit = self.scans.acquire().await?;
         reader.find_last_offsets().await.map(Some)
-    }
-
-    /// Even an old erasure counts, because late events of an erased key still reach the view.
-    async fn may_have_erased_values(
-        &self,
-        view: &CatalogView,
-        catalog: &Catalog,
-    ) -> anyhow::Result<bool> {
-        let Some(history) = self.admin.node.history.current() else { return Ok(false) };
-        let root = history.root.as_ref().map_err(|reason| anyhow!("{reason}"))?;
-        for rule in catalog.registry().erasure_rules_needing_build(&view.definition) {
-            if let Some(list) = catalog.view(rule.list.row_set())
-                && !ErasureFile::list(root, list, catalog).await?.is_empty()
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     fn check_no_loss(&self, attempt: &Attempt<'_>) -> anyhow::Result<()> {

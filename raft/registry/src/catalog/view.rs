@@ -82,6 +82,8 @@ pub struct StreamFeed {
     pub loads: LoadTimeline,
     /// The fields with the view's join keys.
     pub key_fields: Vec<FeatureId>,
+    /// The features that read one of [`Build::overdue_fields`].
+    pub withheld_features: BTreeSet<FeatureId>,
 }
 
 impl StreamFeed {
@@ -199,24 +201,36 @@ impl CatalogView {
         self.as_aggregate()?.feed.as_ref()
     }
 
-    /// Whether this generation can serve a feature. A new feature of a stream's view has to wait for a build.
+    /// Whether this generation stores a feature. A new feature of a stream's view has to wait for a build.
     pub fn is_built(&self, feature: FeatureId) -> bool {
         self.as_aggregate().is_none_or(|aggregate| {
             usize::from(feature.0) < aggregate.stored.schema.feature_count()
         })
     }
 
+    /// Whether reads may return a feature: it is built, and is not withheld because of an erasure.
+    pub fn is_available(&self, feature: FeatureId) -> bool {
+        self.is_built(feature)
+            && self.feed().is_none_or(|feed| !feed.withheld_features.contains(&feature))
+    }
+
     /// Refuses a read that has no way to report one of these features as unavailable.
-    pub fn check_is_built(
+    pub fn check_is_available(
         &self,
         features: impl IntoIterator<Item = FeatureId>,
     ) -> Result<(), RequestError> {
-        let Some(feature) = features.into_iter().find(|feature| !self.is_built(*feature)) else {
+        let Some(feature) = features.into_iter().find(|feature| !self.is_available(*feature))
+        else {
             return Ok(());
         };
+        let state = if self.is_built(feature) {
+            "is withheld, because it may contain erased values"
+        } else {
+            "has no values yet"
+        };
         let message = format!(
-            "view {} is being built, so its feature {} has no values yet; try again when the build \
-             has finished",
+            "view {} is being built, so its feature {} {state}; try again when the build has \
+             finished",
             self.definition.label(),
             self.features[feature].name
         );
@@ -330,6 +344,11 @@ impl AggregateView {
                 build: build.clone(),
                 loads: stream.stream.as_ref()?.timeline_at(build.revision),
                 key_fields: aggregation.events.find_key_fields(entity)?,
+                withheld_features: view.list_features_reading(
+                    &build.overdue_fields,
+                    &build.computations,
+                    entity,
+                ),
             })
         });
         let defined = registry.views.range(..view.id).map(|(_, older)| older);

@@ -19,7 +19,7 @@ use proto::{
     version::OrderBy,
 };
 use serde_json::json;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 impl PlanDraft {
     pub(super) fn plan_streams(&mut self, file: &DefinitionFile) {
@@ -302,7 +302,12 @@ impl PlanDraft {
         definition: &ViewDefinition,
     ) -> Option<StreamInput> {
         let stream = self.registry.view(project, definition.stream.as_ref()?.as_str(), None)?.id;
-        Some(StreamInput { stream, before_correction: Vec::new(), erased_at: Revision(0) })
+        Some(StreamInput {
+            stream,
+            before_correction: Vec::new(),
+            corrected_at: BTreeMap::new(),
+            erased_at: Revision(0),
+        })
     }
 
     /// Gives the features of a stream's view the computations of its definition.
@@ -363,8 +368,13 @@ impl PlanDraft {
             change.breaks_readers = !read_by.is_empty();
             change.read_by = read_by;
         }
+        let changed_features = view.list_changed_features(present);
         let input = view.aggregation.as_mut().and_then(|aggregation| aggregation.input.as_mut());
-        if let Some(input) = input.filter(|_| has_corrections) {
+        let Some(input) = input else { return };
+        for feature in changed_features {
+            input.corrected_at.insert(feature, self.registry.next_revision());
+        }
+        if has_corrections {
             input.before_correction = present.computations();
         }
     }

@@ -8,11 +8,11 @@ use super::Stream;
 use crate::{
     aggregation::{Aggregation, Computation, ComputationError},
     generation::{Generations, Replacement, Switch},
-    state::{NextIds, Registry, View},
+    state::{NextIds, Registry, View, feature_id},
 };
-use aggregate::AggregateSchema;
+use aggregate::{AggregateSchema, Window};
 use proto::{
-    id::{RegionId, Revision, RowSetId, SchemaVersion, ViewId},
+    id::{FeatureId, RegionId, Revision, RowSetId, SchemaVersion, ViewId},
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
@@ -36,6 +36,8 @@ pub struct StreamInput {
     pub stream: ViewId,
     /// The features before their last correction, for an undo. Empty if there is nothing to undo.
     pub before_correction: Vec<Computation>,
+    /// The revision in which each corrected feature got its present meaning.
+    pub corrected_at: BTreeMap<FeatureId, Revision>,
     /// Totals whose build began before this revision may contain erased values.
     pub erased_at: Revision,
 }
@@ -56,6 +58,14 @@ pub struct Build {
     pub problem: Option<String>,
     /// The history lacked events up to this time, in milliseconds since 1970.
     pub lacks_before_millis: u64,
+    /// The generation must not replace the served one before this time. It lacks the earlier events
+    /// of a region without an object store, and is complete once its windows have passed them.
+    pub ready_at_millis: u64,
+    /// The fields whose erased values the generation may contain beyond `store.erase_within`.
+    /// The features that read them are withheld: lookups report them as `UNAVAILABLE`.
+    pub overdue_fields: BTreeSet<FeatureId>,
+    /// Whether any slice was computed from the history. A region without an object store adds nothing.
+    pub includes_history: bool,
 }
 
 /// A step of a build.
@@ -66,6 +76,7 @@ pub enum BuildChange {
         origin: RegionId,
         slices: BTreeSet<u8>,
         lacks_before_millis: u64,
+        includes_history: bool,
     },
     ReportProblem {
         message: String,
@@ -76,6 +87,12 @@ pub enum BuildChange {
     },
     /// Says that the served generation may contain erased values, which leads to a new build.
     Erase,
+    /// Says that an erasure which blanks these fields has reached its deadline. This concerns all
+    /// generations of the view that began before the erasure, including one that is being built.
+    Withhold {
+        fields: BTreeSet<FeatureId>,
+        erased_at_millis: u64,
+    },
 }
 
 impl Build {
@@ -84,6 +101,21 @@ impl Build {
         let total = self.pending_slices.len().max(1) as u32 * u32::from(SLICE_COUNT);
         let pending: usize = self.pending_slices.values().map(BTreeSet::len).sum();
         1.0 - f64::from(pending as u32) / f64::from(total)
+    }
+
+    /// Whether the keys recognize each Kafka record that they have counted. Totals from the history
+    /// have no offsets, so a replay would add their records a second time.
+    pub fn can_take_replays(&self) -> bool {
+        self.has_all_slices() && !self.includes_history
+    }
+
+    /// How far back the longest window can reach, since its start is rounded down to a hop.
+    fn reach(&self) -> Duration {
+        let windows = self.computations.iter().filter_map(|computation| match computation {
+            Computation::Window(computation) => Window::new(computation.window.duration()).ok(),
+            Computation::Ratio(_) => None,
+        });
+        windows.map(|window| window.length() + window.hop()).max().unwrap_or_default()
     }
 
     pub fn has_all_slices(&self) -> bool {
@@ -130,6 +162,18 @@ impl Generations {
         }
         self.replacement = None;
         self.switch_to(next, false);
+    }
+
+    /// Returns whether any generation has got further [`Build::overdue_fields`].
+    fn withhold(&mut self, fields: &BTreeSet<FeatureId>, erased_at_millis: u64) -> bool {
+        let mut has_changed = false;
+        for build in self.builds.values_mut() {
+            if build.began_at_millis <= erased_at_millis {
+                has_changed |= !fields.is_subset(&build.overdue_fields);
+                build.overdue_fields.extend(fields);
+            }
+        }
+        has_changed
     }
 
     pub(crate) fn forget_dropped_builds(&mut self) {
@@ -209,6 +253,35 @@ impl Registry {
         holders.get(&origin).or_else(|| complete.next()).or_else(|| holders.first()).copied()
     }
 
+    /// Drops the generations of a stream's views that are being built, so that new builds begin.
+    pub(super) fn cancel_builds(&mut self, stream: ViewId) {
+        for id in self.views_of_stream(stream).map(|view| view.id).collect::<Vec<_>>() {
+            if let Some(generations) = self.generations.get_mut(&id).map(Arc::make_mut) {
+                generations.replacement = None;
+                generations.forget_dropped_builds();
+            }
+        }
+    }
+
+    pub(super) fn can_all_views_take_replays(&self, stream: ViewId) -> bool {
+        let of_stream = self.generations.iter().filter(|(id, _)| {
+            self.stored_view(**id).is_some_and(|view| view.stream_id() == Some(stream))
+        });
+        of_stream
+            .flat_map(|(_, generations)| generations.builds.values())
+            .all(Build::can_take_replays)
+    }
+
+    /// Notes that the stored totals of a stream's views may lack events up to now.
+    pub(super) fn mark_totals_incomplete(&mut self, stream: ViewId, now_millis: u64) {
+        for id in self.views_of_stream(stream).map(|view| view.id).collect::<Vec<_>>() {
+            let generations = self.generations.get_mut(&id).map(Arc::make_mut).into_iter();
+            for build in generations.flat_map(|generations| generations.builds.values_mut()) {
+                build.lacks_before_millis = build.lacks_before_millis.max(now_millis);
+            }
+        }
+    }
+
     /// Begins and cancels builds as necessary. Returns whether it has changed anything.
     pub(super) fn schedule_builds(&mut self, now_millis: u64) -> bool {
         let mut has_changed = false;
@@ -283,7 +356,10 @@ impl Registry {
             computations: view.computations(),
             pending_slices: BTreeMap::new(),
             problem: None,
+            ready_at_millis: 0,
+            overdue_fields: BTreeSet::new(),
             lacks_before_millis: 0,
+            includes_history: false,
         }
     }
 
@@ -329,10 +405,14 @@ impl Registry {
         now_millis: u64,
     ) -> Option<String> {
         let revision = self.next_revision();
+        // An event can be dated ahead, and its primary, the builder and a reader have three clocks.
+        let max_offset = Duration::from_millis(self.cluster_settings.as_ref()?.max_offset_millis);
+        let lead = self.max_future() + 3 * max_offset;
         let view = self.views.get_mut(&id)?;
         let label = format!("view {}/{}", self.projects[&view.project], view.label());
         let generations = Arc::make_mut(self.generations.get_mut(&id)?);
         let running = generations.replacement.map(|replacement| replacement.generation);
+        let replaces_features = !generations.served_build()?.computations.is_empty();
         let build = generations.builds.get_mut(&generation)?;
         match change {
             BuildChange::Erase => {
@@ -342,10 +422,18 @@ impl Registry {
                 Arc::make_mut(view).aggregation.as_mut()?.input.as_mut()?.erased_at = revision;
                 Some(format!("build {label} again without erased values"))
             }
+            BuildChange::Withhold { fields, erased_at_millis } => generations
+                .withhold(&fields, erased_at_millis)
+                .then(|| format!("withhold the features of {label} that contain erased values")),
             _ if running != Some(generation) => None,
-            BuildChange::FinishSlices { origin, slices, lacks_before_millis } => {
+            BuildChange::FinishSlices { origin, slices, lacks_before_millis, includes_history } => {
+                build.includes_history |= includes_history;
                 build.pending_slices.get_mut(&origin)?.retain(|slice| !slices.contains(slice));
                 build.lacks_before_millis = build.lacks_before_millis.max(lacks_before_millis);
+                if replaces_features && !includes_history {
+                    let passed_at = lacks_before_millis + (lead + build.reach()).as_millis() as u64;
+                    build.ready_at_millis = build.ready_at_millis.max(passed_at);
+                }
                 build.problem = None;
                 Some(format!("continue to build {label}"))
             }
@@ -354,7 +442,7 @@ impl Registry {
                 (earlier != build.problem).then(|| format!("fail to build {label}"))
             }
             BuildChange::Complete { complete_at_millis } => {
-                if !build.has_all_slices() {
+                if !build.has_all_slices() || now_millis < build.ready_at_millis {
                     return None;
                 }
                 build.problem = None;
@@ -375,22 +463,25 @@ impl Registry {
     /// Lookups return to the earlier generation at once if it is still stored, which it is for
     /// ten minutes, and otherwise after a build.
     pub(crate) fn undo_correction(&mut self, id: ViewId) -> Result<Vec<String>, RequestError> {
-        let mut view = View::clone(&self.views[&id]);
+        let present = &self.views[&id];
+        self.check_not_managed_by_files(self.projects[&present.project].as_str())?;
+        let mut view = present.without_last_correction();
         let label = view.label();
+        let changed_features = view.list_changed_features(present);
         let input = view.aggregation.as_mut().and_then(|aggregation| aggregation.input.as_mut());
         let input = input.expect("the caller has checked that the view has a stream");
         let stream = &self.views[&input.stream];
-        let earlier = std::mem::take(&mut input.before_correction);
         let refuse =
             |message| RequestError::for_field(ErrorReason::InvalidRequest, "view", message);
-        if earlier.is_empty() {
+        if input.before_correction.is_empty() {
             return Err(refuse(format!(
                 "view {label} has no corrected feature to undo; to change its features, edit its \
                  definition and apply it"
             )));
         }
-        for (feature, computation) in view.features.iter_mut().zip(earlier) {
-            feature.computation = Some(computation);
+        input.before_correction.clear();
+        for feature in changed_features {
+            input.corrected_at.insert(feature, self.next_revision());
         }
         if let Some(problem) = view.find_obstacle_to_build(stream, self.max_future()) {
             return Err(refuse(format!(
@@ -402,9 +493,55 @@ impl Registry {
         self.views.insert(id, Arc::new(view));
         Ok(vec![format!("undo the last correction of view {project}/{label}")])
     }
+
+    /// Refuses to undo a view's last correction if a service reads a feature that would change.
+    pub fn check_undo_breaks_no_readers(&self, view: &View) -> Result<(), RequestError> {
+        for feature in view.without_last_correction().list_changed_features(view) {
+            if let Some(service) = self.readers_of_feature(view.id, feature).first() {
+                let message = format!(
+                    "the undo changes feature {}:{}, and the model of service {service} may have \
+                     been trained on its present values; if that is intended, add --break-readers \
+                     (break_readers)",
+                    view.label(),
+                    view.features[usize::from(feature.0)].name
+                );
+                return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl View {
+    fn without_last_correction(&self) -> Self {
+        let input = self.aggregation.as_ref().and_then(|aggregation| aggregation.input.as_ref());
+        let earlier = input.into_iter().flat_map(|input| &input.before_correction);
+        let mut view = self.clone();
+        for (feature, computation) in view.features.iter_mut().zip(earlier) {
+            feature.computation = Some(computation.clone());
+        }
+        view
+    }
+
+    /// The features of `before` that mean something else now, including ratios of such features.
+    pub(crate) fn list_changed_features(&self, before: &Self) -> Vec<FeatureId> {
+        let (Ok(Some(old_schema)), Ok(Some(new_schema))) =
+            (before.aggregate_schema(), self.aggregate_schema())
+        else {
+            return Vec::new();
+        };
+        let mut changed = Vec::new();
+        for (index, (old, new)) in before.features.iter().zip(&self.features).enumerate() {
+            let id = feature_id(index);
+            if before.resolve_feature(old) != self.resolve_feature(new)
+                || old_schema.list_columns(id) != new_schema.list_columns(id)
+            {
+                changed.push(id);
+            }
+        }
+        changed
+    }
+
     /// Says why the features of this view cannot be computed from its stream, if they cannot.
     pub(crate) fn find_obstacle_to_build(
         &self,

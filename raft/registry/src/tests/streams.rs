@@ -110,7 +110,12 @@ fn finish_build(registry: &mut Registry) {
     assert_eq!(pending_slices.len(), 2);
     for (origin, slices) in pending_slices {
         assert!(!change_build(registry, generation, complete.clone()));
-        let finish = BuildChange::FinishSlices { origin, slices, lacks_before_millis: 0 };
+        let finish = BuildChange::FinishSlices {
+            origin,
+            slices,
+            lacks_before_millis: 0,
+            includes_history: true,
+        };
         assert!(change_build(registry, generation, finish));
     }
     assert!(change_build(registry, generation, complete));
@@ -137,6 +142,37 @@ fn load(registry: &mut Registry, id: u64, start: u64, end: u64) -> Result<bool, 
 
 fn undo(registry: &mut Registry, view: ViewId) -> Result<bool, String> {
     execute(registry, RegistryRequest::ChangeGeneration { view, change: GenerationChange::Undo })
+}
+
+#[test]
+fn only_a_correction_or_its_undo_marks_a_feature_as_corrected() {
+    let corrections = |registry: &Registry| {
+        let aggregation = registry.views[&VIEW].aggregation.as_ref().unwrap();
+        aggregation.input.as_ref().unwrap().corrected_at.clone()
+    };
+    let mut registry = registry_with(&news());
+    apply(&mut registry, &corrected_news()).unwrap();
+    let expected = BTreeMap::from([(FeatureId(1), registry.revision)]);
+    apply(&mut registry, &(corrected_news() + LIKES)).unwrap();
+    assert_eq!(corrections(&registry), expected);
+    undo(&mut registry, VIEW).unwrap();
+    assert_eq!(corrections(&registry), BTreeMap::from([(FeatureId(1), registry.revision)]));
+}
+
+#[test]
+fn undo_of_a_correction_respects_readers_and_definition_files() {
+    let mut registry = registry_with(&news());
+    apply(&mut registry, &corrected_news()).unwrap();
+    for (feature, is_allowed) in [("total", true), ("clicks", false)] {
+        let service =
+            format!("services: [{{ name: {feature}, features: ['popularity:{feature}'] }}]");
+        apply(&mut registry, &(corrected_news() + &service)).unwrap();
+        let checked = registry.check_undo_breaks_no_readers(&registry.views[&VIEW]);
+        assert_eq!(checked.is_ok(), is_allowed, "{feature}");
+    }
+    let project = registry.views[&VIEW].project;
+    registry.project_files.insert(project, "features/".to_owned());
+    assert!(undo(&mut registry, VIEW).unwrap_err().contains("managed by files"));
 }
 
 #[test]
@@ -298,7 +334,10 @@ fn restored_view_serves_its_backup_and_is_built_again_after_the_recovery() {
     let mut registry = upgraded_registry();
     let restore = RegistryRequest::Restore {
         source: RestoreSource { id: "first".into(), part_count: 1 },
-        registry: Box::new(Registry::from_backup(&backup).unwrap()),
+        registry: Box::new(Registry {
+            earlier_history: Some(std::sync::Arc::default()),
+            ..Registry::from_backup(&backup).unwrap()
+        }),
     };
     execute(&mut registry, restore).unwrap();
     let progress =
@@ -348,4 +387,83 @@ fn backup_that_outlasts_a_generation_has_the_view_without_totals() {
     let backup = registry.with_generations_at(NOW_MILLIS - 1).unwrap();
     assert_eq!(count_built_features(&backup), 0);
     assert!(backup.current_generation(VIEW) >= registry.next_ids.row_set());
+}
+
+#[test]
+fn overdue_erasure_withholds_the_affected_features_until_a_later_build() {
+    const MORE: &str = "
+      - { name: phones, aggregate: count, window: 7d, where: { device: phone } }
+      - { name: share, ratio: [phones, total] }
+      - { name: readers, aggregate: last_n, of: user_id, n: 2, window: 7d }
+      - { name: actions, aggregate: last_n, of: action, n: 2, window: 7d }
+";
+    let list_unavailable = |registry: &Registry| -> Vec<u16> {
+        let catalog = Catalog::from_registry(registry, &Catalog::default());
+        let view = catalog.current_view(VIEW).unwrap();
+        (0..6).filter(|feature| !view.is_available(FeatureId(*feature))).collect()
+    };
+    let withhold = |registry: &mut Registry, field, erased_at_millis| {
+        let served = registry.current_generation(VIEW);
+        let fields = [FeatureId(field)].into();
+        change_build(registry, served, BuildChange::Withhold { fields, erased_at_millis });
+        list_unavailable(registry)
+    };
+    let [user_id, article_id, device] = [0, 1, 3];
+    let mut registry = registry_with(&(news() + MORE));
+    assert!(withhold(&mut registry, device, NOW_MILLIS - 1).is_empty(), "the view is newer");
+    assert_eq!(withhold(&mut registry.clone(), user_id, NOW_MILLIS), [4, 5]);
+    assert_eq!(withhold(&mut registry.clone(), article_id, NOW_MILLIS).len(), 6);
+
+    load(&mut registry, 1, 98, 99).unwrap();
+    assert_eq!(withhold(&mut registry, device, NOW_MILLIS), [2, 3]);
+    finish_build(&mut registry);
+    assert_eq!(list_unavailable(&registry), [2, 3], "that build began before the erasure");
+    let served = registry.current_generation(VIEW);
+    assert!(change_build(&mut registry, served, BuildChange::Erase));
+    finish_build(&mut registry);
+    assert!(list_unavailable(&registry).is_empty());
+}
+
+#[test]
+fn build_without_a_history_is_served_once_its_longest_window_has_passed() {
+    for (first_day, is_served) in [(93, false), (92, true)] {
+        let mut registry = registry_with(&news());
+        apply(&mut registry, &corrected_news()).unwrap();
+        let (generation, build) = registry.generations[&VIEW].running_build().unwrap();
+        let pending_slices = build.pending_slices.clone();
+        for (origin, slices) in pending_slices {
+            let finish = BuildChange::FinishSlices {
+                origin,
+                slices,
+                lacks_before_millis: day(first_day).micros() / 1_000,
+                includes_history: false,
+            };
+            change_build(&mut registry, generation, finish);
+        }
+        let complete = BuildChange::Complete { complete_at_millis: NOW_MILLIS };
+        assert_eq!(change_build(&mut registry, generation, complete), is_served);
+    }
+}
+
+#[test]
+fn erasure_that_blanks_the_key_of_another_entity_also_blanks_its_fields() {
+    let definitions = "project: lab
+entities:
+  - { name: user, keys: [{ name: user_id, type: int64 }] }
+  - { name: session, keys: [{ name: session_id, type: int64 }] }
+streams:
+  - name: visits
+    fields:
+      - { name: address, type: string, erase_with: session }
+      - { name: session_id, type: int64, erase_with: user }
+      - { name: user_id, type: int64 }
+      - { name: page, type: string }";
+    let format = ClusterFormat::EVENT_STREAMS;
+    let catalog = crate::testing::catalog_in_format(format, &["eu"], definitions);
+    let rules = catalog.registry().erasure_rules(&catalog.streams().next().unwrap().definition);
+    let count_blanked_fields = |entity: &str| {
+        let rule = rules.iter().find(|rule| rule.list.entity.name.as_str() == entity);
+        rule.unwrap().blanked_fields.len()
+    };
+    assert_eq!(["user", "session"].map(count_blanked_fields), [3, 2]);
 }

@@ -4,7 +4,7 @@
 //! lookup thus shows how often every single event has counted, so that a lost event cannot make up
 //! for a repeated one.
 
-use super::{Loss, StreamOperation};
+use super::Loss;
 use crate::{conflicts::REGIONS, regions::MultiRegionCoverage};
 use anyhow::{Result, bail, ensure};
 use std::{
@@ -148,7 +148,7 @@ pub struct Ledger {
     /// A change is listed before it is sent, and after the one before it has succeeded. Each
     /// generation therefore reflects the first few of them.
     pub changes: Vec<Change>,
-    pub is_erasure_sent: bool,
+    pub erasure_sent_at: Option<u64>,
     pub coverage: MultiRegionCoverage,
     /// How many changes each feature is known to have reflected at a revision.
     served_changes: BTreeMap<(Feature, u64), usize>,
@@ -226,12 +226,14 @@ impl Ledger {
                 let count = feature.read_count(sums, number)?;
                 let allowed = self.allowed_counts(lookup, feature, changes, number);
                 (!allowed.contains(&count)).then(|| {
-                    format!(
-                        "after {change_count} changes, event {} must count {allowed:?} times and \
-                         not {count} ({:?})",
-                        number.0,
-                        self.events.get(number.0)
-                    )
+                    let verdict = match count {
+                        0 => "is missing",
+                        1 => "must not count",
+                        _ => "is repeated",
+                    };
+                    let index = number.0;
+                    let event = self.events.get(index);
+                    format!("after {change_count} changes, event {index} ({event:?}) {verdict}")
                 })
             };
             match (0..sums.len() * EVENTS_PER_KEY).map(EventNumber).find_map(find_mismatch) {
@@ -261,7 +263,18 @@ impl Ledger {
     }
 
     const fn is_erased(&self, feature: Feature, number: EventNumber) -> bool {
-        self.is_erasure_sent && feature.is_keyed_by_user() && number.user() == ERASED_USER
+        self.erasure_sent_at.is_some() && feature.is_keyed_by_user() && number.user() == ERASED_USER
+    }
+
+    /// Whether an event of the erased user may reach the last view through a follower, which knows
+    /// no erasures. Only the next build removes it.
+    fn may_follow_erasure(&self, number: EventNumber) -> bool {
+        let is_late = |event: &SentEvent| match event.sender {
+            Sender::Topic => true,
+            Sender::Client => event.accepted_at.is_none_or(|at| Some(at) >= self.erasure_sent_at),
+            Sender::Load(_) => false,
+        };
+        number.user() == ERASED_USER && self.events.get(number.0).is_some_and(is_late)
     }
 
     fn allowed_counts(
@@ -271,6 +284,9 @@ impl Ledger {
         changes: &[Change],
         number: EventNumber,
     ) -> RangeInclusive<i64> {
+        if feature == Feature::OfErasedUser && self.may_follow_erasure(number) {
+            return 0..=1;
+        }
         let is_erased = self.is_erased(feature, number);
         if !self.is_selected(feature, changes, number) || (is_erased && lookup.is_final) {
             return 0..=0;
@@ -288,7 +304,7 @@ impl Ledger {
             } else {
                 // A shard that loses data also forgets the ids of its requests.
                 is_required = event.is_replicated && lookup.is_final;
-                may_repeat = loss.operation == StreamOperation::DataLoss;
+                may_repeat = !loss.is_whole_region;
             }
         }
         i64::from(is_required && !is_erased)..=if may_repeat { MAX_DIGIT } else { 1 }
@@ -309,7 +325,10 @@ impl Ledger {
                     }
                 }
             }
-            ensure!(counts.len() <= 1, "event {index} has the counts {counts:?} ({event:?})");
+            ensure!(
+                counts.len() <= 1,
+                "event {index} ({event:?}, {counts:?}) differs between views"
+            );
         }
         Ok(())
     }

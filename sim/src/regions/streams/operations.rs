@@ -1,7 +1,7 @@
 //! What the operator does to the stream while its events flow.
 
 use super::{
-    CALL_TIMEOUT, STREAM, StreamClients, StreamOperation, build_key_column, call, connect,
+    CALL_TIMEOUT, STREAM, StreamClients, build_key_column, call, connect,
     ledger::{Change, ERASED_USER, Sender},
 };
 use crate::{
@@ -76,9 +76,17 @@ impl StreamClients {
     /// Returns when the faults have ended and all gateways serve all changes.
     pub(super) async fn run_operations(&self) -> Result<()> {
         sleep_until(self.fault_period.start).await;
-        try_join3(self.make_changes(), self.erase_user(), self.accept_loss()).await?;
+        let erase = async {
+            sleep_until(self.draw(self.fault_period.clone())).await;
+            self.erase_user().await
+        };
+        try_join3(self.make_changes(), erase, self.accept_loss()).await?;
         let revision = self.make_change(Change::AddLastView).await?;
         sleep_until(self.fault_period.end).await;
+        self.wait_for_builds(revision).await
+    }
+
+    pub(super) async fn wait_for_builds(&self, revision: u64) -> Result<()> {
         for host in self.remaining_hosts() {
             self.retry("a build", async || check_builds(host, revision).await).await?;
         }
@@ -87,13 +95,8 @@ impl StreamClients {
 
     /// Makes the changes in a random order. Most of them arrive during the build of an earlier one.
     async fn make_changes(&self) -> Result<()> {
-        let now = wall_micros();
-        let mut changes = vec![
-            Change::AddView,
-            Change::CorrectFilter,
-            Change::Load(now - 12 * DAY..now - 4 * DAY),
-            Change::Load(now - 8 * DAY..now - 2 * DAY),
-        ];
+        let mut changes = vec![Change::AddView, Change::CorrectFilter];
+        changes.extend(overlapping_loads());
         let max_pause = (self.fault_period.end - self.fault_period.start) / changes.len() as u64;
         while !changes.is_empty() {
             sleep(Duration::from_micros(self.draw(0..max_pause))).await;
@@ -104,7 +107,7 @@ impl StreamClients {
     }
 
     /// Returns a revision that contains the change.
-    async fn make_change(&self, change: Change) -> Result<u64> {
+    pub(super) async fn make_change(&self, change: Change) -> Result<u64> {
         if let Change::Load(period) = change {
             return self.load(period).await;
         }
@@ -168,7 +171,7 @@ impl StreamClients {
         let send = async || -> Result<()> {
             part.set(part.get() + 1);
             let request = self.build_write(&format!("{target}.{}", part.get()), &events);
-            self.write(region, request, &events).await?;
+            self.write(self.pick_host(region), request, &events).await?;
             ensure!(part.get() > 1, "the first part is abandoned");
             Ok(())
         };
@@ -193,9 +196,8 @@ impl StreamClients {
     }
 
     /// An erasure is dated ahead, so it also covers the user's events in the rest of the run.
-    async fn erase_user(&self) -> Result<()> {
-        sleep_until(self.draw(self.fault_period.clone())).await;
-        self.ledger.lock().is_erasure_sent = true;
+    pub(super) async fn erase_user(&self) -> Result<()> {
+        self.ledger.lock().erasure_sent_at = Some(wall_micros());
         let request = v1::EraseRequest {
             project: PROJECT.into(),
             entity: "user".into(),
@@ -215,10 +217,10 @@ impl StreamClients {
         self.retry("the erasure", erase).await
     }
 
-    async fn accept_loss(&self) -> Result<()> {
+    pub(super) async fn accept_loss(&self) -> Result<()> {
         let Some(loss) = self.loss else { return Ok(()) };
         sleep_until(loss.at).await;
-        if loss.operation == StreamOperation::DataLoss {
+        if !loss.is_whole_region {
             let end = self.fault_period.end + LOAD_AFTER_FAULTS.as_micros() as u64;
             return accept_loss(loss.region, || wall_micros() > end).await;
         }
@@ -245,16 +247,25 @@ impl StreamClients {
     }
 }
 
+pub(super) fn overlapping_loads() -> [Change; 2] {
+    let now = wall_micros();
+    [now - 16 * DAY..now - 4 * DAY, now - 10 * DAY..now - DAY].map(Change::Load)
+}
+
 /// Fails unless a gateway serves all changes up to a revision.
 async fn check_builds(host: Host, min_revision: u64) -> Result<()> {
     let mut admin = AdminServiceClient::new(connect(host)?);
-    let request =
-        v1::ListBuildsRequest { project: PROJECT.into(), name: STREAM.into(), min_revision };
+    let request = v1::ListBuildsRequest {
+        project: PROJECT.into(),
+        name: STREAM.into(),
+        min_revision,
+        ..Default::default()
+    };
     let views = call(request, CALL_TIMEOUT, |request| admin.list_builds(request)).await?.views;
     ensure!(views.iter().all(|view| !view.is_building), "host {host} reports {views:?}");
     Ok(())
 }
 
-async fn sleep_until(micros: u64) {
+pub(super) async fn sleep_until(micros: u64) {
     sleep(Duration::from_micros(micros.saturating_sub(wall_micros()))).await;
 }

@@ -5,7 +5,11 @@ use super::{Source, TableCopy, download, translation::map_regions};
 use crate::{
     data_file::{DataFileWriter, FileTag, read_batches, read_column, times},
     delta::AddFile,
-    maintenance::{TableMaintenance, files::has_erasure, find_erasure_lists},
+    maintenance::{
+        TableMaintenance,
+        files::{archived_at, has_erasure},
+        find_erasure_lists,
+    },
     reading::scan,
     stream_erasure::StreamErasures,
     table::{ARCHIVED_BY, ORIGIN, REVISION, STREAM_COLUMNS},
@@ -48,8 +52,12 @@ impl TableCopy<'_> {
         let erasures = Arc::new(self.read_stream_erasures(source, &shared).await?);
 
         // The chunks in the backup may have been archived before the lists, and they have no notices.
+        // Their tags do not cover the erasures that only the related clusters know so far.
         let mut restored = target.own_event_files();
-        restored.retain(|file| FileTag::AppliedEntries.get(file) != Some(erasures.entry_count));
+        restored.retain(|file| {
+            archived_at(file) >= self.earlier.backup_began_millis
+                || FileTag::AppliedEntries.get(file) != Some(erasures.entry_count)
+        });
         target.blank_files(restored, &erasures).await?;
 
         let translation = Arc::new(StreamTranslation {

@@ -122,7 +122,10 @@ impl Round<'_> {
         }
         let is_served = tables.related.is_none()
             && self.catalog.registry().views.contains_key(&view.definition.id);
-        if let Some(generations) = view.generations.as_ref().filter(|_| is_served) {
+        // The deadline for the logged lookups does not wait for a late build either.
+        let served = self.catalog.current_view(view.definition.id).and_then(|served| served.feed());
+        let is_overdue = served.is_some_and(|feed| !feed.withheld_features.is_empty());
+        if let Some(generations) = view.generations.as_ref().filter(|_| is_served && !is_overdue) {
             let switched_millis =
                 generations.current.at_millis + 2 * to_millis(self.catalog.max_offset());
             files.retain(|file| {

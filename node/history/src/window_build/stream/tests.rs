@@ -143,6 +143,30 @@ async fn shares_of_a_build_together_count_each_visible_event_once() {
 }
 
 #[tokio::test]
+async fn scan_fails_if_the_history_has_got_a_gap_since_the_build_checked_it() {
+    let (catalog, view) = begin_build();
+    let reader = store_events(&catalog, &[json!({})]).await;
+    let table = TableDefinition::gaps();
+    let folder = reader.roots[0].join(&table.path);
+    let stream = view.definition.stream_id().unwrap();
+    let share = BuildShare { view, origin: RegionId(1), slices: [0].into() };
+    let time = minutes_ago(0);
+    let events = StreamSelection::new(reader, &share, &catalog, time).unwrap();
+    let selection = Arc::new(Selection::for_stream(events, &share, &catalog, time, 1).unwrap());
+    let events = selection.stream.as_ref().unwrap();
+    let scan = || events.scan(Arc::clone(&selection), (), |(), _, _, _| Ok(()));
+    scan().await.unwrap();
+
+    let gap = Gap::until(stream, RegionId(1), time.micros() / 1_000, "files were lost");
+    let name = FileName { region: RegionId(1), began_at_millis: 0, random: 0 };
+    let DataFile { add, bytes } = encode_rows(&table, &[gap.to_row()], name).unwrap().unwrap();
+    folder.join(&add.path).put(bytes).await.unwrap();
+    let actions = vec![Action::MetaData(Metadata::new(&table, 1, 0)), Action::Add(add)];
+    DeltaTable::open(folder).await.unwrap().commit("WRITE", actions, 0).await.unwrap();
+    assert!(scan().await.unwrap_err().to_string().contains("lost events during the build"));
+}
+
+#[tokio::test]
 async fn last_offsets_come_from_the_newest_topic() {
     let (catalog, _) = begin_build();
     let record = |topic: u32, offset: u64, age: i64| {

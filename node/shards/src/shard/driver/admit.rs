@@ -405,7 +405,7 @@ impl ShardDriver {
             catalog: &self.catalog,
             region: self.host.region,
             value_region: write.batch.value_region,
-            event_origin: write.batch.kind.event_origin(),
+            events: write.batch.kind.as_events(),
             // The replica refuses a write with another fence than its own.
             incarnation: Some(write.fence.incarnation),
             injected_bug: self.injected_bug,

@@ -3,9 +3,9 @@
 mod injected_bugs;
 
 use super::{
-    AdmittedRow, CurrentRows, IndexedRowKey, KnownRowState, PreparedPart, SERVED,
-    ValidationContext, current_row, damaged, encode_row, find_view, new_version, stream, too_large,
-    without_erased, wrong_kind,
+    AdmittedRow, CurrentRows, IndexedRowKey, KnownRowState, PreparedPart, SERVED, StoredRecord,
+    ValidationContext, damaged, decode_stored_row, encode_row, find_view, new_version, stream,
+    too_large, without_erased, wrong_kind,
 };
 use aggregate::{
     Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events, encode_events,
@@ -34,6 +34,8 @@ use std::ops::ControlFlow;
 const MAX_EVENTS_PER_KEY: usize = 1_024;
 /// The size of the fields of these events, unless there is only one. The entry has them beside the key's rows.
 const MAX_EVENT_BYTES_PER_KEY: usize = 64 << 10;
+/// The stored rows of this many keys are read together.
+const KEYS_PER_READ: usize = 32;
 
 /// What adjacent events of one key do.
 pub(super) struct KeyChange {
@@ -50,23 +52,79 @@ impl KeyChange {
     }
 }
 
-/// Adds the next rows to `prepared` that are events of one key. Breaks if the entry must end.
-pub(super) fn prepare_key(
+/// Adjacent events of one key, after their fields were checked.
+struct KeyEvents<'a> {
+    first: &'a WriteRow,
+    view: &'a CatalogView,
+    aggregate: &'a AggregateView,
+    /// The valid events that some feature selects.
+    selected: Vec<Event<'a>>,
+    outcome: RowSummary,
+}
+
+/// Adds the events of the next few keys to `prepared`. Breaks if the entry must end.
+pub(super) fn prepare_keys(
     rows: &[WriteRow],
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
     prepared: &mut PreparedPart,
     capacity: &mut EntryCapacity,
 ) -> ControlFlow<()> {
-    let rows = &rows[prepared.row_count..];
-    let mut bytes = 0;
-    let fitting = rows.iter().take(MAX_EVENTS_PER_KEY).take_while(|row| {
+    let mut rest = &rows[prepared.row_count..];
+    let row_set = rest[0].row_set;
+    if let Some(stream) = context.catalog.view(row_set).filter(|view| view.is_stream()) {
+        let rows = take_events_of_key(&mut rest);
+        add_change(rows, stream::append(rows, stream, context, current_rows), prepared, capacity)?;
+        // Any further append must see the stream's new head.
+        return ControlFlow::Break(());
+    }
+
+    let mut keys = Vec::with_capacity(KEYS_PER_READ.min(rest.len()));
+    let mut has_split_key = false;
+    while keys.len() < KEYS_PER_READ
+        && !has_split_key
+        && rest.first().is_some_and(|row| row.row_set == row_set && row.content.is_event())
+    {
+        let rows = take_events_of_key(&mut rest);
+        keys.push((rows, KeyEvents::check(rows, context)));
+        has_split_key = rest.first().is_some_and(|next| next.is_event_of_same_key(&rows[0]));
+    }
+
+    let needed = keys.iter().filter_map(|(_, events)| events.as_ref().ok()?.stored_rows());
+    let mut records = current_rows.read_all(&needed.flatten().collect::<Vec<_>>()).into_iter();
+    for (rows, events) in keys {
+        let change = events.and_then(|events| {
+            if events.selected.is_empty() {
+                return Ok(KeyChange::without_records(events.outcome));
+            }
+            let stored = std::array::from_fn(|_| records.next().expect("both rows were read"));
+            change_key(events, stored, context, current_rows)
+        });
+        add_change(rows, change, prepared, capacity)?;
+    }
+    // Further events of the last key must be added to the row that this entry writes.
+    if has_split_key { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+}
+
+/// Splits off the first events that have the same key, as many as one entry can take.
+fn take_events_of_key<'a>(rows: &mut &'a [WriteRow]) -> &'a [WriteRow] {
+    let mut bytes = rows[0].content.value_bytes();
+    let further = rows[1..].iter().take(MAX_EVENTS_PER_KEY - 1).take_while(|row| {
         bytes += row.content.value_bytes();
         row.is_event_of_same_key(&rows[0]) && bytes <= MAX_EVENT_BYTES_PER_KEY
     });
-    let (rows, rest) = rows.split_at(fitting.count().max(1));
-    let mut change =
-        change_key(rows, context, current_rows).unwrap_or_else(|error| reject_all(rows, &error));
+    let last = further.count();
+    rows.split_off(..=last).expect("the rows were counted")
+}
+
+/// Adds what some events do to the entry. Breaks without adding it if the entry is full.
+fn add_change(
+    rows: &[WriteRow],
+    change: Result<KeyChange, RequestError>,
+    prepared: &mut PreparedPart,
+    capacity: &mut EntryCapacity,
+) -> ControlFlow<()> {
+    let mut change = change.unwrap_or_else(|error| reject_all(rows, &error));
     if !reserve(&change, capacity) {
         if prepared.row_count > 0 {
             return ControlFlow::Break(());
@@ -76,14 +134,10 @@ pub(super) fn prepare_key(
     }
     prepared.row_count += rows.len();
     prepared.outcome.add(change.outcome);
-    prepared.rows.extend(Some(change.row).filter(|row| !row.records.is_empty()));
-    // Further events of the key must be added to the row that this entry writes.
-    // Likewise, any further append to a stream must see its new head.
-    let is_append = context.catalog.view(rows[0].row_set).is_some_and(|view| view.is_stream());
-    match rest.first() {
-        Some(next) if is_append || next.is_event_of_same_key(&rows[0]) => ControlFlow::Break(()),
-        Some(_) | None => ControlFlow::Continue(()),
+    if !change.row.records.is_empty() {
+        prepared.rows.push(change.row);
     }
+    ControlFlow::Continue(())
 }
 
 /// Reserves the space for all of a change, or nothing.
@@ -106,41 +160,51 @@ fn reject_all(rows: &[WriteRow], error: &RequestError) -> KeyChange {
     KeyChange::without_records(RowSummary { rejected, ..RowSummary::default() })
 }
 
+impl<'a> KeyEvents<'a> {
+    fn check(rows: &'a [WriteRow], context: &ValidationContext<'a>) -> Result<Self, RequestError> {
+        let first = &rows[0];
+        let view = find_view(first.row_set, context.catalog)?;
+        let aggregate =
+            view.as_aggregate().ok_or_else(|| wrong_kind(view, "rows, and no events"))?;
+        let mut selected = Vec::with_capacity(rows.len());
+        let mut outcome = RowSummary::default();
+        for row in rows {
+            match check_event(row, view, aggregate, context) {
+                Ok(event) if event.is_selected(&aggregate.stored.schema) => selected.push(event),
+                Ok(_) => {}
+                Err(error) => outcome.rejected.push(reject(row, error)),
+            }
+        }
+        outcome.accepted = (rows.len() - outcome.rejected.len()) as u32;
+        Ok(Self { first, view, aggregate, selected, outcome })
+    }
+
+    /// The key's base and overlay, unless there is nothing to add to them.
+    fn stored_rows(&self) -> Option<[IndexedRowKey<'a>; 2]> {
+        let row_sets = [self.view.row_set, self.aggregate.stored.overlay];
+        (!self.selected.is_empty())
+            .then(|| row_sets.map(|row_set| IndexedRowKey::in_row_set(self.first, row_set)))
+    }
+}
+
 fn change_key(
-    rows: &[WriteRow],
+    events: KeyEvents<'_>,
+    [base, overlay]: [StoredRecord; 2],
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<KeyChange, RequestError> {
-    let first = &rows[0];
-    let view = find_view(rows[0].row_set, context.catalog)?;
-    if view.is_stream() {
-        return stream::append(rows, view, context, current_rows);
-    }
-    let aggregate = view.as_aggregate().ok_or_else(|| wrong_kind(view, "rows, and no events"))?;
-    let mut events = Vec::with_capacity(rows.len());
-    let mut rejected = Vec::new();
-    for row in rows {
-        match check_event(row, view, aggregate, context) {
-            Ok(event) => events.push(event),
-            Err(error) => rejected.push(reject(row, error)),
-        }
-    }
-    let outcome = RowSummary { accepted: events.len() as u32, rejected, ..RowSummary::default() };
+    let KeyEvents { first, view, aggregate, selected: mut events, outcome } = events;
     let mut change = KeyChange::without_records(outcome);
-    events.retain(|event| event.is_selected(&aggregate.stored.schema));
-    if events.is_empty() {
-        return Ok(change);
-    }
     let overlay_view = find_view(aggregate.stored.overlay, context.catalog)?;
     let erasure = context.find_erasure(view, first.key.as_bytes(), current_rows)?;
-    let read = |view: &CatalogView| {
-        let key = IndexedRowKey::in_row_set(first, view.row_set);
-        let row = current_row(key, view, &Row::default(), current_rows)?;
+    let decode = |record: StoredRecord, view: &CatalogView| {
+        let Some(bytes) = record? else { return Ok(Row::default()) };
+        let row = decode_stored_row(&bytes, view)?;
         let row = row.and_then(|row| without_erased(row, erasure, view.newest_schema()));
         Ok::<_, RequestError>(row.unwrap_or_default())
     };
-    let mut base = read(view)?;
-    let overlay = read(overlay_view)?;
+    let mut base = decode(base, view)?;
+    let overlay = decode(overlay, overlay_view)?;
     let erased_through = erasure.map(|erasure| erasure.through);
     let earlier_deletion = find_earlier_deletion(first, aggregate, context, current_rows)?
         .filter(|deletion| Some(deletion.event_time) > erased_through);
@@ -154,7 +218,7 @@ fn change_key(
     let update_context = UpdateContext {
         schema: &aggregate.stored.schema,
         writer: context
-            .event_origin
+            .event_origin()
             .map_or(EventWriter::Region(context.region), EventOrigin::writer),
         version: new_version(first, WriteOrder::WriteTime, context),
         // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
@@ -260,7 +324,7 @@ fn check_event<'a>(
     context: &ValidationContext<'_>,
 ) -> Result<Event<'a>, RequestError> {
     let event = row.content.as_event().expect("only events are prepared key by key");
-    let offset = context.event_origin.zip(event.offset).map(|(origin, place)| TopicOffset {
+    let offset = context.event_origin().zip(event.offset).map(|(origin, place)| TopicOffset {
         topic: origin.sequence_id(),
         partition: place.partition,
         offset: place.offset,
@@ -271,7 +335,7 @@ fn check_event<'a>(
         return Ok(Event::from_stream(&aggregate.stored.schema, time, &event.fields, offset));
     }
     let time = check_time(row, view, context)?;
-    let is_load = matches!(context.event_origin, Some(EventOrigin::Load { .. }));
+    let is_load = matches!(context.event_origin(), Some(EventOrigin::Load { .. }));
     let since = aggregate.definition.events.since;
     if is_load != since.is_some_and(|since| time < since.event_time())
         && !context.injected_bug.has(InjectedBug::BackfillOverlapsSources)

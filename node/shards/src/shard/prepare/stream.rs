@@ -10,14 +10,14 @@ use aggregate::{EventError, limits::PARTITIONS};
 use bytes::Bytes;
 use datapath::write::{
     stream::check_event,
-    writer::{EventOrigin, EventTopic, WriteRow},
+    writer::{EventBatch, EventOrigin, EventTopic, WriteRow},
 };
 use proto::{
     event_stream::{
-        Chunk, ChunkOrigin, KafkaOffset, KafkaOffsets, LogHead, LogId, StreamEvent, StreamRowKey,
-        StreamRowKind, read_cell,
+        Chunk, ChunkOrigin, KafkaOffset, KafkaOffsets, KafkaPass, LogHead, LogId, StreamEvent,
+        StreamRowKey, StreamRowKind, read_cell,
     },
-    id::{FeatureId, Position},
+    id::{ClusterId, FeatureId, Position},
     injected_bug::InjectedBug,
     reason::{ErrorReason, RequestError},
     record::{RecordKind, RecordView},
@@ -46,7 +46,7 @@ pub(super) fn append(
     let mut outcome = RowSummary { accepted: rows.len() as u32, ..RowSummary::default() };
     let mut new_rows = Vec::new();
     if kind != StreamRowKind::Barrier {
-        let origin = find_origin(&kind, context.event_origin)?;
+        let origin = find_origin(&kind, context.events)?;
         let mut events = Vec::with_capacity(rows.len());
         for row in rows {
             match admit_event(row, origin, stream, context) {
@@ -55,20 +55,24 @@ pub(super) fn append(
             }
         }
         outcome.accepted = events.len() as u32;
-        if let ChunkOrigin::Kafka { source, topic } = origin {
+        let chunk_count_before = head.chunk_count;
+        if let ChunkOrigin::Kafka { source, topic, pass } = origin {
             let stored =
                 read(StreamRowKind::Offsets(source))?.map(|row| row.cell).unwrap_or_default();
             let mut offsets = KafkaOffsets::decode(&stored).map_err(damaged)?;
-            let state = stream.definition.stream.iter();
-            let state =
-                state.filter(|_| !context.injected_bug.has(InjectedBug::ArchivedOffsetsIgnored));
-            let archived: Vec<_> = state.flat_map(|state| state.archived_offsets(source)).collect();
-            skip_repeated_records(&mut events, topic, &mut offsets, &archived);
-            outcome.superseded = outcome.accepted - events.len() as u32;
+            let state = stream.definition.stream.as_ref().expect("the caller has found a stream");
+            let mut archived: Vec<_> = state.archived_offsets(source).collect();
+            if context.injected_bug.has(InjectedBug::ArchivedOffsetsIgnored) {
+                archived.clear();
+            }
+            let repeats = take_repeated_records(&mut events, topic, &mut offsets, &archived);
+            outcome.superseded = repeats.len() as u32;
             new_rows.push((StreamRowKind::Offsets(source), offsets.encode()));
-        }
-        if events.is_empty() {
-            return Ok(KeyChange::without_records(outcome));
+            if state.replays_kafka_in(context.region) {
+                let pass = KafkaPass { is_replay: true, ..pass };
+                let origin = ChunkOrigin::Kafka { source, topic, pass };
+                new_rows.extend(add_chunk(&mut head, log, cluster, origin, repeats));
+            }
         }
         if !matches!(origin, ChunkOrigin::Load(_)) {
             // These events are stored anyway, because an undo of the load uncovers them.
@@ -76,16 +80,10 @@ pub(super) fn append(
                 events.iter().filter(|event| stream.stream_loads.load_at(event.time).is_some());
             outcome.superseded += hidden.count() as u32;
         }
-        let chunk = Chunk {
-            cluster,
-            revision: head.revision,
-            first_offset: head.event_count,
-            origin,
-            events,
-        };
-        new_rows.push((StreamRowKind::Chunk { log, number: head.chunk_count }, chunk.encode()));
-        head.chunk_count += 1;
-        head.event_count += chunk.events.len() as u64;
+        new_rows.extend(add_chunk(&mut head, log, cluster, origin, events));
+        if head.chunk_count == chunk_count_before {
+            return Ok(KeyChange::without_records(outcome));
+        }
     }
     new_rows.push((StreamRowKind::Head(log), head.encode()));
 
@@ -100,6 +98,27 @@ pub(super) fn append(
         change.row.records.push(record);
     }
     Ok(change)
+}
+
+/// Advances the head of a log by a chunk, and returns the chunk's row. There are no empty chunks.
+fn add_chunk(
+    head: &mut LogHead,
+    log: LogId,
+    cluster: ClusterId,
+    origin: ChunkOrigin,
+    events: Vec<StreamEvent>,
+) -> Option<(StreamRowKind, Vec<u8>)> {
+    if events.is_empty() {
+        return None;
+    }
+    let kind = StreamRowKind::Chunk { log, number: head.chunk_count };
+    let chunk =
+        Chunk { cluster, revision: head.revision, first_offset: head.event_count, origin, events };
+    head.chunk_count += 1;
+    if !origin.is_replay() {
+        head.event_count += chunk.events.len() as u64;
+    }
+    Some((kind, chunk.encode()))
 }
 
 /// A stored row of a stream.
@@ -134,18 +153,26 @@ pub(crate) fn read_stream_row(
 
 fn find_origin(
     kind: &StreamRowKind,
-    sender: Option<EventOrigin>,
+    sender: Option<EventBatch>,
 ) -> Result<ChunkOrigin, RequestError> {
     match (kind, sender) {
         (StreamRowKind::LiveEvent, None) => Ok(ChunkOrigin::WriteApi),
         (StreamRowKind::LoadedEvent(part), None) => Ok(ChunkOrigin::Load(*part)),
         (
             StreamRowKind::LiveEvent,
-            Some(EventOrigin::Topic {
-                topic: EventTopic { writer: EventWriter::Source(source), id_hash },
-                ..
+            Some(EventBatch {
+                origin:
+                    EventOrigin::Topic {
+                        topic: EventTopic { writer: EventWriter::Source(source), id_hash },
+                        is_synchronized,
+                        ..
+                    },
+                incarnations,
             }),
-        ) => Ok(ChunkOrigin::Kafka { source, topic: id_hash }),
+        ) => {
+            let pass = KafkaPass { incarnations, is_synchronized, is_replay: false };
+            Ok(ChunkOrigin::Kafka { source, topic: id_hash, pass })
+        }
         _ => Err(RequestError::new(
             ErrorReason::InvalidRequest,
             "a stream takes events only from writes, from its sources and from loads",
@@ -172,14 +199,14 @@ fn admit_event(
     Ok(StreamEvent { time, record, fields: event.fields.clone() })
 }
 
-/// Drops the Kafka records that the stream already has, and advances `offsets` past the others.
-fn skip_repeated_records(
+/// Takes out the Kafka records that the stream already has, and advances `offsets` past the others.
+fn take_repeated_records(
     events: &mut Vec<StreamEvent>,
     topic: u32,
     offsets: &mut KafkaOffsets,
     archived: &[&KafkaOffsets],
-) {
-    events.retain(|event| {
+) -> Vec<StreamEvent> {
+    let repeats = events.extract_if(.., |event| {
         let (partition, offset) = event.record.expect("the event came from Kafka");
         let record = KafkaOffset { topic, offset };
         let is_repeated = offsets.covers(partition, record)
@@ -187,6 +214,7 @@ fn skip_repeated_records(
         if !is_repeated {
             offsets.0.insert(partition, record);
         }
-        !is_repeated
+        is_repeated
     });
+    repeats.collect()
 }

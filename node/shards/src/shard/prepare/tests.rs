@@ -123,7 +123,7 @@ pub fn set(cells: &[(u16, i64)]) -> RowChange {
 fn prepare_one(catalog: &Catalog, row: WriteRow, rows: &impl CurrentRows) -> PreparedPart {
     let context = ValidationContext {
         incarnation: None,
-        event_origin: None,
+        events: None,
         catalog,
         region: RegionId(1),
         value_region: RegionId(1),

@@ -65,7 +65,12 @@ pub async fn show_source(request: Arc<PageRequest>) -> PageResult {
     })?;
     let object = request
         .client
-        .get(v1::GetRequest { project: project.into(), object: "source".into(), name: name.into() })
+        .get(v1::GetRequest {
+            project: project.into(),
+            object: "source".into(),
+            name: name.into(),
+            ..Default::default()
+        })
         .await?;
     let mut page = SourcePage { source, yaml: to_yaml(&object)?, peek: None, now: request.now() };
     if request.get("peek").is_empty() {
