@@ -126,11 +126,15 @@ fn format_mapping(mapping: &SourceMapping) -> String {
             field.problem.clone(),
         ]
     });
-    let header = ["feature", "type", "field", "type of the field", "problem"];
+    let (target, first_column) = if mapping.is_stream {
+        (format!("stream {}", mapping.view.trim_end_matches("@1")), "name")
+    } else {
+        (format!("view {}", mapping.view), "feature")
+    };
+    let header = [first_column, "type", "field", "type of the field", "problem"];
     let mut text = format!(
-        "source {} feeds view {} ({})\n{}",
+        "source {} feeds {target} ({})\n{}",
         mapping.source,
-        mapping.view,
         mapping.format,
         format_table(header, rows)
     );

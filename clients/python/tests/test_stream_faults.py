@@ -335,6 +335,36 @@ def test_totals_become_exact_again_after_a_data_loss(broker: Broker, tmp_path: P
         activity.wait_until_exact()
 
 
+@pytest.mark.long
+def test_replay_without_a_store_gives_a_later_view_nothing_from_before_its_start(
+    broker: Broker,  # noqa: F811
+    tmp_path: Path,
+) -> None:
+    with run_regions(tmp_path, f'[kafka.lab]\nbrokers = ["{broker.address}"]\n', {"eu": ""}) as [eu]:
+        activity = Activity([eu], {"eu": Topic(broker.address, partition_count=4)})
+        activity.apply()
+        activity.produce(eu, activity.draw_events(50))
+        activity.wait_until_exact()
+        activity.entities.append("item")
+        activity.apply()
+        eu.client.wait_for_builds("activity")
+        later_events = activity.draw_events(50)
+        for event in later_events:
+            event["ts"] = datetime.now(timezone.utc)
+        activity.produce(eu, later_events)
+        wait_for_totals(eu, "user", activity.query("user"))
+
+        eu.kill()
+        shutil.rmtree(tmp_path / "eu" / "store")
+        eu.start()
+        wait_for(
+            "the recovery", lambda: "done: incarnation" in accept_loss(eu, "recover", "--region=eu").stdout
+        )
+        wait_for_totals(eu, "user", activity.query("user"))
+        activity.events = later_events
+        wait_for_totals(eu, "item", activity.query("item"))
+
+
 def test_view_is_built_while_a_region_is_evacuated(tmp_path: Path) -> None:
     with run_regions(tmp_path) as [eu, us, ap]:
         activity = Activity([eu, us, ap], topics={})

@@ -180,6 +180,8 @@ def test_feature_with_erased_values_is_withheld_without_an_object_store(tmp_path
         features = ["readers:value", "readers:total"]
         found = client.lookup(features=features, rows={"page_id": [7]})
         assert found.to_dict() == {"readers:value": [None], "readers:total": [2]}
+        explained = succeed(region, "explain", "--project=shop", "--view=readers", "page_id=7")
+        assert "UNAVAILABLE" in explained and ERASED not in explained
         status = client.erasure_status("user", {"user_id": ERASED})
         assert status.regions[0].unreadable == 1 and not status.complete
 

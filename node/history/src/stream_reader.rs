@@ -133,8 +133,11 @@ impl StreamReader {
             let mut positions = placement.archive.positions.values();
             !has_all_copies || positions.any(|position| position.baseline_micros.is_some())
         } else {
+            // The operator has chosen to restore the cluster without the history of its regions.
+            let was_skipped = registry.earlier_history.is_none()
+                && Some(registry.regions[&origin].state_revision) <= state.restored_at;
             // Without any disruption, the origin was removed before the stream began.
-            !has_all_copies && state.disrupted_at > Revision(0)
+            !has_all_copies && state.disrupted_at > Revision(0) && !was_skipped
         };
         if keeper == self.region || !is_needed {
             return Ok(());

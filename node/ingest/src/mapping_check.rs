@@ -348,6 +348,7 @@ fn check_mapping(
         source: plan.source.name.to_string(),
         view: view.label.clone(),
         format,
+        is_stream: view.is_stream,
         fields: fields.into_iter().map(mapped_field).collect(),
         warnings,
     });

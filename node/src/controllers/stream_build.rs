@@ -166,7 +166,9 @@ fn list_erasure_jobs(node: &Node, catalog: &Catalog) -> Vec<Job> {
         (is_due && !registry.erasure_rules_needing_build(&view.definition).is_empty())
             .then_some(Job { stream: feed.stream.id, incarnations, task })
     };
-    catalog.current_views().filter_map(to_job).collect()
+    // Removed views are included, because a rollback serves their totals again.
+    let views = registry.generations.keys().filter_map(|id| catalog.current_view(*id));
+    views.filter_map(to_job).collect()
 }
 
 /// A slice belongs to the primary of the stream's partition with the same number. That spreads the

@@ -118,7 +118,7 @@ pub struct Recovery {
     /// [`Stream::disrupted_at`] when the recovery began.
     pub disrupted_at: Revision,
     /// The last Kafka records in the history. The shards may have forgotten them, and must not add
-    /// them again. `None` if the region has no object store, so that nothing can be built again.
+    /// them again. `None` if the region has no history of the stream, so that nothing can be built again.
     pub archived_offsets: Option<BTreeMap<SourceId, KafkaOffsets>>,
 }
 
@@ -374,25 +374,35 @@ impl Registry {
                 stream.lost_regions.insert(region, period);
                 "accept the loss of a region's last events in".to_owned()
             }
-            StreamChange::RecordRecovery { region, recovery } => {
+            StreamChange::RecordRecovery { region, mut recovery } => {
                 let is_outdated = recovery.disrupted_at != stream.disrupted_at;
                 if is_outdated || !stream.needs_recovery(region, recovery.losses) {
                     return Ok(Vec::new());
                 }
-                let has_history = recovery.archived_offsets.is_some();
+
                 let known_losses = stream.recoveries.get(&region).map_or(0, |last| last.losses);
                 let follows_loss = recovery.losses != known_losses;
                 let follows_restore =
                     !follows_loss && stream.restored_at == Some(recovery.disrupted_at);
                 // Without the old history, a build would find fewer events than the backup has counted.
                 let keeps_totals = follows_restore && !has_earlier_history;
+                if keeps_totals {
+                    recovery.archived_offsets = None;
+                }
+                let has_history = recovery.archived_offsets.is_some();
                 stream.recoveries.insert(region, recovery);
                 self.cancel_builds(id);
                 if follows_loss || follows_restore {
                     self.mark_totals_incomplete(id, now_millis);
                 }
-                if !keeps_totals && (has_history || !self.can_all_views_take_replays(id)) {
+                if has_history {
                     self.stream_mut(id)?.damaged_at = revision;
+                } else {
+                    for build in self.builds_of_stream(id) {
+                        build.takes_replays = true;
+                        build.has_lost_history |=
+                            !keeps_totals && build.depends_on_history(now_millis);
+                    }
                 }
                 "recover".to_owned()
             }

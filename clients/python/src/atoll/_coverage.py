@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from . import _messages as messages
 from ._display import format_count
+from ._features import format_micros
 
 if TYPE_CHECKING:
     import pyarrow
@@ -50,9 +51,10 @@ class Shortfall:
         add_past = "Add past rows with client.backfill"
         lack = f"begins before the first event of view {view} that contains the required fields"
         if self.view.HasField("stream"):
-            add_past = "Add past events with client.load"
+            created_at = format_micros(min(self.view.stream.fields_added_at_us.values(), default=0))
+            add_past = f"Add past events with client.load (the stream was created at {created_at})"
             lack = (
-                f"overlaps a period in which stream {self.view.stream.name} has neither a load nor live"
+                f"overlaps a period in which stream {self.view.stream.name} may have neither a load nor live"
                 " events with the required fields"
             )
         elif self.view.HasField("events"):

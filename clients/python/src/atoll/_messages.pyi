@@ -546,20 +546,22 @@ class AffectedService(_message.Message):
     def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class SourceMapping(_message.Message):
-    __slots__ = ("project", "source", "view", "format", "fields", "warnings")
+    __slots__ = ("project", "source", "view", "format", "fields", "warnings", "is_stream")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     FORMAT_FIELD_NUMBER: _ClassVar[int]
     FIELDS_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    IS_STREAM_FIELD_NUMBER: _ClassVar[int]
     project: str
     source: str
     view: str
     format: str
     fields: _containers.RepeatedCompositeFieldContainer[MappedField]
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, project: _Optional[str] = ..., source: _Optional[str] = ..., view: _Optional[str] = ..., format: _Optional[str] = ..., fields: _Optional[_Iterable[_Union[MappedField, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    is_stream: bool
+    def __init__(self, project: _Optional[str] = ..., source: _Optional[str] = ..., view: _Optional[str] = ..., format: _Optional[str] = ..., fields: _Optional[_Iterable[_Union[MappedField, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., is_stream: _Optional[bool] = ...) -> None: ...
 
 class MappedField(_message.Message):
     __slots__ = ("name", "type", "field", "field_type", "problem")

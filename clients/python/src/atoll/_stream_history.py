@@ -15,7 +15,7 @@ from . import _messages as messages
 from ._features import format_micros
 from ._history import Gap, merge_gaps
 from ._plan import reach_micros
-from ._stream_timeline import LIVE, Period, Timeline, find_creation_time, list_timelines
+from ._stream_timeline import LIVE, Period, Timeline, find_creation_time, list_supplies, list_timelines
 from ._training_sql import NEVER, ViewRead
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class StreamScan:
     Attributes:
         event_files, notice_files: The names of the files.
         copied: The known times in which copies are read, so that events may repeat.
-        first_live_event: The time of the oldest event in the history that was not loaded.
+        first_live_event: The time of the oldest live event that no load hides, as far as the statistics tell.
     """
 
     timelines: list[Timeline]
@@ -111,7 +111,14 @@ def plan_scan(read: ViewRead, files: list[StreamFile], earliest: int, latest: in
     with_events = [file for file in files if not file.has_notices]
     needed = list(filter(is_supplied, with_events))
     copied = [time for file in needed if file.has_copies for time in file.known_times]
-    live = [file for file in with_events if file.load == LIVE]
+    # A late event within a load says nothing about the time between that load and the stream's creation.
+    unloaded = [supply for supply in list_supplies(read.view.stream.loads) if supply.load == LIVE]
+    live = [
+        file
+        for file in with_events
+        if file.load == LIVE
+        and any(start - PRECISION_MICROS < file.event_times[0] < end for start, end, _ in unloaded)
+    ]
     return StreamScan(
         timelines=timelines,
         event_files=frozenset(file.name for file in needed),

@@ -26,6 +26,9 @@ pub(super) struct FanOut<'a> {
     /// The readers will repeat the Kafka records that they read with fewer incarnations than this.
     /// It is 0 in a region with a history, where a build repairs the views instead.
     pub replayed_before: u64,
+    /// Whether the partition has lost data in a region that replays Kafka. It may then have forgotten
+    /// its offsets, and take repeated records for new ones.
+    pub may_overlook_repeats: bool,
     pub injected_bug: BugInjection,
 }
 
@@ -73,15 +76,14 @@ impl FanOut<'_> {
         if chunk.revision < feed.build.revision {
             return;
         }
-        if let Some(pass) = chunk.origin.kafka_pass() {
-            // A key that has lost its totals would skip the replay if it got later records first.
-            let awaits_replay = pass.incarnations < self.replayed_before;
-            let is_skipped =
-                if feed.build.can_take_replays() { awaits_replay } else { pass.is_replay };
-            if is_skipped {
-                return;
-            }
+        let pass = chunk.origin.kafka_pass();
+        // A key that has lost its totals would skip the replay if it got later records first.
+        if pass.is_some_and(|pass| pass.incarnations < self.replayed_before) {
+            return;
         }
+        let may_repeat = pass.is_some_and(|pass| {
+            pass.is_replay || self.may_overlook_repeats && feed.build.takes_replays
+        });
         let entity = &view.entity;
         rows.reserve(chunk.events.len());
         for (event, own_offset) in chunk.events.iter().zip(chunk.first_offset..) {
@@ -90,7 +92,10 @@ impl FanOut<'_> {
             let is_left_to_build = self.injected_bug.has(InjectedBug::CutByEventTime)
                 && !feed.build.pending_slices.is_empty()
                 && event.time.micros() / 1_000 < feed.build.began_at_millis;
-            if is_hidden || is_left_to_build {
+            if is_hidden
+                || is_left_to_build
+                || may_repeat && !feed.build.can_take_repeat(event.time)
+            {
                 continue;
             }
             let Ok(Some(key)) = find_key(view, &event.fields) else { continue };

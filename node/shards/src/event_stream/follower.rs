@@ -17,7 +17,7 @@ use datapath::{
 use proto::{
     codec::{ByteReader, put_varint},
     event_stream::{Chunk, ChunkOrigin, LogHead, LogId, StreamRowKey, StreamRowKind},
-    id::{ClusterId, Position, SourceId},
+    id::{ClusterId, Incarnation, Position, SourceId},
     injected_bug::InjectedBug,
     request::RequestId,
     token::ConsistencyToken,
@@ -262,14 +262,19 @@ impl Follower {
             }
             checkpoint.chunk_count += 1;
         }
+        let region = self.environment.region.id();
+        let replays_kafka =
+            stream.definition.stream.as_ref().is_some_and(|state| state.replays_kafka_in(region));
         let fan_out = FanOut {
             catalog,
             sharding: catalog.sharding()?,
-            region: self.environment.region.id(),
+            region,
             stream: stream.definition.id,
             partition,
             log,
             replayed_before: if (self.environment.has_history)() { 0 } else { incarnations },
+            may_overlook_repeats: replays_kafka
+                && self.assignment.token.incarnation > Incarnation(1),
             injected_bug: self.environment.injected_bug,
         };
         let has_more = checkpoint.chunk_count < head.chunk_count;

@@ -41,6 +41,9 @@ impl ExplainedKey<'_> {
             for (index, (feature, value)) in
                 self.view.definition.features.iter().zip(values).enumerate()
             {
+                if !self.view.is_available(FeatureId(index as u16)) {
+                    continue;
+                }
                 let status = if value.is_some() {
                     v1::ValueStatus::Present
                 } else {
@@ -59,14 +62,17 @@ impl ExplainedKey<'_> {
             }
         }
         cells.sort_by_key(|(index, _)| *index);
-        let unbuilt = self.view.definition.features.iter().skip(self.schema.feature_count());
-        let unbuilt = unbuilt.map(|feature| v1::ExplainedCell {
-            feature: feature.name.to_string(),
-            value: render_value(&CellValue::Null, feature.ty()),
-            status: v1::ValueStatus::Unavailable.as_str_name().into(),
-            ..Default::default()
-        });
-        Ok(cells.into_iter().map(|(_, cell)| cell).chain(unbuilt).collect())
+        let features = (0..).map(FeatureId).zip(&self.view.definition.features);
+        let unavailable =
+            features.filter(|(id, _)| !self.view.is_available(*id)).map(|(_, feature)| {
+                v1::ExplainedCell {
+                    feature: feature.name.to_string(),
+                    value: render_value(&CellValue::Null, feature.ty()),
+                    status: v1::ValueStatus::Unavailable.as_str_name().into(),
+                    ..Default::default()
+                }
+            });
+        Ok(cells.into_iter().map(|(_, cell)| cell).chain(unavailable).collect())
     }
 
     /// A tile is what a count or a sum loses when its window moves on by a hop.
@@ -78,7 +84,9 @@ impl ExplainedKey<'_> {
                 Some(feed) => feed.build.computations.get(usize::from(id.0)),
                 None => feature.computation.as_ref(),
             };
-            let Some(Computation::Window(computation)) = served else {
+            let Some(Computation::Window(computation)) =
+                served.filter(|_| self.view.is_available(id))
+            else {
                 continue;
             };
             if !matches!(computation.function, AggregateFunction::Count | AggregateFunction::Sum) {

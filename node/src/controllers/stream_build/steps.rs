@@ -193,7 +193,7 @@ impl StreamBuilder {
                     origin,
                     slices,
                     lacks_before_millis,
-                    includes_history: true,
+                    history_ends_at: events.end_of_stream(),
                 };
                 match self.change_build(&view, change).await {
                     Ok(()) => pending = remaining,
@@ -236,7 +236,7 @@ impl StreamBuilder {
             origin,
             slices,
             lacks_before_millis,
-            includes_history: false,
+            history_ends_at: None,
         };
         self.change_build(&view, change).await
     }

@@ -89,7 +89,7 @@ pub struct StreamFeed {
 impl StreamFeed {
     /// Whether a data loss or a restore may have taken events from this generation.
     pub fn may_lack_events(&self) -> bool {
-        self.stream.stream.as_ref().is_some_and(|stream| self.build.revision < stream.damaged_at)
+        self.stream.stream.as_ref().is_some_and(|stream| self.build.is_damaged(stream))
     }
 }
 

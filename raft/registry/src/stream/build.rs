@@ -66,6 +66,13 @@ pub struct Build {
     pub overdue_fields: BTreeSet<FeatureId>,
     /// Whether any slice was computed from the history. A region without an object store adds nothing.
     pub includes_history: bool,
+    /// All events that are dated after this time have reached the generation through the log, so its
+    /// keys know their Kafka offsets. It is zero if the generation is as old as its stream.
+    pub follows_log_after: EventTime,
+    /// Set by a recovery that had no history, and that repairs the totals from Kafka instead.
+    pub takes_replays: bool,
+    /// Whether such a recovery may have lost totals from the history, which Kafka cannot repair.
+    pub has_lost_history: bool,
 }
 
 /// A step of a build.
@@ -76,7 +83,8 @@ pub enum BuildChange {
         origin: RegionId,
         slices: BTreeSet<u8>,
         lacks_before_millis: u64,
-        includes_history: bool,
+        /// No event in the history was dated later. `None` if the region has no object store.
+        history_ends_at: Option<EventTime>,
     },
     ReportProblem {
         message: String,
@@ -103,10 +111,22 @@ impl Build {
         1.0 - f64::from(pending as u32) / f64::from(total)
     }
 
-    /// Whether the keys recognize each Kafka record that they have counted. Totals from the history
-    /// have no offsets, so a replay would add their records a second time.
-    pub fn can_take_replays(&self) -> bool {
-        self.has_all_slices() && !self.includes_history
+    /// Whether a Kafka record that may be a repeat can be added. Totals from the history have no
+    /// offsets, so they would count an earlier record twice. An earlier record could also bring back
+    /// the erased values that the generation has left out.
+    pub fn can_take_repeat(&self, time: EventTime) -> bool {
+        self.takes_replays && time > self.follows_log_after
+    }
+
+    /// Whether a data loss or a restore may have taken events from the generation, so that it needs a build.
+    pub fn is_damaged(&self, stream: &Stream) -> bool {
+        self.revision < stream.damaged_at || self.has_lost_history
+    }
+
+    /// Whether a window may still contain totals from the history.
+    pub(super) fn depends_on_history(&self, now_millis: u64) -> bool {
+        self.includes_history
+            && self.follows_log_after.plus(self.reach()).micros() / 1_000 >= now_millis
     }
 
     /// How far back the longest window can reach, since its start is rounded down to a hop.
@@ -237,7 +257,8 @@ impl View {
         let Some(aggregation) = &self.aggregation else { return true };
         let erased_at = aggregation.input.as_ref().map(|input| input.erased_at).unwrap_or_default();
         let earliest = EventTime::saturating(now_millis * 1_000).minus(aggregation.retention);
-        build.revision >= stream.damaged_at.max(erased_at)
+        build.revision >= erased_at
+            && !build.is_damaged(stream)
             && !stream.has_other_loads_than(build.revision, earliest)
             && self.can_be_served_by(&build.computations)
     }
@@ -253,32 +274,30 @@ impl Registry {
         holders.get(&origin).or_else(|| complete.next()).or_else(|| holders.first()).copied()
     }
 
-    /// Drops the generations of a stream's views that are being built, so that new builds begin.
-    pub(super) fn cancel_builds(&mut self, stream: ViewId) {
-        for id in self.views_of_stream(stream).map(|view| view.id).collect::<Vec<_>>() {
-            if let Some(generations) = self.generations.get_mut(&id).map(Arc::make_mut) {
-                generations.replacement = None;
-                generations.forget_dropped_builds();
-            }
-        }
+    /// The generations of a stream's views, including removed views, which a rollback can bring back.
+    fn generations_of_stream(&mut self, stream: ViewId) -> impl Iterator<Item = &mut Generations> {
+        let mut ids: BTreeSet<_> = self.generations.keys().copied().collect();
+        ids.retain(|id| self.stored_view(*id).is_some_and(|view| view.stream_id() == Some(stream)));
+        let selected = self.generations.iter_mut().filter(move |(id, _)| ids.contains(id));
+        selected.map(|(_, generations)| Arc::make_mut(generations))
     }
 
-    pub(super) fn can_all_views_take_replays(&self, stream: ViewId) -> bool {
-        let of_stream = self.generations.iter().filter(|(id, _)| {
-            self.stored_view(**id).is_some_and(|view| view.stream_id() == Some(stream))
-        });
-        of_stream
-            .flat_map(|(_, generations)| generations.builds.values())
-            .all(Build::can_take_replays)
+    pub(super) fn builds_of_stream(&mut self, stream: ViewId) -> impl Iterator<Item = &mut Build> {
+        self.generations_of_stream(stream).flat_map(|generations| generations.builds.values_mut())
+    }
+
+    /// Drops the generations of a stream's views that are being built, so that new builds begin.
+    pub(super) fn cancel_builds(&mut self, stream: ViewId) {
+        for generations in self.generations_of_stream(stream) {
+            generations.replacement = None;
+            generations.forget_dropped_builds();
+        }
     }
 
     /// Notes that the stored totals of a stream's views may lack events up to now.
     pub(super) fn mark_totals_incomplete(&mut self, stream: ViewId, now_millis: u64) {
-        for id in self.views_of_stream(stream).map(|view| view.id).collect::<Vec<_>>() {
-            let generations = self.generations.get_mut(&id).map(Arc::make_mut).into_iter();
-            for build in generations.flat_map(|generations| generations.builds.values_mut()) {
-                build.lacks_before_millis = build.lacks_before_millis.max(now_millis);
-            }
+        for build in self.builds_of_stream(stream) {
+            build.lacks_before_millis = build.lacks_before_millis.max(now_millis);
         }
     }
 
@@ -360,6 +379,9 @@ impl Registry {
             overdue_fields: BTreeSet::new(),
             lacks_before_millis: 0,
             includes_history: false,
+            follows_log_after: EventTime::default(),
+            takes_replays: false,
+            has_lost_history: false,
         }
     }
 
@@ -408,7 +430,9 @@ impl Registry {
         // An event can be dated ahead, and its primary, the builder and a reader have three clocks.
         let max_offset = Duration::from_millis(self.cluster_settings.as_ref()?.max_offset_millis);
         let lead = self.max_future() + 3 * max_offset;
-        let view = self.views.get_mut(&id)?;
+        // A rollback must not bring a removed view back with its erased values.
+        let is_withholding = matches!(change, BuildChange::Withhold { .. });
+        let view = if is_withholding { self.stored_view(id)? } else { self.views.get(&id)? };
         let label = format!("view {}/{}", self.projects[&view.project], view.label());
         let generations = Arc::make_mut(self.generations.get_mut(&id)?);
         let running = generations.replacement.map(|replacement| replacement.generation);
@@ -419,15 +443,20 @@ impl Registry {
                 if running.is_some() || generations.current.generation != generation {
                     return None;
                 }
-                Arc::make_mut(view).aggregation.as_mut()?.input.as_mut()?.erased_at = revision;
+                let view = Arc::make_mut(self.views.get_mut(&id)?);
+                view.aggregation.as_mut()?.input.as_mut()?.erased_at = revision;
                 Some(format!("build {label} again without erased values"))
             }
             BuildChange::Withhold { fields, erased_at_millis } => generations
                 .withhold(&fields, erased_at_millis)
                 .then(|| format!("withhold the features of {label} that contain erased values")),
             _ if running != Some(generation) => None,
-            BuildChange::FinishSlices { origin, slices, lacks_before_millis, includes_history } => {
+            BuildChange::FinishSlices { origin, slices, lacks_before_millis, history_ends_at } => {
+                let includes_history = history_ends_at.is_some();
                 build.includes_history |= includes_history;
+                let now = EventTime::saturating(now_millis * 1_000);
+                build.follows_log_after =
+                    build.follows_log_after.max(now).max(history_ends_at.unwrap_or_default());
                 build.pending_slices.get_mut(&origin)?.retain(|slice| !slices.contains(slice));
                 build.lacks_before_millis = build.lacks_before_millis.max(lacks_before_millis);
                 if replaces_features && !includes_history {

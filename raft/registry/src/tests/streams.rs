@@ -114,7 +114,7 @@ fn finish_build(registry: &mut Registry) {
             origin,
             slices,
             lacks_before_millis: 0,
-            includes_history: true,
+            history_ends_at: Some(day(101)),
         };
         assert!(change_build(registry, generation, finish));
     }
@@ -425,6 +425,25 @@ fn overdue_erasure_withholds_the_affected_features_until_a_later_build() {
 }
 
 #[test]
+fn recovery_without_a_history_replays_only_what_a_generation_has_got_from_the_log() {
+    let recover = |mut registry: Registry| {
+        let disrupted_at = stream(&registry).disrupted_at;
+        let recovery = Recovery { losses: 1, disrupted_at, archived_offsets: None };
+        let change = StreamChange::RecordRecovery { region: RegionId(1), recovery };
+        execute(&mut registry, RegistryRequest::ChangeStream { stream: STREAM, change }).unwrap();
+        let served = registry.generations[&VIEW].served_build().unwrap();
+        let takes_repeats = [99, 101, 102].map(|number| served.can_take_repeat(day(number)));
+        (takes_repeats, served.is_damaged(stream(&registry)))
+    };
+    let mut registry = registry_with(&news());
+    assert_eq!(recover(registry.clone()), ([true, true, true], false));
+
+    load(&mut registry, 1, 98, 99).unwrap();
+    finish_build(&mut registry);
+    assert_eq!(recover(registry), ([false, false, true], true));
+}
+
+#[test]
 fn build_without_a_history_is_served_once_its_longest_window_has_passed() {
     for (first_day, is_served) in [(93, false), (92, true)] {
         let mut registry = registry_with(&news());
@@ -436,7 +455,7 @@ fn build_without_a_history_is_served_once_its_longest_window_has_passed() {
                 origin,
                 slices,
                 lacks_before_millis: day(first_day).micros() / 1_000,
-                includes_history: false,
+                history_ends_at: None,
             };
             change_build(&mut registry, generation, finish);
         }
