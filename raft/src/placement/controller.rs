@@ -8,7 +8,7 @@
 mod balance;
 mod decide;
 mod drain;
-mod select;
+mod spread_replicas;
 mod vote;
 
 use super::{command::ShardUpdate, state::Placement};

@@ -1,5 +1,5 @@
-//! The state of the sources that a region reads: who reads each partition of a topic, and up to
-//! where its records are written.
+//! The state of the sources that a region reads: up to where the records of each partition are
+//! written. `Placement::shard_of_source` says who reads a partition.
 //!
 //! A partition belongs to a shard, and the shard's primary reads it under the shard's fencing token.
 //! Decision 0120 explains why that suffices.

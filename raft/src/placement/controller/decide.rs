@@ -1,7 +1,7 @@
 //! Decides what to propose for each shard: first placement, promotion, handover, or a change of its
 //! replicas.
 
-use super::{ControllerEffect, DiskSpace, PlacementController, select::ReplicaCounts};
+use super::{ControllerEffect, DiskSpace, PlacementController, spread_replicas::ReplicaCounts};
 use crate::placement::{
     command::{ShardChange, ShardUpdate},
     state::{PlacementPolicy, ShardConfig},
