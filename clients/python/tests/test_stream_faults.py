@@ -348,9 +348,8 @@ def test_replay_without_a_store_gives_a_later_view_nothing_from_before_its_start
         activity.entities.append("item")
         activity.apply()
         eu.client.wait_for_builds("activity")
+        # These records arrive after the build, but are dated before it.
         later_events = activity.draw_events(50)
-        for event in later_events:
-            event["ts"] = datetime.now(timezone.utc)
         activity.produce(eu, later_events)
         wait_for_totals(eu, "user", activity.query("user"))
 

@@ -4,6 +4,7 @@
 //! writer      appends events like any other rows, and then waits until the views have counted them
 //! follower    on the primary of each partition: reads its chunks in order, and writes to the views
 //! fan_out     turns chunks into the writes for each generation of each view
+//! offsets     tells a build which Kafka records precede its cut
 //! cleanup     saves how far a follower has got, and deletes the chunks that nobody needs any more
 //! ```
 //!
@@ -12,6 +13,7 @@
 mod cleanup;
 mod fan_out;
 mod follower;
+mod offsets;
 mod writer;
 
 use crate::local_reads::LocalShardReader;
@@ -23,6 +25,7 @@ use datapath::{
     },
 };
 use follower::Follower;
+pub use offsets::PartitionOffsets;
 use proto::{
     environment::{Clock, Entropy},
     event_stream::StreamPartition,

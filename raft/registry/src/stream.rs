@@ -400,8 +400,7 @@ impl Registry {
                 } else {
                     for build in self.builds_of_stream(id) {
                         build.takes_replays = true;
-                        build.has_lost_history |=
-                            !keeps_totals && build.depends_on_history(now_millis);
+                        build.has_lost_history |= !keeps_totals && build.includes_history;
                     }
                 }
                 "recover".to_owned()

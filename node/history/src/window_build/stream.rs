@@ -62,8 +62,6 @@ pub(super) struct StreamSelection {
     cut: Revision,
     /// The end of the last gap that the build has taken into account, in milliseconds since 1970.
     last_gap_end: Option<u64>,
-    /// No event from before the cut is dated later than this.
-    end: EventTime,
     /// One bit for each slice to compute.
     slices: u16,
     columns: Vec<String>,
@@ -106,7 +104,6 @@ impl EarlierEvents {
         gaps.iter().for_each(|gap| completeness.add_gap(gap));
         let mut events = StreamSelection::new(reader, share, catalog, time)?;
         events.last_gap_end = gaps.iter().map(|gap| gap.end_millis).max();
-        events.end = files.iter().map(|file| file.period.end).max().unwrap_or_default();
         completeness.add_lost_loads(origin, &events.visible, &files);
         let lacks_before_millis = completeness.check(|time| window_start(&share.view, time))?;
 
@@ -116,11 +113,6 @@ impl EarlierEvents {
         let max_bytes = 2 * history.config.batch_bytes;
         let selection = Selection::for_stream(events, share, catalog, time, max_bytes)?;
         Self::new(history, disk, selection, BuildProgress { before_millis: 0, lacks_before_millis })
-    }
-
-    /// If the events are those of a stream: a time after which none of them is dated.
-    pub fn end_of_stream(&self) -> Option<EventTime> {
-        self.selection.stream.as_ref().map(|stream| stream.end)
     }
 
     /// Whether [`Self::next`] has returned all rows of one of the share's slices.
@@ -181,7 +173,6 @@ impl StreamSelection {
             erasures: None,
             cut: feed.build.revision,
             last_gap_end: None,
-            end: EventTime::MAX,
             slices: share.slices.iter().fold(0, |bits, slice| bits | (1_u16 << *slice)),
             columns,
             key_fields: feed.key_fields.iter().map(field_of).collect(),

@@ -7,7 +7,7 @@ use datapath::write::{
     writer::{EventOffset, EventTopic, EventWrite, WriteContent, WritePart},
 };
 use proto::{
-    event_stream::{Chunk, ChunkOrigin, LogId, StreamPartition},
+    event_stream::{Chunk, ChunkOrigin, KafkaOffset, LogId, StreamPartition},
     id::{RegionId, SourcePartition, ViewId},
     injected_bug::{BugInjection, InjectedBug},
     row::EventWriter,
@@ -92,9 +92,13 @@ impl FanOut<'_> {
             let is_left_to_build = self.injected_bug.has(InjectedBug::CutByEventTime)
                 && !feed.build.pending_slices.is_empty()
                 && event.time.micros() / 1_000 < feed.build.began_at_millis;
-            if is_hidden
-                || is_left_to_build
-                || may_repeat && !feed.build.can_take_repeat(event.time)
+            if is_hidden || is_left_to_build {
+                continue;
+            }
+            if may_repeat
+                && let ChunkOrigin::Kafka { source, topic, .. } = chunk.origin
+                && let Some((partition, offset)) = event.record
+                && !feed.build.can_take_repeat(source, partition, KafkaOffset { topic, offset })
             {
                 continue;
             }

@@ -64,7 +64,10 @@ fn describe_builds(view: &CatalogView, stream: &Stream) -> Vec<v1::TrainingBuild
     let defined = definition.computations();
     let input = definition.aggregation.as_ref().and_then(|aggregation| aggregation.input.as_ref());
     let built_from = |switch: &Switch| switch.built_from.unwrap_or_default();
-    let damaged = generations.switches().rfind(|switch| built_from(switch) < stream.damaged_at);
+    let damaged = generations.switches().rfind(|switch| {
+        let stored = generations.builds.get(&switch.generation);
+        built_from(switch) < stream.damaged_at || stored.is_some_and(|build| build.has_lost_history)
+    });
     let list_corrected_features = |switch: &Switch| {
         // After an undo, an older generation can match the definitions again.
         let stored = generations.builds.get(&switch.generation);

@@ -6,7 +6,7 @@ use super::{
     list_own_slices,
 };
 use crate::admin::AdminHandler;
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
 use history::{
     BuildBlockedError, BuildShare, EarlierEvents, History, STREAM_BUILD_VERSION, StreamReader,
@@ -14,7 +14,7 @@ use history::{
 use parking_lot::Mutex;
 use proto::{
     conversion::value_text::format_micros,
-    event_stream::KafkaOffsets,
+    event_stream::{KafkaOffsets, StreamPartition},
     id::{RegionId, Revision, SourceId, ViewId},
     injected_bug::InjectedBug,
     key::EntityKey,
@@ -26,6 +26,7 @@ use registry::{
     stream::{Recovery, StreamChange, build::BuildChange},
 };
 use runtime::workers::record_error;
+use shards::event_stream::PartitionOffsets;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -131,10 +132,60 @@ impl StreamBuilder {
             return self.finish_without_history(attempt, share).await;
         };
         self.make_cut(attempt, &history, build.revision).await?;
+        let offsets_at_cut = self.read_offsets_at_cut(attempt, &share).await?;
         let _permit = self.scans.acquire().await?;
         let disk = Arc::clone(&node.disk);
         let events = EarlierEvents::open_stream(&history, disk, &share, attempt.catalog).await?;
-        self.write_slices(attempt, share, events).await
+        self.write_slices(attempt, share, events, offsets_at_cut).await
+    }
+
+    /// Reads the offsets of this region's sources, in the partitions with the numbers of the share's
+    /// slices. The barriers must have been written.
+    async fn read_offsets_at_cut(
+        &self,
+        attempt: &Attempt<'_>,
+        share: &BuildShare,
+    ) -> anyhow::Result<BTreeMap<SourceId, KafkaOffsets>> {
+        let node = &self.admin.node;
+        let region = node.region.id();
+        let registry = attempt.catalog.registry();
+        let feed = share.view.feed().expect("only views of streams are built");
+        let is_own = |id: &SourceId| {
+            registry.sources.get(id).is_some_and(|source| {
+                registry.builder_of(&feed.stream, source.region) == Some(region)
+            })
+        };
+        let all_sources = feed.stream.stream.iter().flat_map(|stream| stream.topics.values());
+        let sources: BTreeSet<_> = all_sources.copied().filter(is_own).collect();
+        let cut = if self.has_bug(InjectedBug::BuildWithoutBarrier) {
+            Revision(0)
+        } else {
+            feed.build.revision
+        };
+        let stream = feed.stream.id;
+        let slices = share.slices.clone();
+        let store = Arc::clone(&node.store);
+        let catalog = self.catalog();
+        let placement = node.regional.latest();
+        let read = move || {
+            let stream = catalog.current_view(stream).context("the stream was removed")?;
+            let reader = PartitionOffsets {
+                store: &store,
+                catalog: &catalog,
+                placement: &placement,
+                region,
+                stream,
+            };
+            let mut offsets = BTreeMap::<SourceId, KafkaOffsets>::new();
+            for source in sources {
+                for slice in &slices {
+                    let found = reader.read(StreamPartition(*slice), source, cut)?;
+                    offsets.entry(source).or_default().0.extend(found.0);
+                }
+            }
+            Ok(offsets)
+        };
+        node.components.blocking.run(read).await
     }
 
     /// Writes the barriers and flushes the history, unless another build has done so in time.
@@ -170,6 +221,7 @@ impl StreamBuilder {
         attempt: &Attempt<'_>,
         share: BuildShare,
         mut events: EarlierEvents,
+        offsets_at_cut: BTreeMap<SourceId, KafkaOffsets>,
     ) -> anyhow::Result<()> {
         let BuildShare { view, origin, slices: mut pending } = share;
         let kind = BatchKind::Events(EventBatch {
@@ -193,7 +245,8 @@ impl StreamBuilder {
                     origin,
                     slices,
                     lacks_before_millis,
-                    history_ends_at: events.end_of_stream(),
+                    includes_history: true,
+                    offsets_at_cut: offsets_at_cut.clone(),
                 };
                 match self.change_build(&view, change).await {
                     Ok(()) => pending = remaining,
@@ -229,14 +282,16 @@ impl StreamBuilder {
         share: BuildShare,
     ) -> anyhow::Result<()> {
         let node = &self.admin.node;
-        let BuildShare { view, origin, slices } = share;
         self.admin.restore_writer.write_barriers(attempt.stream, attempt.incarnations).await?;
+        let offsets_at_cut = self.read_offsets_at_cut(attempt, &share).await?;
+        let BuildShare { view, origin, slices } = share;
         let lacks_before_millis = node.clock().now().wall_millis();
         let change = BuildChange::FinishSlices {
             origin,
             slices,
             lacks_before_millis,
-            history_ends_at: None,
+            includes_history: false,
+            offsets_at_cut,
         };
         self.change_build(&view, change).await
     }

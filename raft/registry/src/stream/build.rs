@@ -12,7 +12,10 @@ use crate::{
 };
 use aggregate::{AggregateSchema, Window};
 use proto::{
-    id::{FeatureId, RegionId, Revision, RowSetId, SchemaVersion, ViewId},
+    event_stream::{KafkaOffset, KafkaOffsets},
+    id::{
+        FeatureId, RegionId, Revision, RowSetId, SchemaVersion, SourceId, SourcePartition, ViewId,
+    },
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
@@ -66,9 +69,9 @@ pub struct Build {
     pub overdue_fields: BTreeSet<FeatureId>,
     /// Whether any slice was computed from the history. A region without an object store adds nothing.
     pub includes_history: bool,
-    /// All events that are dated after this time have reached the generation through the log, so its
-    /// keys know their Kafka offsets. It is zero if the generation is as old as its stream.
-    pub follows_log_after: EventTime,
+    /// The last Kafka records that the stream had taken shortly after the build's barriers. All later
+    /// records have reached the generation through the log, so its keys know their offsets.
+    pub offsets_at_cut: BTreeMap<SourceId, KafkaOffsets>,
     /// Set by a recovery that had no history, and that repairs the totals from Kafka instead.
     pub takes_replays: bool,
     /// Whether such a recovery may have lost totals from the history, which Kafka cannot repair.
@@ -83,8 +86,9 @@ pub enum BuildChange {
         origin: RegionId,
         slices: BTreeSet<u8>,
         lacks_before_millis: u64,
-        /// No event in the history was dated later. `None` if the region has no object store.
-        history_ends_at: Option<EventTime>,
+        includes_history: bool,
+        /// The share of [`Build::offsets_at_cut`] in the stream's partitions that the proposer leads.
+        offsets_at_cut: BTreeMap<SourceId, KafkaOffsets>,
     },
     ReportProblem {
         message: String,
@@ -114,19 +118,19 @@ impl Build {
     /// Whether a Kafka record that may be a repeat can be added. Totals from the history have no
     /// offsets, so they would count an earlier record twice. An earlier record could also bring back
     /// the erased values that the generation has left out.
-    pub fn can_take_repeat(&self, time: EventTime) -> bool {
-        self.takes_replays && time > self.follows_log_after
+    pub fn can_take_repeat(
+        &self,
+        source: SourceId,
+        partition: SourcePartition,
+        record: KafkaOffset,
+    ) -> bool {
+        let at_cut = self.offsets_at_cut.get(&source);
+        self.takes_replays && !at_cut.is_some_and(|offsets| offsets.covers(partition, record))
     }
 
     /// Whether a data loss or a restore may have taken events from the generation, so that it needs a build.
     pub fn is_damaged(&self, stream: &Stream) -> bool {
         self.revision < stream.damaged_at || self.has_lost_history
-    }
-
-    /// Whether a window may still contain totals from the history.
-    pub(super) fn depends_on_history(&self, now_millis: u64) -> bool {
-        self.includes_history
-            && self.follows_log_after.plus(self.reach()).micros() / 1_000 >= now_millis
     }
 
     /// How far back the longest window can reach, since its start is rounded down to a hop.
@@ -379,7 +383,7 @@ impl Registry {
             overdue_fields: BTreeSet::new(),
             lacks_before_millis: 0,
             includes_history: false,
-            follows_log_after: EventTime::default(),
+            offsets_at_cut: BTreeMap::new(),
             takes_replays: false,
             has_lost_history: false,
         }
@@ -451,12 +455,21 @@ impl Registry {
                 .withhold(&fields, erased_at_millis)
                 .then(|| format!("withhold the features of {label} that contain erased values")),
             _ if running != Some(generation) => None,
-            BuildChange::FinishSlices { origin, slices, lacks_before_millis, history_ends_at } => {
-                let includes_history = history_ends_at.is_some();
+            BuildChange::FinishSlices {
+                origin,
+                slices,
+                lacks_before_millis,
+                includes_history,
+                offsets_at_cut,
+            } => {
                 build.includes_history |= includes_history;
-                let now = EventTime::saturating(now_millis * 1_000);
-                build.follows_log_after =
-                    build.follows_log_after.max(now).max(history_ends_at.unwrap_or_default());
+                for (source, offsets) in offsets_at_cut {
+                    let known = build.offsets_at_cut.entry(source).or_default();
+                    // The first report is the closest to the cut.
+                    for (partition, last) in offsets.0 {
+                        known.0.entry(partition).or_insert(last);
+                    }
+                }
                 build.pending_slices.get_mut(&origin)?.retain(|slice| !slices.contains(slice));
                 build.lacks_before_millis = build.lacks_before_millis.max(lacks_before_millis);
                 if replaces_features && !includes_history {

@@ -12,9 +12,9 @@ use crate::{
     },
 };
 use proto::{
-    event_stream::LoadId,
+    event_stream::{KafkaOffset, KafkaOffsets, LoadId},
     format::ClusterFormat,
-    id::{FeatureId, RegionId, RowSetId, ViewId},
+    id::{FeatureId, RegionId, RowSetId, SourceId, SourcePartition, ViewId},
     reason::ErrorReason::{IncompatibleChange, InvalidDefinition},
     state_machine::StateMachine as _,
     time::EventTime,
@@ -114,12 +114,18 @@ fn finish_build(registry: &mut Registry) {
             origin,
             slices,
             lacks_before_millis: 0,
-            history_ends_at: Some(day(101)),
+            includes_history: true,
+            offsets_at_cut: [(SourceId(1), KafkaOffsets([(SourcePartition(0), record(7))].into()))]
+                .into(),
         };
         assert!(change_build(registry, generation, finish));
     }
     assert!(change_build(registry, generation, complete));
     assert_eq!(registry.current_generation(VIEW), generation);
+}
+
+const fn record(offset: u64) -> KafkaOffset {
+    KafkaOffset { topic: 1, offset }
 }
 
 /// Day 100 is now.
@@ -432,7 +438,8 @@ fn recovery_without_a_history_replays_only_what_a_generation_has_got_from_the_lo
         let change = StreamChange::RecordRecovery { region: RegionId(1), recovery };
         execute(&mut registry, RegistryRequest::ChangeStream { stream: STREAM, change }).unwrap();
         let served = registry.generations[&VIEW].served_build().unwrap();
-        let takes_repeats = [99, 101, 102].map(|number| served.can_take_repeat(day(number)));
+        let takes_repeats = [6, 7, 8]
+            .map(|offset| served.can_take_repeat(SourceId(1), SourcePartition(0), record(offset)));
         (takes_repeats, served.is_damaged(stream(&registry)))
     };
     let mut registry = registry_with(&news());
@@ -455,7 +462,8 @@ fn build_without_a_history_is_served_once_its_longest_window_has_passed() {
                 origin,
                 slices,
                 lacks_before_millis: day(first_day).micros() / 1_000,
-                history_ends_at: None,
+                includes_history: false,
+                offsets_at_cut: BTreeMap::new(),
             };
             change_build(&mut registry, generation, finish);
         }
