@@ -423,7 +423,11 @@ impl ShardFetch {
         let doublings = self.rounds.saturating_sub(1).min(16);
         let pause = first.saturating_mul(1 << doublings).min(max);
         let is_needed = (self.is_in_token || self.awaits_replacement) && self.fallback.is_none();
-        let can_improve = self.is_behind || is_needed || self.rounds < MAX_REFUSED_ROUNDS;
+        // A deposed primary first answers behind the token, and then refuses until the shard map changes.
+        let awaits_token =
+            self.is_in_token && matches!(self.fallback, Some((_, ResponseQuality::Behind)));
+        let can_improve =
+            self.is_behind || is_needed || awaits_token || self.rounds < MAX_REFUSED_ROUNDS;
         if can_improve && now_micros + pause < deadline_micros {
             self.retry_at_micros = Some(now_micros + pause);
         } else {

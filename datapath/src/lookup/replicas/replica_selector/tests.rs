@@ -294,3 +294,20 @@ fn unresponsive_region_is_given_up_at_half_the_deadline_and_not_hedged() {
     assert_eq!(summarize(&next), [(1, FIRST_REMOTE_NODE + 1, vec![0])]);
     assert_eq!(region.hedges, 5);
 }
+
+#[test]
+fn shard_of_a_token_is_retried_if_its_replica_is_first_behind_and_then_refuses() {
+    let mut region = region(&[&[9]]);
+    let mut selector = ReplicaSelector::new(&[true], DEADLINE);
+    selector.start(0, &mut region);
+    let mut now = 0;
+    let qualities = [ResponseQuality::Behind, ResponseQuality::Refused, ResponseQuality::Refused];
+    for (attempt, quality) in qualities.into_iter().enumerate() {
+        selector.handle_response(attempt, &[quality], now);
+        assert!(!selector.is_settled());
+        now = selector.next_timeout();
+        assert_eq!(selector.handle_timeout(now, &mut region).len(), 1);
+    }
+    selector.handle_response(3, &[GOOD], now);
+    assert_eq!(selector.best_attempts(), [Some(3)]);
+}
