@@ -450,15 +450,19 @@ def test_missed_date_shows_in_the_status_and_in_a_metric(region: Region, tmp_pat
 
     write_all(region.client, VIEWS)
     succeed(region, "history", "flush")
-    [file] = (tmp_path / "cluster").rglob("views/shop/profile-*/*.parquet")
-    file.rename(tmp_path / "hidden")
+    # The archiver may have run in the middle of the write, and then there are several files.
+    files = list((tmp_path / "cluster").rglob("views/shop/profile-*/*.parquet"))
+    assert files
+    for file in files:
+        file.rename(tmp_path / file.name)
     region.client.erase("user", {"user_id": ERASED})
     status = ["erase", "--project", "shop", "--entity", "user", "--status", f"user_id={ERASED}"]
     wait_for("the status", lambda: "missed the promised date" in run_atoll(region, *status).stderr)
     wait_for("the metric", lambda: overdue_seconds() > 0)
     bucket = tmp_path / "cluster" / "bucket"
     wait_for("the other tables", lambda: all("/profile-" in path for path in find_in_files(bucket, ERASED)))
-    (tmp_path / "hidden").rename(file)
+    for file in files:
+        (tmp_path / file.name).rename(file)
     wait_until_removed(region.client)
     wait_for("the metric", lambda: overdue_seconds() == 0)
     assert find_in_files(bucket, ERASED) == set()
