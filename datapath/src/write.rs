@@ -54,7 +54,6 @@ struct WriteContext {
     deadline: Deadline,
     trace: Option<TraceContext>,
     row_counts: Vec<usize>,
-    kind: BatchKind,
 }
 
 /// The result of a write.
@@ -104,7 +103,6 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, &request.value_region)?,
             deadline,
             trace,
-            kind: BatchKind::Request,
             row_counts: count_rows_of_writes(
                 request.writes.iter().map(|rows| count_written_rows(project, rows)),
             )?,
@@ -148,7 +146,6 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, "")?,
             deadline,
             trace,
-            kind: BatchKind::Request,
             row_counts: count_rows_of_writes(
                 views.iter().map(|view| count_deleted_rows(view, &request.keys)),
             )?,
@@ -184,8 +181,7 @@ impl WriteExecutor {
         context: WriteContext,
     ) -> Result<CompletedWrite, ApiError> {
         let ParsedRows { rows: routed_rows, rejected, .. } = rows;
-        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts, kind } =
-            context;
+        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts } = context;
         let parts = group::group(routed_rows);
         let batch = Arc::new(WriteBatch {
             project: project.id,
@@ -196,7 +192,7 @@ impl WriteExecutor {
             value_region,
             deadline,
             trace,
-            kind,
+            kind: BatchKind::Request,
             parts,
         });
         let outcome = if batch.parts.is_empty() {

@@ -251,6 +251,17 @@ def test_restore_of_an_inline_view_leaves_a_gap_only_for_the_outage(histories: S
     assert find_stream_gaps(read, histories.history.stream_files, recorded, at(0), at(2000)) == [outage]
 
 
+def test_served_totals_of_a_backup_are_a_gap_until_the_next_build() -> None:
+    read = new_read("served")
+    stream = read.view.stream
+    del stream.loads[:], stream.builds[:]
+    stream.builds.add(may_lack_events=True)
+    stream.builds.add(at_us=at(900))
+    read.view.restore.at_us = at(800)
+    [gap] = find_stream_gaps(read, [], [], at(0), at(2000))
+    assert (gap.start, gap.end) == (at(800), at(900) - 1)
+
+
 def test_surplus_rows_do_not_hide_that_a_load_has_partly_expired(histories: StreamHistories) -> None:
     expired = Gap(0, at(150), "expired", folded_through=at(150))
     read = new_read("available")

@@ -69,9 +69,12 @@ class Clicks:
         times = [self._since - 60 * DAY, self._since - DAY]
         rows = [{"user_id": user, "page": "home", "ts": time} for user in USERS for time in times]
         pq.write_table(pa.Table.from_pylist(rows), file)
-        succeed(self.regions[0], "load", "--project=shop", "--view=clicks", "--file", file, "--event-time=ts")
+        self.send_file(file)
         for user in USERS:
             self._counts[user] += 1
+
+    def send_file(self, file: Path) -> None:
+        succeed(self.regions[0], "load", "--project=shop", "--view=clicks", "--file", file, "--event-time=ts")
 
     def send(self, user: int) -> None:
         """Sends one event through Kafka, and one through each region."""
@@ -163,6 +166,10 @@ def test_each_event_counts_once_through_an_upgrade(broker: Broker, tmp_path: Pat
         clicks.add_window("30d")
         clicks.send(KEPT)
         clicks.check_training_set()
+
+        # Repeating the old load neither doubles its events nor brings the deleted user back.
+        clicks.send_file(tmp_path / "cluster" / "past.parquet")
+        clicks.check_lookups()
 
 
 def test_backup_of_the_previous_release_is_converted(broker: Broker, tmp_path: Path) -> None:  # noqa: F811

@@ -9,7 +9,7 @@ use super::{
     primaries::rpc::shard_of,
     rows::{ParsedRows, ROWS_PER_TURN, RoutedRow, count_rows, measure_row, parse_keys_of},
     stream::route_stream_row,
-    writer::{AckLevel, BatchKind, RowChange, WriteRow},
+    writer::{AckLevel, RowChange, WriteRow},
 };
 use crate::{deadline::Deadline, error::ApiError};
 use bytes::Bytes;
@@ -260,7 +260,6 @@ impl ErasureWrites<'_> {
                 value_region: self.executor.value_region(catalog, "")?,
                 deadline,
                 trace: None,
-                kind: BatchKind::Request,
                 row_counts: vec![keys.len(); row_sets.len()],
             };
             self.batch_count += 1;

@@ -429,6 +429,9 @@ fn check_hides_only_its_predecessor(
     loads: &[Load],
 ) -> Result<(), ApiError> {
     // Release 0.2.0 kept only the selected events, so a repeat of its load may begin earlier.
+    // The start of that load is known only in milliseconds.
+    let span = Period { start: EventTime::saturating(span.start.micros() / 1_000 * 1_000), ..span };
+
     let is_repeated = |earlier: &LoadRequest| {
         earlier.period == period
             || (earlier.id == INHERITED_LOAD && span.contains(earlier.period.start))

@@ -81,8 +81,15 @@ pub(super) async fn run(
     ensure!(!load.summary.interrupted, "{object} is unchanged, because the load was stopped");
 
     let counts = load.summary.counts;
+    // Scripts of release 0.2.0, whose loads all end at `since`, expect that the other rows are loaded.
+    let ends_at_since = period.is_none();
+    ensure!(
+        counts.rejected == 0 || ends_at_since,
+        "{object} is unchanged, because events were rejected; correct or remove them, and load again"
+    );
+
     let completed = complete_load(&one_gateway, &arguments, target, counts.accepted).await?;
-    let (text, result) = describe_result(&object, arguments.name(), &completed);
+    let (text, result) = describe_result(&object, &arguments, &completed);
     let name = if definition.is_stream {
         context.output.print_result(|| text, || result)?;
         definition.name.clone()
@@ -201,7 +208,7 @@ async fn complete_load(
 
 fn describe_result(
     object: &str,
-    name: &str,
+    arguments: &LoadArguments,
     completed: &CompleteLoadResponse,
 ) -> (String, StreamLoadJson) {
     let period = completed.period.unwrap_or_default();
@@ -220,8 +227,11 @@ fn describe_result(
     );
     if let Some(hidden @ 1..) = result.hidden_events {
         text.push_str(&format!(
-            "\nthe load replaces {}; you can revert this for one day with `atoll view undo {name}`",
-            counted(hidden, "earlier event")
+            "\nthe load replaces {}; you can revert this for one day with \
+             `atoll view undo {} --project {}`",
+            counted(hidden, "earlier event"),
+            arguments.name(),
+            arguments.project
         ));
     }
     (text, result)

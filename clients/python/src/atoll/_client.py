@@ -324,6 +324,9 @@ class Client:
         The deleted rows' earlier values stay in the history for training sets. To remove personal data
         everywhere, use `Client.erase`.
 
+        A view with inline `events` is an exception. It loses all events of the key for good, also in training
+        sets, and ignores the key's events of the next five minutes. Such a deletion takes no `event_time`.
+
         Args:
             view, ack, timeout: See `Client.write`.
             keys: The join keys of the rows to delete, as a dict for one row or as a table. For a view without

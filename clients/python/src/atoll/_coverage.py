@@ -56,8 +56,8 @@ class Shortfall:
             add_past = "Add past events with client.load"
             if stream.inherited_before_us:
                 add_past += (
-                    f" (until {format_micros(stream.inherited_before_us)}, the view kept only the events"
-                    " that its features selected)"
+                    f" (before its upgrade at {format_micros(stream.inherited_before_us)}, the view may not"
+                    " have kept all events)"
                 )
             elif stream.since_us:
                 add_past += f" (live events count from {format_micros(stream.since_us)})"

@@ -22,6 +22,7 @@ from ._stream_timeline import (
     Period,
     Timeline,
     find_creation_time,
+    list_build_periods,
     list_timelines,
     name_event_holder,
 )
@@ -170,7 +171,7 @@ def find_stream_gaps(
         return [Gap(load.start_us, load.end_us, reason)]
 
     reach = reach_micros(read.columns.values()) + read.view.events.max_future_us
-    gaps = _list_forgotten_builds(read) + outages
+    gaps = _list_forgotten_builds(read) + _list_restored_builds(read, latest) + outages
     for timeline in list_timelines(read, earliest, latest):
         for supply in timeline.supplies:
             for gap in list_missing(supply.load):
@@ -181,6 +182,18 @@ def find_stream_gaps(
     # A rebuild only warns of retention, so such a gap must not swallow another one.
     of_retention = merge_gaps([gap for gap in gaps if gap.is_from_retention])
     return of_retention + merge_gaps([gap for gap in gaps if not gap.is_from_retention])
+
+
+def _list_restored_builds(read: ViewRead, latest: int) -> list[Gap]:
+    """Until its first build after a restore, a view serves totals without the events since the backup."""
+    restored_at = read.view.restore.at_us
+    if read.visibility.known != "served" or not restored_at:
+        return []
+    return [
+        Gap(restored_at, min(until - 1, latest), "the view still served the totals of a backup")
+        for build, (since, until) in list_build_periods(read.view.stream)
+        if build.may_lack_events and since <= restored_at < min(until, latest)
+    ]
 
 
 def _list_forgotten_builds(read: ViewRead) -> list[Gap]:

@@ -143,8 +143,8 @@ impl Registry {
         };
         let last_load = stream.loads.last().map(|load| load.completed_at);
         let input = view.aggregation.as_ref().and_then(|aggregation| aggregation.input.as_ref());
-        let corrected = input.filter(|input| !input.before_correction.is_empty());
-        let last_correction = corrected.and_then(|input| input.corrected_at.values().max());
+        // Undone changes count too, so that a repeated undo does not take back a second change.
+        let last_correction = input.and_then(|input| input.corrected_at.values().max());
         last_load > last_correction.copied()
     }
 

@@ -120,6 +120,7 @@ fn undo_takes_back_only_the_later_of_a_correction_and_a_load() {
 
     apply(&mut registry, FEED).unwrap();
     assert!(change_generation(&mut registry, GenerationChange::Undo));
+    assert!(!registry.undoes_load(&registry.views[&VIEW]));
     assert_eq!(registry.views[&VIEW].computations(), corrected);
 }
 
