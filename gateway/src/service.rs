@@ -35,7 +35,6 @@ use futures::{
 use prost::Message;
 use proto::{
     environment::{Clock, Entropy},
-    injected_bug::BugInjection,
     reason::ErrorReason,
     request::RowRejection,
     time::EventTime,
@@ -192,8 +191,6 @@ pub struct GatewayDependencies {
     /// The metrics of the process, to which the gateway adds its own.
     pub metrics: prometheus_client::registry::Registry,
     pub settings: GatewayConfig,
-    /// The bug that a simulation injects.
-    pub injected_bug: BugInjection,
 }
 
 /// One gateway.
@@ -258,8 +255,7 @@ impl Gateway {
         Self {
             catalogs,
             lookups,
-            writes: WriteExecutor::new(writer, Arc::clone(&clock), entropy, region)
-                .with_injected_bug(dependencies.injected_bug),
+            writes: WriteExecutor::new(writer, Arc::clone(&clock), entropy, region),
             scanner,
             registry,
             cluster,

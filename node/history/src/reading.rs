@@ -1,4 +1,4 @@
-//! Reads the tables of the history, for restores, imports and builds.
+//! Reads the tables of the history, for restores and fills.
 
 use crate::{
     archiver::baseline::{DATA_LOSS, REMOVED_REGION},

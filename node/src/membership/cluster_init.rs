@@ -16,7 +16,7 @@ use peer::{
 };
 use proto::{
     environment::Entropy,
-    format::ClusterFormat,
+    format::FormatRange,
     id::{ClusterId, NodeId, ProcessRunId},
     plural::counted,
     shard::{ShardHashAlgorithm, Sharding},
@@ -483,7 +483,6 @@ pub fn init_request(
     settings: &NodeConfig,
     cluster_id: ClusterId,
     security: Option<ClusterSecurity>,
-    format: ClusterFormat,
     entropy: &dyn Entropy,
 ) -> RegistryRequest {
     let cluster = &config.cluster;
@@ -507,7 +506,7 @@ pub fn init_request(
             .map(|region| region_settings(region, settings.store.durability))
             .collect(),
         security,
-        format,
+        format: FormatRange::SUPPORTED.newest,
     }
 }
 

@@ -579,7 +579,8 @@ impl Registry {
     /// Finds a view by name and version; without a version, by [`View::precedence`].
     pub fn view(&self, project: ProjectId, name: &str, version: Option<u16>) -> Option<&Arc<View>> {
         let named = self
-            .declared_views()
+            .views
+            .values()
             .filter(|view| view.project == project && view.name.as_str() == name);
         match version {
             Some(version) => { named }.find(|view| view.version == version),

@@ -93,7 +93,8 @@ pub(super) async fn list_views(
         let mut view = catalog.dropped_view(&record.view, &record.entity);
         // The two clusters may have given one id to different entities.
         view.erasure_list = registry
-            .entity_lists()
+            .erasure_lists
+            .values()
             .rfind(|list| list.entity.has_name_and_keys_of(&record.entity))
             .cloned();
         Arc::new(view)

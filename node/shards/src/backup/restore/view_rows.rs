@@ -150,11 +150,8 @@ impl RestoreWriter {
         let sharding = *self.global.catalog().sharding()?;
         let barriers = StreamPartition::all().map(|partition| {
             let key = StreamRowKey { partition, kind: StreamRowKind::Barrier };
-            let content = WriteContent::Event(EventWrite {
-                fields: CellList::default(),
-                offset: None,
-                is_erased: false,
-            });
+            let content =
+                WriteContent::Event(EventWrite { fields: CellList::default(), offset: None });
             route_stream_row(stream, &key, content, &sharding)
         });
         let origin =
