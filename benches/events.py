@@ -1,10 +1,11 @@
 """Measures what an event costs the server: when it is written, and when a view is built from a stream's history.
 
     pip install "./clients/python[history]"
-    python benches/events.py write target/release/atoll [EARLIER_BUILD]
+    python benches/events.py write target/release/atoll [RELEASE_0_2_0]
     python benches/events.py build target/release/atoll
 
-Both use the views of a ranker, with 12 features in three windows. No timing is asserted.
+Both use the views of a ranker, with 12 features in three windows. No timing is asserted. The baseline of `write`
+is release 0.2.0, which wrote inline events directly to a view's keys. Without it, all events pass through streams.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from itertools import pairwise
@@ -152,15 +153,15 @@ def define_stream(server: Server, name: str, entities: list[str]) -> Way:
     return Way(server, {name: keys})
 
 
-def measure_writes(server: Server, earlier: Server, past_events: int) -> None:
+def measure_writes(server: Server, earlier: Server | None, past_events: int) -> None:
     """Compares the views of a stream with views that each take and archive their own events."""
     # The first word of a label says which measurement it is compared with.
-    ways = {
-        "four inline views": define_inline_views(earlier, "four", list(ENTITIES)),
-        "four views of a stream": define_stream(server, "four", list(ENTITIES)),
-        "one inline view": define_inline_views(earlier, "one", ["article"]),
-        "one view of a stream": define_stream(server, "one", ["article"]),
-    }
+    ways = {}
+    for count, noun, entities in ("four", "views", list(ENTITIES)), ("one", "view", ["article"]):
+        if earlier:
+            ways[f"{count} inline {noun}, earlier build"] = define_inline_views(earlier, count, entities)
+        ways[f"{count} inline {noun}"] = define_inline_views(server, f"inline_{count}", entities)
+        ways[f"{count} {noun} of a stream"] = define_stream(server, count, entities)
     users = past_events // 20
     past = draw_events(past_events, users, now_micros() - 30 * DAY, now_micros())
     for way in ways.values():
@@ -264,7 +265,7 @@ def main() -> None:
     )
     parser.add_argument("benchmark", choices=["write", "build"])
     parser.add_argument("program")
-    parser.add_argument("earlier", nargs="?", help="the build that runs the inline views; default: the same")
+    parser.add_argument("earlier", nargs="?", help="a build whose inline views are the baseline")
     parser.add_argument(
         "--events",
         type=int,
@@ -279,7 +280,8 @@ def main() -> None:
         if options.benchmark == "build":
             measure_build(server, Path(folder), options.events or 100_000_000, options.memory)
             return
-        with run_server(options.earlier or options.program, Path(folder) / "earlier", options.memory) as earlier:
+        baseline = options.earlier and run_server(options.earlier, Path(folder) / "earlier", options.memory)
+        with baseline or nullcontext() as earlier:
             measure_writes(server, earlier, options.events or 400_000)
 
 

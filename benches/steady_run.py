@@ -50,7 +50,8 @@ DEFINITIONS = {
                 {"name": "spent", "aggregate": "sum", "of": "price", "window": "5m"},
             ],
         },
-        # This window covers the whole run, so that the count can be checked.
+        # This window covers the whole run, so that the count can be checked. Atoll keeps its
+        # events for as long, so they have their own line in the plots.
         {
             "name": "visits",
             "entity": "user",
@@ -128,11 +129,14 @@ def take_sample(folder: Path, process_ids: list[int]) -> dict[str, float]:
         sample[f"data folder in MiB: {node}"] = measure_mib(list_files(folder / node))
 
     kinds: dict[str, list[Path]] = {"Delta logs": [], "logged lookups": [], "views and batches": []}
+    kinds["events of visits"] = []
     for file in list_files(folder / "objects"):
         if "_delta_log" in file.parts:
             kinds["Delta logs"].append(file)
         elif "lookups" in file.parts:
             kinds["logged lookups"].append(file)
+        elif any(part.startswith("visits-") for part in file.parts):
+            kinds["events of visits"].append(file)
         else:
             kinds["views and batches"].append(file)
     for kind, files in kinds.items():

@@ -4,6 +4,7 @@
 
 pub mod backfill;
 mod column;
+mod delete;
 pub mod erase;
 pub mod event_time_limits;
 pub mod group;
@@ -17,7 +18,8 @@ use crate::{deadline::Deadline, error::ApiError, trace::TraceContext};
 use bytes::Bytes;
 use proto::{
     environment::{Clock, Entropy},
-    id::{RegionId, SourcePartition},
+    id::RegionId,
+    injected_bug::{BugInjection, InjectedBug},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     panic_guard::catch_async_decoder_panic,
     reason::{ErrorReason, RequestError},
@@ -30,10 +32,7 @@ use registry::{
 use rows::{ParsedRows, RowParser, count_deleted_rows, count_written_rows};
 use std::sync::Arc;
 use wire::packed::{self, delete_request::What as DeleteTarget};
-use writer::{
-    AckLevel, BatchKind, EventBatch, EventOffset, EventOrigin, ShardWriter, SlowestShard,
-    WriteBatch, WriteBatchOutcome, WriteContent,
-};
+use writer::{AckLevel, BatchKind, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome};
 
 /// Executes writes.
 pub struct WriteExecutor {
@@ -41,9 +40,11 @@ pub struct WriteExecutor {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     region: String,
+    injected_bug: BugInjection,
 }
 
 /// The settings of a request that apply to all its rows, and the number of its rows.
+#[derive(Clone)]
 struct WriteContext {
     id: RequestId,
     ack: AckLevel,
@@ -53,7 +54,6 @@ struct WriteContext {
     deadline: Deadline,
     trace: Option<TraceContext>,
     row_counts: Vec<usize>,
-    kind: BatchKind,
 }
 
 /// The result of a write.
@@ -71,7 +71,12 @@ impl WriteExecutor {
         entropy: Arc<dyn Entropy>,
         region: String,
     ) -> Self {
-        Self { writer, clock, entropy, region }
+        Self { writer, clock, entropy, region, injected_bug: BugInjection::NONE }
+    }
+
+    #[must_use]
+    pub fn with_injected_bug(self, injected_bug: BugInjection) -> Self {
+        Self { injected_bug, ..self }
     }
 
     /// Executes one write with the definitions of `catalog`. The protocol handler has already
@@ -85,28 +90,35 @@ impl WriteExecutor {
         trace: Option<TraceContext>,
     ) -> Result<CompletedWrite, ApiError> {
         check_token(&request.token)?;
+        if request.past_events.is_some() {
+            let message = "this client is too old to load events; upgrade it to the cluster's \
+                           release, and repeat the load";
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "past_events", message));
+        }
         let project = catalog.project(&request.project)?;
-        let mut context = WriteContext {
+        let context = WriteContext {
             id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: parse_ack(request.ack)?,
             token: request.token.clone(),
             value_region: self.value_region(catalog, &request.value_region)?,
             deadline,
             trace,
-            kind: BatchKind::Request,
             row_counts: count_rows_of_writes(
                 request.writes.iter().map(|rows| count_written_rows(project, rows)),
             )?,
         };
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
+        let routing_id = if self.injected_bug.has(InjectedBug::RoutingIgnoresRequestTime) {
+            // Such an id is later than any cutover.
+            let bits = u128::from_be_bytes(*context.id.as_bytes());
+            RequestId::from_parts(2 * context.id.issued_millis(), bits)
+        } else {
+            context.id
+        };
         for (write_index, view_rows) in (0..).zip(&request.writes) {
-            let parse = parser.parse_writes(Some(context.id), write_index, view_rows, &mut rows);
+            let parse = parser.parse_writes(Some(routing_id), write_index, view_rows, &mut rows);
             catch_async_decoder_panic(parse).await??;
-        }
-        if let Some(past_events) = &request.past_events {
-            context.kind =
-                BatchKind::Events(place_events(past_events, &context.row_counts, &mut rows)?);
         }
         self.execute(catalog, project, rows, context).await
     }
@@ -124,6 +136,9 @@ impl WriteExecutor {
         let project = catalog.project(&request.project)?;
         let views = find_views_to_delete(project, request.what.as_ref())?;
         views.iter().try_for_each(|view| check_can_delete(view))?;
+        // An aggregate view rejects a deletion that has an event time.
+        let deletes_events = request.event_time_us.is_none()
+            && views.iter().any(|view| !view.deletion_lists.is_empty());
         let context = WriteContext {
             id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: parse_ack(request.ack)?,
@@ -131,7 +146,6 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, "")?,
             deadline,
             trace,
-            kind: BatchKind::Request,
             row_counts: count_rows_of_writes(
                 views.iter().map(|view| count_deleted_rows(view, &request.keys)),
             )?,
@@ -143,6 +157,9 @@ impl WriteExecutor {
             let event_time = request.event_time_us;
             let parse = parser.parse_deletions(write_index, view, keys, event_time, &mut rows);
             catch_async_decoder_panic(parse).await??;
+        }
+        if deletes_events {
+            return Box::pin(self.delete_events(catalog, project, rows, context)).await;
         }
         self.execute(catalog, project, rows, context).await
     }
@@ -164,8 +181,7 @@ impl WriteExecutor {
         context: WriteContext,
     ) -> Result<CompletedWrite, ApiError> {
         let ParsedRows { rows: routed_rows, rejected, .. } = rows;
-        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts, kind } =
-            context;
+        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts } = context;
         let parts = group::group(routed_rows);
         let batch = Arc::new(WriteBatch {
             project: project.id,
@@ -176,7 +192,7 @@ impl WriteExecutor {
             value_region,
             deadline,
             trace,
-            kind,
+            kind: BatchKind::Request,
             parts,
         });
         let outcome = if batch.parts.is_empty() {
@@ -195,32 +211,6 @@ impl WriteExecutor {
         let response = merge::build_response(request, outcome)?;
         Ok(CompletedWrite { response, slowest })
     }
-}
-
-/// Gives the events of a load their offsets.
-fn place_events(
-    past: &packed::PastEvents,
-    row_counts: &[usize],
-    rows: &mut ParsedRows,
-) -> Result<EventBatch, ApiError> {
-    let are_events = rows.rows.iter().all(|routed| routed.row.content.is_event());
-    if !are_events
-        || row_counts != [past.offsets.len()]
-        || !past.offsets.is_sorted_by(|one, next| one < next)
-    {
-        let message = "past_events needs one write to an aggregate view, and an offset for each row, in ascending order";
-        return Err(ApiError::for_field(ErrorReason::InvalidRequest, "past_events", message));
-    }
-    for routed in &mut rows.rows {
-        if let WriteContent::Event(event) = &mut routed.row.content {
-            let offset = past.offsets[routed.row.row as usize];
-            event.offset = Some(EventOffset { partition: SourcePartition(0), offset });
-        }
-    }
-    Ok(EventBatch {
-        origin: EventOrigin::Load { fingerprint: past.fingerprint },
-        incarnations: past.incarnations,
-    })
 }
 
 fn empty_outcome() -> WriteBatchOutcome {

@@ -35,6 +35,7 @@ use futures::{
 use prost::Message;
 use proto::{
     environment::{Clock, Entropy},
+    injected_bug::BugInjection,
     reason::ErrorReason,
     request::RowRejection,
     time::EventTime,
@@ -191,6 +192,8 @@ pub struct GatewayDependencies {
     /// The metrics of the process, to which the gateway adds its own.
     pub metrics: prometheus_client::registry::Registry,
     pub settings: GatewayConfig,
+    /// The bug that a simulation injects.
+    pub injected_bug: BugInjection,
 }
 
 /// One gateway.
@@ -255,7 +258,8 @@ impl Gateway {
         Self {
             catalogs,
             lookups,
-            writes: WriteExecutor::new(writer, Arc::clone(&clock), entropy, region),
+            writes: WriteExecutor::new(writer, Arc::clone(&clock), entropy, region)
+                .with_injected_bug(dependencies.injected_bug),
             scanner,
             registry,
             cluster,

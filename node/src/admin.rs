@@ -4,9 +4,10 @@ mod authority;
 mod backups;
 mod calls;
 mod cluster_backend;
+pub mod conversions;
 pub mod debug_bundle;
+pub mod erased_events;
 pub mod erasures;
-mod event_load;
 mod failure_impact;
 mod failure_tolerance;
 mod flush_limit;
@@ -48,7 +49,7 @@ pub mod workers;
 
 use crate::{
     admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
-    controllers::{region_operations::RegionOperationDriver, window_build::RunningBuilds},
+    controllers::region_operations::RegionOperationDriver,
     endpoints::{catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
     membership::{
         gossip::{liveness::Liveness, usage::check_storage_quotas},
@@ -121,7 +122,7 @@ pub struct AdminHandler {
     pub sharing_limits: history_sharing::RequestLimits,
     pub flush_limit: flush_limit::FlushLimit,
     pub load_checks: stream_loads::LoadChecks,
-    pub running_builds: RunningBuilds,
+    pub conversions: conversions::ConversionState,
 }
 
 /// Answers other nodes. The node owns its handlers, so they must not own it.

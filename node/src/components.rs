@@ -15,6 +15,7 @@ use peer::{
 };
 use proto::{
     environment::{Clock, Entropy},
+    format::{ClusterFormat, FormatRange},
     injected_bug::BugInjection,
 };
 use runtime::{BlockingExecutor, clock::SystemClock, detect_memory_limit};
@@ -52,6 +53,8 @@ pub struct Components {
     pub is_single_server: bool,
     /// While this is true, new definitions do not reach the node. Only the simulator sets it.
     pub definition_hold: Option<watch::Receiver<bool>>,
+    /// The format of a cluster that this node creates. Only the simulator chooses an older one.
+    pub initial_format: ClusterFormat,
     /// The bug that a test injects. A real node never has one.
     pub injected_bug: BugInjection,
 }
@@ -75,6 +78,7 @@ impl Components {
             first_segment_bytes: 0,
             is_single_server: false,
             definition_hold: None,
+            initial_format: FormatRange::SUPPORTED.newest,
             injected_bug: BugInjection::NONE,
         }
     }

@@ -138,6 +138,8 @@ pub enum StreamRowKind {
     Chunk { log: LogId, number: u64 },
     /// The row that says how many chunks of a log the views have received.
     Checkpoint(LogId),
+    /// The row with the last [`FollowerDelay`] of a log. The history records each of its versions.
+    Delay(LogId),
     /// The row with the [`KafkaOffsets`] of a source, whichever region reads it.
     Offsets(SourceId),
     /// Tells the history that a key was erased. No row is stored for it.
@@ -156,6 +158,7 @@ impl StreamRowKey {
             StreamRowKind::Checkpoint(log) => [5, log.0, 0],
             StreamRowKind::Offsets(source) => [6, source.0.into(), 0],
             StreamRowKind::Erasure { list, .. } => [7, list.0.into(), 0],
+            StreamRowKind::Delay(log) => [8, log.0, 0],
         };
         let mut key = EntityKey::new();
         for number in [self.partition.0.into()].into_iter().chain(numbers) {
@@ -189,6 +192,7 @@ impl StreamRowKey {
                 list: RowSetId(first as u32),
                 key: EntityKey::from_canonical(reader.rest()),
             },
+            8 => StreamRowKind::Delay(LogId(first)),
             _ => return Err(reader.malformed("its kind is unknown")),
         };
         if partition >= PARTITION_COUNT.into() {
@@ -207,6 +211,45 @@ pub fn read_cell<'a>(
         return Ok(None);
     }
     record.cells(schema)?.bytes(FeatureId(0)).map(Some)
+}
+
+/// Says that the views have counted the chunks of a period late. Training sets need to know that,
+/// because lookups lacked these events meanwhile. The times are in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FollowerDelay {
+    pub first_appended: u64,
+    pub last_appended: u64,
+    pub counted: u64,
+}
+
+impl FollowerDelay {
+    /// Shorter delays are not worth a further write.
+    const MIN_MILLIS: u64 = 1_000;
+
+    /// Returns `None` if the chunks that were appended at these times were counted promptly.
+    pub fn measure(appended: &[u64], counted: u64) -> Option<Self> {
+        let first_appended = *appended.iter().min()?;
+        let last_appended = *appended.iter().max()?;
+        let is_late = counted > first_appended + Self::MIN_MILLIS;
+        is_late.then_some(Self { first_appended, last_appended, counted })
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for millis in [self.first_appended, self.last_appended, self.counted] {
+            put_varint(millis, &mut out);
+        }
+        out
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = ByteReader::new(bytes, "delay of a follower");
+        Ok(Self {
+            first_appended: reader.varint()?,
+            last_appended: reader.varint()?,
+            counted: reader.varint()?,
+        })
+    }
 }
 
 /// The end of a log.
@@ -468,6 +511,7 @@ mod tests {
             StreamRowKind::Head(LogId(7)),
             StreamRowKind::Chunk { log: LogId(7), number: 8 },
             StreamRowKind::Checkpoint(LogId(7)),
+            StreamRowKind::Delay(LogId(7)),
             StreamRowKind::Offsets(SourceId(2)),
             StreamRowKind::Erasure { list: RowSetId(u32::MAX), key: user },
         ] {
@@ -482,5 +526,14 @@ mod tests {
             let chunk = kafka_chunk(&events);
             prop_assert_eq!(Chunk::decode(&chunk.encode().into()), Ok(chunk));
         }
+    }
+
+    #[test]
+    fn only_a_delay_of_more_than_a_second_is_recorded() {
+        assert_eq!(FollowerDelay::measure(&[], 9_000), None);
+        assert_eq!(FollowerDelay::measure(&[100, 700], 1_100), None);
+        let stored = FollowerDelay::measure(&[100, 700], 1_101).unwrap().encode();
+        let expected = FollowerDelay { first_appended: 100, last_appended: 700, counted: 1_101 };
+        assert_eq!(FollowerDelay::decode(&stored).unwrap(), expected);
     }
 }

@@ -89,8 +89,6 @@ pub enum InjectedBug {
     LaterEventsOvertake,
     /// The events of a source are added to the partial aggregate of the region that reads it at the time.
     PartialOfRegion,
-    /// A backfill may have events that a source counts too.
-    BackfillOverlapsSources,
     /// After a data loss, a shard takes events before it has the rows of the other regions.
     EventsBeforeRecovery,
     /// After a data loss, the readers of events continue at their checkpoints.
@@ -136,6 +134,12 @@ pub enum InjectedBug {
     ErasureDeletesEvents,
     /// A region archives only its own events, and no copies of those of other regions.
     CopiesNotArchived,
+    /// A converted view sends all requests to its stream, even those that it has counted directly.
+    RoutingIgnoresRequestTime,
+    /// An import also copies the Kafka records that the view's stream has read again.
+    ImportIgnoresOffsets,
+    /// A view's old table is imported while old requests can still add events to it.
+    ImportBeforeClose,
 }
 
 /// The injected bugs, if any.

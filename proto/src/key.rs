@@ -182,6 +182,20 @@ pub fn split_values(mut key: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
+/// The values of a canonical key as cells store them. `scalars` must be the types of its join keys.
+pub fn stored_values(
+    key: &[u8],
+    scalars: impl Iterator<Item = ScalarType>,
+) -> impl Iterator<Item = &[u8]> {
+    // Each value begins with its tag. Numbers are little-endian, and other values have a length.
+    split_values(key).zip(scalars).map(|(value, scalar)| match scalar {
+        ScalarType::Bool => &value[1..2],
+        ScalarType::Int32 | ScalarType::Float32 => &value[1..5],
+        ScalarType::Int64 | ScalarType::Float64 | ScalarType::Timestamp => &value[1..],
+        ScalarType::String | ScalarType::Bytes => &value[3..],
+    })
+}
+
 /// A second, independent hash of a key, which stores keep in their hint files. With it a restart
 /// distinguishes two keys that share a [`KeyHash`] without reading their records.
 pub fn key_check(key: &[u8]) -> u16 {

@@ -59,9 +59,12 @@ struct RegionsArguments {
     /// Simulated seconds during which faults are injected [default: 25].
     #[arg(long)]
     seconds: Option<u64>,
-    /// Sends only the events of an aggregate view, with a backfill and this operation.
+    /// Sends only the events of an aggregate view, which goes through this operation.
     #[arg(long)]
     events: Option<regions::EventOperation>,
+    /// Stays in the format of release 0.2.0, in which the aggregate view has no private stream.
+    #[arg(long, requires = "events")]
+    old_format: bool,
     /// Sends only the events of a stream, whose views are built again and again.
     #[arg(long, conflicts_with = "events", num_args = 0..=1, default_missing_value = "builds")]
     streams: Option<regions::StreamOperation>,
@@ -211,7 +214,6 @@ enum LinkBugArgument {
     OffsetsOfBatches,
     LaterEventsOvertake,
     PartialOfRegion,
-    BackfillOverlapsSources,
     EventsBeforeRecovery,
     NoReplayAfterLoss,
     OldReadersAccepted,
@@ -232,6 +234,9 @@ enum LinkBugArgument {
     BuildIgnoresErasures,
     ErasureDeletesEvents,
     CopiesNotArchived,
+    RoutingIgnoresRequestTime,
+    ImportIgnoresOffsets,
+    ImportBeforeClose,
 }
 
 impl LinkBugArgument {
@@ -253,7 +258,6 @@ impl LinkBugArgument {
             Self::OffsetsOfBatches => InjectedBug::OffsetsOfBatches,
             Self::LaterEventsOvertake => InjectedBug::LaterEventsOvertake,
             Self::PartialOfRegion => InjectedBug::PartialOfRegion,
-            Self::BackfillOverlapsSources => InjectedBug::BackfillOverlapsSources,
             Self::EventsBeforeRecovery => InjectedBug::EventsBeforeRecovery,
             Self::NoReplayAfterLoss => InjectedBug::NoReplayAfterLoss,
             Self::OldReadersAccepted => InjectedBug::OldReadersAccepted,
@@ -274,6 +278,9 @@ impl LinkBugArgument {
             Self::BuildIgnoresErasures => InjectedBug::BuildIgnoresErasures,
             Self::ErasureDeletesEvents => InjectedBug::ErasureDeletesEvents,
             Self::CopiesNotArchived => InjectedBug::CopiesNotArchived,
+            Self::RoutingIgnoresRequestTime => InjectedBug::RoutingIgnoresRequestTime,
+            Self::ImportIgnoresOffsets => InjectedBug::ImportIgnoresOffsets,
+            Self::ImportBeforeClose => InjectedBug::ImportBeforeClose,
         }
     }
 }
@@ -426,6 +433,9 @@ fn run_and_print_region_seed(seed: u64, arguments: &RegionArguments) -> Result<R
 /// Runs the seeds and prints one line for each. With an injected bug, stops at the first seed that
 /// detects it.
 fn run_multi_region_seeds(arguments: &RegionsArguments) -> Result<()> {
+    if arguments.old_format && arguments.events == Some(regions::EventOperation::NewWindows) {
+        bail!("a view takes no new windows before the upgrade; leave out --old-format");
+    }
     if arguments.show {
         for seed in arguments.seed..arguments.seed + arguments.seeds {
             println!("seed {seed}\n{}", build_multi_region_scenario(seed, arguments).schedule());
@@ -473,6 +483,7 @@ fn build_multi_region_scenario(
             .seconds
             .map_or(default_scenario.fault_duration, Duration::from_secs),
         event_operation: arguments.events,
+        keeps_old_format: arguments.old_format,
         stream_operation: arguments.streams,
         injected_bug: arguments.inject_bug.map(LinkBugArgument::injected_bug),
         ..default_scenario

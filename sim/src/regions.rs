@@ -38,6 +38,7 @@ use net::object_location::ObjectLocation;
 use operator::MultiRegionOperator;
 use peer::links::PlainLinkNetwork;
 use proto::{
+    format::ClusterFormat,
     injected_bug::{BugInjection, InjectedBug},
     limits::MAX_FUTURE,
 };
@@ -92,8 +93,10 @@ pub struct MultiRegionScenario {
     pub seed: u64,
     /// How long faults are injected.
     pub fault_duration: Duration,
-    /// If set, only the aggregate view has clients, and it gets a backfill and this operation.
+    /// If set, only the aggregate view has clients, and it goes through this operation.
     pub event_operation: Option<EventOperation>,
+    /// Whether the run of `event_operation` stays in the format of release 0.2.0.
+    pub keeps_old_format: bool,
     /// If set, only an event stream has clients, and it goes through this operation.
     pub stream_operation: Option<StreamOperation>,
     /// The injected bug, if any.
@@ -107,6 +110,7 @@ impl MultiRegionScenario {
             seed,
             fault_duration: Duration::from_secs(25),
             event_operation: None,
+            keeps_old_format: false,
             stream_operation: None,
             injected_bug: None,
         }
@@ -134,6 +138,13 @@ impl MultiRegionScenario {
         self.stream_operation.is_some_and(StreamOperation::is_scripted)
     }
 
+    /// Whether the aggregate view gets loads. The other runs of that view have no object store, so
+    /// their totals must stay right without any build.
+    const fn has_loads(&self) -> bool {
+        matches!(self.event_operation, Some(EventOperation::NewWindows | EventOperation::Delete))
+            && !self.keeps_old_format
+    }
+
     fn fault_period(&self) -> Range<Duration> {
         let duration =
             if self.is_scripted() { streams::scripts::FAULT_DURATION } else { self.fault_duration };
@@ -156,8 +167,7 @@ impl MultiRegionScenario {
         ) {
             return std::array::from_fn(|region| Some(create(region)));
         }
-        let has_history =
-            self.stream_operation.is_some() || self.event_operation == Some(EventOperation::Fill);
+        let has_history = self.stream_operation.is_some() || self.has_loads();
         let shared = has_history.then(|| create(0));
         REGIONS.map(|_| shared.clone())
     }
@@ -374,6 +384,9 @@ fn add_nodes(
             node_components.network = inspector.network(&host);
             node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
         }
+        if scenario.keeps_old_format || stream_operation == Some(StreamOperation::Upgrade) {
+            node_components.initial_format = ClusterFormat::AGGREGATES;
+        }
         node_components.topics = Arc::new(changelog.topics.clone());
         node_components.history_store.clone_from(&history_stores[region_of_host(Host(index))]);
         node_components.injected_bug =
@@ -421,6 +434,7 @@ fn add_clients(
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
     let has_loss = scenario.event_operation == Some(EventOperation::DataLoss);
+    let has_erasures = scenario.event_operation.is_none() || has_loss && !scenario.keeps_old_format;
     let erasures = Arc::new(erasure::Erasures::new(if has_loss { 2 } else { 1 }));
     let mut clients: Vec<ConflictClient> = vec![
         Box::pin(
@@ -431,10 +445,8 @@ fn add_clients(
         Box::pin(Arc::clone(events).run_reader(Arc::clone(&workload))),
     ];
     if scenario.event_operation.is_some() {
-        clients.push(Box::pin(
-            Arc::clone(events).run_operations(Arc::clone(&workload), scenario.seed),
-        ));
-        if has_loss {
+        clients.push(Box::pin(Arc::clone(events).run_operations(Arc::clone(&workload), *scenario)));
+        if has_erasures {
             clients.push(Box::pin(Arc::clone(&erasures).run_replays(Arc::clone(&workload))));
             clients.push(Box::pin(Arc::clone(&erasures).run_erasures(Arc::clone(&workload))));
         }
@@ -463,7 +475,7 @@ fn add_clients(
         changelog: Arc::clone(changelog),
         has_only_events: scenario.event_operation.is_some(),
         events: Arc::clone(events),
-        erasures: (has_loss || scenario.event_operation.is_none()).then_some(erasures),
+        erasures: has_erasures.then_some(erasures),
         start_load: start,
         stop_load: stop,
         running_clients,

@@ -30,29 +30,32 @@ const INJECTED_BUGS: [&str; 6] = [
     "close_before_commit",
     "staleness_from_wall_clock",
 ];
-/// Each operation on an aggregate view, with the bugs that its runs detect.
-const EVENT_OPERATIONS: [(&str, &[&str]); 5] = [
+/// The arguments of each run of an aggregate view, with the bugs that it detects. A private stream
+/// hides some bugs behind a second rule, such as its list of deleted keys.
+const EVENT_RUNS: [(&[&str], &[&str]); 9] = [
     (
-        "fill",
+        &["--events=new-windows"],
         &[
             "events_without_offsets",
             "offsets_of_batches",
             "later_events_overtake",
-            "backfill_overlaps_sources",
+            "live_events_ignore_loads",
         ],
     ),
-    ("data-loss", &["events_before_recovery", "no_replay_after_loss", "old_readers_accepted"]),
+    (&["--events=data-loss"], &["no_replay_after_loss"]),
+    (&["--events=move"], &["sources_share_one_partial", "source_lag_ignored"]),
+    (&["--events=delete"], &[]),
+    (&["--events=skew"], &["no_clock_margin"]),
     (
-        "move",
-        &[
-            "sources_share_one_partial",
-            "partial_of_region",
-            "source_lag_ignored",
-            "source_read_in_several_regions",
-        ],
+        &["--events=data-loss", "--old-format"],
+        &["events_before_recovery", "no_replay_after_loss", "old_readers_accepted"],
     ),
-    ("delete", &["deletion_hides_by_version", "deleted_events_accepted"]),
-    ("skew", &["no_clock_margin"]),
+    (&["--events=move", "--old-format"], &["partial_of_region", "source_read_in_several_regions"]),
+    (
+        &["--events=delete", "--old-format"],
+        &["deletion_hides_by_version", "deleted_events_accepted"],
+    ),
+    (&["--events=skew", "--old-format"], &[]),
 ];
 
 #[test]
@@ -66,8 +69,8 @@ fn equal_seeds_have_equal_traces() {
 
 #[test]
 fn every_injected_bug_is_detected() {
-    let of_events = EVENT_OPERATIONS.into_iter().flat_map(|(operation, bugs)| {
-        bugs.iter().map(move |bug| vec!["--inject-bug", bug, "--events", operation])
+    let of_events = EVENT_RUNS.into_iter().flat_map(|(arguments, bugs)| {
+        bugs.iter().map(move |bug| [["--inject-bug", *bug].as_slice(), arguments].concat())
     });
     let runs: Vec<_> =
         INJECTED_BUGS.map(|bug| vec!["--inject-bug", bug]).into_iter().chain(of_events).collect();
@@ -92,7 +95,7 @@ fn first_data_loss_voids_the_staleness_of_its_sources() {
 /// The short form of the next test. One seed does not reach all required states.
 #[test]
 fn first_seed_violates_no_guarantee() {
-    let arguments = ["--output-failed", &failure_dir()];
+    let arguments = ["--seconds=20", "--output-failed", &failure_dir()];
     wait_for_output(start_sim("regions", 1, 1, &arguments));
 }
 
@@ -111,15 +114,12 @@ fn no_seed_violates_a_guarantee_and_all_together_reach_the_required_states() {
             &["--output-failed", &failure_dir],
         )
     };
-    let start_events = |(operation, _)| {
-        start_sim(
-            "regions",
-            1,
-            seeds_per_process,
-            &["--events", operation, "--output-failed", &failure_dir],
-        )
+    let start_events = |(arguments, _): (&[&str], _)| {
+        let mut arguments = arguments.to_vec();
+        arguments.extend(["--output-failed", failure_dir.as_str()]);
+        start_sim("regions", 1, seeds_per_process, &arguments)
     };
-    let processes = (0..PROCESSES).map(start_process).chain(EVENT_OPERATIONS.map(start_events));
+    let processes = (0..PROCESSES).map(start_process).chain(EVENT_RUNS.map(start_events));
     let running: Vec<Child> = processes.collect();
     let mut coverage = MultiRegionCoverage::default();
     for child in running {

@@ -166,6 +166,7 @@ const LONG_TESTS: TestList = &[
         &[
             "cluster_of_ten_nodes",
             "idle_links_carry",
+            "first_data_loss",
             "equal_seeds",
             "every_injected_bug",
             "no_seed_violates",
@@ -174,7 +175,13 @@ const LONG_TESTS: TestList = &[
     (
         "sim::simulations",
         "streams",
-        &["equal_seeds", "every_injected_bug", "no_script_violates", "no_seed_violates"],
+        &[
+            "equal_seeds",
+            "every_injected_bug",
+            "no_script_violates",
+            "no_seed_violates",
+            "no_upgrade_violates",
+        ],
     ),
     ("store::engine", "crashes", &["disk_error_at_any_operation"]),
 ];

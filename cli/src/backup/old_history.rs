@@ -159,7 +159,7 @@ impl OldHistory {
         ensure!(old_urls.len() == moves.len(), "name each old URL of --moved-history only once");
         let (_, mut registry) = backup.definitions().await?;
         // The cluster may have been upgraded after the backup. It then got the same lists as the restored one will.
-        registry.format = ClusterFormat::ERASURE_LISTS;
+        registry.format = ClusterFormat::EVENT_STREAMS;
         registry.add_erasure_lists(registry.next_ids.entity);
         let catalog = Catalog::from_registry(&registry, &Catalog::default());
         let manifest = &backup.manifest;
@@ -355,10 +355,13 @@ impl OldHistory {
             return false;
         }
         let mut earlier = self.earlier.clone();
-        for view in registry
-            .views
-            .values()
-            .filter(|view| view.history().is_some() && view.stream_id().is_none())
+        // A view with a stream needs its own table only while that is being imported.
+        let has_table = |view: &registry::state::View| {
+            let stream = registry.private_stream_of(view).and_then(|view| view.stream.as_ref());
+            view.stream_id().is_none() || stream.is_some_and(registry::stream::Stream::is_importing)
+        };
+        for view in
+            registry.views.values().filter(|view| view.history().is_some() && has_table(view))
         {
             let record = self.views.get(&view.id);
             let last = record.map_or(view, |record| &record.view);
@@ -407,15 +410,13 @@ impl OldHistory {
     /// Says what becomes of the backup's streams if there is no old history.
     pub fn warn_of_streams(&self, registry: &Registry) -> Option<String> {
         let streams = registry.views.values().filter(|view| view.stream.is_some());
-        let names: Vec<_> = streams
-            .map(|stream| format!("stream {}/{}", registry.projects[&stream.project], stream.name))
-            .collect();
+        let names: Vec<_> = streams.map(|stream| registry.describe_views_of(stream)).collect();
         (self.roots.is_empty() && !names.is_empty()).then(|| {
             format!(
-                "the views of {} serve the backup's totals and count new events, but may lack the \
+                "{} will serve the backup's totals and count new events, but may lack the \
                  events since the backup began. Without the old history, a new view starts empty, \
                  and a build for a change or an erasure waits until the view's windows have passed \
-                 the restore. To avoid that, load the earlier events with `atoll load --stream`",
+                 the restore. To avoid that, load the earlier events with `atoll load`",
                 names.join(", ")
             )
         })

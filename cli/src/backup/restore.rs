@@ -190,16 +190,11 @@ pub async fn restore_view(
 ) -> anyhow::Result<()> {
     let (_, registry) = backup.definitions().await?;
     let label = target.split('#').next().unwrap_or_default();
-    let view = registry.views.values().find(|candidate| {
-        registry.projects[&candidate.project].as_str() == project && candidate.label() == label
+    let views = registry.views.values().filter(|view| {
+        registry.projects[&view.project].as_str() == project && view.stream.is_none()
     });
-    let view = view.with_context(|| {
-        let labels: Vec<String> = registry
-            .views
-            .values()
-            .filter(|view| registry.projects[&view.project].as_str() == project)
-            .map(|view| view.label())
-            .collect();
+    let view = views.clone().find(|candidate| candidate.label() == label).with_context(|| {
+        let labels: Vec<String> = views.map(|view| view.label()).collect();
         format!(
             "the backup has no view {project}/{label}; for that project, it contains the views \
              {labels:?}"

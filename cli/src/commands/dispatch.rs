@@ -120,12 +120,12 @@ pub enum Command {
     ///
     /// By default, the rows are merged into the view, and you can resume an interrupted load by
     /// running the same command again. Use --replace to replace all of the view's rows at once, or
-    /// --backfill to add past values for training only. For an aggregate view, the command loads
-    /// past events.
+    /// --backfill to add past values for training only.
     ///
-    /// With --stream, the events replace a period of the stream, and the command returns when
-    /// lookups include them. You can repeat or correct such a load at any time, and no event counts
-    /// twice. Every row must be a valid event, and an interrupted load starts over.
+    /// For a stream or a view with inline events, the files replace the events of a period, and the
+    /// command returns when lookups include them. You can repeat or correct such a load at any
+    /// time, and no event counts twice. An interrupted load starts over. With --stream, every row
+    /// must be a valid event.
     Load(Box<LoadArguments>),
     /// Monitor, pause and replay ingestion from Kafka.
     ///

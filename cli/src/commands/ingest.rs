@@ -165,10 +165,11 @@ fn format_sources(sources: &[SourceStatus]) -> String {
         }
         if source.superseded > 0 {
             text.push_str(&format!(
-                "\nThe superseded rows of {} were ignored. In a stream, a record is superseded if \
-                 it was read before, or if a load covers its time. Otherwise the view already had \
-                 a newer event or a deletion. If the last record for a key should always win, as \
-                 with the output of a Top-N query, remove from.event_time from the view.",
+                "\nThe superseded rows of {} were ignored. An event is superseded if it was read \
+                 before, if a load covers its time, or if it is older than events.since. Otherwise \
+                 the view already had a newer event or a deletion. If the last record for a key \
+                 should always win, as with the output of a Top-N query, remove from.event_time \
+                 from the view.",
                 source.name
             ));
         }

@@ -1,4 +1,4 @@
-//! `atoll load`: loads a file of rows into a view, or a file of events into a stream.
+//! `atoll load`: loads a file of rows into a view, or a file of events into a stream or a view.
 
 mod stream;
 
@@ -9,16 +9,16 @@ use super::{
 };
 use anstream::eprintln;
 use anyhow::{Context as _, bail};
-use clap::{ArgGroup, Args};
+use clap::Args;
 use client::{
-    calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
+    calls::COMMAND_DEADLINE,
     definition::{self, ClientFeature, ClientView},
     duration,
     load::{
         column_binding::{ColumnBinding, ColumnMapping, PartitionColumn},
         event_time::EventTimeColumn,
         input_files::{self, InputFile, LocalInputFile},
-        load_run::{EventFile, LoadError, LoadOptions, LoadSummary, load as run_load},
+        load_run::{LoadError, LoadOptions, LoadSummary, load as run_load},
         send::RetryLimits,
         source_row::BatchLimits,
         state::{self, LoadIdentity, RowCounts},
@@ -41,10 +41,7 @@ use std::{
 };
 use wire::{
     packed::Backfill,
-    v1::{
-        BackfillEventsRequest, CompleteReplacementResponse, EventPeriod, GetClusterRequest,
-        ListRegionsRequest,
-    },
+    v1::{CompleteReplacementResponse, EventPeriod, GetClusterRequest, ListRegionsRequest},
 };
 
 /// Approximate limit of a request in bytes. It is far below the limit of a message, so that several
@@ -54,13 +51,14 @@ const BYTES_PER_REQUEST: usize = 4 << 20;
 /// How many reasons for rejected rows the summary shows.
 const REASONS_SHOWN: usize = 5;
 
+const DEFAULT_WAIT: Duration = Duration::from_hours(1);
+
 const DATES_ADVICE: &str = "A training example from the morning would then see the whole day's events (label leakage). \
      Run the load with --known-after, such as --known-after 1d, to say when each day's events \
      became available";
 
 /// The arguments of `atoll load`.
 #[derive(Debug, Clone, Args)]
-#[command(group = ArgGroup::new("replacing").multiple(true).args(["replace", "stream"]))]
 pub struct LoadArguments {
     /// Project that contains the view or the stream
     #[arg(long)]
@@ -75,14 +73,14 @@ pub struct LoadArguments {
     #[arg(long, conflicts_with_all = ["view", "rejects", "state"])]
     pub stream: Option<String>,
 
-    /// Period of the stream to replace, such as 2026-11-01/2026-12-01, which includes FROM but not
-    /// TO. Defaults to the time from the file's first event through its last one, in which case the
-    /// load may replace only an earlier load of the same period
-    #[arg(long, value_name = "FROM/TO", conflicts_with = "view", value_parser = stream::parse_period)]
+    /// Period whose events to replace, such as 2026-11-01/2026-12-01, which includes FROM but not
+    /// TO. Defaults to the time from the file's first event through its last one, or up to the
+    /// view's events.since. The load may then replace only an earlier load of the same period
+    #[arg(long, value_name = "FROM/TO", value_parser = stream::parse_period)]
     pub period: Option<EventPeriod>,
 
-    /// Return as soon as the stream contains the events, without waiting until lookups include them
-    #[arg(long, conflicts_with = "view")]
+    /// Return as soon as the events are stored, without waiting until lookups include them
+    #[arg(long)]
     pub no_wait: bool,
 
     /// File or folder to load, in the format .parquet, .csv (with a header) or .jsonl. Give a local
@@ -107,22 +105,23 @@ pub struct LoadArguments {
     #[arg(long, conflicts_with = "backfill")]
     pub replace: bool,
 
-    /// Let --replace or --stream accept a file that is empty, or that contains fewer than half as
-    /// many rows as it replaces
-    #[arg(long, requires = "replacing")]
+    /// Let --replace or a load of events accept a file that is empty, or that contains fewer than
+    /// half as many rows as it replaces
+    #[arg(long)]
     pub allow_smaller: bool,
 
-    /// How long --replace and --stream wait for all regions to receive the new rows
-    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "replacing", value_parser = duration::parse)]
-    pub wait: Duration,
+    /// How long --replace and a load of events wait for all regions to receive the new rows
+    /// [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub wait: Option<Duration>,
 
     /// The replacement or the load that gets the rows instead of the view or the stream.
     #[arg(skip)]
     pub target: Option<String>,
 
-    /// Set if the view is an aggregate view.
+    /// The view's `events.since`, if the files have later events that the load must reject.
     #[arg(skip)]
-    pub past_events: Option<EventFile>,
+    pub since_micros: Option<i64>,
 
     /// Add the rows only to the history, as past values for training sets. Lookups never return
     /// these rows. Requires --known-time or --known-after
@@ -173,6 +172,10 @@ impl LoadArguments {
     fn name(&self) -> &str {
         self.view.as_deref().or(self.stream.as_deref()).expect("the parser requires one of them")
     }
+
+    fn wait_limit(&self) -> Duration {
+        self.wait.unwrap_or(DEFAULT_WAIT)
+    }
 }
 
 fn parse_batch_rows(text: &str) -> anyhow::Result<usize> {
@@ -191,7 +194,7 @@ fn parse_up_to(text: &str, limit: usize) -> anyhow::Result<usize> {
 }
 
 /// Loads the files and prints a summary.
-pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyhow::Result<()> {
+pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::Result<()> {
     let files = input_files::find(&arguments.file).await?;
     if files.len() != 1 && (arguments.rejects.is_some() || arguments.state.is_some()) {
         let message = "--rejects and --state apply to a single file; leave them out for a folder";
@@ -200,23 +203,20 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
     let schema =
         definition::load_write_schema(&context.gateways, &arguments.project, arguments.name())
             .await?;
-    if schema.view.is_stream || arguments.stream.is_some() {
+    if schema.view.events.is_some() || arguments.stream.is_some() {
         return stream::run(context, arguments, &schema.view, &files).await;
     }
+    check_arguments_for_rows(&arguments)?;
     if arguments.replace {
         return replace(context, arguments, &files).await;
     }
-    let event_load = begin_event_load(context, &mut arguments, &schema.view, &files).await?;
-    let load = load_all(context, arguments.clone(), &files).await?;
+    let load = load_all(context, arguments, &files).await?;
     print_summary(context, &load, None)?;
     if load.summary.interrupted {
         bail!(
             "stopped after {}; run the same command again to continue from there",
             counted(load.summary.completed_rows, "row")
         );
-    }
-    if let Some(completion) = event_load {
-        context.gateways.backfill_events(completion, CHANGE_DEADLINE).await?;
     }
     load.remove_progress()?;
     if load.summary.counts.rejected > 0 {
@@ -225,67 +225,28 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
     Ok(())
 }
 
-/// Records the files as the event load of an aggregate view, and returns the request that completes it.
-/// `None` for any other view.
-async fn begin_event_load(
-    context: &CommandContext,
-    arguments: &mut LoadArguments,
-    definition: &ClientView,
-    files: &[InputFile],
-) -> anyhow::Result<Option<BackfillEventsRequest>> {
-    let project = arguments.project.clone();
-    let view = arguments.name().to_owned();
-    let Some(events) = &definition.events else {
-        if arguments.known_after.is_some() && !arguments.backfill {
-            let message = format!(
-                "view {view} stores rows, so --known-after needs --backfill; leave it out to load current rows"
-            );
-            return Err(UsageError(message).into());
-        }
-        return Ok(None);
+/// Refuses the options that would have no effect on a view that stores rows.
+fn check_arguments_for_rows(arguments: &LoadArguments) -> Result<(), UsageError> {
+    let problem = if arguments.known_after.is_some() && !arguments.backfill {
+        "--known-after needs --backfill; leave it out to load current rows"
+    } else if arguments.period.is_some() || arguments.no_wait {
+        "leave out --period and --no-wait, which apply only to events"
+    } else if (arguments.allow_smaller || arguments.wait.is_some()) && !arguments.replace {
+        "--allow-smaller and --wait need --replace"
+    } else {
+        return Ok(());
     };
-    if arguments.backfill {
-        let message = format!(
-            "view {view} computes its features from events; load its past events without --backfill and --known-time"
-        );
-        return Err(UsageError(message).into());
-    }
-    // A view has only one event load, so a mistake in the options must not begin it.
-    let CheckedEvents { fingerprint, period } =
-        check_events(context, arguments, definition, files).await?;
-    let oldest = period.map_or(i64::MAX, |period| period.start_us);
-    if let Some(since) = &events.since
-        && since.parse::<jiff::Timestamp>()?.as_microsecond() <= oldest
-    {
-        bail!(
-            "the files have no event before the view's `events.since`, {since}; check them and \
-             --event-time"
-        );
-    }
-    let known_after_us = arguments.known_after.map(|delay| delay.as_micros() as u64);
-    let request =
-        BackfillEventsRequest { project, view, fingerprint, sent_with: None, known_after_us };
-    let incarnations =
-        context.gateways.backfill_events(request.clone(), CHANGE_DEADLINE).await?.incarnations;
-    arguments.past_events = Some(EventFile { fingerprint, incarnations, index: 0 });
-    Ok(Some(BackfillEventsRequest { sent_with: Some(incarnations), ..request }))
+    Err(UsageError(format!("view {} stores rows, so {problem}", arguments.name())))
 }
 
-/// Files in which every row is an event.
-struct CheckedEvents {
-    fingerprint: u32,
-    /// From the first event through the last one. `None` if there are no events.
-    period: Option<EventPeriod>,
-}
-
-/// Reads all files without sending anything, and fails unless they contain complete events.
+/// Reads all files without sending anything, and fails unless they contain complete events. Returns
+/// the period from the first event through the last one, or `None` if there are no events.
 async fn check_events(
     context: &CommandContext,
     arguments: &LoadArguments,
     definition: &ClientView,
     files: &[InputFile],
-) -> anyhow::Result<CheckedEvents> {
-    let mut descriptions = Vec::new();
+) -> anyhow::Result<Option<EventPeriod>> {
     let mut oldest = i64::MAX;
     let mut newest: Option<i64> = None;
     // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
@@ -312,11 +273,9 @@ async fn check_events(
         oldest = oldest.min(summary.oldest_micros.unwrap_or(oldest));
         newest = newest.max(summary.newest_micros);
         unseen_fields.retain(|field| summary.unseen_fields.contains(field));
-        descriptions.push(format!("{} {}", options.identity.fingerprint, options.identity.options));
     }
-    let fingerprint = state::combine_fingerprints(&descriptions);
     let Some(newest) = newest else {
-        return Ok(CheckedEvents { fingerprint, period: None });
+        return Ok(None);
     };
     if !unseen_fields.is_empty() {
         return Err(LoadError::MissingEventFields { fields: unseen_fields.join(", ") }.into());
@@ -327,8 +286,7 @@ async fn check_events(
         );
         context.output.print_note(&note);
     }
-    let period = EventPeriod { start_us: oldest, end_us: newest.saturating_add(1) };
-    Ok(CheckedEvents { fingerprint, period: Some(period) })
+    Ok(Some(EventPeriod { start_us: oldest, end_us: newest.saturating_add(1) }))
 }
 
 /// Makes the files the whole view, or changes nothing.
@@ -366,7 +324,7 @@ async fn replace(
                 unseen.join(", ")
             ),
             _ => tokio::select! {
-                replaced = replacement.complete(arguments.allow_smaller, arguments.wait) => {
+                replaced = replacement.complete(arguments.allow_smaller, arguments.wait_limit()) => {
                     return print_summary(context, &load, Some(&replaced?));
                 }
                 Ok(()) = tokio::signal::ctrl_c() => {
@@ -418,7 +376,6 @@ async fn load_all(
             load.rejects.push(loaded.rejects_path.display().to_string());
         }
         load.state_paths.push(loaded.state_path);
-        arguments.past_events.iter_mut().for_each(|file| file.index += 1);
         arguments.restart |= !loaded.summary.is_resumed;
         load.summary = load.summary.combine(&loaded.summary);
         if load.summary.interrupted {
@@ -533,7 +490,7 @@ async fn build_load_options(
         retry_limits: RetryLimits::default(),
         value_region: cluster.region,
         backfill: arguments.backfill.then(|| Backfill { known_after_us, ..Backfill::default() }),
-        past_events: arguments.past_events,
+        since_micros: arguments.since_micros,
         rows_per_second: arguments.rows_per_second.map(f64::from),
         restart: arguments.restart,
         keep_state: false,
@@ -556,9 +513,7 @@ fn rows_per_batch(rows: usize, per_second: Option<u32>) -> usize {
 fn format_value_options(arguments: &LoadArguments, partition: &[PartitionColumn]) -> String {
     let LoadArguments { map, event_time, known_time, known_after, .. } = arguments;
     let backfill = arguments.backfill.then(|| format!(" {known_time:?} {known_after:?}"));
-    // After a data loss, the progress of an event load is void.
-    let past_events = arguments.past_events.map(|file| format!(" {}", file.incarnations));
-    format!("{map:?} {event_time:?} {partition:?}{}", backfill.or(past_events).unwrap_or_default())
+    format!("{map:?} {event_time:?} {partition:?}{}", backfill.unwrap_or_default())
 }
 
 /// Returns the path with a dot and `ending` appended.

@@ -5,6 +5,7 @@ mod restore;
 
 use super::{arguments::AccessArguments, context::CommandContext, status::format_bytes};
 use crate::output::format_table;
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use client::{
     calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
@@ -37,9 +38,9 @@ pub enum ViewCommand {
         #[arg(long, default_value_t = 10)]
         rows: u32,
     },
-    /// Show which views of streams are being built, and from when their totals are complete.
+    /// Show which aggregate views are being built, and from when their totals are complete.
     ///
-    /// Atoll builds a view from its stream's history when you add or change the view, and after
+    /// Atoll builds a view from its archived events when you add or change the view, and after
     /// each load. Lookups return the previous totals until the build is done.
     Builds(builds::BuildsArguments),
     /// Undo a view's last replacement or correction, or a stream's last load.
@@ -49,7 +50,8 @@ pub enum ViewCommand {
     ///
     /// For a view of a stream, the command restores the definitions that the features had before
     /// their last correction. With the name of a stream, it takes back the stream's last load, which
-    /// is also possible for one day.
+    /// is also possible for one day. For a view with inline events, it takes back the last load or
+    /// the last correction, whichever came later.
     Undo {
         #[command(flatten)]
         named: NamedView,
@@ -144,11 +146,21 @@ async fn undo(context: &CommandContext, request: UndoReplacementRequest) -> anyh
     let UndoReplacementRequest { view: name, project, .. } = request.clone();
     let view = definition::load_view_or_stream(&context.gateways, &project, &name).await?.view;
     let response = context.gateways.undo_replacement(request, CHANGE_DEADLINE).await?;
-    let text = if view.is_stream {
+    let is_load = if view.events.is_some() && !view.is_stream {
+        // Undoing a correction changes the view's definition, and undoing a load does not.
+        let object = definition::fetch_object(&context.gateways, &project, "view", &name).await;
+        let object = object.context("the undo is done; `atoll registry history` describes it")?;
+        object.changed_revision != response.revision
+    } else {
+        view.is_stream
+    };
+    let has_builds = view.events.is_some() || view.stream.is_some();
+    let text = if is_load {
+        let kind = if view.is_stream { "stream" } else { "view" };
         format!(
-            "the last load of stream {name} is undone, so the events that it replaced count again"
+            "the last load of {kind} {name} is undone, so the events that it replaced count again"
         )
-    } else if view.stream.is_some() {
+    } else if has_builds {
         format!(
             "the last correction of view {name} is undone; change your definition files too, or the \
              next `atoll apply` repeats the correction"
@@ -157,7 +169,7 @@ async fn undo(context: &CommandContext, request: UndoReplacementRequest) -> anyh
         format!("view {name} is back to the rows from before its last replacement")
     };
     context.output.print_response(&response, |_| text)?;
-    if view.is_stream || view.stream.is_some() {
+    if has_builds {
         let request = ListBuildsRequest {
             project,
             name,

@@ -1,4 +1,6 @@
 //! Upgrades a secure region from the previous release, node by node, while a client writes.
+//!
+//! `clients/python/tests/test_upgrade.py` covers several regions, Kafka, training sets and backups.
 
 use super::{
     checked_writer::CheckedWriter,
@@ -115,7 +117,10 @@ fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
     assert!(run(&nodes, 0, "token list").expect_success().contains("half-way"));
 
     (0..3).for_each(|node| replace(&mut nodes, node, &new));
-    run(&nodes, 1, "upgrade finalize").expect_success();
+    assert!(run(&nodes, 1, "upgrade status").expect_success().contains("shop/restarts@1: waiting"));
+    assert!(!run(&nodes, 1, "upgrade finalize").expect_success().contains("restarts"));
+    // The converted view keeps its totals, although this region has no history.
+    replace(&mut nodes, 2, &new);
     assert!(!run(&nodes, 1, "status").stdout.contains("the upgrade is not final"));
     run(&nodes, 1, "authority rotate").expect_success();
     assert_eq!(writer.finish(), [""; 0]);

@@ -158,6 +158,8 @@ fn events_of_three_topics_count_once_through_kills_freezes_and_replays() {
 
     // The checkpoints are behind, so the next readers repeat events.
     feed.send(30_000..33_000);
+    // On a busy machine, a replica may have dropped out. Nobody could then replace the frozen node.
+    cluster.wait_until_fully_replicated(1);
     cluster.kill(0, 0);
     cluster.node_mut(1, 1).pause();
     feed.send(33_000..36_000);

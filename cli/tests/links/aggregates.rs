@@ -5,6 +5,7 @@ use super::{
     streams::{IDS, apply_definitions, build_rows, direct_settings, wait_for_values, write_rows},
 };
 use jiff::{SignedDuration, Timestamp};
+use proto::request::RequestId;
 use serde_json::{Value as Json, json};
 use test_harness::{
     broker::KafkaBroker,
@@ -81,10 +82,7 @@ fn events_of_all_regions_count_once_through_repeats_restarts_and_deletions() {
     for round in 0..12 {
         write_present_views(&cluster, round % REGIONS.len());
     }
-    wait_until_equal(&cluster);
-    let shards = cluster.run_json(0, &["verify"]);
-    let rows: i64 = shards.iter().map(|shard| shard["replicas"][0]["rows"].as_i64().unwrap()).sum();
-    assert_eq!(rows, 2 * QUIET, "each key has a base and an overlay: {shards:?}");
+    check_overlays(&cluster, 3 + 12);
 
     let click = |item: i64| json!({ "action": "click", "item": format!("item {item}"), "event_time": minutes_ago(10 - item) });
     let clicks: Vec<Json> = [3, 1, 4, 2, 0, 5]
@@ -132,6 +130,18 @@ fn events_of_all_regions_count_once_through_repeats_restarts_and_deletions() {
     assert_eq!(response["superseded"], QUIET, "{response}");
     wait_for_count(&cluster, "views_30d", 0);
     wait_until_equal(&cluster);
+}
+
+/// Each key has a base and an overlay. Each write may also have left three rows in the view's
+/// stream: a chunk, a head and a checkpoint.
+fn check_overlays(cluster: &MultiRegionCluster, write_count: i64) {
+    let shards = wait_for("all regions to be equal", || {
+        let shards = cluster.run_json(0, &["verify"]);
+        let are_equal = shards.iter().all(|shard| shard["result"] == "equal");
+        (are_equal && !shards.is_empty()).then_some(shards)
+    });
+    let rows: i64 = shards.iter().map(|shard| shard["replicas"][0]["rows"].as_i64().unwrap()).sum();
+    assert!((0..=3 * write_count).contains(&(rows - 2 * QUIET)), "{shards:?}");
 }
 
 /// The commands that read rows compute them, from the bases and the overlays on other nodes.
@@ -195,7 +205,7 @@ fn check_hot_key_and_bad_events(cluster: &MultiRegionCluster) {
     assert_eq!(found["features"][1]["statuses"], json!(["NOT_FOUND"]), "{found}");
 }
 
-/// Region b is down when the features are added, and gets further events before it has filled them.
+/// Region b is down when the features are added, and gets further events before it has built them.
 #[test]
 fn new_windows_get_the_earlier_events_of_all_regions_once() {
     let store = tempfile::tempdir().unwrap();
@@ -219,21 +229,24 @@ fn new_windows_get_the_earlier_events_of_all_regions_once() {
       - {{ name: views_6h, aggregate: count, window: 6h, where: {{ action: view }} }}"
     );
     wait_for("the new features", || (cluster.apply(0, &definitions).0 == 200).then_some(()));
-    let plan = json!({ "files": [{ "name": "lab.yaml", "text": definitions }] });
-    let read_warnings = |cluster: &MultiRegionCluster| {
-        let (status, plan) = cluster.try_post(0, "/v1/registry/plan", &plan)?;
-        (status == 200).then(|| plan["warnings"].to_string())
-    };
     write_present_views(&cluster, 0);
-    wait_for("the fills of a and c", || {
-        read_warnings(&cluster).filter(|warnings| warnings.contains("of region b are not counted"))
+    wait_for("the totals of a and c", || {
+        let builds = cluster.run_json(0, &["view", "builds", "engagement"]);
+        (builds.first()?["views"][0]["waiting_for"] == json!(["b"])).then_some(())
     });
+    let features = ["engagement:views_90d", "engagement:views_30d"];
+    let lookup =
+        json!({ "project": "lab", "features": features, "rows": { "id": [1] }, "deadline": "30s" });
+    let (_, found) = cluster.post(0, "/v1/lookup", &lookup);
+    assert_eq!(found["features"][0]["statuses"], json!(["UNAVAILABLE"]), "{found}");
+    assert_eq!(found["features"][1]["values"], json!([67]), "{found}");
+
     cluster.restart_region(1);
     cluster.wait_until_fully_replicated(1);
     write_present_views(&cluster, 1);
-    wait_for("the fill of b", || {
-        read_warnings(&cluster).filter(|warnings| !warnings.contains("is still computing"))
-    });
+    for region in 0..REGIONS.len() {
+        cluster.gateway(region).atoll(&["view", "builds", "engagement", "--wait"]).expect_success();
+    }
     for (feature, count) in [("views_90d", 68), ("views_6h", 8), ("views_30d", 68)] {
         wait_for_values(&cluster, &format!("engagement:{feature}"), |id| {
             json!(if (1..QUIET).contains(&id) { count } else { 0 })
@@ -271,22 +284,13 @@ fn region_that_lost_data_adds_events_only_to_what_it_has_recovered() {
     assert_eq!(accepted, 0, "{refusal}");
 
     (0..cluster.region(2).len()).for_each(|node| cluster.node_mut(2, node).resume());
-    // A recovery can outlast the deadline of a write. Rejected events have not counted, so they are sent again.
-    let mut unsent = rows;
+    // A recovery can outlast the deadline of a write, so the request is repeated with its id.
+    let id = RequestId::from_parts(Timestamp::now().as_millisecond().cast_unsigned(), 1);
+    let mut body =
+        json!({ "project": "lab", "view": "engagement", "rows": rows, "deadline": "30s" });
+    body["request_id"] = id.to_string().into();
     wait_for("each shard to take events", || {
-        let body =
-            json!({ "project": "lab", "view": "engagement", "rows": unsent, "deadline": "30s" });
-        let (status, response) = cluster.post(1, "/v1/write", &body);
-        if status != 200 {
-            assert!(response.to_string().contains("the shard has lost data"), "{response}");
-            return None;
-        }
-        let rejected = response["rejected"].as_array().unwrap();
-        assert!(rejected.iter().all(|row| row["reason"] == "NOT_READY"), "{response}");
-        assert_eq!(response["accepted"], unsent.len() - rejected.len(), "{response}");
-        let indexes = rejected.iter().map(|row| row["row"].as_u64().unwrap() as usize);
-        unsent = indexes.map(|index| unsent[index].clone()).collect();
-        unsent.is_empty().then_some(())
+        (cluster.try_post(1, "/v1/write", &body)?.1["accepted"] == QUIET).then_some(())
     });
     wait_for_count(&cluster, "views_1h", 11);
     wait_for_count(&cluster, "views_30d", 3 * 20 + 11);

@@ -125,3 +125,51 @@ fn plans_exports_and_the_console_show_streams_and_builds() {
     check_contains(&run(&node, "view undo spending").expect_success(), &["last correction"]);
     check_contains(&run(&node, "plan first.yaml").expect_success(), &["no changes"]);
 }
+
+#[test]
+fn view_with_inline_events_is_loaded_by_its_name_and_shows_no_stream() {
+    let node = SingleNode::start();
+    node.apply(&format!(
+        "
+project: lab
+entities: [{{ name: user, keys: [{{ name: id, type: int64 }}] }}]
+views:
+  - name: spending
+    entity: user
+    events: {{ since: '{}', fields: [{{ name: value, type: float64 }}] }}
+    features: [{{ name: total, aggregate: sum, of: value, window: 30d }}]
+",
+        days_ago(2)
+    ));
+    let past = days_ago(3);
+    let recent = days_ago(1);
+    node.write_file("past.csv", &format!("id,value,ts\n1,1,{past}\n1,inf,{past}\n1,2,{recent}\n"));
+    let load = "load --view spending --event-time ts --file";
+    for _ in 0..2 {
+        let loaded = run(&node, &format!("{load} past.csv --rejects bad.jsonl --output json"));
+        let summary: Json = serde_json::from_str(&loaded.stdout).unwrap();
+        let counts = ["accepted", "rejected", "done"].map(|name| summary[name].as_u64().unwrap());
+        assert_eq!(counts, [1, 2, 3]);
+        loaded.expect_failure(1, &[]);
+        assert_eq!(read_total(&node), 1.0);
+    }
+
+    node.write_file("older.csv", &format!("id,value,ts\n1,4,{}\n", days_ago(5)));
+    run(&node, &format!("{load} older.csv")).expect_failure(1, &["would hide 1 event"]);
+    run(&node, &format!("{load} older.csv --period {}/{past}", days_ago(6))).expect_success();
+    assert_eq!(read_total(&node), 5.0);
+
+    for (line, words) in [
+        ("view undo spending", "last load of view spending"),
+        ("registry show spending", ", undone"),
+        ("registry list", "spending@1"),
+        ("registry export", "events:"),
+    ] {
+        let output = run(&node, line).expect_success();
+        assert!(output.contains(words) && !output.contains("stream"), "{line}: {output}");
+    }
+    check_contains(&run(&node, "view builds spending --wait").expect_success(), &["ready"]);
+    assert_eq!(read_total(&node), 1.0);
+    let page = node.get("/console/projects/lab/views/spending@1").unwrap();
+    check_contains(&page, &["complete from"]);
+}

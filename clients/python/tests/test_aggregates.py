@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 import subprocess
-import time
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
@@ -77,11 +76,9 @@ def test_frame_of_events_becomes_windows(feed: atoll.Client) -> None:
     assert found.iloc[1:, -1].isna().all()
 
 
-def test_features_and_loads_are_refused(feed: atoll.Client) -> None:
+def test_features_cannot_be_written(feed: atoll.Client) -> None:
     with pytest.raises(atoll.InvalidArgument, match="no event field 'views_1h'; it has action, dwell"):
         feed.write("engagement", {"article_id": 7, "views_1h": 3})
-    with pytest.raises(atoll.InvalidArgument, match="would count them twice"):
-        feed.load("engagement", new_events())
 
 
 def write_events(feed: atoll.Client) -> None:
@@ -92,6 +89,14 @@ def write_events(feed: atoll.Client) -> None:
 
 def examples_of_now() -> pd.DataFrame:
     return pd.DataFrame(KEYS | {"at": datetime.now(timezone.utc)})
+
+
+def serve_and_train(feed: atoll.Client, feature: str) -> list[object]:
+    """Returns the present values, on which a lookup and a training set must agree."""
+    served = feed.lookup(features=[feature], rows=KEYS, timeout=30).to_dict()[feature]
+    trained = feed.training_set(examples_of_now(), features=[feature], time="at").to_arrow()
+    assert trained[feature].to_pylist() == served
+    return served
 
 
 def run_atoll(address: str, client: atoll.Client, *arguments: str | Path, text: str = "") -> tuple[int, str]:
@@ -173,8 +178,9 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
     assert "service filled reads a window of 7d in view filled@1" in warning
     feed.apply(project)
     feed.write("filled", {"article_id": 7, "action": "view", "dwell": 1_000}, event_time=since)
-    with pytest.raises(atoll.Error, match="older than the view's events"):
-        feed.write("filled", {"article_id": 7}, event_time=since - timedelta(seconds=1))
+    too_early = since - timedelta(seconds=1)
+    assert feed.write("filled", {"article_id": 7, "action": "view"}, event_time=too_early).superseded == 1
+    assert serve_and_train(feed, "filled:views_1h") == [1, 0, 0]
 
     # One event is too new, and one too old.
     minutes = [0, *range(1, 41), *range(120, 9_000, 30), 20_000]
@@ -199,14 +205,15 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
         assert "arrives from a source or a write" in load("--event-time", "ts", "--batch-rows", batch_rows)
         found = feed.lookup(features=["filled:views_1h", "filled:dwell_7d"], rows={"article_id": [7]})
         assert found.to_numpy().tolist() == [expected]
-    assert "from other files" in load("--event-time", "ts", files=tmp_path / "past" / "1.parquet")
+    past[-1:].to_parquet(tmp_path / "few.parquet", index=False)
+    assert "smaller" in load("--event-time", "ts", files=tmp_path / "few.parquet")
     assert feed.plan(project).warnings == []
 
     times = [since - timedelta(minutes=19_990), since - timedelta(minutes=31), datetime.now(timezone.utc)]
     examples = pd.DataFrame({"article_id": 7, "at": times})
     available = feed.training_set(examples, "filled", time="at")
     assert available.to_pandas()["filled:views_1h"].tolist() == [1, 9, 41]
-    with pytest.warns(atoll.HistoryWarning, match="past data is missing"):
+    with pytest.warns(atoll.HistoryWarning, match="view filled@1 may have neither a load nor live events"):
         as_served = feed.training_set(examples, "filled", time="at", known="served")
     assert as_served.to_pandas()["filled:views_1h"].tolist() == [0, 0, 41]
 
@@ -246,43 +253,73 @@ def test_backfill_names_mistakes_in_its_files_before_it_begins(
 
 
 @pytest.mark.filterwarnings("ignore:some events are older than all windows")
-@pytest.mark.parametrize("is_loaded_first", [True, False])
-@pytest.mark.parametrize("has_hole", [True, False])
-def test_plan_warns_of_events_between_the_backfill_and_the_first_windows(
-    address: str, tmp_path: Path, has_hole: bool, is_loaded_first: bool
-) -> None:
-    since = datetime.now(timezone.utc) - timedelta(minutes=1_440 if has_hole else 10)
-    hour, days = (Feature(f"all_{it}", aggregate="count", window=it) for it in ("1h", "3d"))
-    view = replace(ENGAGEMENT, name="late", events=Events([], since=since.isoformat()), features=[hour])
-    past = tmp_path / "past.parquet"
-    pd.DataFrame({"article_id": [7], "event_time": since - timedelta(hours=5)}).to_parquet(past)
-    with atoll.Client(address, project=f"hole_{has_hole:d}{is_loaded_first:d}") as feed:
-        feed.apply(Project(entities=[ARTICLE], views=[view]))
-        assert feed.write("late", {"article_id": 7}, event_time=since).expired == int(has_hole)
-        if not is_loaded_first:
-            add_features(feed, view, days)
-        status, output = run_atoll(address, feed, "load", "--view", "late", "--file", past)
-        assert status == 0, output
-        if is_loaded_first:
-            add_features(feed, view, days)
-
-        found = feed.lookup(features=["late:all_3d"], rows={"article_id": [7]})
-        assert found.to_numpy().tolist() == [[1 if has_hole else 2]]
-        view = replace(view, features=[hour, days])
-        plan = feed.plan(Project(entities=[ARTICLE], views=[view], services=[Service("late", ["late:*"])]))
-        assert len(plan.warnings) == int(has_hole), plan.warnings
-        assert all("window of 3d in view late@1, which lacks earlier events" in it for it in plan.warnings)
+def test_longer_window_gets_the_events_that_had_expired(feed: atoll.Client) -> None:
+    long_ago = datetime.now(timezone.utc) - timedelta(days=20)
+    assert feed.write("engagement", {"article_id": 7}, event_time=long_ago).expired == 1
+    add_features(feed, ENGAGEMENT, Feature("count_30d", aggregate="count", window="30d"))
+    assert serve_and_train(feed, "engagement:count_30d") == [1, 0, 0]
 
 
 def add_features(feed: atoll.Client, view: View, *features: Feature) -> None:
-    """Applies them, and waits until they are filled."""
-    project = Project(entities=[ARTICLE], views=[replace(view, features=[*view.features, *features])])
-    assert f"is still computing {features[0].name}" in feed.plan(project).warnings[0]
-    feed.apply(project)
-    deadline = time.monotonic() + 120
-    while warnings := feed.plan(project).warnings:
-        assert time.monotonic() < deadline, warnings
-        time.sleep(0.1)
+    """Applies the features, and waits until they are built."""
+    feed.apply(Project(entities=[ARTICLE], views=[replace(view, features=[*view.features, *features])]))
+    feed.wait_for_builds(view.name, timeout=120)
+
+
+def test_view_can_be_loaded_twice_and_the_last_load_undone(feed: atoll.Client) -> None:
+    start = datetime.now(timezone.utc) - timedelta(days=3)
+    period = (start, start + timedelta(days=1))
+    for dwell in (10, 30):
+        events = pd.DataFrame({"article_id": [7, 8], "action": "view", "dwell": dwell, "ts": start})
+        feed.load("recent", events, event_time="ts", period=period)
+        feed.wait_for_builds("recent", timeout=120)
+        assert serve_and_train(feed, "recent:dwells") == [[dwell], [dwell], []]
+    feed.undo("recent")
+    feed.wait_for_builds("recent", timeout=120)
+    assert serve_and_train(feed, "recent:dwells") == [[10], [10], []]
+    feed.delete("recent", {"article_id": 7})
+    assert serve_and_train(feed, "recent:dwells") == [[], [10], []]
+
+
+def test_view_gets_a_correction_a_field_and_a_new_filter(feed: atoll.Client) -> None:
+    def count(name: str, **where: str) -> Feature:
+        return Feature(name, aggregate="count", window="7d", where=where)
+
+    def try_out(view: View, feature: str) -> list[object]:
+        trial = Project(entities=[ARTICLE], views=[view])
+        training = feed.training_set(examples_of_now(), features=[feature], time="at", definitions=trial)
+        return training.to_arrow()[feature].to_pylist()
+
+    mistaken = View("taps", ARTICLE, events=Events(FIELDS), features=[count("clicks", action="tap")])
+    with pytest.raises(atoll.InvalidArgument, match="its view is new"):
+        try_out(mistaken, "taps:clicks")
+    add_features(feed, mistaken)
+    feed.write("taps", new_events())
+
+    features = [
+        count("clicks", action="click"),
+        count("views", action="view"),
+        count("mobile", device="phone"),
+    ]
+    corrected = replace(mistaken, events=Events([*FIELDS, EventField("device", "string")]), features=features)
+    assert try_out(corrected, "taps:views") == [3, 1, 0]
+    with pytest.raises(atoll.InvalidArgument, match="no event of view taps contains the new field device"):
+        try_out(corrected, "taps:mobile")
+    add_features(feed, corrected)
+    feed.write("taps", {"article_id": 9, "device": "phone"}, event_time=datetime.now(timezone.utc))
+    values = [serve_and_train(feed, f"taps:{feature.name}") for feature in features]
+    assert values == [[1, 0, 0], [3, 1, 0], [0, 0, 1]]
+
+
+def test_view_without_history_gets_windows_but_no_training_set(feed: atoll.Client) -> None:
+    view = replace(ENGAGEMENT, name="brief", history="none")
+    add_features(feed, view)
+    feed.write("brief", new_events())
+    add_features(feed, view, Feature("count_1d", aggregate="count", window="1d"))
+    found = feed.lookup(features=["brief:count_1d"], rows=KEYS, timeout=30)
+    assert found.to_dict() == {"brief:count_1d": [3, 1, 0]}
+    with pytest.raises(atoll.InvalidArgument, match="history: none"):
+        feed.training_set(examples_of_now(), features=["brief:count_1d"], time="at")
 
 
 def test_new_windows_fill_themselves_and_equal_the_training_set(feed: atoll.Client) -> None:
@@ -313,12 +350,4 @@ def test_new_list_leaves_out_earlier_strings_that_it_cannot_keep(feed: atoll.Cli
         "engagement", {"article_id": [7, 7], "action": ["x" * 65, "é" * 32], "dwell": [1, 1]}, event_time=now
     )
     add_features(feed, ENGAGEMENT, Feature("actions", aggregate="last_n", of="action", n=5, window="1h"))
-    served = feed.lookup(features=["engagement:actions"], rows=KEYS).to_dict()
-    trained = feed.training_set(examples_of_now(), features=["engagement:actions"], time="at").to_arrow()
-    assert served["engagement:actions"] == trained["engagement:actions"].to_pylist() == [["é" * 32], [], []]
-    # Nothing says that the week before the first event had none.
-    longer = Feature("count_30d", aggregate="count", window="30d")
-    actions = Feature("actions", aggregate="last_n", of="action", n=5, window="1h")
-    add_features(feed, replace(ENGAGEMENT, features=[*ENGAGEMENT.features, actions]), longer)
-    [warning] = feed.plan(Project(services=[Service("longer", ["engagement:count_30d"])])).warnings
-    assert "for up to 23 days; those events were missing from the view's history" in warning
+    assert serve_and_train(feed, "engagement:actions") == [["é" * 32], [], []]

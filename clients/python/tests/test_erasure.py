@@ -331,6 +331,27 @@ def test_person_who_returns_gets_new_rows_and_no_old_ones(region: Region) -> Non
     assert train(client, list(VIEWS), ERASED, now()) == expected
 
 
+def test_deletion_reaches_only_its_view_and_the_later_versions(region: Region) -> None:
+    client = region.client
+    others = {"orders": VIEWS["clicks"], "everybody": EVENTS}
+    define(client, VIEWS | others)
+    write_all(client, VIEWS | {"orders": VIEWS["clicks"]})
+    client.write("everybody", {"text": "hello", "event_time": OLD})
+    assert client.delete("clicks", {"user_id": ERASED}, ack="all").accepted == 1
+    succeed(region, "delete", "--project", "shop", "--view", "everybody")
+    views = ["clicks", "everybody", "orders", "visits", "profile"]
+    for values in (look_up(client, views, ERASED), train(client, views, ERASED, now())):
+        assert list(map(bool, values)) == [False, False, True, True, True]
+
+    later = {"clicks@2": VIEWS["clicks"] | {"name": "clicks", "version": 2}}
+    define(client, VIEWS | others | later)
+    write_all(client, later)
+    check_erased(client, ["clicks@2"], "the next version")
+    assert not any(train(client, ["clicks@2"], ERASED, now()))
+    client.delete("clicks@2", {"user_id": KEPT})
+    assert list(map(bool, look_up(client, ["clicks@1", "clicks@2"], KEPT))) == [True, False]
+
+
 def test_job_that_began_before_an_erasure_cannot_write_its_rows_without_times(region: Region) -> None:
     client = region.client
     table = pa.Table.from_pylist(new_rows(VIEWS["session"])).drop_columns("event_time")
@@ -482,7 +503,10 @@ def test_shards_that_have_lost_their_data_get_their_erasures_back(region: Region
     region.start()
     wait_for("the recovery", is_listed)
     wait_until_ready(region.process, region.port)
-    assert not any(look_up(region.client, list(VIEWS), KEPT)), "the rows are lost"
+    assert not any(look_up(region.client, ["profile", "session", "taste"], KEPT)), "the rows are lost"
+    for view in ["clicks", "visits"]:
+        region.client.wait_for_builds(view, timeout=120)
+        assert not any(look_up(region.client, [view], ERASED)), "the build from the history"
     write_all(region.client, VIEWS)
     check_erased(region.client, list(VIEWS), "the recovery")
 

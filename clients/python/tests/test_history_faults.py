@@ -84,14 +84,14 @@ def test_no_file_has_a_newer_schema_than_the_definition_in_the_store(tmp_path: P
         wait_for("the rewrite", extend_and_check)
 
 
-def test_stuck_window_build_is_in_the_metrics_and_the_status_until_it_is_repaired(tmp_path: Path) -> None:
+def test_stuck_build_is_in_the_metrics_and_the_status_until_it_is_repaired(tmp_path: Path) -> None:
     def read_series(name: str) -> float | None:
         with urlopen(f"http://127.0.0.1:{region.port + 1}/metrics", timeout=60) as response:
             lines = response.read().decode().splitlines()
         return next((float(line.split()[-1]) for line in lines if line.startswith(name)), None)
 
     age = 'atoll_window_build_age_seconds{project="shop",view="clicks@1"}'
-    errors = 'atoll_worker_errors_total{worker="window-fill"}'
+    errors = 'atoll_worker_errors_total{worker="stream-build"}'
     new_window = {"name": "recent", "aggregate": "count", "window": "3h"}
     extended = VIEWS["clicks"] | {"features": [*VIEWS["clicks"]["features"], new_window]}
     with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
@@ -105,7 +105,8 @@ def test_stuck_window_build_is_in_the_metrics_and_the_status_until_it_is_repaire
 
         define(client, VIEWS | {"clicks": extended})
         wait_for("the metrics", lambda: bool(read_series(age) and read_series(errors)))
-        assert "computing recent from its history" in succeed(region, "status")
+        with pytest.raises(atoll.DeadlineExceeded, match="clicks"):
+            client.wait_for_builds("clicks", timeout=1)
         assert "is missing" in succeed(region, "status", "--workers")
 
         for file, content in files.items():

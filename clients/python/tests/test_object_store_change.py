@@ -243,7 +243,7 @@ def test_new_endpoint_is_accepted_only_if_each_table_there_is_current(
 
         # Both endpoints lead to one server, so a hidden file makes the bucket look like an incomplete copy.
         new_endpoint = endpoint.replace("127.0.0.1", "localhost")
-        [table] = tmp_path.rglob("views/shop/clicks-*")
+        [table] = tmp_path.rglob("streams/shop/clicks-*")
         for pattern in "_delta_log/*.json", "*.parquet":
             file = max(table.glob(pattern))
             hidden = file.rename(tmp_path / "hidden")

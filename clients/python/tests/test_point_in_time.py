@@ -151,7 +151,7 @@ def test_coverage_of_windows_names_what_is_missing(store: Shop) -> None:
     store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]})
     store.write("rides", {"id": 1, "fare": 1.0}, event_time=PAST + 35 * DAY)
     examples = pd.DataFrame({"id": 1, "event_time": [PAST + day * DAY for day in (5, 20, 21, 36)]})
-    with pytest.warns(atoll.HistoryWarning, match="rides:count: for 1 example, the window .* `atoll load`"):
+    with pytest.warns(atoll.HistoryWarning, match="rides:count: for 1 example, the window .* client.load"):
         training = store.training_set(examples, features=["rides:count", "rides:mean"])
     assert coverage_of(training) == {
         ("rides:mean", "empty_window"): 0.75,
@@ -261,12 +261,10 @@ def test_old_client_is_refused_only_once_it_would_ignore_an_option(
     store.define(PLANS)
     store.backfill("plans", {"id": 1, "price": 5}, event_time=PAST, known_after="0s")
     describe_as_old_client("plans")
-    describe_as_old_client("rides")
 
     store.backfill("plans", {"id": 1, "price": 5}, event_time=PAST, known_after="1d", replace=True)
-    store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]}, "--known-after", "1d")
     store.define(PLANS.replace("default: -1 }", "default: -1 }, { name: seats, type: int32 }"))
-    for view, option in [("plans", "replace=True"), ("rides", "--known-after")]:
+    for view, option in [("plans", "replace=True"), ("rides", "new kind of table")]:
         with pytest.raises(atoll.InvalidArgument, match=f"{option}.*upgrade the client"):
             describe_as_old_client(view)
 
@@ -341,13 +339,13 @@ def test_manifest_pins_the_definitions_and_notices_a_changed_past(
 
 
 @pytest.mark.filterwarnings("ignore:some features do not cover")
-def test_manifest_notices_a_later_load(store: Shop) -> None:
+def test_manifest_leaves_out_a_later_load(store: Shop) -> None:
     store.define(RIDES)
     examples = [{"id": 1, "event_time": PAST + DAY}]
     manifest = store.training_set(examples, features=["rides:*"]).manifest
     store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]})
-    with pytest.warns(atoll.HistoryWarning, match="a load has added 1 row for"):
-        store.training_set(examples, manifest=manifest)
+    assert store.trained("rides:count", 1, [PAST + DAY]) == [1]
+    assert store.training_set(examples, manifest=manifest).to_arrow()["rides:count"].to_pylist() == [0]
 
 
 def test_plan_with_anything_unknown_is_refused(store: Shop) -> None:

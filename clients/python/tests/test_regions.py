@@ -269,6 +269,7 @@ def test_write_that_arrived_before_its_recorded_time_is_in_flight(
 
     # The recorded time is seldom late enough by itself, so the report is told that all writes took an hour.
     monkeypatch.setattr(ViewRead, "_arrival_time", arrive_after_an_hour)
+    monkeypatch.setattr("atoll._stream_sql.EXPECTED_DELAY_MICROS", 3_600_000_000)
     differences = eu.client.skew_report("model").differences.to_pylist()
     assert {(row["feature"], row["served"], row["cause"]) for row in differences} == {
         ("profile:cleared", None, "in_flight"),

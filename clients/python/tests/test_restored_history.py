@@ -107,8 +107,10 @@ def test_history_outlives_two_clusters(tmp_path: Path) -> None:
         two_places = [f"{old_url}={new_url}", "--moved-history", f"{old_url}={new_url}/other"]
         assert "only once" in run_atoll(region, *restore, *two_places).stderr
         assert "warning" not in succeed(region, *restore, f"{old_url}={new_url}")
+        region.client.wait_for_builds("clicks")
         lookups.add(region.client)
-        assert lookups.values[-1] == lookups.values[0]
+        # Rows return to the backup, while the archived events count again.
+        assert lookups.values[-1] == [lookups.values[0][0], lookups.values[1][1]]
         write(region.client, "kept too")
         succeed(region, "backup", "--to", tmp_path / "later backup")
         write(region.client, "lost too")
@@ -117,6 +119,7 @@ def test_history_outlives_two_clusters(tmp_path: Path) -> None:
         client = region.client
         assert "warning" not in succeed(region, "restore", "--from", tmp_path / "later backup")
         client.erase("user", {"user_id": ERASED})
+        client.wait_for_builds("clicks")
         lookups.add(client)
         with pytest.raises(atoll.IncompleteHistory, match="restored from a backup"):
             train(client, ["profile"], KEPT, during_outage)
@@ -133,7 +136,7 @@ def test_history_outlives_two_clusters(tmp_path: Path) -> None:
         lookups.check(client)
 
 
-def test_manifest_survives_a_restore_and_a_replayed_event_counts_once(tmp_path: Path) -> None:
+def test_manifest_survives_a_restore_and_an_event_after_the_backup_counts_once(tmp_path: Path) -> None:
     clicks = {"clicks": VIEWS["clicks"]}
     with start_cluster(tmp_path / "first", ["eu"]) as [region]:
         define(region.client, VIEWS)
@@ -143,7 +146,8 @@ def test_manifest_survives_a_restore_and_a_replayed_event_counts_once(tmp_path: 
         trained = region.client.training_set(examples, features=["clicks:note"])
     with start_cluster(tmp_path / "second", ["eu"]) as [region]:
         succeed(region, "restore", "--from", tmp_path / "backup")
-        write_all(region.client, clicks)
+        region.client.wait_for_builds("clicks")
+        assert look_up(region.client, ["clicks"], KEPT) == [[f"secret of {KEPT}"]]
         rebuilt = region.client.training_set(examples, manifest=trained.manifest)
         assert (rebuilt.manifest, rebuilt.to_arrow()) == (trained.manifest, trained.to_arrow())
         by_event_time = region.client.training_set(

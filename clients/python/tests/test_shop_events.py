@@ -168,8 +168,8 @@ def test_lookups_and_training_sets_equal_a_query_of_the_lines(broker: Broker, tm
             SELECT customer_id, invoice_time AS "at" FROM lines
             WHERE customer_id NOT NULL AND invoice_time > now() - INTERVAL 300 DAY
             ORDER BY hash(invoice_no, stock_code) LIMIT 5000""").to_arrow_table()
-        # Lines from more than 366 days ago were too old when they arrived.
-        with pytest.warns(atoll.HistoryWarning, match="lines_366d.* begins before the first event"):
+        # The longest window of most examples begins before the first line.
+        with pytest.warns(atoll.HistoryWarning, match="lines_366d.* neither a load nor live events"):
             past = client.training_set(examples, features=["buying:*"], time="at", known="event")
         check(database, examples, past.to_arrow(), ["24h", "7d", "30d"])
         examples = examples.set_column(1, "at", pa.repeat(datetime.now(timezone.utc), len(examples)))

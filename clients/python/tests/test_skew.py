@@ -127,7 +127,7 @@ services: [{ name: model, features: ["sales:*"], log: 100% }]""")
         assert store.skew_report("model").unexplained == 0
 
         rows = pq.read_table(file)
-        rewrite(Path(file), rows.set_column(rows.num_columns - 1, "amount", pa.array([1e3])))
+        rewrite(Path(file), rows.set_column(rows.column_names.index("amount"), "amount", pa.array([1e3])))
         summary = store.skew_report("model").to_pandas()
         assert summary["unexplained"].tolist() == summary["values"].tolist()
 
@@ -165,5 +165,7 @@ services: [{ name: model, features: ["sales:*"], log: 100% }]""")
         # The lookup has returned 2. Now the history claims one old event, and a larger one in flight.
         known_times = pa.array([now() - timedelta(hours=1), rows["_known_time"][0].as_py()])
         rows = rows.set_column(rows.column_names.index("_known_time"), rows.field("_known_time"), known_times)
-        rewrite(Path(file), rows.set_column(rows.num_columns - 1, "amount", pa.array([5.0, 9.0])))
+        rewrite(
+            Path(file), rows.set_column(rows.column_names.index("amount"), "amount", pa.array([5.0, 9.0]))
+        )
         assert store.skew_report("model").unexplained == 1

@@ -109,7 +109,7 @@ def test_restored_cluster_builds_a_new_view_over_the_whole_past(tmp_path: Path) 
         assert look_up(client, "visits") == [0, 3]
     with start_cluster(tmp_path / "drill", ["eu"]) as [region]:
         output = succeed(region, "restore", "--from", backup, "--skip-old-history")
-        assert "stream shop/activity serve the backup's totals" in output
+        assert "stream shop/activity will serve the backup's totals" in output
         region.client.wait_for_builds("activity")
         region.client.write("activity", new_events(), event_time="ts")
         assert look_up(region.client, "hits") == [4]
@@ -141,8 +141,8 @@ def test_load_repairs_a_period_whose_files_are_missing(tmp_path: Path) -> None:
         client = region.client
         define(client, FIELDS)
         client.load("activity", new_events(), event_time="ts", period=period)
-        [file] = tmp_path.glob("**/streams/**/*.parquet")
-        file.unlink()
+        for file in list(tmp_path.glob("**/streams/**/*.parquet")):
+            file.unlink()
         with pytest.raises(atoll.InvalidArgument, match="cannot be counted"):
             client.load("activity", new_events() * 2, event_time="ts", period=period)
         client.load("activity", new_events() * 2, event_time="ts", period=period, allow_smaller=True)
@@ -175,6 +175,7 @@ def test_feature_with_erased_values_is_withheld_without_an_object_store(tmp_path
         define(client, FIELDS, readers)
         client.write("activity", new_events(), event_time="ts")
         client.erase("user", {"user_id": ERASED})
+        succeed(region, "backup", "--to", tmp_path / "backup")
         wait_for("the deadline", lambda: "withholds value," in succeed(region, "view", "builds"))
         wait_for("the wait", lambda: "windows are full" in succeed(region, "view", "builds"))
         features = ["readers:value", "readers:total"]
@@ -184,6 +185,10 @@ def test_feature_with_erased_values_is_withheld_without_an_object_store(tmp_path
         assert "UNAVAILABLE" in explained and ERASED not in explained
         status = client.erasure_status("user", {"user_id": ERASED})
         assert status.regions[0].unreadable == 1 and not status.complete
+    (tmp_path / "restored").mkdir()
+    with run_regions(tmp_path / "restored", '[store]\nerase_within = "3s"\n', {"eu": ""}) as [region]:
+        succeed(region, "restore", "--from", tmp_path / "backup", "--skip-old-history")
+        assert look_up(region.client, "readers") == [None]
 
 
 def test_data_loss_is_announced_and_leaves_a_gap(tmp_path: Path) -> None:

@@ -22,9 +22,15 @@ from atoll._features import format_micros
 from atoll._history import Gap
 from atoll._history_access import HistoryTable
 from atoll._manifest import Manifest
-from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
+from atoll._sources import ViewHistory, new_changes_schema, new_stalls_schema
 from atoll._stream_history import find_stream_gaps, list_stream_files, plan_scan
-from atoll._stream_timeline import LIVE, find_incomplete_examples, list_supplies, list_timelines
+from atoll._stream_timeline import (
+    INHERITED_LOAD,
+    LIVE,
+    find_incomplete_examples,
+    list_supplies,
+    list_timelines,
+)
 from atoll._training_sql import NEVER, Known, ViewRead
 from atoll.errors import InvalidArgument
 
@@ -58,6 +64,12 @@ LOADS = [
 BUILDS = [(0, 1), (at(800), 10), (at(850), 30), (at(950), 40), (at(1100), 30)]
 # For some shards of region 2: the first and last known time of their late writes, and their arrival.
 DELAYS = [(at(900), at(1000), at(1001)), (at(900), at(920), at(921)), (at(950), at(1200), at(1201))]
+# The origin of events that followers have counted late, their first and last known time, and that moment.
+STALLS = [
+    (1, at(1220), at(1300), at(1350)),
+    (1, at(1250), at(1320), at(1400)),
+    (2, at(820), at(880), at(910)),
+]
 RULES = {"user": ("user_id", ["user_id"]), "shop": ("shop_id", ["shop_id", "item"])}
 ERASURES = [("user", 1, at(300)), ("user", 1, at(900)), ("user", 2, at(220)), ("shop", 0, at(1000))]
 
@@ -89,8 +101,10 @@ def new_event(draw: random.Random, offset: int) -> dict[str, Any]:
         origin = draw.choice(REGIONS)
         known = at(5 * draw.randrange(200 if origin == REMOVED_REGION else 300))
         time = known - draw.choice([0, 0, 0, 5, 130, 700, -50]) * SECOND
-        arrivals = [arrival for first, last, arrival in DELAYS if origin == 2 and first <= known <= last]
-        event |= {"_load": None, "seen": known if origin == REGION else max([known + SECOND, *arrivals])}
+        ends = [end for region, first, last, end in STALLS if region == origin and first <= known <= last]
+        counted = max([known, *ends])
+        arrivals = [arrival for first, last, arrival in DELAYS if origin == 2 and first <= counted <= last]
+        event |= {"_load": None, "seen": counted if origin == REGION else max([counted + SECOND, *arrivals])}
     place = {"_origin": origin, "_log": offset % 2, "_offset": offset // 2}
     return event | place | {"event_time": time, "_known_time": known, "_erased": False}
 
@@ -167,8 +181,10 @@ class StreamHistories:
         others = {"_archived_by": "int32", "_log": "int64", "_offset": "int64", "_erased_entity": "string"}
         schema = pa.schema([*new_changes_schema(read), *pa.schema(others)])
         write_table(folder / "stream", schema, list(files.values()))
-        delays = [(REGION, 2, 0, shard, *times) for shard, times in enumerate(DELAYS)]
-        write_deltalake(folder / "delays", pa.table(list(zip(*delays)), schema=new_delays_schema()))
+        delays: list[Any] = [(REGION, 2, 0, shard, *times, None) for shard, times in enumerate(DELAYS)]
+        delays += [(REGION, origin, None, 0, *times, read.view.id) for origin, *times in STALLS]
+        delays.append((REGION, REGION, None, 0, at(0), at(1500), at(1600), read.view.id + 1))
+        write_deltalake(folder / "delays", pa.table(list(zip(*delays)), schema=new_stalls_schema()))
         tables = [HistoryTable(DeltaTable(folder / "stream"))]
         self.history = ViewHistory(
             tables,
@@ -227,6 +243,25 @@ def test_a_load_repairs_a_gap_and_a_deleted_load_is_one(histories: StreamHistori
     assert (gap.start, gap.end) == (at(200), at(445) - 1)
 
 
+def test_restore_of_an_inline_view_leaves_a_gap_only_for_the_outage(histories: StreamHistories) -> None:
+    read = new_read("available")
+    read.view.stream.MergeFrom(messages.TrainingStream(is_private=True, since_us=at(600)))
+    outage = Gap(at(700), at(800), "restored")
+    recorded = [replace(outage, baseline_end=outage.end)]
+    assert find_stream_gaps(read, histories.history.stream_files, recorded, at(0), at(2000)) == [outage]
+
+
+def test_served_totals_of_a_backup_are_a_gap_until_the_next_build() -> None:
+    read = new_read("served")
+    stream = read.view.stream
+    del stream.loads[:], stream.builds[:]
+    stream.builds.add(may_lack_events=True)
+    stream.builds.add(at_us=at(900))
+    read.view.restore.at_us = at(800)
+    [gap] = find_stream_gaps(read, [], [], at(0), at(2000))
+    assert (gap.start, gap.end) == (at(800), at(900) - 1)
+
+
 def test_surplus_rows_do_not_hide_that_a_load_has_partly_expired(histories: StreamHistories) -> None:
     expired = Gap(0, at(150), "expired", folded_through=at(150))
     read = new_read("available")
@@ -242,8 +277,40 @@ def test_windows_are_incomplete_outside_loads_until_the_stream_or_a_field_begins
     [timeline] = list_timelines(read, at(0), at(2000))
     incomplete = find_incomplete_examples(read.view, read.columns[0], timeline, NEVER)
     assert incomplete == [(1, at(225)), (at(600) + 1, at(825))]
+    late_event = at(601)
+    assert find_incomplete_examples(read.view, read.columns[0], timeline, late_event) == incomplete
     added_at["action"] = at(900)
     assert find_incomplete_examples(read.view, read.columns[0], timeline, NEVER) == [(1, at(1025))]
+
+
+def new_converted_read() -> ViewRead:
+    """Release 0.2.0 has loaded the seconds from 100 to 400. A later load replaces those from 600 on."""
+    read = new_read("available")
+    stream = read.view.stream
+    stream.MergeFrom(messages.TrainingStream(is_private=True, since_us=at(400), inherited_before_us=at(900)))
+    stream.ClearField("loads")
+    stream.loads.extend([new_load(10, 100, 400), new_load(20, 600, 790)])
+    stream.loads[0].id = INHERITED_LOAD
+    return read
+
+
+def test_converted_view_is_incomplete_for_a_new_filter_except_in_later_loads() -> None:
+    read = new_converted_read()
+    column = read.columns[0]
+    [timeline] = list_timelines(read, at(0), at(2000))
+    assert find_incomplete_examples(read.view, column, timeline, at(0)) == [(1, at(225))]
+    column.lacks_inherited_events = True
+    incomplete = find_incomplete_examples(read.view, column, timeline, at(0))
+    assert incomplete == [(1, at(725)), (at(790) + 1, at(1025))]
+
+
+def test_manifest_from_before_a_conversion_gets_only_the_inherited_load() -> None:
+    plan = to_plan(test_aggregate_sql.new_read("available"))
+    manifest = Manifest("lab", None, "eu", "available", "at", 0, (0, 0), plan, [[]], [0], [])
+    [view] = manifest.pin(to_plan(new_converted_read())).views
+    assert [load.id for load in view.stream.loads] == [INHERITED_LOAD]
+    with pytest.raises(InvalidArgument, match="was redefined"):
+        manifest.pin(to_plan(new_read("available")))
 
 
 @pytest.mark.parametrize(("hole", "is_reported"), [(SECOND, True), (SECOND // 10, False)])

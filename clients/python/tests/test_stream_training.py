@@ -61,16 +61,14 @@ def client(address: str) -> Iterator[atoll.Client]:
         yield client
 
 
-def test_late_event_within_a_load_does_not_hide_the_hole_after_that_load(client: atoll.Client) -> None:
+def test_late_events_do_not_hide_the_hole_after_a_load(client: atoll.Client) -> None:
     feature = {"name": "events", "aggregate": "count", "window": "1h"}
     client.apply({"views": [new_view("recent") | {"features": [feature]}]})
     load(client, ["click"])
-    client.write("activity", [{"user_id": 1, "ts": START + HOUR}], event_time="ts")
-    examples = [{"user_id": 1, "event_time": START + 27 * HOUR}]
-    # This example makes the history include the late event.
-    examples.append({"user_id": 1, "event_time": datetime.now(timezone.utc)})
-    with pytest.warns(atoll.HistoryWarning, match="neither a load nor live events"):
-        client.training_set(examples, features=["recent:events"])
+    # The only live event is at hour 30.
+    examples = [{"user_id": 1, "event_time": START + hours * HOUR} for hours in (23, 27, 40)]
+    with pytest.warns(atoll.HistoryWarning, match="for 2 examples, .* neither a load nor live events"):
+        client.training_set(examples, features=["recent:events"], known="event")
 
 
 def test_loads_and_corrections_change_neither_a_manifest_nor_what_was_served(client: atoll.Client) -> None:

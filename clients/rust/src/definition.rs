@@ -267,8 +267,8 @@ pub async fn describe_expired_rows(
     let view = loaded.ok();
     if view.as_ref().is_some_and(|view| view.events.is_some()) {
         return Some(format!(
-            "{} older than all windows of the view will not be served. Training sets include \
-             such events only if they came from `atoll load`",
+            "{} older than all windows of the view will not be served. Training sets still \
+             include such events, as far as the view's history reaches",
             counted(count, "event")
         ));
     }
@@ -286,7 +286,8 @@ async fn load_definition<T: for<'a> Deserialize<'a>>(
     parse_definition(&fetch_object(gateways, project, object, name).await?)
 }
 
-async fn fetch_object(
+/// Fetches what the registry says about an object. The kind "view" includes streams.
+pub async fn fetch_object(
     gateways: &GatewayClient,
     project: &str,
     object: &str,

@@ -37,7 +37,7 @@ struct ViewPage<'a> {
     regions: String,
     keys: &'a [KeyDefinition],
     sources: Vec<SourceDefinition>,
-    /// One for a view of a stream, and otherwise none.
+    /// One for an aggregate view, and otherwise none.
     builds: Result<Vec<v1::ViewBuildStatus>, ApiError>,
     drawn_services: &'a [String],
     other_services: &'a [String],
@@ -91,6 +91,9 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
                 request.get_object(project, "stream", name.as_str()).await?;
             (stream.regions, list_builds(&request, &object).await)
         }
+        None if view.events.is_some() => {
+            (view.regions.clone(), list_builds(&request, &object).await)
+        }
         None => (view.regions.clone(), Ok(Vec::new())),
     };
     let keys = match &view.entity {
@@ -133,10 +136,12 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
             histogram: stats.and_then(|stats| Histogram::new(feature, stats)),
         }
     };
+    let unavailable: Vec<_> =
+        builds.iter().flatten().flat_map(|build| build.unavailable_features.clone()).collect();
     let sample = stats
         .iter()
         .flat_map(|stats| &stats.sample)
-        .filter_map(|row| SampleRow::new(row, &object, &keys, features));
+        .filter_map(|row| SampleRow::new(row, &object, &keys, features, &unavailable));
     let (drawn_services, other_services) =
         object.read_by.split_at(object.read_by.len().min(DRAWN_SERVICES));
     let page = ViewPage {
@@ -248,12 +253,17 @@ impl SampleRow {
         view: &v1::RegistryObject,
         keys: &[KeyDefinition],
         features: &[FeatureDefinition],
+        unavailable: &[String],
     ) -> Option<Self> {
         let row: BTreeMap<&str, &RawValue> = serde_json::from_str(json).ok()?;
         let names =
             keys.iter().map(|key| &key.name).chain(features.iter().map(|feature| &feature.name));
-        let values =
-            names.map(|name| Some(format_value(row.get(name.as_str())?.get(), SAMPLE_CHARACTERS)));
+        let values = names.map(|name| {
+            if unavailable.iter().any(|feature| feature == name.as_str()) {
+                return Some("UNAVAILABLE".to_owned());
+            }
+            Some(format_value(row.get(name.as_str())?.get(), SAMPLE_CHARACTERS))
+        });
         let to_parameter = |key: &KeyDefinition| {
             let json = row.get(key.name.as_str())?.get();
             Some((
@@ -286,5 +296,15 @@ mod tests {
         assert_eq!(format(ScalarType::Float64, 52.5, 52.5013), "52.501");
         assert_eq!(format(ScalarType::Timestamp, 0.0, 86_400.0), "1970-01-02");
         assert_eq!(format(ScalarType::Timestamp, 0.0, 600.0), "1970-01-01 00:10");
+    }
+
+    #[test]
+    fn sample_tells_an_unavailable_feature_from_a_null() {
+        let features: Vec<FeatureDefinition> =
+            serde_json::from_str(r#"[{"name": "old"}, {"name": "new"}]"#).unwrap();
+        let json = r#"{"old": null, "new": null}"#;
+        let view = v1::RegistryObject::default();
+        let row = SampleRow::new(json, &view, &[], &features, &["new".to_owned()]).unwrap();
+        assert_eq!(row.values, ["null", "UNAVAILABLE"]);
     }
 }

@@ -82,9 +82,9 @@ pub(super) fn check_limit(
     if is_stale && on_stale == packed::OnStale::Fail {
         let mut error = stale_error(&stale_origins, &fetch_response.failed_shards);
         if context.awaits_recovery {
-            error.message.push_str(
-                "; a view may lack events until its stream has recovered and it is built again",
-            );
+            error
+                .message
+                .push_str("; a view may lack events until it has recovered and is built again");
         } else if context.has_event_sources && fetch_response.failed_shards.is_empty() {
             error.message.push_str("; if a source of events lags, `atoll ingest status` says why");
         }

@@ -9,7 +9,7 @@ use super::{
     primaries::rpc::shard_of,
     rows::{ParsedRows, ROWS_PER_TURN, RoutedRow, count_rows, measure_row, parse_keys_of},
     stream::route_stream_row,
-    writer::{AckLevel, BatchKind, RowChange, WriteRow},
+    writer::{AckLevel, RowChange, WriteRow},
 };
 use crate::{deadline::Deadline, error::ApiError};
 use bytes::Bytes;
@@ -142,30 +142,17 @@ impl<'a> ErasedKeys<'a> {
         self.catalog.registry().erasure_list(self.entity).map(|list| list.row_set())
     }
 
-    /// Returns `None` if the key is too long for a notice. Then only the list erases its events.
-    fn route_notice(
-        &self,
-        stream: &CatalogView,
-        key: &EntityKey,
-        sharding: &Sharding,
-    ) -> Option<RoutedRow> {
-        let notice = StreamRowKey {
-            partition: StreamPartition::for_number(key.hash().0),
-            kind: StreamRowKind::Erasure { list: self.own_list()?, key: key.clone() },
-        };
-        (notice.encode().as_bytes().len() <= KEY_BYTES)
-            .then(|| route_stream_row(stream, &notice, RowChange::Erase.into(), sharding))
-    }
-
     /// The row sets of the entity and of its parts. Those of removed views count, because a rollback can bring
     /// them back, also after their entity was removed and defined again.
     fn find_row_sets(&self) -> impl Iterator<Item = &'a CatalogView> {
         let own_list = self.own_list();
         self.catalog.views().map(|view| &**view).filter(move |view| {
-            let owner = view.erasure_list.as_ref().and_then(|list| list.owner);
+            let owner = view.list_of_owners();
             let is_part = owner.is_some() && owner == own_list;
             // The primary erases an overlay together with the view's other row set.
-            (is_part || view.entity.has_name_and_keys_of(self.entity)) && !view.is_overlay()
+            (is_part || view.entity.has_name_and_keys_of(self.entity))
+                && !view.is_overlay()
+                && !self.catalog.is_deletion_list(view)
         })
     }
 
@@ -176,7 +163,9 @@ impl<'a> ErasedKeys<'a> {
             for (row, key) in (0..).zip(&self.keys) {
                 yield_between_turns(parsed.rows.len()).await;
                 if view.is_stream() {
-                    if let Some(mut notice) = self.route_notice(view, key, sharding) {
+                    if let Some(list) = self.own_list()
+                        && let Some(mut notice) = route_notice(view, list, key, sharding)
+                    {
                         notice.row.write = write;
                         notice.row.row = row;
                         parsed.rows.push(notice);
@@ -210,6 +199,21 @@ impl<'a> ErasedKeys<'a> {
     }
 }
 
+/// Returns `None` if the key is too long for a notice. Then only the list erases its events.
+pub(super) fn route_notice(
+    stream: &CatalogView,
+    list: RowSetId,
+    key: &EntityKey,
+    sharding: &Sharding,
+) -> Option<RoutedRow> {
+    let notice = StreamRowKey {
+        partition: StreamPartition::for_number(key.hash().0),
+        kind: StreamRowKind::Erasure { list, key: key.clone() },
+    };
+    (notice.encode().as_bytes().len() <= KEY_BYTES)
+        .then(|| route_stream_row(stream, &notice, RowChange::Erase.into(), sharding))
+}
+
 /// Checks the number of keys in a request.
 pub fn check_key_count(count: usize) -> Result<(), ApiError> {
     let reason = match count {
@@ -221,7 +225,7 @@ pub fn check_key_count(count: usize) -> Result<(), ApiError> {
     Err(ApiError::for_field(reason, "keys", message))
 }
 
-async fn yield_between_turns(row: usize) {
+pub(super) async fn yield_between_turns(row: usize) {
     if row > 0 && row.is_multiple_of(ROWS_PER_TURN) {
         tokio::task::yield_now().await;
     }
@@ -256,7 +260,6 @@ impl ErasureWrites<'_> {
                 value_region: self.executor.value_region(catalog, "")?,
                 deadline,
                 trace: None,
-                kind: BatchKind::Request,
                 row_counts: vec![keys.len(); row_sets.len()],
             };
             self.batch_count += 1;

@@ -104,7 +104,10 @@ impl RowParser<'_> {
         rows: &packed::ViewRows,
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
-        let view = self.project.view_to_write(&rows.view)?;
+        let target = self.project.view_to_write(&rows.view)?;
+        // The load of a view with inline events names its stream, but has the view's key columns.
+        let owner = target.definition.owner_id().filter(|_| !rows.keys.is_empty());
+        let view = owner.and_then(|id| self.catalog.current_view(id)).unwrap_or(target);
         let count = count_written_rows(self.project, rows)?;
         let mut columns = rows
             .features
@@ -114,40 +117,31 @@ impl RowParser<'_> {
         columns.sort_unstable_by_key(|column| column.feature);
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;
-        match view.kind {
+        let stream = match &target.kind {
             ViewKind::Rows => {
                 let changes = RowChanges::Set(columns, count);
-                self.parse_rows(write, view, &rows.keys, &times, &changes, out).await?;
+                return self.parse_rows(write, view, &rows.keys, &times, &changes, out).await;
             }
-            ViewKind::Aggregate(_) => {
-                let first = out.rows.len();
-                let events = RowChanges::Add(columns, count);
-                self.parse_rows(write, view, &rows.keys, &times, &events, out).await?;
-                // The primary adds the events of a key together if they are adjacent.
-                out.rows[first..].sort_by_key(|routed| routed.row.hash.0);
+            ViewKind::Aggregate(_) => match request {
+                Some(request) => stream::find_private_stream(view, request, self.catalog)?,
+                None => None,
+            },
+            ViewKind::Stream(_) => Some(&**target),
+        };
+        let destination = stream
+            .map(|_| stream::find_destination(view, &rows.view, &columns, request))
+            .transpose()?;
+
+        let first = out.rows.len();
+        let events = RowChanges::Add(columns, count);
+        self.parse_rows(write, view, &rows.keys, &times, &events, out).await?;
+        let events = &mut out.rows[first..];
+        match stream.zip(destination) {
+            Some((stream, key)) => {
+                stream::redirect_events(events, view, stream, &key, self.catalog.sharding()?);
             }
-            ViewKind::Stream(_) => {
-                let request = request.ok_or_else(|| {
-                    let name = &view.definition.name;
-                    let message = format!(
-                        "{name} is a stream, so it takes no backfill; load its past events with \
-                         `atoll load --stream {name}` or `client.load`"
-                    );
-                    ApiError::for_field(ErrorReason::InvalidRequest, "view", message)
-                })?;
-                let destination = stream::find_destination(view, &rows.view, &columns, request)?;
-                let first = out.rows.len();
-                let events = RowChanges::Add(columns, count);
-                self.parse_rows(write, view, &rows.keys, &times, &events, out).await?;
-                let shard = destination.partition.shard(view.row_set, self.catalog.sharding()?);
-                let key = destination.encode();
-                let hash = key.hash();
-                for routed in &mut out.rows[first..] {
-                    routed.shard = shard;
-                    routed.row.key.clone_from(&key);
-                    routed.row.hash = hash;
-                }
-            }
+            // The primary adds the events of a key together if they are adjacent.
+            None => events.sort_by_key(|routed| routed.row.hash.0),
         }
         Ok(())
     }
@@ -441,7 +435,11 @@ impl RowChanges {
         }
         let cells = cells.finish_row();
         if matches!(self, Self::Add(..)) {
-            return Ok(WriteContent::Event(EventWrite { fields: cells, offset: None }));
+            return Ok(WriteContent::Event(EventWrite {
+                fields: cells,
+                offset: None,
+                is_erased: false,
+            }));
         }
         if cells.count() == 0 {
             let message = "the row sets no feature; name one, or delete the row";

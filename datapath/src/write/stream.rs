@@ -7,10 +7,10 @@ use super::{
 };
 use aggregate::{Event, EventError, limits::LIST_STRING_BYTES};
 use proto::{
-    cell_list::CellList,
+    cell_list::{CellList, CellListBuilder},
     event_stream::{EVENT_BYTES, LoadPart, StreamPartition, StreamRowKey, StreamRowKind},
     id::{FeatureId, ShardId},
-    key::{EntityKey, KeyError},
+    key::{EntityKey, KeyError, stored_values},
     reason::{ErrorReason, RequestError},
     request::RequestId,
     shard::Sharding,
@@ -56,13 +56,111 @@ pub fn route_row(
     }
 }
 
-/// Returns the key of all events in one request. `target` is the stream's name, or the target of a load.
-pub(super) fn find_destination(
+/// Returns the stream that takes a request's events for an aggregate view, or `None` if they go
+/// directly to the view's keys. Around a conversion, the time in the request's id decides. All
+/// attempts of a request thus reach the same shards, which recognize the repeats.
+pub(super) fn find_private_stream<'a>(
+    view: &CatalogView,
+    request: RequestId,
+    catalog: &'a Catalog,
+) -> Result<Option<&'a CatalogView>, RequestError> {
+    if takes_directly(view, request) {
+        return Ok(None);
+    }
+    let stream = view.definition.private_stream_id().and_then(|id| catalog.current_view(id));
+    stream.map(|stream| Some(&**stream)).ok_or_else(|| being_converted_error(view))
+}
+
+/// Whether the events of a request bypass the stream that an aggregate view has or is about to get.
+pub fn takes_directly(view: &CatalogView, request: RequestId) -> bool {
+    match find_cutover_millis(view) {
+        Some(cutover_millis) => request.issued_millis() < cutover_millis,
+        None => view.definition.is_unconverted(),
+    }
+}
+
+/// The announced time of a view's conversion, in milliseconds since 1970.
+pub fn find_cutover_millis(view: &CatalogView) -> Option<u64> {
+    view.as_aggregate()?.definition.conversion.as_ref()?.cutover_millis
+}
+
+pub fn being_converted_error(view: &CatalogView) -> RequestError {
+    let message = format!(
+        "view {} is being converted after an upgrade; try again with the same request id",
+        view.definition.label()
+    );
+    RequestError::new(ErrorReason::NotReady, message)
+}
+
+/// Addresses events to a partition of `stream`. They were parsed for `view`, which is either that
+/// stream or its owner.
+pub(super) fn redirect_events(
+    events: &mut [RoutedRow],
+    view: &CatalogView,
     stream: &CatalogView,
+    destination: &StreamRowKey,
+    sharding: &Sharding,
+) {
+    let shard = destination.partition.shard(stream.row_set, sharding);
+    let key = destination.encode();
+    let hash = key.hash();
+    let keyed_count = if view.entity.keys.is_empty() { 0 } else { events.len() };
+    let mut cells = CellListBuilder::new(keyed_count, stream.written_columns().count());
+    for routed in events {
+        let row = &mut routed.row;
+        if !view.entity.keys.is_empty()
+            && let WriteContent::Event(event) = &mut row.content
+        {
+            event.fields = add_key_fields(view, &row.key, &event.fields, &mut cells);
+            routed.entry_bytes = ROW_OVERHEAD_BYTES + event.fields.as_bytes().len();
+        }
+        routed.shard = shard;
+        row.row_set = stream.row_set;
+        row.schema = stream.definition.schema;
+        row.key.clone_from(&key);
+        row.hash = hash;
+    }
+}
+
+/// Returns an event's fields together with the values of its key, as the private stream of `owner`
+/// stores them. This is the reverse of [`find_key`].
+fn add_key_fields(
+    owner: &CatalogView,
+    key: &EntityKey,
+    fields: &CellList,
+    cells: &mut CellListBuilder,
+) -> CellList {
+    let ids = &owner.feed().expect("the view owns a stream").key_fields;
+    let values = stored_values(key.as_bytes(), owner.entity.keys.iter().map(|key| key.ty));
+    let mut fields = fields.iter().peekable();
+    for (key_field, key_value) in ids.iter().zip(values) {
+        while let Some((field, value)) = fields.next_if(|(field, _)| field < key_field) {
+            cells.push(field, value);
+        }
+        cells.push(*key_field, Some(key_value));
+    }
+    for (field, value) in fields {
+        cells.push(field, value);
+    }
+    cells.finish_row()
+}
+
+/// Returns the key of all events that one request sends to a stream or to its owner. `target` is
+/// the name of `view`, or the target of a load. Only a backfill has no `request` id.
+pub(super) fn find_destination(
+    view: &CatalogView,
     target: &str,
     columns: &[FeatureValues],
-    request: RequestId,
+    request: Option<RequestId>,
 ) -> Result<StreamRowKey, RequestError> {
+    let request = request.ok_or_else(|| {
+        let name = &view.definition.name;
+        let message = format!(
+            "{name} is a stream, so it takes no backfill; load its past events with \
+             `atoll load --stream {name}` or `client.load`"
+        );
+        RequestError::for_field(ErrorReason::InvalidRequest, "view", message)
+    })?;
     let partition = StreamPartition::for_request(request);
     let Some((_, load)) = target.split_once('#') else {
         return Ok(StreamRowKey { partition, kind: StreamRowKind::LiveEvent });
@@ -73,13 +171,15 @@ pub(super) fn find_destination(
         RequestError::for_field(ErrorReason::InvalidRequest, "view", message)
     })?;
     // A forgotten column would replace the field's values with nulls in the whole period.
-    let mut fields = stream.written_columns().iter();
+    let table = view.written_columns();
+    let mut fields = table.iter().filter(|(_, field)| table.ids_by_name.contains_key(&field.name));
     if let Some((_, field)) =
         fields.find(|(id, _)| columns.iter().all(|column| column.feature != *id))
     {
         let message = format!(
-            "the load has no column for field {} of stream {}; add it, with nulls if its values are unknown",
-            field.name, stream.definition.name
+            "the load has no column for field {} of {}; add it, with nulls if its values are unknown",
+            field.name,
+            view.definition.object_name()
         );
         return Err(RequestError::for_field(
             ErrorReason::InvalidRequest,
@@ -90,29 +190,44 @@ pub(super) fn find_destination(
     Ok(StreamRowKey { partition, kind: StreamRowKind::LoadedEvent(part) })
 }
 
-/// Checks the fields of an event before its stream accepts it. No view can reject the event later.
+/// Checks the fields of an event before its stream accepts it, and returns the fields to store. No
+/// view can reject the event later.
 pub fn check_event(
     stream: &CatalogView,
     fields: &CellList,
     catalog: &Catalog,
-) -> Result<(), RequestError> {
+) -> Result<CellList, RequestError> {
     if fields.as_bytes().len() > EVENT_BYTES {
         let message = format!("an event may take at most {EVENT_BYTES} bytes; send shorter values");
         return Err(RequestError::new(ErrorReason::TooLarge, message));
     }
     let mut has_long_value = false;
+    let mut has_nan = false;
     for (field, value) in fields.iter().filter_map(|(field, value)| Some((field, value?))) {
-        check_value(stream, field, value)
-            .map_err(|error| stream.definition.describe_event_error(error))?;
+        match check_value(stream, field, value) {
+            // A view with inline events refuses NaN and infinity only where a feature reads them.
+            Err(EventError::NotFinite(_)) if stream.definition.owner_id().is_some() => {
+                has_nan = true;
+            }
+            result => result.map_err(|error| stream.definition.describe_event_error(error))?,
+        }
         has_long_value |= value.len() > LIST_STRING_BYTES;
     }
-    if has_long_value {
+    if has_long_value || has_nan {
         let views = catalog.registry().views_of_stream(stream.definition.id);
         for view in views.filter_map(|view| catalog.current_view(view.id)) {
-            check_long_values(view, fields)?;
+            check_view_can_count(view, fields)?;
         }
     }
-    Ok(())
+    if !has_nan {
+        return Ok(fields.clone());
+    }
+    // A feature that is added later may read these fields, so they become null.
+    let mut cells = CellListBuilder::new(1, fields.count().into());
+    for (field, value) in fields.iter() {
+        cells.push(field, value.filter(|value| check_value(stream, field, value).is_ok()));
+    }
+    Ok(cells.finish_row())
 }
 
 fn check_value(stream: &CatalogView, field: FeatureId, value: &[u8]) -> Result<(), EventError> {
@@ -131,8 +246,9 @@ fn check_value(stream: &CatalogView, field: FeatureId, value: &[u8]) -> Result<(
     if is_finite { Ok(()) } else { Err(EventError::NotFinite(field)) }
 }
 
-/// Refuses a value that a view would have to leave out, because it is too long for a list or for a key.
-fn check_long_values(view: &CatalogView, fields: &CellList) -> Result<(), RequestError> {
+/// Refuses a value that a view would have to leave out, because it is too long for a list or for a
+/// key, or because it is not finite.
+fn check_view_can_count(view: &CatalogView, fields: &CellList) -> Result<(), RequestError> {
     if let Some(aggregate) = view.as_aggregate() {
         Event::new(&aggregate.defined_schema, EventTime::default(), fields, None)
             .map_err(|error| view.definition.describe_event_error(error))?;
@@ -154,4 +270,95 @@ pub fn find_key(view: &CatalogView, fields: &CellList) -> Result<Option<EntityKe
         key.push_stored(join_key.ty, value)?;
     }
     Ok(Some(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::write::rows::{ParsedRows, RowParser};
+    use proto::{format::ClusterFormat, row::CellValue};
+    use registry::{stream::conversion::Conversion, testing::catalog_in_format};
+    use std::sync::Arc;
+    use wire::packed;
+
+    const DEFINITIONS: &str = "
+project: shop
+entities: [{ name: pair, keys: [{ name: id, type: int32 }, { name: item, type: string }] }]
+views:
+  - name: sales
+    entity: pair
+    events: { fields: [{ name: price, type: float64 }, { name: unread, type: float64 }] }
+    features: [{ name: total, aggregate: sum, of: price, window: 1d }]
+";
+
+    fn new_catalog(format: ClusterFormat) -> Catalog {
+        catalog_in_format(format, &["eu"], DEFINITIONS)
+    }
+
+    fn find_view(catalog: &Catalog) -> &CatalogView {
+        catalog.project("shop").unwrap().view("sales").unwrap()
+    }
+
+    #[tokio::test]
+    async fn key_columns_become_fields_of_the_private_stream() {
+        let catalog = new_catalog(ClusterFormat::EVENT_STREAMS);
+        let ints = vec![(-7_i64).to_le_bytes().to_vec().into()];
+        let id = packed::KeyColumn { name: "id".into(), ints, ..Default::default() };
+        let item = packed::KeyColumn {
+            name: "item".into(),
+            joined: "tea".into(),
+            ends: vec![3],
+            ..Default::default()
+        };
+        let rows =
+            packed::ViewRows { view: "sales".into(), keys: vec![id, item], ..Default::default() };
+        let parser = RowParser { catalog: &catalog, project: catalog.project("shop").unwrap() };
+        let mut out = ParsedRows::default();
+        parser.parse_writes(Some(RequestId::from_parts(1, 1)), 0, &rows, &mut out).await.unwrap();
+
+        let row = &out.rows[0].row;
+        let stream = catalog.view(row.row_set).unwrap();
+        let view = find_view(&catalog);
+        assert_eq!(stream.definition.owner_id(), Some(view.definition.id));
+        let fields = check_event(stream, row.content.cells().unwrap(), &catalog).unwrap();
+        let mut key = EntityKey::new();
+        key.push_number(-7).unwrap();
+        key.push_string("tea").unwrap();
+        assert_eq!(find_key(view, &fields).unwrap(), Some(key));
+        assert_eq!(view.written_columns().find("id"), None);
+    }
+
+    #[test]
+    fn private_stream_refuses_nan_only_if_a_feature_reads_it() {
+        let catalog = new_catalog(ClusterFormat::EVENT_STREAMS);
+        let id = find_view(&catalog).definition.private_stream_id().unwrap();
+        let check_nan_in = |field| {
+            let nan = CellValue::Value(f64::NAN.to_le_bytes().to_vec().into());
+            let fields = CellList::from_iter([(FeatureId(field), nan)]);
+            check_event(catalog.current_view(id).unwrap(), &fields, &catalog)
+        };
+        assert_eq!(check_nan_in(0).unwrap_err().field, "price");
+        assert!(check_nan_in(1).unwrap().has_null());
+    }
+
+    #[test]
+    fn time_of_the_request_id_decides_the_path_around_a_conversion() {
+        let uses_stream = |format, millis| {
+            let mut registry = new_catalog(format).registry().clone();
+            for view in registry.views.values_mut() {
+                if let Some(aggregation) = &mut Arc::make_mut(view).aggregation {
+                    aggregation.conversion =
+                        Some(Conversion { cutover_millis: Some(100), ..Conversion::default() });
+                }
+            }
+            let catalog = Catalog::from_registry(&registry, &Catalog::default());
+            find_private_stream(find_view(&catalog), RequestId::from_parts(millis, 1), &catalog)
+                .map(|stream| stream.is_some())
+                .map_err(|error| error.reason)
+        };
+        assert_eq!(uses_stream(ClusterFormat::AGGREGATES, 99), Ok(false));
+        assert_eq!(uses_stream(ClusterFormat::AGGREGATES, 100), Err(ErrorReason::NotReady));
+        assert_eq!(uses_stream(ClusterFormat::EVENT_STREAMS, 99), Ok(false));
+        assert_eq!(uses_stream(ClusterFormat::EVENT_STREAMS, 100), Ok(true));
+    }
 }

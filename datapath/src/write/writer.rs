@@ -238,6 +238,9 @@ pub struct EventWrite {
     pub fields: CellList,
     /// Set in a batch of the kind [`BatchKind::Events`].
     pub offset: Option<EventOffset>,
+    /// Tells a private stream to store the event without its fields. They are sent anyway, so that
+    /// all attempts of a request have the same fingerprint.
+    pub is_erased: bool,
 }
 
 /// The place of an event in its [`EventOrigin`].

@@ -61,6 +61,15 @@ impl Candidate {
         self.from.as_ref().map_or(0, |from| from.complete_through_millis)
     }
 
+    /// Whether the shard has lost data since its last batch, or before its first one.
+    fn has_lost_data(&self) -> bool {
+        match &self.from {
+            Some(from) => from.incarnation != self.incarnation,
+            // The upper bits only say how often the regional group was rebuilt.
+            None => self.incarnation.0 % (1 << 16) > 1,
+        }
+    }
+
     /// A new member may have begun with a snapshot, and can become the primary at any moment.
     fn has_other_members(&self) -> bool {
         self.from.as_ref().is_some_and(|from| from.nodes != self.nodes)
@@ -314,7 +323,7 @@ impl Archiver {
         let mut repair = Repair::new(&history, collector.clone(), from);
         // The log is read afterwards, so it has all rows that these views got back.
         let recovered_views = repair.list_recovered_views(candidate.incarnation);
-        let is_new_log = from.is_some_and(|from| from.incarnation != candidate.incarnation);
+        let is_new_log = candidate.has_lost_data() && (from.is_some() || history.store_epoch == 0);
         // If the region gets its first store late, the log may lack writes that were lost. Its part in memory may also
         // have values whose erasure is complete, and which must not return to any file.
         let must_skip_log = from.is_none()
@@ -373,5 +382,26 @@ impl Archiver {
             "shard {shard} was replaced during its baseline"
         );
         Ok(Some(Progress { end, is_complete, repaired }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_loss_before_the_first_batch_is_noticed() {
+        let has_lost_data = |number| {
+            let candidate = Candidate {
+                shard: ShardId(0),
+                incarnation: Incarnation(number),
+                is_primary: true,
+                from: None,
+                nodes: BTreeSet::new(),
+                complete_through_millis: 0,
+            };
+            candidate.has_lost_data()
+        };
+        assert_eq!([1, 2, 0x1_0001, 0x1_0002].map(has_lost_data), [false, true, false, true]);
     }
 }

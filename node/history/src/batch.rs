@@ -165,8 +165,8 @@ impl<'a> BatchWriter<'a> {
             match timeout(ERASURES_TIMEOUT, read).await.unwrap_or_else(|error| Err(error.into())) {
                 Ok(erasures) => drop(by_stream.insert(*id, erasures)),
                 Err(error) => {
-                    let name = &stream.definition.name;
-                    record_error(error.context(format!("read the erasure lists of stream {name}")));
+                    let name = stream.definition.object_name();
+                    record_error(error.context(format!("read the erasure lists of {name}")));
                 }
             }
         }

@@ -102,12 +102,10 @@ pub(crate) fn encode(
             erasure_list::encode(changes, view, catalog, name.take())
         }
         ViewKind::Rows => encode_rows(changes, generation, view, catalog, name.take()),
-        ViewKind::Aggregate(aggregate) => {
-            events::encode(changes, view, aggregate, catalog, name.take())
-        }
+        ViewKind::Aggregate(_) => events::encode(changes, view, catalog, name.take()),
         ViewKind::Stream(_) => {
             return stream::encode(changes, view, stream_erasures, catalog, name)
-                .with_context(|| format!("archive events of stream {}", view.definition.name));
+                .with_context(|| format!("archive events of {}", view.definition.object_name()));
         }
     };
     Ok(file?.into_iter().collect())

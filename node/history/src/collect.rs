@@ -11,7 +11,7 @@ use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
     environment::Clock,
-    event_stream::{LogHead, LogId, StreamRowKey, StreamRowKind, read_cell},
+    event_stream::{FollowerDelay, LogHead, LogId, StreamRowKey, StreamRowKind, read_cell},
     id::{Incarnation, LogPosition, RegionId, RowSetId, ShardId, ViewId},
     injected_bug::{BugInjection, InjectedBug},
     record::{RecordKind, RecordView},
@@ -28,6 +28,9 @@ use store::{LogReadError, LogReader, RowSetScan, Store};
 const READ_BYTES: usize = 1 << 20;
 /// Training sets assume that a write of another region arrives within this time, unless it is listed.
 const EXPECTED_DELAY_MILLIS: u64 = 1_000;
+
+/// A batch may still use the definitions from before a conversion for this long after its cutover.
+const CONVERSION_MARGIN_MILLIS: u64 = 60_000;
 
 /// Reads one shard.
 #[derive(Clone)]
@@ -54,6 +57,14 @@ pub(crate) enum LogRead {
     Behind,
     /// The log does not continue at the archive position.
     Gap,
+}
+
+/// Whether the totals in an entry can have come from the view's stream, which archives their events.
+fn may_be_from_follower(view: &CatalogView, header: &EntryHeader) -> bool {
+    let aggregation = view.definition.aggregation.as_ref();
+    let cutover = aggregation.and_then(|view| view.conversion.as_ref()?.cutover_millis);
+    view.feed().is_some()
+        || cutover.is_some_and(|millis| header.hlc.millis() < millis + CONVERSION_MARGIN_MILLIS)
 }
 
 impl Collector {
@@ -169,6 +180,7 @@ impl Collector {
                 };
                 if !record.partials()?.iter().all(is_window_build)
                     && !self.has_restored_totals(view.definition.id, header)
+                    && !may_be_from_follower(view, header)
                     && explained_views.insert(record.row_set())
                 {
                     rows.gaps.push(self.gap_before(view.definition.id, header));
@@ -226,6 +238,9 @@ impl Collector {
         }
         // A delta only repeats the image that follows it.
         let is_image = record.kind().is_indexed() && !record.kind().is_tombstone();
+        if is_image && matches!(key.kind, StreamRowKind::Delay(_)) {
+            return self.add_follower_delay(stream, &record, rows);
+        }
         if record.is_erasure() || is_image && matches!(key.kind, StreamRowKind::Chunk { .. }) {
             // Readers count every original, so a chunk that the table may already contain is a copy.
             let source = if is_write && header.hlc.millis() >= self.forgotten_before_millis {
@@ -328,6 +343,29 @@ impl Collector {
             ViewKind::Aggregate(_) => record.deletion().is_some() && !record.is_removal(),
             ViewKind::Stream(_) => false,
         })
+    }
+
+    /// The row has no residency, so no reader takes it for a delay between regions.
+    fn add_follower_delay(
+        &self,
+        stream: &CatalogView,
+        record: &RecordView<'_>,
+        rows: &mut PendingRows,
+    ) -> anyhow::Result<()> {
+        let schema =
+            stream.schema(record.schema_version()).context("a row has an unknown schema")?;
+        if let Some(delay) = read_cell(record, schema)?.map(FollowerDelay::decode).transpose()? {
+            rows.delays.push(json!({
+                "region": self.region,
+                "origin": record.version().origin,
+                "shard": self.shard,
+                "first_known_time": delay.first_appended * 1_000,
+                "last_known_time": delay.last_appended * 1_000 + 999,
+                "arrival_time": delay.counted * 1_000,
+                "stream_id": stream.definition.id,
+            }));
+        }
+        Ok(())
     }
 
     fn add_delay(&self, header: &EntryHeader, rows: &mut PendingRows) {

@@ -103,6 +103,8 @@ pub(crate) enum FileTag {
     CopyBy,
     /// The load to which its events belong, unless they are live events.
     Load,
+    /// Present if its events were imported from the old table of a converted view.
+    Imported,
     /// How many entries the region had archived in the stream's erasure lists when those were last
     /// applied to its events. It is missing if the lists could not be read.
     AppliedEntries,
@@ -123,6 +125,7 @@ impl FileTag {
             Self::EventOrigin => "atoll.eventOrigin",
             Self::CopyBy => "atoll.copyBy",
             Self::Load => "atoll.load",
+            Self::Imported => "atoll.imported",
             Self::AppliedEntries => "atoll.appliedEntries",
         })
     }
@@ -134,6 +137,12 @@ impl FileTag {
     pub fn set(self, file: &mut AddFile, value: u64) {
         file.tags.insert(self.name().into(), value.to_string());
     }
+}
+
+/// Whether a file in the table of an aggregate view has any [`FileTag::LastEventAt`] of a region.
+pub(crate) fn has_events_of(file: &AddFile, origin: RegionId) -> bool {
+    let prefix = format!("atoll.lastEventAt.{}.", origin.0);
+    file.tags.keys().any(|name| name.starts_with(&prefix))
 }
 
 /// A file that is not uploaded yet.

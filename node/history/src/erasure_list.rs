@@ -62,6 +62,8 @@ pub(crate) fn encode(
 pub struct ErasureFile {
     location: ObjectLocation,
     pub(crate) file: AddFile,
+    /// Whether the list covers only one view.
+    pub(crate) has_deletions: bool,
 }
 
 impl ErasureFile {
@@ -77,7 +79,10 @@ impl ErasureFile {
         let waiting = backlog::list_waiting_files(&table).await?;
         let DeltaTable { folder, snapshot } = table;
         let files = snapshot.files.into_values().chain(waiting);
-        Ok(files.map(|file| Self { location: folder.join(&file.path), file }).collect())
+        let has_deletions = catalog.is_deletion_list(list);
+        Ok(files
+            .map(|file| Self { location: folder.join(&file.path), file, has_deletions })
+            .collect())
     }
 
     /// Reads all entries. A key can have several, of which the greatest counts. Fails if the file is missing or

@@ -9,7 +9,7 @@
 //!               After a restore of the cluster, it first copies the old tables
 //! store_move    on the group's leader: moves the files when the region gets another object store
 //! restore       on request: reads the rows that a view had at a time
-//! window_build  on request: reads the earlier events for the new windows of an aggregate view
+//! window_build  on request: computes the totals of an aggregate view from its archived events
 //! stream_reader on request: reads a stream's events, for builds, recoveries and the checks of loads
 //! ```
 //!
@@ -67,7 +67,11 @@ use datapath::lookup::log::LookupLog;
 use disk_share::DiskUsage;
 pub use disk_share::NoSpaceError;
 pub use erasure_list::ErasureFile;
-pub use maintenance::{copy::copy_transaction_id, erasure::ErasureProgress};
+pub use maintenance::{
+    copy::copy_transaction_id,
+    erasure::ErasureProgress,
+    import::{ImportedEvents, ImportedLoad, import_events, record_lost_import},
+};
 use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
 use proto::{

@@ -12,6 +12,7 @@ mod compaction;
 pub(crate) mod copy;
 pub(crate) mod erasure;
 pub(crate) mod files;
+pub(crate) mod import;
 mod related;
 mod retention;
 mod round;
@@ -142,25 +143,26 @@ async fn publish(history: &History, rows: PendingRows) -> anyhow::Result<()> {
     wait_until_published(history, placement.archive.last_batch).await
 }
 
-/// The erasure lists of a view's entity and of its owner, or all that concern a stream.
+/// The erasure lists and deletion lists that concern a view or a stream.
 fn find_erasure_lists<'a>(view: &CatalogView, catalog: &'a Catalog) -> Vec<&'a CatalogView> {
-    let ids =
-        view.erasure_list.iter().flat_map(|list| list.owner.into_iter().chain([list.row_set()]));
+    let ids = view.list_of_owners().into_iter().chain(view.lists_of_keys());
     let rules = catalog.registry().erasure_rules(&view.definition);
     let ids = ids.chain(rules.into_iter().map(|rule| rule.list.row_set()));
     ids.map(|id| &**catalog.view(id).expect("the registry never drops an erasure list")).collect()
 }
 
 /// Takes as many files from the end of `pending` as fit into memory, and returns their entries.
+/// It takes either erasures or deletions.
 async fn read_next_erasures(
     history: &History,
     pending: &mut Vec<ErasureFile>,
     table: &TableDefinition,
 ) -> anyhow::Result<Erasures> {
     let mut erasures = Erasures::for_table(table);
+    erasures.are_deletions = pending.last().is_some_and(|file| file.has_deletions);
     let mut bytes = 0;
     while bytes < history.config.batch_bytes
-        && let Some(file) = pending.pop()
+        && let Some(file) = pending.pop_if(|file| file.has_deletions == erasures.are_deletions)
     {
         for (digest, erasure) in file.read(history.blocking).await? {
             erasures.add_listed(digest, erasure);

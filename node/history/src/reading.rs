@@ -1,4 +1,4 @@
-//! Reads the tables of the history, for restores and fills.
+//! Reads the tables of the history, for restores, imports and builds.
 
 use crate::{
     archiver::baseline::{DATA_LOSS, REMOVED_REGION},

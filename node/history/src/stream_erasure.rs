@@ -1,5 +1,6 @@
 //! Applies erasures to the events of a stream. The event of an erased key stays, but it is
-//! *blanked*: the entity's join keys, and the fields with `erase_with`, become null.
+//! *blanked*: the entity's join keys, and the fields with `erase_with`, become null. In a private
+//! stream, all fields do. The empty row keeps the counts of loads and the Kafka offsets intact.
 //!
 //! A stream's shard cannot see the erasure lists, which are in the shards of their keys. So the
 //! archiver, the maintenance and builds all use the archived lists, and share one copy of them.
@@ -13,7 +14,9 @@ use crate::{
     table::{ERASED_ENTITY, STREAM_COLUMNS, stream_fields, view_path},
 };
 use anyhow::{Context as _, ensure};
-use arrow_array::{Array as _, BooleanArray, RecordBatch, cast::AsArray as _};
+use arrow_array::{
+    Array as _, BooleanArray, RecordBatch, TimestampMicrosecondArray, cast::AsArray as _,
+};
 use arrow_buffer::BooleanBuffer;
 use arrow_select::nullif::nullif;
 use hashbrown::HashTable;
@@ -33,6 +36,9 @@ use tokio::sync::Mutex;
 
 /// The most memory that a cached key takes, including the unused slots of its hash table.
 const BYTES_PER_KEY: u64 = 100;
+/// A view without keys would count a blanked event, so its deleted events get this event time. No
+/// write may have that time, and no window contains it.
+pub(crate) const DELETED_MICROS: i64 = 0;
 
 /// The erasures that concern one stream.
 #[derive(Clone, Default)]
@@ -110,6 +116,13 @@ impl StreamErasures {
         let mut cache = history.erasure_cache.lists.lock().await;
         for rule in &mut erasures.rules {
             let list = catalog.view(rule.list).expect("the registry never drops an erasure list");
+            // Most views never have a deletion, and their batches must not cost further requests.
+            if refresh == Refresh::IfLogHasChanged
+                && catalog.is_deletion_list(list)
+                && !history.regional.latest().archive.tables.contains(&list.definition.id)
+            {
+                continue;
+            }
             let others = cache.iter().filter(|(other, _)| **other != rule.list);
             let other_keys: usize = others.map(|(_, cached)| cached.keys.0.len()).sum();
             let max_keys = history.erasure_cache.max_keys.saturating_sub(other_keys);
@@ -170,10 +183,9 @@ impl StreamErasures {
 
     /// The latest erasure of a canonical key of one of the stream's views, or of the key's owner.
     pub fn erased_through(&self, view: &CatalogView, key: &[u8]) -> Option<EventTime> {
-        let list = view.erasure_list.as_ref()?;
         let find_rule = |list: RowSetId| self.rules_with_entries().find(|rule| rule.list == list);
-        let own = find_rule(list.row_set()).and_then(|rule| rule.find(key));
-        let owner = list.owner.and_then(find_rule);
+        let own = view.lists_of_keys().filter_map(|list| find_rule(list)?.find(key)).max();
+        let owner = view.list_of_owners().and_then(find_rule);
         own.max(owner.and_then(|rule| rule.find(view.entity.shard_key(key).as_bytes())))
     }
 
@@ -192,7 +204,7 @@ impl StreamErasures {
         for rule in self.rules_with_entries() {
             let indexes: Vec<_> =
                 rule.blanked_columns.iter().filter_map(|name| find_column(batch, name)).collect();
-            if indexes.is_empty() {
+            if indexes.is_empty() && !rule.key_columns.is_empty() {
                 continue;
             }
             // Each rule sees the original keys, which another rule may blank too.
@@ -202,6 +214,11 @@ impl StreamErasures {
                 for index in indexes {
                     columns[index] = nullif(&columns[index], &is_erased)?;
                 }
+                if rule.key_columns.is_empty() {
+                    let index = batch.schema_ref().index_of(EVENT_TIME)?;
+                    columns[index] =
+                        Arc::new(clear_times(columns[index].as_primitive(), &is_erased));
+                }
             }
         }
         Ok(blanked.map(|columns| RecordBatch::try_new(batch.schema(), columns)).transpose()?)
@@ -210,6 +227,16 @@ impl StreamErasures {
     fn rules_with_entries(&self) -> impl Iterator<Item = &Rule> {
         self.rules.iter().filter(|rule| !rule.listed.0.is_empty() || !rule.added.0.is_empty())
     }
+}
+
+fn clear_times(
+    event_times: &TimestampMicrosecondArray,
+    is_erased: &BooleanArray,
+) -> TimestampMicrosecondArray {
+    let rows = event_times.values().iter().zip(is_erased.values());
+    let cleared = rows.map(|(time, is_erased)| if is_erased { DELETED_MICROS } else { *time });
+    TimestampMicrosecondArray::from_iter_values(cleared)
+        .with_data_type(event_times.data_type().clone())
 }
 
 fn find_column(batch: &RecordBatch, name: &Name) -> Option<usize> {
@@ -236,6 +263,7 @@ impl Rule {
             let time = EventTime::saturating(event_times[row].cast_unsigned());
             // A field can be longer than any key.
             columns.iter().all(|index| batch.column(*index).is_valid(row))
+                && (event_times[row] != DELETED_MICROS || !columns.is_empty())
                 && try_read_key(batch, columns.iter().copied(), row)
                     .is_ok_and(|key| self.find(key.as_bytes()) >= Some(time))
         };
@@ -350,6 +378,31 @@ mod tests {
         let mut keys = ErasedKeys::default();
         keys.extend_up_to(&entries[..3], 2).unwrap();
         assert!(keys.extend_up_to(&entries, 2).unwrap_err().to_string().contains("node.memory"));
+    }
+
+    #[test]
+    fn deleted_event_of_a_view_without_keys_leaves_all_windows() {
+        let catalog = registry::testing::catalog_in_format(
+            proto::format::ClusterFormat::EVENT_STREAMS,
+            &["eu"],
+            "project: lab
+views:
+  - name: traffic
+    events: { fields: [{ name: page, type: int64 }] }
+    features: [{ name: visits, aggregate: count, window: 1h }]",
+        );
+        let stream = catalog.streams().next().unwrap();
+        let schema = TableDefinition::for_view(stream, &catalog).schema;
+        let mut erasures = StreamErasures::without_entries(stream, &catalog);
+        let list = catalog.registry().deletion_list(&stream.definition).unwrap().row_set();
+        let erasure = Erasure { through: EventTime::saturating(5), is_inherited: false };
+        erasures.add_entries(list, &[(KeyDigest::new(&[], 0), erasure)]);
+
+        let mut events = [5, 6].map(|time| json!({ "event_time": time, "page": 7 }));
+        let blanked = erasures.blank(json_arrow::to_batch(&schema, &events).unwrap()).unwrap();
+        events[0] = json!({ "event_time": 0 });
+        assert_eq!(json_arrow::to_rows(&blanked), events);
+        assert!(erasures.blank_if_erased(&blanked).unwrap().is_none());
     }
 
     #[test]

@@ -8,7 +8,9 @@ use crate::{
     History, RegionRecord,
     data_file::{FileTag, read_selected_columns, times},
     delta::{AddFile, DeltaTable},
-    exists, open_root,
+    exists,
+    maintenance::import::find_close_millis,
+    open_root,
     reading::{download, earliest_micros, first_known_micros, lacks_copy, latest_micros},
     run_in_background,
     store_move::check_not_moved,
@@ -25,8 +27,9 @@ use proto::{
     time::EventTime,
 };
 use registry::{
-    Catalog,
+    Catalog, Registry,
     catalog::CatalogView,
+    state::View,
     stream::{
         Stream,
         load::{LoadRequest, LoadTimeline, Period},
@@ -121,12 +124,16 @@ impl StreamReader {
     ) -> anyhow::Result<()> {
         let registry = catalog.registry();
         let state = stream_state(stream);
-        let copier = registry.earlier_history.as_ref().and_then(|earlier| {
-            let mut copiers = earlier.assign_copies(&stream.definition, registry).into_iter();
-            copiers.find(|(old, _)| earlier.regions[old].successor == origin)
-        });
-        let keeper = copier.map_or(origin, |(_, copier)| copier);
-        let has_all_copies = state.complete_archives.contains(&self.region);
+        let keeper = find_keeper(&stream.definition, origin, registry);
+        let needs_imports = needs_imported_events(stream, catalog, history.now_millis());
+        let heir = state.inherited.as_ref().and_then(|old| old.imported_by.get(&origin).copied());
+        if let Some(heir) = heir.filter(|_| needs_imports) {
+            let keeper_of_import = find_keeper(&stream.definition, heir, registry);
+            self.add_store(keeper_of_import, history, registry).await?;
+        }
+        // Imported events have no copies.
+        let has_all_copies =
+            state.complete_archives.contains(&self.region) && (heir.is_some() || !needs_imports);
         let is_needed = if registry.regions[&origin].state.holds_data() {
             // This region may have missed copies where a shard needed a baseline. For a removed origin, a gap says so.
             let placement = history.regional.latest();
@@ -139,7 +146,16 @@ impl StreamReader {
             // Without any disruption, the origin was removed before the stream began.
             !has_all_copies && state.disrupted_at > Revision(0) && !was_skipped
         };
-        if keeper == self.region || !is_needed {
+        if is_needed { self.add_store(keeper, history, registry).await } else { Ok(()) }
+    }
+
+    async fn add_store(
+        &mut self,
+        keeper: RegionId,
+        history: &History,
+        registry: &Registry,
+    ) -> anyhow::Result<()> {
+        if keeper == self.region {
             return Ok(());
         }
         let objects = registry.regions[&keeper].settings.objects.as_ref();
@@ -155,7 +171,8 @@ impl StreamReader {
     pub(crate) async fn list_files(&self) -> anyhow::Result<Vec<EventFile>> {
         let mut files = Vec::new();
         for root in &self.roots {
-            let DeltaTable { folder, snapshot } = self.open_table(root).await?;
+            let DeltaTable { folder, snapshot } =
+                open_intact_table(root, &self.table.path, self.region).await?;
             for file in snapshot.files.into_values() {
                 // The notices of erasures have files of their own.
                 if FileTag::ErasedAt.get(&file).is_none() {
@@ -169,28 +186,6 @@ impl StreamReader {
         });
         files.sort_by_cached_key(|file| Reverse(first_known_micros(&file.stored.1)));
         Ok(files)
-    }
-
-    /// A deleted table has no gap until the publisher notices, and must not pass for an empty one.
-    async fn open_table(&self, root: &ObjectLocation) -> anyhow::Result<DeltaTable> {
-        let record = RegionRecord::read(root, self.region).await?;
-        let table = DeltaTable::open(root.join(&self.table.path)).await?;
-        check_not_moved(root).await?;
-        let are_current: Vec<Option<bool>> = record
-            .iter()
-            .flat_map(|record| record.list_committed_batches(&self.table.path))
-            .filter(|(_, batch)| *batch > 0)
-            .map(|(writer, batch)| Some(*table.snapshot.transactions.get(&writer)? >= batch))
-            .collect();
-        // A table that was begun again knows only the region's present writer.
-        let has_all_batches = are_current.is_empty()
-            || are_current.contains(&Some(true)) && !are_current.contains(&Some(false));
-        ensure!(
-            has_all_batches,
-            "the table {} has lost commits; put its files back, or load the events again",
-            table.folder.url()
-        );
-        Ok(table)
     }
 
     /// Passes each event of the files to `visit` once, in batches with the id of their load. A
@@ -239,6 +234,49 @@ impl StreamReader {
         }
         Ok(state)
     }
+}
+
+/// A deleted table has no gap until the publisher notices, and must not pass for an empty one.
+pub(crate) async fn open_intact_table(
+    root: &ObjectLocation,
+    path: &str,
+    region: RegionId,
+) -> anyhow::Result<DeltaTable> {
+    let record = RegionRecord::read(root, region).await?;
+    let table = DeltaTable::open(root.join(path)).await?;
+    check_not_moved(root).await?;
+    let are_current: Vec<Option<bool>> = record
+        .iter()
+        .flat_map(|record| record.list_committed_batches(path))
+        .filter(|(_, batch)| *batch > 0)
+        .map(|(writer, batch)| Some(*table.snapshot.transactions.get(&writer)? >= batch))
+        .collect();
+    // A table that was begun again knows only the region's present writer.
+    let has_all_batches = are_current.is_empty()
+        || are_current.contains(&Some(true)) && !are_current.contains(&Some(false));
+    ensure!(
+        has_all_batches,
+        "the table {} has lost commits; put its files back, or load the events again",
+        table.folder.url()
+    );
+    Ok(table)
+}
+
+/// The region whose store has the files of an origin. After a restore, it may be another one.
+pub(crate) fn find_keeper(view: &View, origin: RegionId, registry: &Registry) -> RegionId {
+    let copier = registry.earlier_history.as_ref().and_then(|earlier| {
+        let mut copiers = earlier.assign_copies(view, registry).into_iter();
+        copiers.find(|(old, _)| earlier.regions[old].successor == origin)
+    });
+    copier.map_or(origin, |(_, copier)| copier)
+}
+
+/// Whether the windows of a converted view still reach the events from its old table.
+fn needs_imported_events(stream: &CatalogView, catalog: &Catalog, now_millis: u64) -> bool {
+    let passed_at = catalog.registry().owner_of(&stream.definition).and_then(|owner| {
+        Some(find_close_millis(owner)? + owner.aggregation.as_ref()?.retention.as_millis() as u64)
+    });
+    passed_at > Some(now_millis)
 }
 
 /// Says which events of a period count, given the loads of one revision.

@@ -27,6 +27,7 @@ pub(crate) const NULLS: &str = "_nulls";
 pub(crate) const DELETED: &str = "_deleted";
 pub(crate) const DELETED_THROUGH: &str = "_deleted_through";
 pub(crate) const ERASED: &str = "_erased";
+pub(crate) const PARTITION: &str = "_partition";
 pub(crate) const OFFSET: &str = "_offset";
 pub(crate) const BACKFILL: &str = "_backfill";
 pub(crate) const BACKFILL_TIME: &str = "_backfill_time";
@@ -78,7 +79,7 @@ pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 15] = [
     (SCHEMA_VERSION, ScalarType::Int32),
     (SOURCE, ScalarType::Int64),
     (TOPIC, ScalarType::Int64),
-    ("_partition", ScalarType::Int32),
+    (PARTITION, ScalarType::Int32),
     (OFFSET, ScalarType::Int64),
     (DELETED_THROUGH, ScalarType::Timestamp),
     (DELETED, ScalarType::Bool),
@@ -134,7 +135,8 @@ impl TableDefinition {
             ["region", "origin", "residency", "shard"].map(|name| (name, DataType::Int32));
         let times =
             ["first_known_time", "last_known_time", "arrival_time"].map(|name| (name, time_type()));
-        Self::with_columns(TableId::Delays, "delays", integers.into_iter().chain(times))
+        let columns = integers.into_iter().chain(times).chain([("stream_id", DataType::Int64)]);
+        Self::with_columns(TableId::Delays, "delays", columns)
     }
 
     pub fn for_view(view: &CatalogView, catalog: &Catalog) -> Self {
@@ -142,9 +144,7 @@ impl TableDefinition {
             ViewKind::Rows if view.is_erasure_list() => Self::for_erasures(view, catalog),
             ViewKind::Rows => Self::for_rows(view, catalog),
             ViewKind::Stream(_) => Self::for_stream(view, catalog),
-            ViewKind::Aggregate(aggregate) => {
-                Self::for_events(view, &aggregate.definition.events.fields, catalog)
-            }
+            ViewKind::Aggregate(_) => Self::for_events(view, catalog),
         }
     }
 
@@ -186,8 +186,9 @@ impl TableDefinition {
         Self::with_features(TableId::View(view.definition.id), &view_path(view, catalog), view, own)
     }
 
-    /// The table of an aggregate view has its events. Their fields never change.
-    fn for_events(view: &CatalogView, fields: &[EventField], catalog: &Catalog) -> Self {
+    /// The table in which an aggregate view of release 0.2.0 has its events until its conversion.
+    fn for_events(view: &CatalogView, catalog: &Catalog) -> Self {
+        let fields = old_event_fields(view);
         let keys = view.entity.keys.iter().map(|key| (key.name.as_str(), key.ty));
         let columns = keys
             .chain(EVENT_COLUMNS)
@@ -278,6 +279,10 @@ impl TableDefinition {
 /// The folder of a view's table. It has the id, because a view that is created again has other rows.
 pub fn view_path(view: &CatalogView, catalog: &Catalog) -> String {
     let project = &catalog.registry().projects[&view.definition.project];
+    let list = catalog.registry().erasure_lists.get(&view.entity.id);
+    if let Some(covered) = list.and_then(|list| list.view.as_ref()) {
+        return format!("erasures/{project}/view-{}-{}", covered.name, covered.id);
+    }
     if view.is_erasure_list() {
         return format!("erasures/{project}/{}-{}", view.entity.name, view.entity.id);
     }
@@ -293,6 +298,13 @@ pub fn lookups_path(view: &CatalogView, catalog: &Catalog) -> String {
     let project = &catalog.registry().projects[&view.definition.project];
     let view = &view.definition;
     format!("lookups/{project}/{}-v{}-{}", view.name, view.version, view.id)
+}
+
+/// The fields in the table of an aggregate view. A conversion adds the join keys after them.
+pub(crate) fn old_event_fields(view: &CatalogView) -> &[EventField] {
+    let fields = &view.definition.events().expect("an aggregate view has events").fields;
+    let is_key = |field: &EventField| view.entity.keys.iter().any(|key| key.name == field.name);
+    &fields[..fields.iter().position(is_key).unwrap_or(fields.len())]
 }
 
 pub(crate) fn stream_fields(stream: &CatalogView) -> &[EventField] {

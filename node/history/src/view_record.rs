@@ -31,7 +31,15 @@ impl ViewRecord {
             .generations
             .as_ref()
             .map_or(Revision(0), |generations| generations.current.revision);
-        view.definition.revisions.changed.max(view.entity.revisions.changed).max(switched)
+        let stream = view.feed().and_then(|feed| feed.stream.stream.as_ref());
+        let inherited = stream.and_then(|stream| stream.inherited.as_ref());
+        let converted = inherited.map_or(Revision(0), |inherited| inherited.converted_at);
+        view.definition
+            .revisions
+            .changed
+            .max(converted)
+            .max(view.entity.revisions.changed)
+            .max(switched)
     }
 
     /// Returns each view that a region has ever archived below `root`.
@@ -80,6 +88,18 @@ pub(crate) async fn read(
 ) -> anyhow::Result<Option<CatalogView>> {
     let record = read_record(&locate(root, view, region)).await?;
     Ok(record.map(|record| catalog.dropped_view(&record.view, &record.entity)))
+}
+
+/// Returns the cutover time of a view that a cluster has converted, in milliseconds since 1970.
+pub(crate) async fn read_cutover(
+    root: &ObjectLocation,
+    view: ViewId,
+    region: RegionId,
+) -> anyhow::Result<Option<u64>> {
+    let record = read_record(&locate(root, view, region)).await?;
+    let converted = record.filter(|record| !record.view.is_unconverted());
+    Ok(converted
+        .and_then(|record| record.view.aggregation.as_ref()?.conversion.as_ref()?.cutover_millis))
 }
 
 async fn read_record(location: &ObjectLocation) -> anyhow::Result<Option<ViewRecord>> {

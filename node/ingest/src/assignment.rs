@@ -6,7 +6,7 @@ use crate::{record::ViewFeature, topic::TopicDescription};
 use datapath::write::writer::ReaderToken;
 use proto::{
     event_stream::KafkaOffsets,
-    id::{RegionId, RowSetId, SchemaVersion, SourceId, SourcePartition},
+    id::{FeatureId, RegionId, RowSetId, SchemaVersion, SourceId, SourcePartition},
     injected_bug::{BugInjection, InjectedBug},
     name::Name,
     time::EventTime,
@@ -22,7 +22,6 @@ use registry::{
     catalog::CatalogView,
     source::{Source, ViewSourceDefinition},
     state::Feature,
-    stream::Stream,
 };
 use replication::PrimaryId;
 use std::{
@@ -39,15 +38,20 @@ pub struct SourceReadPlan {
     pub views: Vec<FedView>,
 }
 
-/// A view or a stream that a source feeds.
+/// A view or a stream that a source feeds. The records of a view with inline `events` are decoded
+/// as the view defines them, and are then written to the view's private stream.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FedView {
+    /// The row set to which the records are written.
     pub id: RowSetId,
     /// `name@version`.
     pub label: String,
     /// The name in messages, such as `view popularity@1` or `stream activity`.
     pub object_name: String,
+    /// Whether this is a declared stream.
     pub is_stream: bool,
+    /// Set if `id` is a private stream: the stream's fields that take the join keys.
+    pub key_fields: Option<Vec<FeatureId>>,
     pub schema: SchemaVersion,
     pub keys: Vec<(String, ScalarType)>,
     /// The features, in the order of their ids.
@@ -57,6 +61,9 @@ pub struct FedView {
     pub events_since: Option<EventTime>,
 }
 
+/// The last records of a source in the history, by the row set of each stream.
+pub type ArchivedOffsets<'a> = BTreeMap<RowSetId, Vec<&'a KafkaOffsets>>;
+
 impl SourceReadPlan {
     /// Whether the records are events. A source never feeds both events and rows.
     pub fn has_events(&self) -> bool {
@@ -64,31 +71,36 @@ impl SourceReadPlan {
     }
 
     pub fn feeds_stream(&self) -> bool {
-        self.views.iter().any(|view| view.is_stream)
+        self.views.iter().any(|view| view.is_stream || view.key_fields.is_some())
     }
 
-    /// The stream that the source feeds. Such a source feeds nothing else.
-    pub fn find_stream<'a>(&self, catalog: &'a Catalog) -> Option<&'a Stream> {
-        catalog.view(self.views.first()?.id)?.definition.stream.as_ref()
-    }
-
-    /// Whether the source must not be read, because its stream does not know yet which records it has.
+    /// Whether the source must not be read, because one of its streams does not know yet which
+    /// records it has.
     pub fn awaits_recovery(&self, catalog: &Catalog, placement: &Placement) -> bool {
-        let Some(stream) = self.find_stream(catalog) else { return false };
-        // If the source has moved here, only the heir of its earlier region may know its last records.
-        let is_heir_recovering = || {
-            let definition = &catalog.view(self.views[0].id)?.definition;
-            let registry = catalog.registry();
-            let heir = registry.builder_of(definition, self.source.value_region)?;
-            let recovered_from =
-                stream.recoveries.get(&heir).map(|last| last.disrupted_at).unwrap_or_default();
-            Some(
+        let registry = catalog.registry();
+        self.views.iter().filter_map(|view| catalog.view(view.id)).any(|view| {
+            let Some(stream) = &view.definition.stream else { return false };
+            // If the source has moved here, only the heir of its earlier region may know its last
+            // records.
+            let heir = registry.builder_of(&view.definition, self.source.value_region);
+            let is_heir_recovering = heir.is_some_and(|heir| {
+                let recovered_from = stream.recoveries.get(&heir).map(|last| last.disrupted_at);
                 registry.regions[&heir].state.accepts_writes()
-                    && recovered_from != stream.disrupted_at,
-            )
-        };
-        stream.needs_recovery(self.source.region, placement.losses())
-            || is_heir_recovering() == Some(true)
+                    && recovered_from.unwrap_or_default() != stream.disrupted_at
+            });
+            is_heir_recovering || stream.needs_recovery(self.source.region, placement.losses())
+        })
+    }
+
+    /// The archived records of each stream, which need not be read again. A stream that replays
+    /// Kafka is left out, because its views need those records too.
+    pub fn archived_offsets<'a>(&self, catalog: &'a Catalog) -> ArchivedOffsets<'a> {
+        self.views
+            .iter()
+            .filter_map(|view| Some((view.id, catalog.view(view.id)?.definition.stream.as_ref()?)))
+            .filter(|(_, stream)| !stream.replays_kafka_in(self.source.region))
+            .map(|(id, stream)| (id, stream.archived_offsets(self.source.id).collect()))
+            .collect()
     }
 
     /// The aggregate views for which no record that has been read by `now` can be an event.
@@ -103,8 +115,15 @@ impl SourceReadPlan {
 }
 
 impl FedView {
-    fn new(view: &CatalogView, mapping: ViewSourceDefinition) -> Self {
-        let keys = view.entity.keys.iter();
+    fn new(view: &CatalogView, mapping: ViewSourceDefinition, catalog: &Catalog) -> Self {
+        let registry = catalog.registry();
+        let owner = registry.owner_of(&view.definition);
+        let inline_events = owner.and_then(|owner| registry.inline_events(owner));
+        let events = inline_events.as_ref().or_else(|| view.definition.events());
+        let entity = owner.map_or(&view.entity, |owner| &registry.entities[&owner.entity]);
+        let key_fields = owner.and(view.definition.events()).map(|events| {
+            events.find_key_fields(entity).expect("a private stream has its owner's join keys")
+        });
         let to_feature = |feature: &Feature| ViewFeature {
             name: feature.name.to_string(),
             ty: feature.ty(),
@@ -114,7 +133,7 @@ impl FedView {
         let field_to_feature = |field: &EventField| {
             ViewFeature::new(field.name.as_str(), FeatureType::Scalar(field.ty))
         };
-        let (features, events_since) = match view.definition.events() {
+        let (features, events_since) = match events {
             None => (view.definition.features.iter().map(to_feature).collect(), None),
             Some(events) => {
                 let since = events.since.map(EventsStart::event_time).unwrap_or_default();
@@ -125,9 +144,10 @@ impl FedView {
             id: view.row_set,
             label: view.definition.label(),
             object_name: view.definition.object_name(),
-            is_stream: view.is_stream(),
+            is_stream: view.is_stream() && owner.is_none(),
+            key_fields,
             schema: view.definition.schema,
-            keys: keys.map(|key| (key.name.to_string(), key.ty)).collect(),
+            keys: entity.keys.iter().map(|key| (key.name.to_string(), key.ty)).collect(),
             features,
             mapping,
             events_since,
@@ -157,8 +177,9 @@ pub fn plan_sources(
 
 /// Finds the views that a source feeds.
 pub fn plan_source(catalog: &Catalog, source: &Arc<Source>) -> SourceReadPlan {
-    let fed_view =
-        |view: &Arc<CatalogView>| Some(FedView::new(view, view.definition.mapping(source)?));
+    let fed_view = |view: &Arc<CatalogView>| {
+        Some(FedView::new(view, view.definition.mapping(source)?, catalog))
+    };
     SourceReadPlan {
         source: Arc::clone(source),
         project: catalog.registry().projects[&source.project].clone(),
@@ -225,7 +246,53 @@ pub enum StartPosition {
     Time { millis: u64, latest_offset: Option<u64> },
 }
 
-/// Decides where the reader of a partition starts. `start_millis` is [`Source::start_millis`].
+impl StartPosition {
+    /// The position from which a reader gets all records of both positions.
+    fn earliest(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Beginning, _) | (_, Self::Beginning) => Self::Beginning,
+            (Self::Offset(one), Self::Offset(other)) => Self::Offset(one.min(other)),
+            (Self::Time { millis, latest_offset }, Self::Offset(offset))
+            | (Self::Offset(offset), Self::Time { millis, latest_offset }) => {
+                let offset = latest_offset.map_or(offset, |latest| latest.min(offset));
+                Self::Time { millis, latest_offset: Some(offset) }
+            }
+            (
+                Self::Time { millis, latest_offset },
+                Self::Time { millis: other_millis, latest_offset: other_offset },
+            ) => Self::Time {
+                millis: millis.min(other_millis),
+                latest_offset: latest_offset.into_iter().chain(other_offset).min(),
+            },
+        }
+    }
+}
+
+/// Decides where the reader of a partition starts: at the earliest record that any of its views and
+/// streams needs. `start_millis` is [`Source::start_millis`].
+pub fn start_position(
+    state: &SourceState,
+    partition: SourcePartition,
+    assignment: &PartitionAssignment,
+    start_millis: Option<u64>,
+    future_views: &BTreeSet<RowSetId>,
+    archived: &ArchivedOffsets<'_>,
+) -> StartPosition {
+    let without_archive = |assignment: &PartitionAssignment| {
+        start_without_archive(state, partition, assignment, start_millis, future_views)
+    };
+    let Some(pass) = &assignment.events else { return without_archive(assignment) };
+    let starts = pass.views.difference(future_views).map(|view| {
+        let events = Some(EventPass { views: [*view].into(), incarnations: pass.incarnations });
+        let of_view = PartitionAssignment { events, ..assignment.clone() };
+        let offsets = archived.get(view).into_iter().flatten().copied();
+        start_after_archive(state, partition, &of_view, offsets)
+            .unwrap_or_else(|| without_archive(&of_view))
+    });
+    starts.reduce(StartPosition::earliest).unwrap_or_else(|| without_archive(assignment))
+}
+
+/// Finds the start from the checkpoints, the requested replay and the source's own start.
 ///
 /// A topic that was deleted and created again has the same name and another id. Its records are all
 /// new, and an offset of the old topic would skip some of them without an error.
@@ -233,7 +300,7 @@ pub enum StartPosition {
 /// Events are read from the source's start after a data loss, and for a new view that is not among the
 /// `future_views`. The primaries skip those that they have. No replay of events begins earlier, because those records would count
 /// only for keys without later ones.
-pub fn start_position(
+fn start_without_archive(
     state: &SourceState,
     partition: SourcePartition,
     assignment: &PartitionAssignment,
@@ -281,16 +348,19 @@ pub fn start_position(
     }
 }
 
-/// Where the reader of a stream can start if a data loss, a restore or a move has left it without a
-/// valid checkpoint. The primaries would skip all earlier records, because the history has them.
-pub fn start_after_archive<'a>(
+/// Where the reader of a stream can start if a data loss, a restore, a move or a conversion has
+/// left it without a valid checkpoint. The primaries would skip all earlier records, because the
+/// history has them.
+fn start_after_archive<'a>(
     state: &SourceState,
     partition: SourcePartition,
     assignment: &PartitionAssignment,
     archived: impl IntoIterator<Item = &'a KafkaOffsets>,
 ) -> Option<StartPosition> {
     let can_resume = state.checkpoints.get(&partition).is_some_and(|checkpoint| {
-        checkpoint.topic == assignment.topic && checkpoint.events == assignment.events
+        let passes = assignment.events.as_ref().zip(checkpoint.events.as_ref());
+        checkpoint.topic == assignment.topic
+            && passes.is_some_and(|(pass, earlier)| pass.continues(earlier, &BTreeSet::new()))
     });
     if can_resume {
         return None;
@@ -340,7 +410,16 @@ mod tests {
             topic: topic("a"),
             replay: replay.map_or(0, |replay| replay.number),
         };
-        start_position(&state, SourcePartition(1), &assignment, Some(9_000), &[RowSetId(7)].into())
+        // View 7 begins in the future. Streams 40 and 90 have archived the records before the
+        // offsets 40 and 90.
+        let partition = SourcePartition(1);
+        let offsets = [39, 89].map(|offset| {
+            let record = KafkaOffset { topic: assignment.topic_hash(), offset };
+            KafkaOffsets([(partition, record)].into())
+        });
+        let archived = [(RowSetId(40), vec![&offsets[0]]), (RowSetId(90), vec![&offsets[1]])];
+        let future_views = [RowSetId(7)].into();
+        start_position(&state, partition, &assignment, Some(9_000), &future_views, &archived.into())
     }
 
     fn checkpoint(topic_id: &str, known_partitions: u32) -> SourceCheckpoint {
@@ -407,6 +486,25 @@ mod tests {
         assert_eq!(find(assignment("a", 8)), None);
         assert_eq!(find(assignment("a", 9)), Some(StartPosition::Offset(41)));
         assert_eq!(find(assignment("b", 9)), None);
+    }
+
+    #[test]
+    fn reader_of_several_streams_starts_at_the_earliest_record_that_one_of_them_needs() {
+        let pass = |views: &[u32], incarnations| {
+            Some(EventPass { views: views.iter().copied().map(RowSetId).collect(), incarnations })
+        };
+        let find = |saved, wanted| {
+            let saved = SourceCheckpoint { events: saved, ..checkpoint("a", 2) };
+            start_of_pass(&[(1, saved)], None, wanted)
+        };
+        // View 1 is converted and gets stream 40, while view 3 keeps its checkpoint at offset 70.
+        assert_eq!(find(pass(&[1, 3], 8), pass(&[3, 40], 8)), StartPosition::Offset(40));
+        assert_eq!(find(pass(&[1, 3], 8), pass(&[3, 90], 8)), StartPosition::Offset(70));
+        assert_eq!(find(pass(&[3, 40], 8), pass(&[7, 40], 8)), StartPosition::Offset(70));
+        // After a data loss, the checkpoint is valid for none of them.
+        assert_eq!(find(pass(&[40, 90], 8), pass(&[7, 40, 90], 9)), StartPosition::Offset(40));
+        let from_start = StartPosition::Time { millis: 9_000, latest_offset: Some(40) };
+        assert_eq!(find(pass(&[3, 40], 8), pass(&[3, 40], 9)), from_start);
     }
 
     #[test]

@@ -24,14 +24,15 @@ use datapath::write::{
 };
 use parking_lot::RwLock;
 use proto::{
-    cell_list::CellListBuilder,
+    cell_list::{CellList, CellListBuilder},
     event_stream::{StreamPartition, StreamRowKey, StreamRowKind},
     hlc::Hlc,
-    id::{RowSetId, SchemaVersion, SourcePartition},
-    key::EntityKey,
+    id::{FeatureId, RowSetId, SchemaVersion, SourcePartition},
+    key::{EntityKey, stored_values},
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
     time::EventTime,
+    types::ScalarType,
     version::{ChangelogPosition, OrderBy},
 };
 use raft::placement::source::SourceCheckpoint;
@@ -67,12 +68,33 @@ struct ViewDecoder {
     object_name: String,
     /// Identifies the view with the settings that decide whether the Kafka key is its join key.
     key_check_id: String,
+    /// The adjacent fields of a private stream that take the join keys, with their types.
+    key_fields: Vec<(FeatureId, ScalarType)>,
     decoder: RecordDecoder,
     /// The first row with a Kafka key decides whether the topic has upserts whose order must be checked.
     upsert_order: Arc<OnceLock<Option<UpsertOrder>>>,
 }
 
 impl ViewDecoder {
+    /// Turns decoded cells into the fields of an event. A private stream has the join keys among its
+    /// fields, so the fields that were added later have higher ids there than in the decoder.
+    fn to_event_fields(&self, cells: CellList, key: &EntityKey) -> CellList {
+        let Some(&(first_key_field, _)) = self.key_fields.first() else { return cells };
+        let key_count = self.key_fields.len();
+        let mut fields = CellListBuilder::new(1, usize::from(cells.count()) + key_count);
+        for (field, value) in cells.iter().take_while(|(field, _)| *field < first_key_field) {
+            fields.push(field, value);
+        }
+        let values = stored_values(key.as_bytes(), self.key_fields.iter().map(|(_, ty)| *ty));
+        for ((field, _), value) in self.key_fields.iter().zip(values) {
+            fields.push(*field, Some(value));
+        }
+        for (field, value) in cells.iter().skip_while(|(field, _)| *field < first_key_field) {
+            fields.push(FeatureId(field.0 + key_count as u16), value);
+        }
+        fields.finish_row()
+    }
+
     fn check_upsert_order(
         &self,
         outcome: &IngestOutcome,
@@ -123,12 +145,14 @@ impl SourceDecoder {
     ) -> Result<Self, RequestError> {
         let views = plan.views.iter().map(|view| {
             let decoder = new_record_decoder(plan, view)?;
+            let key_fields = view.key_fields.iter().flatten().zip(&view.keys);
             Ok(ViewDecoder {
                 view: view.id,
                 schema: view.schema,
                 label: view.label.clone(),
                 object_name: view.object_name.clone(),
                 key_check_id: key_check_id(plan, view),
+                key_fields: key_fields.map(|(field, (_, ty))| (*field, *ty)).collect(),
                 decoder,
                 upsert_order: Arc::default(),
             })
@@ -493,8 +517,9 @@ impl DecodedBatch {
                     ViewKind::Rows => to_row(RowChange::Set(row.cells)),
                     ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
                         WriteContent::Event(EventWrite {
-                            fields: row.cells,
+                            fields: decoder.to_event_fields(row.cells, &row.key),
                             offset: Some(EventOffset { partition, offset: position.offset }),
+                            is_erased: false,
                         })
                     }
                 };
@@ -541,9 +566,12 @@ fn check_row(
         ViewKind::Aggregate(aggregate) => {
             let event = Event::new(&aggregate.stored.schema, now, &row.cells, None);
             event.map_err(|error| view.definition.describe_event_error(error))?;
-            WriteContent::Event(EventWrite { fields: row.cells, offset: None })
+            WriteContent::Event(EventWrite { fields: row.cells, offset: None, is_erased: false })
         }
-        ViewKind::Stream(_) => WriteContent::Event(EventWrite { fields: row.cells, offset: None }),
+        ViewKind::Stream(_) => {
+            let fields = decoder.to_event_fields(row.cells, &row.key);
+            WriteContent::Event(EventWrite { fields, offset: None, is_erased: false })
+        }
     };
     let uses_event_time = content.is_event() || view.definition.order_by == OrderBy::EventTime;
     route_row(view, schema, catalog, row.key, row.event_time, content)?;
@@ -563,7 +591,10 @@ fn route_stream_event(
     event: EventWrite,
 ) -> Result<RoutedRow, RequestError> {
     if event_time.is_none() {
-        let message = "the record has no timestamp; name a field in the stream's event_time";
+        let message = format!(
+            "the record has no timestamp; name a field in the event_time of {}",
+            stream.definition.object_name()
+        );
         return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
     }
     check_event(stream, &event.fields, catalog)?;
@@ -622,4 +653,64 @@ fn route_row(
             content,
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::assignment::plan_source;
+    use datapath::write::stream::find_key;
+    use proto::format::ClusterFormat;
+    use registry::testing::catalog_in_format;
+
+    const DEFINITIONS: &str = "
+project: lab
+entities:
+  - { name: user, keys: [{ name: user_id, type: int32 }] }
+  - { name: page, keys: [{ name: path, type: string }] }
+sources: [{ name: feed, topic: taps }]
+views:
+  - name: by_user
+    entity: user
+    events: { sources: [feed], keys: { user_id: user.id }, fields: [{ name: n, type: int64 }] }
+    features: [{ name: sum_1d, aggregate: sum, of: n, window: 1d }]
+  - name: by_page
+    entity: page
+    events: { sources: [feed] }
+    features: [{ name: all_1d, aggregate: count, window: 1d }]
+";
+
+    #[test]
+    fn record_reaches_each_private_stream_with_its_join_key_unless_that_is_null() {
+        let catalog = catalog_in_format(ClusterFormat::EVENT_STREAMS, &["eu"], DEFINITIONS);
+        let plan = plan_source(&catalog, catalog.registry().sources.values().next().unwrap());
+        let no_registry = RequestError::new(ErrorReason::InvalidRequest, "there is no registry");
+        let decoder = SourceDecoder::new(&plan, Err(no_registry)).unwrap();
+        let records = [
+            r#"{ "user": { "id": -7 }, "path": null, "n": 3 }"#,
+            r#"{ "user": { "id": null }, "path": "/home" }"#,
+        ]
+        .map(|value| TopicRecord {
+            timestamp_millis: Some(1_800_000_000_000),
+            value: Some(value.into()),
+            ..TopicRecord::default()
+        });
+        let now = EventTime::saturating(1_800_000_000_000_000);
+        let missing = MissingSchemas::new();
+        let batch =
+            decoder.decode(&records, SourcePartition(0), 0, &catalog, now, &missing).unwrap();
+        assert_eq!(batch.refusals, RefusalMap::new());
+
+        let find_counted_key = |change: &RecordChange| {
+            let row = &change.row.row;
+            let owner = catalog.view(row.row_set)?.definition.owner_id()?;
+            find_key(catalog.current_view(owner)?, &row.content.as_event()?.fields).unwrap()
+        };
+        let keys: Vec<_> = batch.changes.iter().map(find_counted_key).collect();
+        let mut user = EntityKey::new();
+        user.push_number(-7).unwrap();
+        let mut page = EntityKey::new();
+        page.push_string("/home").unwrap();
+        assert_eq!(keys, [Some(user), Some(page)]);
+    }
 }

@@ -26,22 +26,20 @@ mod watermarks;
 #[cfg(test)]
 mod simulation;
 
-pub use connector::SourceConnector;
-pub use mapping_check::check_mappings;
-pub use metrics::SourceMetrics;
-pub use operator::SourceOperator;
-pub use progress::SourceProgressTable;
-pub use reader::{MAX_IN_FLIGHT_KIB, ReaderEnvironment};
-pub use watermarks::{WatermarkPoller, WatermarkReporter};
-
 use assignment::{SourceReadPlan, plan_sources};
 use async_trait::async_trait;
+pub use connector::SourceConnector;
+pub use mapping_check::check_mappings;
 use metadata::group::MetadataGroup;
+pub use metrics::SourceMetrics;
+pub use operator::SourceOperator;
+pub use progress::{SourceProgressTable, WrittenPartition};
 use proto::id::{RegionId, SourceId};
 use raft::{
     group::ProposeError,
     placement::{Placement, PlacementCommand, source::SourceCommand},
 };
+pub use reader::{MAX_IN_FLIGHT_KIB, ReaderEnvironment};
 use registry::Catalog;
 use replication::PrimaryId;
 use runtime::workers::{Workers, record_error};
@@ -52,6 +50,7 @@ use tokio::{
     task::JoinSet,
     time::{MissedTickBehavior, interval},
 };
+pub use watermarks::{WatermarkPoller, WatermarkReporter};
 
 /// How often checkpoints are stored. After a change of the reader, this much is written again.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);

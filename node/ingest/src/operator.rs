@@ -173,8 +173,9 @@ impl SourceOperator {
         status.reason = reason;
         if state == "reading" && plan_source(catalog, source).awaits_recovery(catalog, &placement) {
             "recovering".clone_into(&mut status.state);
-            let message = "the stream is recovering from a data loss, a restore or the removal of \
-                           a region; reading continues by itself once its events are archived";
+            let message = "the events are being recovered after a data loss, a restore or the \
+                           removal of a region; reading continues by itself once they are \
+                           archived";
             let node = placement.nodes.get(&self.region.node_id());
             status.problems.push(v1::SourceProblem {
                 node: node.map(|member| member.name.clone()).unwrap_or_default(),

@@ -9,8 +9,7 @@
 use super::{
     IngestService,
     assignment::{
-        PartitionAssignment, SourceReadPlan, StartPosition, assign_partitions, start_after_archive,
-        start_position,
+        PartitionAssignment, SourceReadPlan, StartPosition, assign_partitions, start_position,
     },
     batch::UnservedRows,
     decoder::SourceDecoder,
@@ -286,13 +285,15 @@ impl SourceSupervisor {
                 let now = EventTime::saturating(environment.clock.now().wall_micros);
                 let catalog = Arc::clone(&environment.catalogs.borrow());
                 let future_views = self.plan.future_views(now, &catalog);
-                let after_archive = self.plan.find_stream(&catalog).and_then(|stream| {
-                    let archived = stream.archived_offsets(self.plan.source.id);
-                    start_after_archive(state, partition, &assignment, archived)
-                });
-                after_archive.unwrap_or_else(|| {
-                    start_position(state, partition, &assignment, start_millis, &future_views)
-                })
+                let archived = self.plan.archived_offsets(&catalog);
+                start_position(
+                    state,
+                    partition,
+                    &assignment,
+                    start_millis,
+                    &future_views,
+                    &archived,
+                )
             }
         };
         let checkpoints = state.checkpoints.values();

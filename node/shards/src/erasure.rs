@@ -35,7 +35,7 @@ pub struct ListedErasure {
     pub written_at: Hlc,
 }
 
-/// Finds the latest erasure of a key of `view`, or of the owner that the key is part of.
+/// Finds the latest erasure or listed deletion of a key of `view`, or of the key's owner.
 ///
 /// Fails with `DAMAGED` if an entry may exist and cannot be read, so the caller never admits data by mistake.
 pub(crate) fn find_erasure(
@@ -44,9 +44,9 @@ pub(crate) fn find_erasure(
     catalog: &Catalog,
     rows: &impl CurrentRows,
 ) -> Result<Option<Erasure>, RequestError> {
-    let Some(list) = view.erasure_list.as_ref().filter(|_| rows.may_have_erasures()) else {
+    if view.lists_of_keys().next().is_none() || !rows.may_have_erasures() {
         return Ok(None);
-    };
+    }
     let find_in = |row_set: RowSetId, key: &[u8]| {
         // Nearly all keys are not erased, and their hash shows that without the cost of a digest.
         if !rows.may_have_hash(row_set, KeyHash::from_canonical(key).with_row_set(row_set)) {
@@ -55,8 +55,11 @@ pub(crate) fn find_erasure(
         let digest = view.entity.digest(key, catalog.sharding()?);
         read_entry(row_set, digest, catalog, rows).map(|entry| Some(entry?.erasure))
     };
-    let own = find_in(list.row_set(), key)?;
-    match list.owner {
+    let mut own: Option<Erasure> = None;
+    for list in view.lists_of_keys() {
+        own = own.max(find_in(list, key)?);
+    }
+    match view.list_of_owners() {
         Some(owner) => Ok(own.max(find_in(owner, view.entity.shard_key(key).as_bytes())?)),
         None => Ok(own),
     }

@@ -5,6 +5,7 @@
 //! follower    on the primary of each partition: reads its chunks in order, and writes to the views
 //! fan_out     turns chunks into the writes for each generation of each view
 //! offsets     tells a build which Kafka records precede its cut
+//! superseded  remembers how many events of recent chunks belonged to deleted keys
 //! cleanup     saves how far a follower has got, and deletes the chunks that nobody needs any more
 //! ```
 //!
@@ -14,6 +15,7 @@ mod cleanup;
 mod fan_out;
 mod follower;
 mod offsets;
+mod superseded;
 mod writer;
 
 use crate::local_reads::LocalShardReader;
@@ -36,6 +38,7 @@ use raft::placement::Placement;
 use registry::Catalog;
 use runtime::{BlockingExecutor, workers::spawn_subtask};
 use std::{collections::BTreeMap, sync::Arc};
+pub(crate) use superseded::KEY_WAS_DELETED;
 use tokio::sync::{Semaphore, oneshot, watch};
 pub use writer::{AwaitCounted, CountWaiter, StreamWriter};
 

@@ -1,6 +1,6 @@
 //! Handles the admin calls for backups and restores.
 
-use super::AdminHandler;
+use super::{AdminHandler, REPORT_TIMEOUT};
 use bytes::Bytes;
 use datapath::error::ApiError;
 use futures::{StreamExt as _, stream};
@@ -16,6 +16,7 @@ use proto::{
 };
 use registry::{
     Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource, state::ALL_REGIONS,
+    stream::build::BuildChange,
 };
 use shards::scans::BackupPartReader;
 use std::{collections::BTreeSet, time::Duration};
@@ -181,11 +182,47 @@ impl AdminHandler {
         request: v1::ReportRestoreProgressRequest,
     ) -> Result<v1::RestoreState, ApiError> {
         let key = idempotency_key(&request.request_id, &request)?;
+        let catalog = self.node.global.catalog();
+        let is_last = catalog.registry().restore_progress.as_ref().is_some_and(|progress| {
+            progress.source.id == request.backup
+                && progress.source.part_count == request.loaded_parts
+        });
+        if is_last {
+            self.withhold_overdue_features(catalog.registry()).await?;
+        }
         let progress = RegistryRequest::RecordRestoreProgress {
             backup_id: request.backup,
             loaded_parts: request.loaded_parts,
         };
         self.change_restore(caller, key, progress).await
+    }
+
+    /// The nodes check the deadlines of erasures only after a restore, when lookups have begun. So a
+    /// build that is older than `store.erase_within` counts as overdue if any key was ever erased.
+    async fn withhold_overdue_features(&self, registry: &Registry) -> Result<(), ApiError> {
+        let max_age_millis = self.node.settings.store.erase_within.0.as_millis() as u64;
+        let erased_at_millis = self.node.clock().now().wall_millis().saturating_sub(max_age_millis);
+        for view in registry.views.values() {
+            let Some(generations) = registry.generations.get(&view.id) else { continue };
+            if generations.builds.values().all(|build| build.began_at_millis > erased_at_millis) {
+                continue;
+            }
+            for rule in registry.erasure_rules_needing_build(view) {
+                let shards = self.count_shards(rule.list.row_set(), REPORT_TIMEOUT).await?;
+                if shards.values().any(|(_, count)| count.rows > 0) {
+                    let request = RegistryRequest::ChangeBuild {
+                        view: view.id,
+                        generation: generations.current.generation,
+                        change: BuildChange::Withhold {
+                            fields: rule.blanked_fields,
+                            erased_at_millis,
+                        },
+                    };
+                    self.node.global.change("atoll", None, request).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn change_restore(

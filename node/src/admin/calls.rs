@@ -187,10 +187,10 @@ impl AdminCallHandler<v1::RotateAuthorityRequest> for AdminHandler {
 impl AdminCallHandler<v1::DescribeUpgradeRequest> for AdminHandler {
     async fn handle(
         &self,
-        _: &AdminContext,
+        context: &AdminContext,
         _: v1::DescribeUpgradeRequest,
     ) -> Result<v1::UpgradeStatus> {
-        Ok(self.describe_upgrade().await)
+        Ok(self.describe_upgrade(&context.caller).await)
     }
 }
 
@@ -508,7 +508,7 @@ impl AdminCallHandler<v1::BackfillEventsRequest> for AdminHandler {
         context: &AdminContext,
         request: v1::BackfillEventsRequest,
     ) -> Result<v1::BackfillEventsResponse> {
-        self.backfill_events(context, &request).await
+        super::stream_loads::refuse_old_load(context, &request)
     }
 }
 

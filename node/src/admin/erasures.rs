@@ -3,7 +3,7 @@
 //! One node of each region collects that: the primaries know whether the rows are removed, each node knows its own
 //! files, and the leader knows the maintenance of the history.
 
-use super::{AdminHandler, AdminPeerHandler};
+use super::{AdminHandler, AdminPeerHandler, erased_events::is_chunk};
 use anyhow::Context;
 use async_trait::async_trait;
 use datapath::{
@@ -18,13 +18,15 @@ use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
     erasure::KeyDigest,
+    event_stream::StreamPartition,
     id::{NodeId, RegionId, RowSetId, ShardId},
     reason::ErrorReason,
+    record::RecordView,
     time::EventTime,
 };
 use registry::{Catalog, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
-use shards::erasure::ListedErasure;
+use shards::{erasure::ListedErasure, local_reads::LocalShardReader};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -39,6 +41,9 @@ const FIRST_POLL_PAUSE: Duration = Duration::from_millis(20);
 const MAX_POLL_PAUSE: Duration = Duration::from_millis(500);
 /// An erasure holds without its archived copy, so its receipt waits no longer for a broken object store.
 const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
+/// Chunks normally die within this time after an erasure. Until then, a compaction may copy them.
+const MAX_CHUNK_LIFETIME: Duration = Duration::from_secs(3_600);
+const PAGE_BYTES: usize = 256 << 10;
 
 /// Asks for the progress of the callee's region.
 #[derive(Serialize, Deserialize)]
@@ -394,11 +399,13 @@ impl AdminHandler {
 
     /// A key is off the disk if no file lists a record of it from before its erasure, and if the log up to the erasure and
     /// the other files of that time with dead rows are gone. The second condition covers its pairs, its rows in dropped
-    /// generations, and the records that are never indexed.
+    /// generations, and the records that are never indexed. The earlier chunks of private streams
+    /// must be gone too.
     async fn check_local_files(&self, request: CheckErasedFiles) -> anyhow::Result<Vec<FileCheck>> {
         let store = Arc::clone(&self.node.store);
         let catalog = self.node.global.catalog();
         let history = self.node.history.current().and_then(|history| history.erasure_progress());
+        let reader = self.node.reader.clone();
         let check = move || {
             let views = catalog.views().filter(|view| {
                 view.erasure_list.as_ref().is_some_and(|list| list.row_set() == request.list)
@@ -414,7 +421,7 @@ impl AdminHandler {
                 oldest_records.extend(store.find_oldest_records(shard, &row_sets, &hashes)?);
                 log_starts.insert(shard, store.find_oldest_logged_position(shard));
             }
-            let compacted_through_micros = store.dead_rows_erased_through() * 1_000;
+            let compacted_through_micros = find_clean_time(&reader, request.list, &catalog)?;
             let check_key = |key: &ListedKey| {
                 let oldest = oldest_records.get(&key.digest.key_hash());
                 FileCheck {
@@ -430,6 +437,43 @@ impl AdminHandler {
         };
         self.node.components.blocking.run(check).await
     }
+}
+
+/// The time before which neither dead rows nor chunks of the list's private streams are left in this
+/// node's files, in microseconds since 1970. May wait for the disk.
+fn find_clean_time(
+    reader: &LocalShardReader,
+    list: RowSetId,
+    catalog: &Catalog,
+) -> anyhow::Result<u64> {
+    let store = reader.store();
+    let sharding = catalog.sharding()?;
+    let mut oldest_chunk = u64::MAX;
+    let mut margin = Duration::ZERO;
+    for stream in catalog.views().filter(|view| view.definition.owner_id().is_some()) {
+        let rules = catalog.registry().erasure_rules(&stream.definition);
+        if rules.iter().all(|rule| rule.list.row_set() != list) {
+            continue;
+        }
+        margin = MAX_CHUNK_LIFETIME.min(store.settings().erase_within / 8);
+        let shards: BTreeSet<_> = StreamPartition::all()
+            .map(|partition| partition.shard(stream.row_set, sharding))
+            .filter(|shard| reader.begin_read(*shard).is_some())
+            .collect();
+        for shard in shards {
+            let mut scan = store.scan_row_set(shard, stream.row_set)?;
+            while let Some(page) = scan.next_records(PAGE_BYTES)? {
+                for record in RecordView::parse_all(&page) {
+                    let record = record?;
+                    if is_chunk(&record) {
+                        oldest_chunk = oldest_chunk.min(record.version().write_time.micros());
+                    }
+                }
+            }
+        }
+    }
+    let compacted_through = store.dead_rows_erased_through() * 1_000;
+    Ok(oldest_chunk.min(compacted_through.saturating_sub(margin.as_micros() as u64)))
 }
 
 /// If a generation loses the keys of a list only with a build: when the generation began, and

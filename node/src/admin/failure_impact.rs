@@ -135,7 +135,7 @@ impl ImpactInputs<'_> {
     fn lose_region(&self, region: &Region) -> Consequences {
         let is_other =
             |id: &_| *id != region.id && !self.registry.regions[id].state.is_lost_or_removed();
-        let only_here = self.registry.views.values().filter(|view| {
+        let only_here = self.registry.declared_views().filter(|view| {
             let regions = self.registry.residency_regions(view.residency);
             regions.contains(&region.id) && !regions.iter().any(is_other)
         });

@@ -71,9 +71,9 @@ impl AdminHandler {
             .filter(|(_, status)| status.is_readable)
             .map(|(shard, _)| shard)
             .collect();
-        let views = catalog
-            .current_views()
-            .filter(|view| view.definition.settings.freshness.span().is_some());
+        let views = catalog.current_views().filter(|view| {
+            !view.is_stream() && view.definition.settings.freshness.span().is_some()
+        });
         let times = self
             .node
             .store
@@ -94,8 +94,9 @@ impl AdminHandler {
             .shards
             .keys()
             .all(|shard| nodes.iter().any(|report| report.shards.contains(shard)));
-        let held =
-            catalog.current_views().filter(|view| view.regions.contains(&self.node.region.id()));
+        let held = catalog
+            .current_views()
+            .filter(|view| !view.is_stream() && view.regions.contains(&self.node.region.id()));
         held.filter_map(|held| {
             let view = &held.definition;
             let freshness_seconds = view.settings.freshness.span()?.duration().as_secs_f64();

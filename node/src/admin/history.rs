@@ -131,9 +131,9 @@ impl Call for ReportWholeArchive {
 /// Asks a primary up to which event time each of some keys is erased, in microseconds since 1970.
 #[derive(Serialize, Deserialize)]
 pub struct FindErasures {
-    view: RowSetId,
+    pub(super) view: RowSetId,
     /// The keys in their canonical form.
-    keys: Vec<(ShardId, Vec<u8>)>,
+    pub(super) keys: Vec<(ShardId, Vec<u8>)>,
 }
 
 impl Call for FindErasures {
@@ -212,7 +212,7 @@ impl Node {
         self.components.blocking.run(find).await
     }
 
-    async fn fetch_erasures(
+    pub(super) async fn fetch_erasures(
         &self,
         primary: NodeId,
         request: FindErasures,

@@ -105,10 +105,11 @@ impl RegistryHandler {
         }
         let checked = check_mappings(&self.connector, &catalog, &next, reads_records).await;
         plan.refusals.extend(checked.refusals);
-        let of_streams = self.review_streams(catalog.registry(), &next, &plan);
-        plan.refusals.extend(of_streams.refusals);
         let projects: BTreeSet<_> =
             definitions.iter().filter_map(|file| next.project(file.project.as_str())).collect();
+        // Scripts repeat a plan without changes until it no longer warns of a build.
+        let of_streams = self.review_projects(catalog.registry(), &next, &plan, &projects);
+        plan.refusals.extend(of_streams.refusals);
         let services = next.services.values().filter(|service| projects.contains(&service.project));
         let now = self.connector.clock.now().wall_millis();
         let views = next.views.values().filter(|view| projects.contains(&view.project));

@@ -89,7 +89,13 @@ impl AdminHandler {
         let mut warnings = Vec::new();
         for view in catalog.current_views() {
             let project = &catalog.registry().projects[&view.definition.project];
-            if self.is_recovering(view) {
+            if self.is_recovering(view) && view.definition.owner_id().is_some() {
+                warnings.push(format!(
+                    "view {project}/{} is being recovered, so its sources wait and it may lack \
+                     events; if this lasts, see `atoll status --workers`",
+                    view.definition.label()
+                ));
+            } else if self.is_recovering(view) {
                 warnings.push(format!(
                     "stream {project}/{} is being recovered, so its sources wait and its views may \
                      lack events; if this lasts, see `stream-build` in `atoll status --workers`",
@@ -129,10 +135,11 @@ impl AdminHandler {
         let feed = view.feed()?;
         let unavailable = view.features.iter().filter(|(id, _)| !view.is_available(*id));
         let withheld = feed.withheld_features.iter().map(|id| view.features[*id].name.to_string());
+        let is_private = feed.stream.owner_id().is_some();
         let mut status = v1::ViewBuildStatus {
             project: registry.projects[&view.definition.project].to_string(),
             view: view.definition.label(),
-            stream: feed.stream.name.to_string(),
+            stream: if is_private { String::new() } else { feed.stream.name.to_string() },
             progress: 1.0,
             unavailable_features: unavailable
                 .map(|(_, feature)| feature.name.to_string())
@@ -198,6 +205,9 @@ fn find_complete_from(view: &CatalogView, catalog: &Catalog) -> Option<EventTime
     let sources = stream.sources.iter().filter_map(|id| catalog.registry().sources.get(id));
     let last_start = sources.filter_map(|source| source.start_millis()).max();
     let mut complete_from = has_fields_since.max(to_time(last_start.unwrap_or(0)));
+    if let Some(since) = stream.events.since {
+        complete_from = complete_from.max(since.event_time());
+    }
 
     let loads_with_fields: BTreeSet<_> = stream
         .loads

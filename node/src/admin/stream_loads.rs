@@ -23,10 +23,11 @@ use proto::{
 };
 use registry::{
     RegistryRequest,
+    aggregation::EventsStart,
     catalog::CatalogView,
     stream::{
         Stream, StreamChange,
-        load::{Load, LoadRequest, Period},
+        load::{BEFORE_SINCE, INHERITED_LOAD, Load, LoadRequest, Period},
     },
 };
 use std::{
@@ -102,7 +103,12 @@ impl AdminHandler {
         let stream = self.find_stream_to_load(context, &request.project, &request.stream)?;
         self.check_can_load(&stream, request.period.as_ref())?;
         let id = (self.node.components.entropy.bits() as u64) >> 1;
-        Ok(v1::BeginLoadResponse { target: format!("{}#{id}", stream.definition.name) })
+        let definition = &stream.definition;
+        let target = match definition.owner_id() {
+            Some(_) => format!("{}#{id}", definition.label()),
+            None => format!("{}#{id}", definition.name),
+        };
+        Ok(v1::BeginLoadResponse { target })
     }
 
     pub(super) async fn complete_load(
@@ -113,6 +119,7 @@ impl AdminHandler {
         let stream = self.find_stream_to_load(context, &request.project, &request.target)?;
         let part = request.target.split_once('#').and_then(|(_, id)| LoadPart::parse(id));
         let id = part
+            .filter(|part| ![BEFORE_SINCE, INHERITED_LOAD].contains(&part.load))
             .ok_or_else(|| invalid("target", "give the `target` that BeginLoad returned"))?
             .load;
         if let Some(load) = state_of(&stream).loads.iter().find(|load| load.request.id == id) {
@@ -173,14 +180,27 @@ impl AdminHandler {
         reference: &str,
     ) -> Result<Arc<CatalogView>, ApiError> {
         context.caller.require_in_project(Permission::Write, project)?;
-        context.note.write(format!("stream {project}/{reference}"));
         let catalog = self.catalog_feed.current();
-        let stream = catalog.project(project)?.view(reference)?;
-        stream.check_is_not_fed_by_stream()?;
+        let name = reference.split_once('#').map_or(reference, |(name, _)| name);
+        let found = catalog.project(project).and_then(|project| project.view_to_change(name));
+        let kind =
+            if found.as_ref().is_ok_and(|view| view.is_stream()) { "stream" } else { "view" };
+        context.note.write(format!("{kind} {project}/{reference}"));
+        let view = found?;
+        view.check_is_not_fed_by_stream()?;
+        if view.definition.is_unconverted() {
+            let message = format!(
+                "view {name} cannot be loaded until the upgrade from release 0.2.0 has converted \
+                 it; run `atoll upgrade finalize`, or see `atoll upgrade status`"
+            );
+            return Err(invalid("view", message));
+        }
+        let private = view.definition.private_stream_id().and_then(|id| catalog.current_view(id));
+        let stream = private.unwrap_or(view);
         if !stream.is_stream() {
             let message = format!(
-                "{reference} is a view, and only a stream has periods to load; write or replace \
-                 the view's rows instead"
+                "view {name} has no events, and thus no periods to load; write or replace its rows \
+                 instead"
             );
             return Err(invalid("stream", message));
         }
@@ -194,10 +214,10 @@ impl AdminHandler {
     ) -> Result<(), ApiError> {
         let catalog = self.node.global.catalog();
         let registry = catalog.registry();
-        let name = &stream.definition.name;
+        let object = stream.definition.object_name();
         let own = self.node.region.id();
         if !stream.regions.contains(&own) {
-            let message = format!("this region does not hold stream {name}; call one that does");
+            let message = format!("this region does not hold {object}; call one that does");
             return Err(ApiError::new(ErrorReason::NotHeldHere, message));
         }
         if let Some(progress) = &registry.restore_progress {
@@ -213,19 +233,54 @@ impl AdminHandler {
         let mut regions = stream.regions.iter().map(|id| &registry.regions[id].settings);
         if !has_default_store && let Some(region) = regions.find(|region| region.objects.is_none())
         {
-            let message = format!(
-                "stream {name} cannot be loaded, because region {} has no object store to keep its \
+            let mut message = format!(
+                "{object} cannot be loaded, because region {} has no object store to keep its \
                  events in; give it one with `atoll region set-object-store`",
                 region.name
             );
-            return Err(invalid("stream", message));
+            if stream.definition.owner_id().is_none() {
+                return Err(invalid("stream", message));
+            }
+            message += ", or send the events with `atoll write` to a view without `events.since`";
+            return Err(invalid("view", message));
         }
+        if state_of(stream).is_importing() {
+            let message = format!(
+                "{object} cannot be loaded while its history from release 0.2.0 is being \
+                 converted; try again when `atoll upgrade status` no longer lists the view"
+            );
+            return Err(ApiError::new(ErrorReason::NotReady, message));
+        }
+        let now_millis = self.node.clock().now().wall_millis();
         if let Some(period) = period {
-            let now_millis = self.node.clock().now().wall_millis();
             stream.definition.check_load_period(to_period(period), now_millis)?;
+        } else if let Some(since) = state_of(stream).events.since
+            && since.event_time().micros() / 1_000 > now_millis
+        {
+            let message = format!(
+                "{object} needs all events before {}; wait until you have them, or name an earlier \
+                 period",
+                String::from(since)
+            );
+            return Err(invalid("period", message));
         }
         Ok(())
     }
+}
+
+/// Answers the call with which `atoll load` of release 0.2.0 begins to load events.
+pub(super) fn refuse_old_load(
+    context: &AdminContext,
+    request: &v1::BackfillEventsRequest,
+) -> Result<v1::BackfillEventsResponse, ApiError> {
+    let v1::BackfillEventsRequest { project, view, .. } = request;
+    context.caller.require_in_project(Permission::Write, project)?;
+    context.note.write(format!("view {project}/{view}"));
+    let message = format!(
+        "this client is too old to load events into view {view}; upgrade it to a release after \
+         0.2.0, and run the same command again"
+    );
+    Err(ApiError::new(ErrorReason::InvalidRequest, message))
 }
 
 /// Compares a load with the history.
@@ -249,7 +304,11 @@ impl LoadCheck {
             .map_err(|error| ApiError::new(ErrorReason::Deadline, format!("{error:#}")))?;
         let reader = StreamReader::open(&history, stream, &catalog).await.map_err(unreadable)?;
         let parts = reader.summarize_load(id, written_before).await.map_err(unreadable)?;
-        let LoadContents { period, event_count, abandoned_parts } = check_parts(&request, parts)?;
+        let LoadContents { period: span, event_count, abandoned_parts } =
+            check_parts(&request, parts)?;
+        let state = state_of(stream);
+        let since = state.events.since.filter(|_| request.period.is_none());
+        let period = since.map_or(Ok(span), |since| extend_to_since(span, since))?;
         stream.definition.check_load_period(period, node.clock().now().wall_millis())?;
         let load = LoadRequest {
             id,
@@ -260,7 +319,6 @@ impl LoadCheck {
             written_before,
             abandoned_parts,
         };
-        let state = state_of(stream);
         let mut hidden = reader.count_events(state, catalog.revision(), period).await;
         if hidden.is_err() {
             // A compaction may have replaced a file during the first scan.
@@ -281,7 +339,7 @@ impl LoadCheck {
             }
         };
         if request.period.is_none() {
-            check_hides_only_its_predecessor(period, &hidden, &state.loads)?;
+            check_hides_only_its_predecessor(period, span, &hidden, &state.loads)?;
         }
         let hidden_events = hidden.values().sum();
         if !request.allow_smaller {
@@ -331,6 +389,8 @@ fn check_parts(
     let last = summaries.iter().map(|summary| summary.last).max();
     let span = first
         .zip(last)
+        // A view without keys keeps no times of its deleted events.
+        .filter(|(first, last)| first <= last)
         .map(|(start, last)| Period { start, end: last.plus(Duration::from_micros(1)) });
     let Some(period) = request.period.as_ref().map(to_period).or(span) else {
         let message = "the load has no events; check its input, or name the period to empty";
@@ -348,26 +408,48 @@ fn check_parts(
     Ok(LoadContents { period, event_count, abandoned_parts: archived.into_keys().collect() })
 }
 
+/// Turns the span of a load's events into its default period, for a view with `events.since`.
+fn extend_to_since(span: Period, since: EventsStart) -> Result<Period, ApiError> {
+    if span.end <= since.event_time() {
+        return Ok(Period { end: since.event_time(), ..span });
+    }
+    let message = format!(
+        "the load has events that are not older than the view's `events.since`, {}; leave them \
+         out, or name a period to replace the later events too",
+        String::from(since)
+    );
+    Err(invalid("period", message))
+}
+
 /// Without this check, one stray event time in a file could hide months of other events.
 fn check_hides_only_its_predecessor(
     period: Period,
+    span: Period,
     hidden: &EventCounts,
     loads: &[Load],
 ) -> Result<(), ApiError> {
+    // Release 0.2.0 kept only the selected events, so a repeat of its load may begin earlier.
+    // The start of that load is known only in milliseconds.
+    let span = Period { start: EventTime::saturating(span.start.micros() / 1_000 * 1_000), ..span };
+
+    let is_repeated = |earlier: &LoadRequest| {
+        earlier.period == period
+            || (earlier.id == INHERITED_LOAD && span.contains(earlier.period.start))
+    };
     let predecessor = loads
         .iter()
-        .rfind(|load| load.undone_at.is_none() && load.request.period == period)
+        .rfind(|load| load.undone_at.is_none() && is_repeated(&load.request))
         .and_then(|load| hidden.get(&Some(load.request.id)));
     let others = hidden.values().sum::<u64>() - predecessor.copied().unwrap_or(0);
     if others == 0 {
         return Ok(());
     }
     let message = format!(
-        "the load would hide {} that the stream already has; if it should replace them, name its \
+        "the load would hide {} that Atoll already has; if it should replace them, name its \
          period; the shortest period with all its events is \"{}/{}\"",
         counted(others, "event"),
-        format_micros(period.start.micros().cast_signed()),
-        format_micros(period.end.micros().cast_signed())
+        format_micros(span.start.micros().cast_signed()),
+        format_micros(span.end.micros().cast_signed())
     );
     Err(invalid("period", message))
 }
@@ -378,7 +460,7 @@ fn check_size(load: &LoadRequest, hidden_events: u64) -> Result<(), ApiError> {
         return Ok(());
     }
     let message = format!(
-        "the load has {}, and would hide the {hidden_events} that the stream has {}; check its \
+        "the load has {}, and would hide the {hidden_events} that Atoll has {}; check its \
          input, or accept that with --allow-smaller (allow_smaller)",
         counted(load.event_count, "event"),
         load.period

@@ -84,8 +84,7 @@ pub(super) fn describe_loss(region: &str, times: &SafeTimes, catalog: &Catalog) 
     let mut names_by_time = BTreeMap::<Option<u64>, Vec<String>>::new();
     for (id, time) in times {
         let Some(stream) = registry.stored_view(*id) else { continue };
-        let name = format!("stream {}/{}", registry.projects[&stream.project], stream.name);
-        names_by_time.entry(*time).or_default().push(name);
+        names_by_time.entry(*time).or_default().push(registry.describe_views_of(stream));
     }
     let describe = |(time, names): (Option<u64>, Vec<String>)| {
         let period = time.map_or_else(
@@ -93,7 +92,7 @@ pub(super) fn describe_loss(region: &str, times: &SafeTimes, catalog: &Catalog) 
             |millis| format!("after {}", format_micros(millis.cast_signed() * 1_000)),
         );
         format!(
-            "the views of {} will be built again from the history, if there is one. Their counts \
+            "{} will be built again from the history, if there is one. The counts \
              can fall by events that region {region} accepted {period}. `atoll view builds` will \
              show from when they are complete, and training sets will report a gap, until you \
              load that period again",

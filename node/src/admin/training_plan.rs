@@ -89,6 +89,7 @@ impl AdminHandler {
                 if request.plan_version == 0 {
                     self.check_readable_by_old_clients(view, &described, catalog).await?;
                 }
+                stream::check_is_not_importing(view, catalog)?;
                 reads.push(&column.source);
                 response.views.push(described);
             }
@@ -109,7 +110,9 @@ impl AdminHandler {
     ) -> Result<(), ApiError> {
         let is_copying =
             self.node.history.current().is_some_and(|history| history.lacks_earlier_history());
-        let option = if described.stream.is_some() {
+        let option = if view.definition.private_stream_id().is_some() {
+            "keeps its events in a new kind of table"
+        } else if described.stream.is_some() {
             "is computed from a stream"
         } else if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
             "was loaded with --known-after"
@@ -241,10 +244,15 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
         at_us: switch.at_millis.cast_signed() * 1_000,
         revision: switch.revision.0,
     };
+    // A private stream keeps events for builds even if its owner has `history: none`.
+    let history = match view.definition.private_stream_id() {
+        Some(_) => view.definition.history(),
+        None => archived.history(),
+    };
     v1::TrainingView {
         name: view.definition.label(),
         id: archived.definition.id.0,
-        path: archived.history().map(|_| view_path(archived, catalog)).unwrap_or_default(),
+        path: history.map(|_| view_path(archived, catalog)).unwrap_or_default(),
         keys: keys
             .map(|(key, in_lookups)| v1::TrainingKey {
                 name: in_lookups.name.to_string(),
@@ -320,6 +328,7 @@ fn describe_column(
         feature: feature.name.to_string(),
         aggregates: windows.iter().map(describe).collect(),
         steps: plan_steps(view, column.feature, &windows),
+        lacks_inherited_events: stream::lacks_inherited_events(view, &windows, catalog),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Adds the erasures to the lists that these lack: those from before an upgrade, and those that a shard has lost.
 
 use crate::node::Node;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use datapath::write::writer::BatchKind;
 use history::ErasureFile;
 use proto::{
@@ -23,8 +23,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Entries = BTreeMap<KeyDigest, Erasure>;
 
-/// Runs on the leader of the global group. After an upgrade from release 0.2.0, or the restore of one of its backups,
-/// it reads all rows once, as a backup does, and copies the erasures that their tombstones know.
+/// After an upgrade from release 0.2.0, or the restore of one of its backups, the leader of the
+/// global group reads all rows once, as a backup does, and copies the erasures that their tombstones
+/// know. The leader of each region does the same for the deletions in aggregate views.
 pub async fn inherit(
     node: Arc<Node>,
     reader: BackupReader,
@@ -34,7 +35,10 @@ pub async fn inherit(
         wait_for_next_period(CHECK_INTERVAL).await;
         let catalog = node.global.catalog();
         let registry = catalog.registry();
-        let has_work = registry.erasure_lists.values().any(|list| list.is_inheriting);
+        if registry.restore_progress.is_none() && node.regional.status().is_leader {
+            inherit_deletions(&node, &reader, &writer, &catalog).await?;
+        }
+        let has_work = registry.entity_lists().any(|list| list.is_inheriting);
         if !has_work
             || registry.restore_progress.is_some()
             || !node.global.group().status().is_leader
@@ -60,6 +64,60 @@ pub async fn inherit(
         node.global.change("atoll", None, RegistryRequest::RecordInheritedErasures).await?;
         tracing::info!("the erasure lists have the erasures from before the upgrade");
     }
+}
+
+/// Copies this region's tombstones of the converted views into their deletion lists. Before the
+/// conversion, a gateway that does not know the list yet could still add a tombstone without an entry.
+async fn inherit_deletions(
+    node: &Node,
+    reader: &BackupReader,
+    writer: &RestoreWriter,
+    catalog: &Catalog,
+) -> anyhow::Result<()> {
+    let registry = catalog.registry();
+    let region = node.region.id();
+    let is_due = |view: &&Arc<CatalogView>| {
+        let definition = &view.definition;
+        !view.deletion_lists.is_empty()
+            && view.row_set == definition.id.first_generation()
+            && (!definition.is_unconverted() || !registry.views.contains_key(&definition.id))
+            && registry.regions_with_unlisted_deletions(definition).contains(&region)
+    };
+    let due: BTreeMap<_, _> =
+        catalog.views().filter(is_due).map(|view| (view.row_set, view)).collect();
+    if due.is_empty() {
+        return Ok(());
+    }
+    let sharding = catalog.sharding()?;
+    let residencies: BTreeSet<_> = due.values().map(|view| view.definition.residency).collect();
+    for residency in residencies {
+        for shard in sharding.shard_ids() {
+            let mut part = reader.open_part(shard, residency).await?;
+            ensure!(part.region == region, "shard {shard} cannot be read in this region now");
+            while let Some(page) = part.next_page().await? {
+                let mut lists = BTreeMap::<RowSetId, Entries>::new();
+                for record in RecordView::parse_all(&page) {
+                    let record = record?;
+                    if let Some(view) = due.get(&record.row_set())
+                        && let Some(deletion) = record.deletion().filter(|_| !record.is_removal())
+                    {
+                        // The view's totals record its own deletions, so the entry can judge them.
+                        let erasure = Erasure { through: deletion.event_time, is_inherited: false };
+                        let entries = lists.entry(view.deletion_lists[0]).or_default();
+                        keep_latest(entries, view.entity.digest(record.key(), sharding), erasure);
+                    }
+                }
+                for (list, entries) in lists {
+                    let list = catalog.view(list).context("a list is not in the catalog")?;
+                    write_entries(writer, list, entries).await?;
+                }
+            }
+        }
+    }
+    let views = due.values().map(|view| view.definition.id).collect();
+    let request = RegistryRequest::RecordInheritedDeletions { region, views };
+    node.global.change("atoll", None, request).await?;
+    Ok(())
 }
 
 fn find_unlisted(page: &[u8], catalog: &Catalog) -> anyhow::Result<BTreeMap<RowSetId, Entries>> {

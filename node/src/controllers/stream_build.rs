@@ -128,6 +128,10 @@ fn list_tasks(
         );
         return tasks;
     }
+    // A build would miss the events that are still in the view's old table.
+    if stream.definition.stream.as_ref().is_some_and(registry::stream::Stream::is_importing) {
+        return tasks;
+    }
     let own_slices = list_own_slices(node, stream, catalog, placement);
     for view in registry.views_of_stream(stream.definition.id) {
         let Some(generations) = registry.generations.get(&view.id) else { continue };

@@ -16,7 +16,7 @@ use peer::{
 };
 use proto::{
     environment::Entropy,
-    format::FormatRange,
+    format::ClusterFormat,
     id::{ClusterId, NodeId, ProcessRunId},
     plural::counted,
     shard::{ShardHashAlgorithm, Sharding},
@@ -483,6 +483,7 @@ pub fn init_request(
     settings: &NodeConfig,
     cluster_id: ClusterId,
     security: Option<ClusterSecurity>,
+    format: ClusterFormat,
     entropy: &dyn Entropy,
 ) -> RegistryRequest {
     let cluster = &config.cluster;
@@ -506,7 +507,7 @@ pub fn init_request(
             .map(|region| region_settings(region, settings.store.durability))
             .collect(),
         security,
-        format: FormatRange::SUPPORTED.newest,
+        format,
     }
 }
 

@@ -79,18 +79,18 @@ impl WorkerMetrics {
 
     fn encode_builds(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let catalog = self.0.node.global.catalog();
-        let help = "How long a view's new windows have been missing the region's earlier events, \
-             measured from the first scrape of this process that observed it. For a view of a \
-             stream, the age of its running build";
+        let help = "The age of an aggregate view's running build";
         let mut family = encoder.encode_descriptor(
             "atoll_window_build_age_seconds",
             help,
             None,
             MetricType::Gauge,
         )?;
-        for (id, age) in self.0.running_builds.measure_ages(&self.0.node, &catalog) {
-            let view =
-                &catalog.current_view(id).expect("the build is from this catalog").definition;
+        let now_millis = self.0.node.clock().now().wall_millis();
+        for (id, generations) in &catalog.registry().generations {
+            let view = catalog.registry().views.get(id);
+            let Some((view, (_, build))) = view.zip(generations.running_build()) else { continue };
+            let age = Duration::from_millis(now_millis.saturating_sub(build.began_at_millis));
             let labels = [
                 ("project", catalog.registry().projects[&view.project].to_string()),
                 ("view", view.label()),

@@ -4,7 +4,9 @@ use super::bound_listeners::ClientListeners;
 use crate::{
     admin::{
         AdminHandler, AdminPeerHandler,
+        conversions::{ConfirmRevision, FlushOldTable, ReportConversionProblems},
         debug_bundle::DebugBundle,
+        erased_events::BlankingWriter,
         erasures::{CheckErasedFiles, FindListEntries, ReportErasures},
         freshness::FindNewestEventTimes,
         history::{ArchiveReporter, ErasureFinder, ReportArchive, ReportWholeArchive},
@@ -22,7 +24,7 @@ use crate::{
     },
     config::{FeastCompat, NodeConfig, NodeRole},
     controllers::{
-        erasure_recovery, region_operations::RegionOperationDriver, stream_build, window_build,
+        conversion, erasure_recovery, region_operations::RegionOperationDriver, stream_build,
     },
     endpoints::{
         access_guard,
@@ -107,7 +109,10 @@ pub(super) fn start(
         catalogs: admin.catalog_feed.subscribe(),
         metrics: new_metrics(&admin, &hedges),
         replicas: start_lookups(node, hedges),
-        writer: Arc::new(StreamWriter { inner: start_writes(node), waiter: count_waiter.clone() }),
+        writer: Arc::new(StreamWriter {
+            inner: BlankingWriter::wrap(node, start_writes(node)),
+            waiter: count_waiter.clone(),
+        }),
         scanner: Arc::new(ShardScanner::new(
             Arc::clone(&node.store),
             node.reader.clone(),
@@ -122,6 +127,7 @@ pub(super) fn start(
         entropy: Arc::clone(&node.components.entropy),
         memory: node.call_memory.clone(),
         quotas: Arc::clone(&node.quotas),
+        injected_bug: node.components.injected_bug,
         guard: guard.clone(),
         readiness: readiness.clone(),
         settings: gateway_settings(&node.settings),
@@ -193,7 +199,7 @@ fn start_admin(
         sharing_limits: Default::default(),
         flush_limit: Default::default(),
         load_checks: Default::default(),
-        running_builds: Default::default(),
+        conversions: Default::default(),
         traffic: Arc::default(),
         started_at_millis: node.clock().now().wall_millis(),
         registry: Arc::new(RegistryHandler::new(
@@ -221,7 +227,7 @@ fn start_admin(
             region_directory.clone(),
         ),
         restore_writer: RestoreWriter {
-            writer: new_write_router(node),
+            writer: BlankingWriter::wrap(node, new_write_router(node)),
             global: Arc::clone(global),
             region: region.clone(),
             mesh: Arc::clone(mesh),
@@ -275,7 +281,7 @@ fn start_admin(
     Ok((guard, admin))
 }
 
-/// Starts to build new windows from the history, and answers the calls of other nodes about the history.
+/// Starts to convert and build views, and answers the calls of other nodes about the history.
 fn start_history_readers(admin: &Arc<AdminHandler>, workers: &Workers) {
     let node = &admin.node;
     node.peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
@@ -283,8 +289,10 @@ fn start_history_readers(admin: &Arc<AdminHandler>, workers: &Workers) {
     node.peers.register(ErasureFinder(Arc::downgrade(node)));
     node.peers.register::<ProbeStore>(AdminPeerHandler(Arc::downgrade(admin)));
     node.peers.register::<AccessTable>(AdminPeerHandler(Arc::downgrade(admin)));
-    let state = (Arc::clone(node), admin.restore_writer.clone());
-    workers.spawn("window-fill", state, |(node, writer)| window_build::run(node, writer));
+    node.peers.register::<ConfirmRevision>(AdminPeerHandler(Arc::downgrade(admin)));
+    node.peers.register::<FlushOldTable>(AdminPeerHandler(Arc::downgrade(admin)));
+    node.peers.register::<ReportConversionProblems>(AdminPeerHandler(Arc::downgrade(admin)));
+    workers.spawn("view-conversion", Arc::clone(admin), conversion::run);
     workers.spawn("stream-build", Arc::clone(admin), stream_build::run);
 }
 
@@ -471,7 +479,7 @@ fn start_source_watermarks(
 /// Starts to read the sources of the region. Their rows are written like those of clients, but
 /// never in another region, which could not tell a reader that was replaced.
 fn start_sources(
-    node: &Node,
+    node: &Arc<Node>,
     gateway: &Gateway,
     admin: &AdminHandler,
     waiter: CountWaiter,
@@ -479,7 +487,10 @@ fn start_sources(
 ) {
     let operator = &admin.source_operator;
     let environment = ReaderEnvironment {
-        writer: Arc::new(StreamWriter { inner: Arc::new(new_regional_write_router(node)), waiter }),
+        writer: Arc::new(StreamWriter {
+            inner: BlankingWriter::wrap(node, Arc::new(new_regional_write_router(node))),
+            waiter,
+        }),
         admission: Arc::clone(gateway.admission()),
         traffic: Arc::clone(&admin.traffic),
         catalogs: node.global.catalogs(),

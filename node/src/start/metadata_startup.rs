@@ -9,7 +9,9 @@ mod only_voter;
 use crate::{
     components::Components,
     config::{ClusterConfig, NodeConfig, NodeRole},
-    membership::{cluster_init::InitRequest, cluster_join::find_groups_through_seeds},
+    membership::{
+        cluster_init::InitRequest, cluster_join::find_groups_through_seeds, confirmed_revision,
+    },
     start_error::{MetadataError, io},
     storage::NodeStorage,
 };
@@ -95,7 +97,7 @@ impl MetadataStartup<'_> {
         let global =
             self.join_or_init_cluster(GroupStartup { groups, workers }, init_requests).await?;
         self.connect_to_global_group(&global).await?;
-        let registry = self.wait_for_registry(&global).await;
+        let registry = self.wait_for_registry(&global).await?;
         let group = self.wait_for_regional_group(&global, &registry).await?;
         let RegionalGroupEntry { region, number, .. } = group;
         let regional = self
@@ -227,16 +229,32 @@ impl MetadataStartup<'_> {
         Ok(())
     }
 
-    /// Waits until the node has the registry of an initialized cluster.
-    async fn wait_for_registry(&self, global: &MetadataGroup<Registry>) -> Arc<Registry> {
+    /// Waits until the node has the registry of an initialized cluster, with all that the node has
+    /// confirmed in earlier runs.
+    async fn wait_for_registry(
+        &self,
+        global: &MetadataGroup<Registry>,
+    ) -> Result<Arc<Registry>, MetadataError> {
+        let path = confirmed_revision::path();
+        let confirmed = confirmed_revision::read(&*self.disk)
+            .map_err(|error| MetadataError::Disk(format!("read {path}: {error}")))?;
         let mut states = global.watch();
-        if states.borrow().cluster_settings.is_none() {
-            self.report_waiting("the cluster's metadata has not reached this node yet".into());
-        }
         loop {
-            let initialized = states.wait_for(|registry| registry.cluster_settings.is_some());
+            let latest = global.latest();
+            if latest.cluster_settings.is_none() {
+                self.report_waiting("the cluster's metadata has not reached this node yet".into());
+            } else if latest.revision < confirmed {
+                self.report_waiting(format!(
+                    "this node waits for revision {confirmed} of the registry, which it had before \
+                     its restart; if the cluster has lost that revision, delete {path} in the data \
+                     directory, and restart the node"
+                ));
+            }
+            let initialized = states.wait_for(|registry| {
+                registry.cluster_settings.is_some() && registry.revision >= confirmed
+            });
             if let Ok(registry) = timeout(SEED_RETRY_INTERVAL, initialized).await {
-                return Arc::clone(&registry.expect("the group owns the sender and is alive"));
+                return Ok(Arc::clone(&registry.expect("the group owns the sender and is alive")));
             }
             // The known nodes may have been removed meanwhile.
             if !global.is_reachable()

@@ -149,6 +149,11 @@ impl<'a> Event<'a> {
         Self { time, offset, fields }
     }
 
+    /// Keeps only the first `count` fields, in order to archive the event in an older layout.
+    pub fn truncate_fields(&mut self, count: usize) {
+        self.fields.truncate(count);
+    }
+
     pub const fn time(&self) -> EventTime {
         self.time
     }

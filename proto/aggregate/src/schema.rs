@@ -426,7 +426,7 @@ impl AggregateSchema {
         longest.expect("an aggregate view has a feature").0
     }
 
-    pub(crate) fn longest_window(&self) -> Window {
+    pub fn longest_window(&self) -> Window {
         self.longest_window_of(self.version)
     }
 

@@ -10,7 +10,7 @@ use super::{
     schema,
     source::{EventTimeDefinition, ViewSourceDefinition},
     state::{Feature, View},
-    stream::build::StreamInput,
+    stream::{build::StreamInput, conversion::Conversion},
     window_build::RegionBuilds,
 };
 use aggregate::{
@@ -124,11 +124,14 @@ pub(super) fn fields_schema(generator: &mut SchemaGenerator) -> Schema {
 /// What makes a view an aggregate view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aggregation {
-    /// For a view of a stream, only the stream's fields.
+    /// For a view of a stream, only the stream's fields and `since`.
     pub events: EventsDefinition,
     /// Set for a view of a stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<StreamInput>,
+    /// Set from the moment at which a view of release 0.2.0 begins to move to a private stream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<Conversion>,
     /// The row set of the overlays. The bases are the view's first generation, whose id is smaller.
     pub overlay: RowSetId,
     #[serde(default, skip_serializing_if = "FloatSums::is_plain")]
@@ -314,19 +317,13 @@ impl View {
         if self.stream_id().is_some() {
             return self.schema_of(&self.computations()).map(Some);
         }
-        let Some(Aggregation { events, forgotten_before, float_sums, .. }) = &self.aggregation
-        else {
+        if self.aggregation.is_none() {
             return Ok(None);
-        };
-        let mut schema = events.empty_schema().with_float_sums(*float_sums);
-        schema.forgotten_before = *forgotten_before;
-        for feature in &self.features {
-            schema.begin_version(feature.types[0].0);
-            let computation = feature.computation.as_ref().ok_or(ComputationError::NotComputed)?;
-            schema
-                .add_feature(&events.resolve(computation, |name| self.find_computation(name))?)?;
         }
-        Ok(Some(schema))
+        if self.features.iter().any(|feature| feature.computation.is_none()) {
+            return Err(ComputationError::NotComputed);
+        }
+        self.schema_with_old_layout(&self.computations()).map(Some)
     }
 
     pub(super) fn find_computation(&self, name: &Name) -> Option<Computation> {

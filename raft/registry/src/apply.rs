@@ -8,7 +8,7 @@ use super::{
     quota::Quota,
     region::{ClusterSettings, Region, RegionConfig, RegionState, RegionalGroup},
     state::{HistoryEntry, Registry, View},
-    stream::build::BuildChange,
+    stream::{build::BuildChange, conversion::ConversionStep},
 };
 use proto::{
     conversion::value_text::format_micros,
@@ -39,6 +39,10 @@ impl Registry {
             command.request,
             RegistryRequest::RecordRestoreProgress { .. }
                 | RegistryRequest::RecordBackup { .. }
+                | RegistryRequest::ConvertView {
+                    step: ConversionStep::Prepare { .. } | ConversionStep::Cancel,
+                    ..
+                }
                 | RegistryRequest::ChangeBuild {
                     change: BuildChange::FinishSlices { .. } | BuildChange::ReportProblem { .. },
                     ..
@@ -227,7 +231,13 @@ impl Registry {
             RegistryRequest::ChangeBuild { view, generation, change } => {
                 Ok(self.change_build(view, generation, change, at_millis).into_iter().collect())
             }
+            RegistryRequest::ConvertView { view, step } => {
+                self.take_conversion_step(view, step, at_millis)
+            }
             RegistryRequest::RecordInheritedErasures => Ok(self.record_inherited_erasures()),
+            RegistryRequest::RecordInheritedDeletions { region, views } => {
+                Ok(self.record_inherited_deletions(region, &views))
+            }
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {
                 self.access.use_join_token(id, node, at_millis)

@@ -97,7 +97,7 @@ impl Registry {
         let region_ids = self.map_backup_regions(&backup_registry)?;
         let summary = format!(
             "restore {} views of {} projects from backup {}",
-            backup_registry.views.len(),
+            backup_registry.declared_views().count(),
             backup_registry.projects.len(),
             source.id
         );
@@ -185,8 +185,7 @@ impl Registry {
         let has_builds = self.generations.get(&view.id).is_some_and(|generations| {
             let mut builds =
                 generations.stored().map(|generation| generations.builds.get(&generation));
-            builds
-                .all(|build| build.is_some_and(|build| view.schema_of(&build.computations).is_ok()))
+            builds.all(|build| build.is_some_and(|build| view.stored_schema(build).is_ok()))
         });
         has_builds && self.views.get(&id).is_some_and(|stream| stream.stream.is_some())
     }

@@ -10,7 +10,7 @@ mod view;
 
 use super::{
     region::ClusterSettings,
-    state::{Entity, Registry, View},
+    state::{ALL_REGIONS, Entity, Registry, View},
 };
 pub use features::{CatalogColumn, CatalogFeature, FeatureSource, FeatureTable};
 pub use project::{CatalogProject, CatalogService};
@@ -77,6 +77,14 @@ impl Catalog {
             .collect();
         // No name leads to an erasure list, so the projects do not know of them.
         for list in registry.erasure_lists.values() {
+            let regions = registry.residency_regions(ALL_REGIONS);
+            if let Some(view) = previous.view(list.row_set())
+                && Arc::ptr_eq(&view.entity, &list.entity)
+                && view.regions == regions
+            {
+                views.insert(view.row_set, Arc::clone(view));
+                continue;
+            }
             let definition = Arc::new(list.to_view());
             let view = CatalogView::new(registry, &definition, &list.entity, list.row_set());
             views.insert(view.row_set, Arc::new(view));
@@ -129,6 +137,11 @@ impl Catalog {
         let latest = deletion.write_time.event_time().plus(self.erasure_lead());
         (record.is_erasure() || deletion.event_time == latest)
             .then_some(Erasure { through: deletion.event_time, is_inherited: true })
+    }
+
+    /// Whether a row set is an erasure list that covers only one view.
+    pub fn is_deletion_list(&self, list: &CatalogView) -> bool {
+        self.registry.erasure_lists.get(&list.entity.id).is_some_and(|list| list.view.is_some())
     }
 
     /// Describes a view that the registry has dropped, for those who still have its files.

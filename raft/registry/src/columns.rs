@@ -88,7 +88,7 @@ impl Registry {
             view.check_has_features()?;
         }
         found.ok_or_else(|| {
-            let views = self.views.values().filter(|view| view.project == project);
+            let views = self.declared_views().filter(|view| view.project == project);
             let hint = if self.view(project, name.as_str(), None).is_some() {
                 let versions: Vec<String> = views
                     .filter(|view| view.name == *name)

@@ -14,7 +14,7 @@ use super::{
     restore::RestoreSource,
     state::{Registry, View},
     store_change::StoreChange,
-    stream::{StreamChange, build::BuildChange},
+    stream::{StreamChange, build::BuildChange, conversion::ConversionStep},
     window_build::BuildProgress,
 };
 use proto::{
@@ -206,6 +206,8 @@ pub enum RegistryRequest {
     RecordReplacedBackfill { view: ViewId },
     /// Records that the erasure lists have all erasures that older tombstones knew. Since version 13.
     RecordInheritedErasures,
+    /// Records that a region has copied the tombstones of these views into their deletion lists.
+    RecordInheritedDeletions { region: RegionId, views: Vec<ViewId> },
     /// Takes one step in the change of a region's object store. Since version 13.
     ChangeStore {
         region: RegionId,
@@ -219,6 +221,8 @@ pub enum RegistryRequest {
     ChangeStream { stream: ViewId, change: StreamChange },
     /// Takes a step in the build of a generation of a stream's view. Since version 13.
     ChangeBuild { view: ViewId, generation: RowSetId, change: BuildChange },
+    /// Takes a step in the conversion of an aggregate view of release 0.2.0. Since version 13.
+    ConvertView { view: ViewId, step: ConversionStep },
 }
 
 impl RegistryRequest {
@@ -230,6 +234,7 @@ impl RegistryRequest {
             | Self::Apply { .. }
             | Self::Rollback { .. }
             | Self::ChangeStream { .. }
+            | Self::ConvertView { .. }
             | Self::Restore { .. } => true,
             Self::ChangeBuild { change, .. } => {
                 matches!(change, BuildChange::Complete { .. } | BuildChange::Withhold { .. })
@@ -243,6 +248,7 @@ impl RegistryRequest {
             Self::CreateProposal { .. }
             | Self::ManageProject { .. }
             | Self::RecordInheritedErasures
+            | Self::RecordInheritedDeletions { .. }
             | Self::ChangeStore { .. }
             | Self::RecordBackup { .. }
             | Self::RecordEventLoad { .. }
@@ -318,9 +324,10 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 .max()
                 .unwrap_or(ClusterFormat::PACKED_ROWS),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
-            RegistryRequest::ChangeStream { .. } | RegistryRequest::ChangeBuild { .. } => {
-                ClusterFormat::EVENT_STREAMS
-            }
+            RegistryRequest::ChangeStream { .. }
+            | RegistryRequest::RecordInheritedDeletions { .. }
+            | RegistryRequest::ChangeBuild { .. }
+            | RegistryRequest::ConvertView { .. } => ClusterFormat::EVENT_STREAMS,
             RegistryRequest::RecordInheritedErasures
             | RegistryRequest::ChangeStore { .. }
             | RegistryRequest::RecordBackup { .. } => ClusterFormat::ERASURE_LISTS,
@@ -376,7 +383,9 @@ pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut loads = aggregations().filter_map(|aggregation| aggregation.load.as_ref());
     let has_changed =
         |view: &Arc<View>| !view.earlier_settings.is_empty() || !view.purges.is_empty();
-    if registry.views.values().any(|view| view.stream.is_some()) {
+    if registry.views.values().any(|view| view.stream.is_some())
+        || registry.erasure_lists.values().any(|list| list.view.is_some())
+    {
         ClusterFormat::EVENT_STREAMS
     } else if !registry.erasure_lists.is_empty()
         || registry.earlier_history.is_some()

@@ -3,7 +3,10 @@
 //! A list is never removed. An entity that is removed and later defined again with the same keys gets its
 //! old list back, because the files that it is loaded from may still contain the erased people.
 
-use crate::state::{Entity, Feature, Registry, View};
+use crate::{
+    deletion_list::ListedView,
+    state::{Entity, Feature, Registry, View},
+};
 use proto::{
     erasure::KeyDigest,
     format::ClusterFormat,
@@ -29,6 +32,9 @@ pub struct ErasureList {
     /// copied into the list yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_inheriting: bool,
+    /// Set for a [deletion list](crate::deletion_list), whose `entity` has an id of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub view: Option<ListedView>,
 }
 
 impl ErasureList {
@@ -93,10 +99,15 @@ impl Registry {
         self.format >= ClusterFormat::ERASURE_LISTS
     }
 
+    /// The lists that cover all views of their entity.
+    pub fn entity_lists(&self) -> impl DoubleEndedIterator<Item = &Arc<ErasureList>> {
+        self.erasure_lists.values().filter(|list| list.view.is_none())
+    }
+
     /// Returns `None` for the entity without keys, and until an upgrade from release 0.2.0 is finalized.
     pub fn erasure_list(&self, entity: &Entity) -> Option<&Arc<ErasureList>> {
         self.erasure_lists.get(&entity.id).or_else(|| {
-            self.erasure_lists.values().find(|list| {
+            self.entity_lists().find(|list| {
                 list.entity.has_name_and_keys_of(entity)
                     && list.entity.shard_by == entity.shard_by
                     && list.entity.distribution == entity.distribution
@@ -119,7 +130,9 @@ impl Registry {
                 Some(self.erasure_list(self.entity(entity.project, owner.as_str())?)?.row_set())
             });
             let list = match self.erasure_list(&entity) {
-                None => ErasureList { is_inheriting: entity.id < first_new, entity, owner },
+                None => {
+                    ErasureList { is_inheriting: entity.id < first_new, entity, owner, view: None }
+                }
                 Some(list) if list.owner != owner && owner.is_some() => {
                     if !self.entities.contains_key(&entity.id) {
                         continue;
@@ -130,11 +143,13 @@ impl Registry {
             };
             self.erasure_lists.insert(list.entity.id, Arc::new(list));
         }
+        self.add_deletion_lists();
     }
 
     pub(super) fn record_inherited_erasures(&mut self) -> Vec<String> {
         let mut descriptions = Vec::new();
-        for list in self.erasure_lists.values_mut().filter(|list| list.is_inheriting) {
+        let lists = self.erasure_lists.values_mut();
+        for list in lists.filter(|list| list.is_inheriting && list.view.is_none()) {
             Arc::make_mut(list).is_inheriting = false;
             descriptions.push(format!(
                 "copy the earlier erasures of entity {}/{} into its erasure list",

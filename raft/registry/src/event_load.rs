@@ -1,4 +1,5 @@
-//! The event load of an aggregate view: one load of the events before its `since`, which fills its windows.
+//! The one load that an aggregate view of release 0.2.0 accepts. Only nodes of that release still
+//! begin such a load, but all nodes must record it in the same way during an upgrade.
 //!
 //! It is a writer like a source, and the numbers of its rows are their offsets. So it can be repeated, but only
 //! with the same rows, and by one region at a time.
@@ -7,6 +8,7 @@ use super::{
     duration::HumanDuration,
     source::SourceStart,
     state::{Registry, Service, View},
+    stream::load::INHERITED_LOAD,
 };
 use proto::{
     duration::format_in_words,
@@ -57,6 +59,9 @@ impl Registry {
         let Some(aggregation) = &mut view.aggregation else {
             return refuse("is not an aggregate view, so it accepts rows and not events");
         };
+        if aggregation.input.is_some() || aggregation.conversion.is_some() {
+            return refuse("was upgraded; repeat the load with the new `atoll` program");
+        }
         let region = self.regions[&region].settings.name.clone();
         let is_writing = |name: &Name| {
             self.region(name.as_str()).is_some_and(|region| !region.state.has_handed_over())
@@ -128,7 +133,14 @@ impl Registry {
         let mut latest = BTreeMap::<ViewId, (u64, HumanDuration, bool)>::new();
         for column in &service.columns {
             let view = &self.views[&column.view];
-            let of_builds = lacks_before_millis(view, column.feature);
+            let build = view
+                .private_stream_id()
+                .and_then(|_| self.generations.get(&view.id)?.served_build())
+                .filter(|build| !build.has_old_layout);
+            let of_builds = match build {
+                Some(build) => Some(build.lacks_before_millis),
+                None => lacks_before_millis(view, column.feature),
+            };
             let Some(first) = self.first_event_millis(view, now_millis).max(of_builds) else {
                 continue;
             };
@@ -149,10 +161,8 @@ impl Registry {
                 format_in_words(Duration::from_millis(full_at.checked_sub(now_millis)?));
             let advice = if is_of_build {
                 "those events were missing from the view's history"
-            } else if view.aggregation.as_ref()?.events.since.is_some() {
-                "fill it with `atoll load`"
             } else {
-                "to fill it, a view needs `events.since` and `atoll load`"
+                "fill it with `atoll load`"
             };
             Some(format!(
                 "service {} reads a window of {window} in view {}, which lacks earlier events and \
@@ -169,7 +179,12 @@ impl Registry {
         let aggregation = view.aggregation.as_ref().filter(|aggregation| {
             !aggregation.load.as_ref().is_some_and(|load| load.is_complete)
         })?;
-        let sources = view.sources().filter_map(|id| self.sources.get(&id));
+        let fed = self.private_stream_of(view).map_or(view, Arc::as_ref);
+        let mut loads = fed.stream.iter().flat_map(|stream| &stream.loads);
+        if loads.any(|load| load.undone_at.is_none() && load.request.id != INHERITED_LOAD) {
+            return None;
+        }
+        let sources = fed.sources().filter_map(|id| self.sources.get(&id));
         let starts = sources
             .filter(|source| source.settings.start != SourceStart::Earliest)
             .map(|source| source.start_millis().unwrap_or(now_millis));

@@ -26,7 +26,7 @@ impl Registry {
             .values()
             .filter(|entity| entity.project == project && entity.declared_name().is_some());
         let sources = self.sources.values().filter(|source| source.project == project);
-        let views = self.views.values().filter(|view| view.project == project);
+        let views = self.declared_views().filter(|view| view.project == project);
         let services = self.services.values().filter(|service| service.project == project);
         Some(DefinitionFile {
             project: name,
@@ -101,7 +101,10 @@ impl Registry {
     }
 
     pub fn view_definition(&self, view: &View) -> ViewDefinition {
-        let stream = view.stream_id().and_then(|id| self.stored_view(id));
+        let stream = view
+            .stream_id()
+            .and_then(|id| self.stored_view(id))
+            .filter(|stream| stream.owner_id().is_none());
         let defaults = ViewOptions::default();
         let options = &view.settings;
         ViewDefinition {
@@ -122,7 +125,7 @@ impl Registry {
             freshness: unless_default(&options.freshness, &defaults.freshness),
             source: options.source.as_ref().map(|source| source.definition.clone()),
             stream: stream.map(|stream| stream.name.clone()),
-            events: view.events().filter(|_| stream.is_none()).cloned(),
+            events: self.inline_events(view),
             features: view.features.iter().map(feature_definition).collect(),
         }
     }

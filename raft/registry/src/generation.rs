@@ -229,8 +229,9 @@ impl Registry {
             self.views.get(view).inspect(|view| remaining.expire(view, now_millis));
             remaining != ***generations
         });
-        let removed =
-            self.removed_views.iter().filter(|(_, removed)| removed.drop_at_millis <= now_millis);
+        let removed = self.removed_views.iter().filter(|(_, removed)| {
+            removed.drop_at_millis <= now_millis && removed.view.owner_id().is_none()
+        });
         expired.map(|(view, _)| *view).chain(removed.map(|(view, _)| *view)).collect()
     }
 
@@ -288,10 +289,7 @@ impl Registry {
         let view = Arc::clone(self.views.get(&id).ok_or_else(removed)?);
         if view.stream.is_some() || view.stream_id().is_some() {
             match change {
-                GenerationChange::Undo if view.stream.is_some() => {
-                    return self.undo_load(id, now_millis);
-                }
-                GenerationChange::Undo => return self.undo_correction(id),
+                GenerationChange::Undo => return self.undo_last_change(&view, now_millis),
                 GenerationChange::Expire | GenerationChange::Purge => {}
                 GenerationChange::Begin { .. }
                 | GenerationChange::Renew { .. }
@@ -299,7 +297,7 @@ impl Registry {
                 | GenerationChange::Cancel { .. } => {
                     let message = format!(
                         "{} is made of events, so it has no replacement to begin or cancel; load a \
-                         period of the stream again, or take a change back with `atoll view undo`",
+                         period again, or take a change back with `atoll view undo`",
                         view.object_name()
                     );
                     return Err(RequestError::for_field(

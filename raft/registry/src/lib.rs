@@ -13,6 +13,7 @@ pub mod regions;
 
 pub mod aggregation;
 pub mod definition;
+pub mod deletion_list;
 mod schema;
 pub mod validate;
 pub mod yaml;

@@ -49,18 +49,20 @@ impl Registry {
                 Arc::make_mut(generations).replacement = None;
             }
         }
+        let declared =
+            self.removed_views.iter().filter(|(_, removed)| removed.view.owner_id().is_none());
         let mut by_age: Vec<_> =
-            self.removed_views.iter().map(|(id, removed)| (removed.drop_at_millis, *id)).collect();
+            declared.map(|(id, removed)| (removed.drop_at_millis, *id)).collect();
         by_age.sort_unstable();
         for (_, id) in by_age.into_iter().rev().skip(MAX_REMOVED_VIEWS) {
-            self.removed_views.remove(&id);
+            self.drop_removed_view(id);
         }
     }
 
     /// Brings back the removed views that `past` has, unless others have taken their names.
     pub(super) fn reinstate_views(&mut self, past: &Self) -> Vec<RegistryChange> {
         let mut changes = Vec::new();
-        for id in past.views.keys() {
+        for id in past.declared_views().map(|view| &view.id) {
             let Some(RemovedView { view, entity, .. }) =
                 self.removed_views.get(id).map(|removed| RemovedView::clone(removed))
             else {
@@ -68,10 +70,12 @@ impl Registry {
             };
             let present_entity =
                 self.entity(view.project, entity.name.as_str()).map(|entity| entity.id);
+            let private_stream = view.private_stream_id();
+            let declared_stream = view.stream_id().filter(|_| private_stream.is_none());
             if present_entity.is_some_and(|id| id != entity.id)
                 || self.view(view.project, view.name.as_str(), Some(view.version)).is_some()
                 || self.residency_regions(view.residency).is_empty()
-                || view.stream_id().is_some_and(|stream| !self.views.contains_key(&stream))
+                || declared_stream.is_some_and(|stream| !self.views.contains_key(&stream))
                 || self
                     .view(view.project, view.name.as_str(), None)
                     .is_some_and(|other| other.stream.is_some() != view.stream.is_some())
@@ -92,6 +96,9 @@ impl Registry {
             create(view.object_name(), Some("with the rows that it had".to_owned()));
             self.removed_views.remove(id);
             self.views.insert(*id, view);
+            if let Some(stream) = private_stream.and_then(|id| self.removed_views.remove(&id)) {
+                self.views.insert(stream.view.id, Arc::clone(&stream.view));
+            }
         }
         changes
     }
@@ -100,6 +107,9 @@ impl Registry {
     pub(super) fn drop_removed_view(&mut self, id: ViewId) -> Option<String> {
         let view = &self.removed_views.remove(&id)?.view;
         self.generations.remove(&id);
+        if let Some(stream) = view.private_stream_id() {
+            self.removed_views.remove(&stream);
+        }
         Some(format!(
             "drop the rows of the removed view {}/{}",
             self.projects[&view.project],

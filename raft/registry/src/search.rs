@@ -189,7 +189,7 @@ impl Registry {
     ) -> Vec<RegistryItem<'_>> {
         let entities = self.entities.values().filter(|entity| entity.declared_name().is_some());
         let mut objects: Vec<_> =
-            (self.views.values().map(|view| RegistryItem::view_or_stream(view)))
+            (self.declared_views().map(|view| RegistryItem::view_or_stream(view)))
                 .chain(self.services.values().map(|service| RegistryItem::Service(service)))
                 .chain(entities.map(|entity| RegistryItem::Entity(entity)))
                 .chain(self.sources.values().map(|source| RegistryItem::Source(source)))

@@ -579,8 +579,7 @@ impl Registry {
     /// Finds a view by name and version; without a version, by [`View::precedence`].
     pub fn view(&self, project: ProjectId, name: &str, version: Option<u16>) -> Option<&Arc<View>> {
         let named = self
-            .views
-            .values()
+            .declared_views()
             .filter(|view| view.project == project && view.name.as_str() == name);
         match version {
             Some(version) => { named }.find(|view| view.version == version),

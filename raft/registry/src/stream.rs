@@ -5,9 +5,14 @@
 //! `docs/explanation/event-streams.md` has the design.
 
 pub mod build;
+pub mod conversion;
 pub mod load;
+pub mod private;
 
-use self::load::{Load, LoadRequest};
+use self::{
+    conversion::Inheritance,
+    load::{Load, LoadRequest},
+};
 use crate::{
     aggregation::{Computation, EventField, EventsDefinition, fields_schema, sources_schema},
     definition::ViewResidency,
@@ -21,7 +26,7 @@ use crate::{
 use aggregate::Operand;
 use proto::{
     event_stream::KafkaOffsets,
-    id::{FeatureId, RegionId, Revision, SourceId, ViewId},
+    id::{FeatureId, RegionId, ResidencyId, Revision, SourceId, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
 };
@@ -73,6 +78,12 @@ pub struct StreamDefinition {
 pub struct Stream {
     /// The sources and the fields. New fields are added at the end, and raise [`View::schema`].
     pub events: EventsDefinition,
+    /// Set if this is the [private stream](private) of a view with inline `events`.
+    pub owner: Option<ViewId>,
+    /// The owner's entity, which erasures need even after the registry has dropped the owner.
+    pub owner_entity: Option<Arc<Entity>>,
+    /// Set if the owner is older than its stream, because release 0.2.0 has created it.
+    pub inherited: Option<Inheritance>,
     /// The ids of [`EventsDefinition::sources`].
     pub sources: BTreeSet<SourceId>,
     /// The source of each topic that has ever fed the stream. Another one would add its records again.
@@ -164,10 +175,13 @@ impl Stream {
         self.recoveries.get(&region).is_some_and(|last| last.archived_offsets.is_none())
     }
 
-    /// The last records of a source that the recoveries have found in the history.
+    /// The last records of a source that the recoveries have found in the history, or that are
+    /// imported from the owner's old table.
     pub fn archived_offsets(&self, source: SourceId) -> impl Iterator<Item = &KafkaOffsets> {
         let recoveries = self.recoveries.values();
-        recoveries.filter_map(move |recovery| recovery.archived_offsets.as_ref()?.get(&source))
+        let recovered = recoveries.filter_map(|recovery| recovery.archived_offsets.as_ref());
+        let imported = self.inherited.iter().map(|inherited| &inherited.last_offsets);
+        recovered.chain(imported).filter_map(move |offsets| offsets.get(&source))
     }
 }
 
@@ -195,9 +209,14 @@ impl View {
 
     /// The name in plans and messages, such as `view popularity@1` or `stream activity`.
     pub fn object_name(&self) -> String {
+        self.object_name_after("")
+    }
+
+    /// A private stream has the name of its owner.
+    fn object_name_after(&self, prefix: &str) -> String {
         match self.stream {
-            Some(_) => format!("stream {}", self.name),
-            None => format!("view {}", self.label()),
+            Some(Stream { owner: None, .. }) => format!("stream {prefix}{}", self.name),
+            Some(_) | None => format!("view {prefix}{}", self.label()),
         }
     }
 
@@ -267,12 +286,27 @@ impl Registry {
         self.views.get(&id).or_else(|| Some(&self.removed_views.get(&id)?.view))
     }
 
+    /// Names the views of a stream in a message, without mentioning a private stream.
+    pub fn describe_views_of(&self, stream: &View) -> String {
+        let project = &self.projects[&stream.project];
+        match stream.owner_id() {
+            Some(_) => format!("view {project}/{}", stream.label()),
+            None => format!("the views of stream {project}/{}", stream.name),
+        }
+    }
+
     pub fn views_of_stream(&self, stream: ViewId) -> impl Iterator<Item = &Arc<View>> {
         self.views.values().filter(move |view| view.stream_id() == Some(stream))
     }
 
     /// One rule for each entity of the project whose join keys are all fields of the stream.
+    /// A private stream has only the rules for its owner's keys.
     pub fn erasure_rules(&self, stream: &View) -> Vec<ErasureRule> {
+        if let Some(state) = &stream.stream
+            && let Some(entity) = &state.owner_entity
+        {
+            return self.rules_of_private_stream(stream, state, entity);
+        }
         let to_rule = |list: &Arc<ErasureList>| {
             let events = &stream.stream.as_ref()?.events;
             let key_fields = events.find_key_fields(&list.entity)?;
@@ -300,13 +334,16 @@ impl Registry {
             }
             Some(ErasureRule { list: Arc::clone(list), key_fields, blanked_fields })
         };
-        let lists = self.erasure_lists.values();
+        let lists = self.entity_lists();
         lists.filter(|list| list.entity.project == stream.project).filter_map(to_rule).collect()
     }
 
     /// The erasures that reach a view only through a build, because the view reads a blanked field
     /// without being keyed by the erased entity. An example is the list of an article's last readers.
     pub fn erasure_rules_needing_build(&self, view: &View) -> Vec<ErasureRule> {
+        if view.private_stream_id().is_some() {
+            return Vec::new();
+        }
         let stream = view.stream_id().and_then(|id| self.stored_view(id));
         let Some((stream, entity)) = stream.zip(self.entities.get(&view.entity)) else {
             return Vec::new();
@@ -330,6 +367,19 @@ impl Registry {
                 })
         });
         rules
+    }
+
+    /// Like [`View::object_name`], with the project.
+    fn qualified_name(&self, view: &View) -> String {
+        view.object_name_after(&format!("{}/", self.projects[&view.project]))
+    }
+
+    /// Creates a stream without fields, whose events all present regions will archive.
+    pub(crate) fn new_stream(&self, residency: ResidencyId) -> Stream {
+        let mut complete_archives = self.residency_regions(residency);
+        complete_archives
+            .retain(|region| self.regions[region].state.can_have_unreplicated_writes());
+        Stream { complete_archives, ..Stream::default() }
     }
 
     pub(crate) const fn next_revision(&self) -> Revision {
@@ -406,8 +456,7 @@ impl Registry {
                 "recover".to_owned()
             }
         };
-        let view = &self.views[&id];
-        Ok(vec![format!("{action} stream {}/{}", self.projects[&view.project], view.name)])
+        Ok(vec![format!("{action} {}", self.qualified_name(&self.views[&id]))])
     }
 
     /// The backup's totals lack the later events of the history, and its regions may have other ids here.
@@ -419,6 +468,14 @@ impl Registry {
             stream.restored_at = Some(revision);
             stream.lost_regions.clear();
             stream.complete_archives.clear();
+            if let Some(Inheritance { pending_imports, imported_by, .. }) = &mut stream.inherited {
+                let to_own_id = |origin: &RegionId| *region_ids.get(origin).unwrap_or(origin);
+                *pending_imports = pending_imports.iter().map(to_own_id).collect();
+                *imported_by = imported_by
+                    .iter()
+                    .map(|(origin, heir)| (to_own_id(origin), to_own_id(heir)))
+                    .collect();
+            }
             for Load { request, .. } in &mut stream.loads {
                 request.region = region_ids.get(&request.region).copied().unwrap_or(request.region);
             }

@@ -3,11 +3,13 @@
 
 mod access;
 mod aggregates;
+mod conversions;
 mod definitions;
 mod erasure_lists;
 mod export;
 mod generations;
 mod history;
+mod private_streams;
 mod proposals;
 mod quota;
 mod renames;

@@ -53,6 +53,20 @@ impl Registry {
         else {
             return Vec::new();
         };
+        let served =
+            self.generations.get(&view.id).and_then(|generations| generations.served_build());
+        let schema = match served.zip(aggregation.input.as_ref()) {
+            None => schema,
+            Some((build, input)) => match view.stored_schema(build) {
+                Ok(stored) if build.has_old_layout && input.has_unfinished_fill => stored,
+                Ok(_) | Err(_) => return Vec::new(),
+            },
+        };
+        let advice = if self.has_private_streams() {
+            ""
+        } else {
+            "; upgraded nodes continue with that only after `atoll upgrade finalize`"
+        };
         let warn = |(version, window_builds): (&SchemaVersion, &RegionBuilds)| {
             // Other regions fill in the events of a removed one.
             let holders = self.residency_regions(view.residency);
@@ -63,13 +77,13 @@ impl Registry {
             let names = origins.map(|region| &region.settings.name);
             let missing: Vec<_> =
                 names.filter(|name| !window_builds.contains_key(*name)).map(Name::as_str).collect();
-            let features = (0..).map(FeatureId).zip(&view.features);
+            let features = (0..).map(FeatureId).zip(&view.features).take(schema.feature_count());
             let features = features.filter(|(id, _)| schema.versions_of(*id).contains(version));
             (!missing.is_empty()).then(|| {
                 format!(
                     "view {} is still computing {} from its history, so earlier events of region \
                      {} are not counted yet; wait until this warning is gone before models read \
-                     the new features",
+                     the new features{advice}",
                     view.label(),
                     features
                         .map(|(_, feature)| feature.name.as_str())

@@ -25,7 +25,7 @@ use proto::id::SourcePartition;
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 use wire::v1;
 
-/// Senders 0 to 2 are the sources of the regions, sender 3 is a client, and sender 4 the backfill.
+/// Senders 0 to 2 are the sources of the regions, sender 3 is a client, and sender 4 the loads.
 pub const DEFINITIONS: &str = "
 project: regions
 sources:
@@ -62,8 +62,8 @@ const SUMS: [(&str, u64, u64); 5] = [
     ("sum_6h", 6 * 3_600, 900),
     ("sum_90d", 90 * 86_400, 86_400),
 ];
-/// So many of the last sums are added by [`EventOperation::Fill`].
-const FILLED_SUMS: usize = 2;
+/// So many of the last sums are added by [`EventOperation::NewWindows`].
+const ADDED_SUMS: usize = 2;
 const LIST_LENGTH: usize = 4;
 /// It loses no data. What it has once counted stays.
 const SAFE_REGION: usize = 2;
@@ -172,7 +172,6 @@ struct FeedState {
     first_deletion_sent_at: Option<u64>,
     /// The region that has the deletion, and since when.
     deleted: Option<(usize, u64)>,
-    is_operation_done: bool,
     moving_source: Option<usize>,
     /// The largest count of each key and sender in the [`SAFE_REGION`].
     seen_counts: BTreeMap<(i64, usize), i64>,
@@ -342,7 +341,7 @@ impl EventFeed {
             let sent_at = workload.wall_micros();
             let earliest = self.gateway_time(region, sent_at).start;
             if let Ok(response) = gateways
-                .look_up(region, &features(&SUMS[..SUMS.len() - FILLED_SUMS]), &keys(), &[])
+                .look_up(region, &features(&SUMS[..SUMS.len() - ADDED_SUMS]), &keys(), &[])
                 .await
                 && let Some(rows) = decode_values(&response)
             {
@@ -456,8 +455,8 @@ impl EventFeed {
     /// Reads all keys in all regions. Fails with the first one that lacks an event, or has a wrong sum or list.
     pub async fn verify(&self, workload: &ConflictWorkload) -> Result<()> {
         let mut gateways = RegionGateways::connect(workload)?;
-        let is_filled = self.operation == Some(EventOperation::Fill);
-        let sums = &SUMS[..SUMS.len() - if is_filled { 0 } else { FILLED_SUMS }];
+        let has_added_sums = self.operation == Some(EventOperation::NewWindows);
+        let sums = &SUMS[..SUMS.len() - if has_added_sums { 0 } else { ADDED_SUMS }];
         for (region, name) in REGIONS.iter().enumerate() {
             let before = (self.machine_clock)();
             let rows = gateways.read_with_retries(region, &features(sums), &keys()).await?;

@@ -5,6 +5,7 @@
 mod ledger;
 mod operations;
 pub(super) mod scripts;
+mod upgrade;
 
 use super::{
     FORMATION_TIME, HOST_COUNT, MultiRegionCoverage, MultiRegionScenario,
@@ -23,6 +24,7 @@ use crate::{
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::future::{join_all, join3};
 use ledger::{EventNumber, Feature, Ledger, Lookup, Sender};
+pub(super) use operations::check_builds;
 use parking_lot::Mutex;
 use std::{cell::Cell, ops::Range, rc::Rc, time::Duration};
 use tokio::{
@@ -56,6 +58,8 @@ pub enum StreamOperation {
     DataLoss,
     /// A region is also lost with its object store. It is decommissioned, and its source moves.
     RegionLoss,
+    /// Views with inline events begin in the format of release 0.2.0, and get private streams.
+    Upgrade,
     /// Script: a filter is corrected between two bursts of late events.
     Correction,
     /// Script: two loads overlap, and live events arrive for their periods.
@@ -75,7 +79,7 @@ pub enum StreamOperation {
 impl StreamOperation {
     /// Whether a script takes the place of the random faults and clients.
     pub(super) const fn is_scripted(self) -> bool {
-        !matches!(self, Self::Builds | Self::DataLoss | Self::RegionLoss)
+        !matches!(self, Self::Builds | Self::DataLoss | Self::RegionLoss | Self::Upgrade)
     }
 
     pub(super) const fn archive_interval(self) -> Duration {
@@ -98,6 +102,7 @@ impl Loss {
         let operation = scenario.stream_operation?;
         let (region, at) = match operation {
             StreamOperation::Builds
+            | StreamOperation::Upgrade
             | StreamOperation::Correction
             | StreamOperation::Loads
             | StreamOperation::Erasure
@@ -159,7 +164,11 @@ impl StreamClients {
             topics,
             trace,
             random: Mutex::new(Random::for_purpose(scenario.seed, "stream clients")),
-            ledger: Mutex::new(Ledger::new(loss)),
+            ledger: Mutex::new(if operation == StreamOperation::Upgrade {
+                Ledger::for_inline_views()
+            } else {
+                Ledger::new(loss)
+            }),
             violation: Mutex::default(),
             removed_region: Cell::default(),
             definition_holds,
@@ -306,6 +315,9 @@ impl StreamClients {
             features: EventNumber::FIELDS.into_iter().enumerate().map(to_column).collect(),
             event_times_us: times.collect(),
         };
+        if self.operation == StreamOperation::Upgrade {
+            return self.build_inline_write(&rows);
+        }
         let request_id = new_request_id(wall_micros(), &mut self.random.lock());
         v1::WriteRequest {
             project: PROJECT.into(),
@@ -323,8 +335,9 @@ impl StreamClients {
         events: &[EventNumber],
     ) -> Result<v1::WriteResponse> {
         let mut gateway = FeatureServiceClient::new(connect(host)?);
+        let row_count = request.writes.len() * events.len();
         let response = call(request, CALL_TIMEOUT, |request| gateway.write(request)).await?;
-        ensure!(response.accepted == events.len() as u64, "{response:?}");
+        ensure!(response.accepted == row_count as u64, "{response:?}");
         let mut ledger = self.ledger.lock();
         ledger.coverage.acknowledged_rows += events.len();
         for number in events {

@@ -10,6 +10,7 @@ use node::{components::Components, storage::StorageProvider};
 use peer::links::PlainLinkNetwork;
 use proto::{
     environment::{Clock, ClockReading, Entropy},
+    format::FormatRange,
     injected_bug::BugInjection,
 };
 use runtime::BlockingExecutor;
@@ -47,6 +48,7 @@ pub fn build_components(
         first_segment_bytes: 0,
         is_single_server: false,
         definition_hold: None,
+        initial_format: FormatRange::SUPPORTED.newest,
         injected_bug: BugInjection::NONE,
     }
 }

@@ -1,11 +1,15 @@
-//! `atoll load --stream`: replaces a period of a stream with the events of some files.
+//! Replaces a period of a stream, or of a view with inline events, with the events of some files.
 
-use super::{LoadArguments, check_events, load_all};
-use crate::commands::{context::CommandContext, exit_status::UsageError, view::builds};
+use super::{LoadArguments, check_events, load_all, print_summary};
+use crate::commands::{
+    context::CommandContext,
+    exit_status::{PartialFailureError, UsageError},
+    view::builds,
+};
 use anyhow::{Context as _, bail, ensure};
 use client::{
     calls::{CHANGE_DEADLINE, retry_for},
-    definition::ClientView,
+    definition::{ClientView, fetch_object},
     load::input_files::InputFile,
     value_text::{format_micros, parse_time},
 };
@@ -44,17 +48,23 @@ pub(super) fn parse_period(text: &str) -> anyhow::Result<EventPeriod> {
 
 pub(super) async fn run(
     context: &CommandContext,
-    arguments: LoadArguments,
-    stream: &ClientView,
+    mut arguments: LoadArguments,
+    definition: &ClientView,
     files: &[InputFile],
 ) -> anyhow::Result<()> {
-    check_arguments(&arguments, stream)?;
-    let events = check_events(context, &arguments, stream, files).await?;
-    let request = BeginLoadRequest {
-        project: arguments.project.clone(),
-        stream: stream.name.clone(),
-        period: Some(choose_period(arguments.period, events.period)?),
+    let kind = if definition.is_stream { "stream" } else { "view" };
+    let object = format!("{kind} {}", arguments.name());
+    check_arguments(&arguments, definition, &object)?;
+    let of_events = check_events(context, &arguments, definition, files).await?;
+    let since = definition.events.as_ref().and_then(|events| events.since.as_deref());
+    let period = if let Some(since) = since.filter(|_| arguments.period.is_none()) {
+        end_at_since(context, &mut arguments, since, of_events).await?;
+        None
+    } else {
+        Some(choose_period(arguments.period, of_events)?)
     };
+    let project = arguments.project.clone();
+    let request = BeginLoadRequest { project, stream: arguments.name().to_owned(), period };
     let target = context.gateways.begin_load(request, CHANGE_DEADLINE).await?.target;
     // Another region does not know the request ids, and would store a repeated batch again.
     let one_gateway = CommandContext {
@@ -62,31 +72,88 @@ pub(super) async fn run(
         token: context.token.clone(),
         output: context.output,
     };
-    let completed = send_and_complete(&one_gateway, &arguments, target, files).await?;
-    print_result(context, &stream.name, &completed)?;
-    wait_for_lookups(context, &arguments, completed.revision).await
+    let with_target = LoadArguments { target: Some(target.clone()), ..arguments.clone() };
+    let sent = load_all(&one_gateway, with_target, files).await;
+    let load = sent.with_context(|| format!("{object} is unchanged"))?;
+    if !definition.is_stream {
+        print_summary(context, &load, None)?;
+    }
+    ensure!(!load.summary.interrupted, "{object} is unchanged, because the load was stopped");
+
+    let counts = load.summary.counts;
+    // Scripts of release 0.2.0, whose loads all end at `since`, expect that the other rows are loaded.
+    let ends_at_since = period.is_none();
+    ensure!(
+        counts.rejected == 0 || ends_at_since,
+        "{object} is unchanged, because events were rejected; correct or remove them, and load again"
+    );
+
+    let completed = complete_load(&one_gateway, &arguments, target, counts.accepted).await?;
+    let (text, result) = describe_result(&object, &arguments, &completed);
+    let name = if definition.is_stream {
+        context.output.print_result(|| text, || result)?;
+        definition.name.clone()
+    } else {
+        context.output.print_note(&text);
+        format!("{}@{}", definition.name, definition.version)
+    };
+    wait_for_lookups(context, &arguments, name, completed.revision).await?;
+    if counts.rejected > 0 {
+        return Err(PartialFailureError.into());
+    }
+    Ok(())
 }
 
-fn check_arguments(arguments: &LoadArguments, stream: &ClientView) -> Result<(), UsageError> {
+fn check_arguments(
+    arguments: &LoadArguments,
+    definition: &ClientView,
+    object: &str,
+) -> Result<(), UsageError> {
     let name = arguments.name();
-    let message = if !stream.is_stream {
+    let message = if !definition.is_stream && arguments.stream.is_some() {
         format!("{name} is a view and not a stream; load it with --view {name}")
     } else if arguments.replace {
         format!(
-            "a load of stream {name} always replaces a period; leave out --replace, and choose the \
+            "a load of {object} always replaces a period; leave out --replace, and choose the \
              period with --period"
         )
     } else if arguments.backfill {
         format!(
-            "the events of stream {name} count both in lookups and in training sets; load them \
-             without --backfill and --known-time"
+            "the events of {object} count both in lookups and in training sets; load them without \
+             --backfill and --known-time"
         )
-    } else if arguments.stream.is_none() {
+    } else if definition.is_stream && arguments.stream.is_none() {
         format!("{name} is a stream and not a view; load it with --stream {name}")
     } else {
         return Ok(());
     };
     Err(UsageError(message))
+}
+
+/// Completes the arguments of a load that ends at the view's `events.since`.
+async fn end_at_since(
+    context: &CommandContext,
+    arguments: &mut LoadArguments,
+    since: &str,
+    of_events: Option<EventPeriod>,
+) -> anyhow::Result<()> {
+    let since_micros = since.parse::<jiff::Timestamp>()?.as_microsecond();
+    let Some(events) = of_events.filter(|events| events.start_us < since_micros) else {
+        bail!(
+            "the files have no event before the view's `events.since`, {since}; check them and \
+             --event-time, or add --period to replace later events"
+        );
+    };
+    arguments.since_micros = (events.end_us > since_micros).then_some(since_micros);
+    if arguments.known_after.is_none() {
+        // A repeat keeps the delay, because training would otherwise see the events too early.
+        let view =
+            fetch_object(&context.gateways, &arguments.project, "view", arguments.name()).await?;
+        let earlier =
+            view.loads.iter().find(|load| load.end_us == since_micros && load.state != "undone");
+        arguments.known_after = earlier.map(|load| Duration::from_micros(load.known_after_us));
+    }
+    Ok(())
 }
 
 /// Events outside the period would never count, so they are refused.
@@ -110,31 +177,26 @@ fn choose_period(
     )
 }
 
-async fn send_and_complete(
+async fn complete_load(
     context: &CommandContext,
     arguments: &LoadArguments,
     target: String,
-    files: &[InputFile],
+    events: u64,
 ) -> anyhow::Result<CompleteLoadResponse> {
     let name = arguments.name();
-    let with_target = LoadArguments { target: Some(target.clone()), ..arguments.clone() };
-    let load = load_all(context, with_target, files).await;
-    let summary = load.with_context(|| format!("stream {name} is unchanged"))?.summary;
-    ensure!(!summary.interrupted, "stream {name} is unchanged, because the load was stopped");
-
     let request = CompleteLoadRequest {
         project: arguments.project.clone(),
         target,
         period: arguments.period,
         known_after_us: arguments.known_after.unwrap_or_default().as_micros() as u64,
         allow_smaller: arguments.allow_smaller,
-        parts: vec![LoadedPart { part: 0, events: summary.counts.accepted }],
+        parts: vec![LoadedPart { part: 0, events }],
     };
     let complete = || context.gateways.complete_load(request.clone(), COMPLETE_DEADLINE);
     let problem = tokio::select! {
-        outcome = retry_for(arguments.wait, complete) => match outcome {
+        outcome = retry_for(arguments.wait_limit(), complete) => match outcome {
             Err(error) if error.is_retryable() => error.to_string(),
-            outcome => return Ok(outcome?),
+            outcome => return outcome.context("the load was not completed"),
         },
         Ok(()) = ctrl_c() => "the command was stopped".to_owned(),
     };
@@ -144,11 +206,11 @@ async fn send_and_complete(
     )
 }
 
-fn print_result(
-    context: &CommandContext,
-    stream: &str,
+fn describe_result(
+    object: &str,
+    arguments: &LoadArguments,
     completed: &CompleteLoadResponse,
-) -> anyhow::Result<()> {
+) -> (String, StreamLoadJson) {
     let period = completed.period.unwrap_or_default();
     let result = StreamLoadJson {
         accepted: completed.events,
@@ -158,27 +220,30 @@ fn print_result(
         revision: completed.revision,
     };
     let mut text = format!(
-        "loaded {} into stream {stream}, for the period from {} to {}",
+        "loaded {} into {object}, for the period from {} to {}",
         counted(result.accepted, "event"),
         result.period_start,
         result.period_end
     );
     if let Some(hidden @ 1..) = result.hidden_events {
         text.push_str(&format!(
-            "\nthe load replaces {}; you can revert this for one day with `atoll view undo {stream}`",
-            counted(hidden, "earlier event")
+            "\nthe load replaces {}; you can revert this for one day with \
+             `atoll view undo {} --project {}`",
+            counted(hidden, "earlier event"),
+            arguments.name(),
+            arguments.project
         ));
     }
-    Ok(context.output.print_result(|| text, || result)?)
+    (text, result)
 }
 
 async fn wait_for_lookups(
     context: &CommandContext,
     arguments: &LoadArguments,
+    name: String,
     min_revision: u64,
 ) -> anyhow::Result<()> {
     let project = arguments.project.clone();
-    let name = arguments.name().to_owned();
     let advice = format!(
         "training sets include the load, and `atoll view builds {name} --project {project}` shows \
          when lookups do"

@@ -1,4 +1,4 @@
-//! `atoll view builds`: shows how far the views of streams are built, and waits for their builds.
+//! `atoll view builds`: shows how far aggregate views are built, and waits for their builds.
 
 use crate::{
     commands::{arguments::AccessArguments, context::CommandContext},
@@ -24,7 +24,7 @@ const OUTAGE_PATIENCE: Duration = Duration::from_mins(2);
 /// The arguments of `atoll view builds`.
 #[derive(Debug, Args)]
 pub struct BuildsArguments {
-    /// Name of a stream, or of one of its views. Defaults to the views of all streams
+    /// Name of a stream, or of an aggregate view. Defaults to all aggregate views
     pub name: Option<String>,
 
     /// Project that contains the views. Defaults to all projects
@@ -97,7 +97,7 @@ pub async fn describe_running(
 
 fn format_builds(views: &[ViewBuildStatus]) -> String {
     if views.is_empty() {
-        return "found no view that is computed from a stream".to_owned();
+        return "found no view that is built from events".to_owned();
     }
     let to_row = |view: &ViewBuildStatus| {
         let state = if view.is_building {
@@ -107,7 +107,7 @@ fn format_builds(views: &[ViewBuildStatus]) -> String {
         };
         [
             format!("{}/{}", view.project, view.view),
-            view.stream.clone(),
+            if view.stream.is_empty() { "-".to_owned() } else { view.stream.clone() },
             state,
             view.complete_from_us.map_or_else(|| "-".to_owned(), format_micros),
             view.waiting_for.join(","),

@@ -1208,7 +1208,7 @@ type WriteRequest struct {
 	ValueRegion string `protobuf:"bytes,6,opt,name=value_region,json=valueRegion,proto3" json:"value_region,omitempty"`
 	// If set, the rows are past changes. They are added to the history, and lookups never return them.
 	Backfill *Backfill `protobuf:"bytes,7,opt,name=backfill,proto3" json:"backfill,omitempty"`
-	// If set, the rows are past events of one aggregate view, and count once however often they are sent.
+	// Only clients of release 0.2.0 set this, and their request is refused. Use AdminService.BeginLoad.
 	PastEvents    *PastEvents `protobuf:"bytes,8,opt,name=past_events,json=pastEvents,proto3" json:"past_events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1300,8 +1300,7 @@ func (x *WriteRequest) GetPastEvents() *PastEvents {
 	return nil
 }
 
-// Places the events of a request in the backfill that AdminService.BackfillEvents has begun. Send a
-// request only when each row of the previous one is accepted, or rejected for a fault of its own.
+// How release 0.2.0 numbered the events of a load.
 type PastEvents struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Fingerprint uint32                 `protobuf:"fixed32,1,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`

@@ -153,7 +153,7 @@ class AsyncClient:
         return await self._run(self._core.erasure_status(entity, keys, timeout))
 
     async def builds(self, name: str | None = None, *, timeout: float = 30.0) -> list[BuildStatus]:
-        """Reports which views of streams are being built. See `Client.builds`."""
+        """Reports which aggregate views are being built. See `Client.builds`."""
         return await self._run(self._core.builds(name, timeout))
 
     async def wait_for_builds(

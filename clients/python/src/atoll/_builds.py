@@ -25,11 +25,11 @@ PROGRESS_DELAY_SECONDS = 2.0
 
 @dataclass(frozen=True)
 class BuildStatus:
-    """Says whether lookups of a stream's view reflect the view's definition and all loads.
+    """Says whether lookups of an aggregate view reflect the view's definition and all loads.
 
     Attributes:
         view: The view, as "view@version".
-        stream: The name of the stream that feeds the view.
+        stream: The name of the stream that feeds the view, or None for a view with inline `events`.
         is_building: Whether Atoll is still computing the view. Lookups return the old totals meanwhile.
         progress: The share of the build that is done, from 0 to 1.
         began_at: When the build began, or None.
@@ -43,7 +43,7 @@ class BuildStatus:
     """
 
     view: str
-    stream: str
+    stream: str | None
     is_building: bool
     progress: float
     began_at: datetime | None
@@ -59,7 +59,7 @@ def new_build_status(status: messages.ViewBuildStatus) -> BuildStatus:
 
     return BuildStatus(
         view=status.view,
-        stream=status.stream,
+        stream=status.stream or None,
         is_building=status.is_building,
         progress=status.progress if status.is_building else 1.0,
         began_at=read_time("began_at_us"),

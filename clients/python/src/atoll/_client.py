@@ -324,6 +324,9 @@ class Client:
         The deleted rows' earlier values stay in the history for training sets. To remove personal data
         everywhere, use `Client.erase`.
 
+        A view with inline `events` is an exception. It loses all events of the key for good, also in training
+        sets, and ignores the key's events of the next five minutes. Such a deletion takes no `event_time`.
+
         Args:
             view, ack, timeout: See `Client.write`.
             keys: The join keys of the rows to delete, as a dict for one row or as a table. For a view without
@@ -367,6 +370,9 @@ class Client:
         every field, and event times with a time zone or a unit. Training sets include the events when the
         call returns. To wait until lookups include them too, call `Client.wait_for_builds`.
 
+        A view with inline `events` is loaded like a stream, and takes the same arguments. If the view has a
+        `since`, the default period ends at that time.
+
         Args:
             view, event_time, ack, nulls, value_region, timeout: See `Client.write`.
             source: A DataFrame, a `deltalake.DeltaTable`, a pyiceberg table or scan, or any Arrow stream,
@@ -391,7 +397,7 @@ class Client:
             A `LoadResult` with the row counts, and with the `position` of a Delta table.
 
         Raises:
-            InvalidArgument: You named an aggregate view instead of its stream. For a stream, a field has no
+            InvalidArgument: You named a stream's view instead of the stream. For a stream, a field has no
                 column, an event is outside the period, the period is in the future, or the load is too small.
             RowsRejected: Atoll rejected an event, so the stream is unchanged.
             Error: Any error that `Client.write` raises.
@@ -413,9 +419,9 @@ class Client:
 
         schema = self._read_schema(view, timeout)
         schema.refuse_view_of_stream()
-        if schema.is_stream:
+        if schema.takes_events:
             _refuse_arguments(
-                f"stream {view}",
+                f"{schema.kind} {view}",
                 after=after is not None,
                 ack=ack != "region",
                 nulls=nulls != "value",
@@ -437,12 +443,6 @@ class Client:
             self._run(load.begin(self._core))
             part = self._run(load.send(read_batches(source), columns=columns))
             return self._run(load.complete(self._core, [part]))
-        if schema.takes_events:
-            raise InvalidArgument(
-                f"view {view} counts events, and this load would count them twice if it were repeated;"
-                " use write, or `atoll load` for past events",
-                argument="view",
-            )
         _refuse_arguments(
             f"view {view}",
             period=period is not None,
@@ -454,13 +454,13 @@ class Client:
         return ChangeLoader(schema, write, event_time, columns, delete=delete).load_changes(source, after)
 
     def builds(self, name: str | None = None, *, timeout: float = 30.0) -> list[BuildStatus]:
-        """Reports which views of streams are being built, and from when their totals are complete.
+        """Reports which aggregate views are being built, and from when their totals are complete.
 
-        A build computes a view from its stream's history. Atoll starts a build by itself after you add or
+        A build computes a view from its archived events. Atoll starts a build by itself after you add or
         correct a feature, or load events.
 
         Args:
-            name: The name of a stream, or of one of its views. Defaults to all streams of the project.
+            name: The name of a stream, or of an aggregate view. Defaults to all views of the project.
             timeout: The time limit in seconds.
 
         Returns:
@@ -471,7 +471,7 @@ class Client:
     def wait_for_builds(
         self, name: str | None = None, *, timeout: float = 3600.0, progress: bool = True
     ) -> None:
-        """Waits until lookups reflect the current definitions and all loads of a stream.
+        """Waits until lookups reflect the current definitions and all loads of events.
 
         This includes the changes that other clients have made before the call, in any region.
 
@@ -549,7 +549,8 @@ class Client:
 
         Args:
             view: The name of a feature view to undo its replacement, of a stream's view to undo its last
-                correction, or of a stream to undo its last load.
+                correction, or of a stream to undo its last load. For a view with inline `events`, Atoll
+                undoes the last load or the last correction, whichever came later.
             break_readers: Whether to allow undoing the correction of a feature that a service reads.
             timeout: The time limit in seconds.
 
@@ -1035,6 +1036,9 @@ class Client:
         The client opens the history table directly in the object store, so your process needs its own
         credentials for that store. Never write to the table, because it would then no longer record what
         lookups returned.
+
+        The table of an aggregate view contains its events. That includes the copies from other regions
+        (`_is_copy`) and the events that a later load has replaced.
 
         Args:
             view: The view's name, as "view" or "view@version".

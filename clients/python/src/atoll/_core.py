@@ -889,9 +889,9 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
 def _warn_of_expired_events(view: str) -> None:
     """The text has no count, so that Python shows it only once for many writes."""
     warn(
-        f"some events are older than all windows of view {view}, so they were skipped as `expired`, and"
-        " training sets will lack them too. The rest of the write is not affected. Add past events with"
-        " `atoll load` (possible once, in a view with `events.since`) instead of writing them"
+        f"some events are older than all windows of view {view}, so lookups skip them as `expired`, and"
+        " training sets will lack them for past examples. The rest of the write is not affected. Add past"
+        " events with client.load instead of writing them"
     )
 
 

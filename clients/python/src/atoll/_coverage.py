@@ -50,15 +50,25 @@ class Shortfall:
         view = self.view.name
         add_past = "Add past rows with client.backfill"
         lack = f"begins before the first event of view {view} that contains the required fields"
+        stream = self.view.stream
         if self.view.HasField("stream"):
-            created_at = format_micros(min(self.view.stream.fields_added_at_us.values(), default=0))
-            add_past = f"Add past events with client.load (the stream was created at {created_at})"
+            kind, name = ("view", view) if stream.is_private else ("stream", stream.name)
+            add_past = "Add past events with client.load"
+            if stream.inherited_before_us:
+                add_past += (
+                    f" (before its upgrade at {format_micros(stream.inherited_before_us)}, the view may not"
+                    " have kept all events)"
+                )
+            elif stream.since_us:
+                add_past += f" (live events count from {format_micros(stream.since_us)})"
+            elif created_at := min(stream.fields_added_at_us.values(), default=0):
+                add_past += f" (the {kind} was created at {format_micros(created_at)})"
             lack = (
-                f"overlaps a period in which stream {self.view.stream.name} may have neither a load nor live"
-                " events with the required fields"
+                f"overlaps a period in which {kind} {name} may have neither a load nor live events with the"
+                " required fields"
             )
         elif self.view.HasField("events"):
-            add_past = "Add past events with `atoll load` (possible once, in a view with `events.since`)"
+            add_past = "After `atoll upgrade finalize`, add past events with client.load"
         keys = " or ".join(key.name for key in self.view.keys)
         explanations = {
             Reason.NO_KEY: (

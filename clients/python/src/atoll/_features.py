@@ -176,6 +176,10 @@ class ViewSchema:
     is_stream: bool = False
     fed_by: str | None = None
 
+    @property
+    def kind(self) -> str:
+        return "stream" if self.is_stream else "view"
+
     def refuse_view_of_stream(self) -> None:
         if self.fed_by is not None:
             raise InvalidArgument(

@@ -44,8 +44,8 @@ class LoadResult:
             start of the load.
         position: The id and version of the loaded Delta table, as "ID@VERSION". Pass the position as `after`
             to load only later changes. None for other sources.
-        period: For a load into a stream, the start and the end of the period that the load replaced.
-        hidden: For a load into a stream, the number of events that counted in that period before. None if the
+        period: For a load of events, the start and the end of the period that the load replaced.
+        hidden: For a load of events, the number of events that counted in that period before. None if the
             response with this number was lost, or if the files of those events could not be read.
     """
 

@@ -13,7 +13,7 @@ from google.protobuf import json_format
 from . import _messages as messages
 from ._features import format_micros, parse_micros
 from ._plan import check_plan, list_field_names
-from ._stream_timeline import list_supplies
+from ._stream_timeline import INHERITED_LOAD, list_supplies
 from ._training_sql import Known
 from .errors import InvalidArgument, require_type
 
@@ -125,7 +125,7 @@ class Manifest:
             if view.HasField("stream"):
                 # A stream keeps all events, so a feature can still be computed as before its correction.
                 has_valid_steps = view.id == present_view.id and _has_fields(present_view, column)
-            elif present_view.HasField("stream"):
+            elif present_view.HasField("stream") and not present_view.stream.inherited_before_us:
                 has_valid_steps = False
             if not has_same_keys or not has_same_type or not has_valid_steps:
                 raise InvalidArgument(
@@ -147,7 +147,8 @@ class Manifest:
             # No later load changes what was served.
             if view.HasField("stream") and self.known != "served":
                 view.stream.ClearField("loads")
-                view.stream.loads.extend(pinned.stream.loads)
+                inherited = [load for load in present_view.stream.loads if load.id == INHERITED_LOAD]
+                view.stream.loads.extend(pinned.stream.loads if pinned.HasField("stream") else inherited)
         return plan
 
 

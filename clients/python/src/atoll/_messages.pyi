@@ -1473,7 +1473,7 @@ class TrainingView(_message.Message):
     def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ..., stream: _Optional[_Union[TrainingStream, _Mapping]] = ...) -> None: ...
 
 class TrainingStream(_message.Message):
-    __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules")
+    __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules", "is_private", "since_us", "inherited_before_us")
     class FieldsAddedAtUsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1487,13 +1487,19 @@ class TrainingStream(_message.Message):
     LOADS_FIELD_NUMBER: _ClassVar[int]
     BUILDS_FIELD_NUMBER: _ClassVar[int]
     ERASURE_RULES_FIELD_NUMBER: _ClassVar[int]
+    IS_PRIVATE_FIELD_NUMBER: _ClassVar[int]
+    SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    INHERITED_BEFORE_US_FIELD_NUMBER: _ClassVar[int]
     name: str
     lookups_path: str
     fields_added_at_us: _containers.ScalarMap[str, int]
     loads: _containers.RepeatedCompositeFieldContainer[TrainingLoad]
     builds: _containers.RepeatedCompositeFieldContainer[TrainingBuild]
     erasure_rules: _containers.RepeatedCompositeFieldContainer[TrainingErasureRule]
-    def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ...) -> None: ...
+    is_private: bool
+    since_us: int
+    inherited_before_us: int
+    def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ..., is_private: _Optional[bool] = ..., since_us: _Optional[int] = ..., inherited_before_us: _Optional[int] = ...) -> None: ...
 
 class TrainingLoad(_message.Message):
     __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at")
@@ -1760,7 +1766,7 @@ class TrainingKey(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
-    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates", "steps", "other_defaults")
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates", "steps", "other_defaults", "lacks_inherited_events")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -1774,6 +1780,7 @@ class TrainingColumn(_message.Message):
     AGGREGATES_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
     OTHER_DEFAULTS_FIELD_NUMBER: _ClassVar[int]
+    LACKS_INHERITED_EVENTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     view: int
     table_column: str
@@ -1787,7 +1794,8 @@ class TrainingColumn(_message.Message):
     aggregates: _containers.RepeatedCompositeFieldContainer[TrainingAggregate]
     steps: _containers.RepeatedCompositeFieldContainer[PlanStep]
     other_defaults: _containers.RepeatedCompositeFieldContainer[TrainingPeriod]
-    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., other_defaults: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ...) -> None: ...
+    lacks_inherited_events: bool
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., other_defaults: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., lacks_inherited_events: _Optional[bool] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ()
@@ -2652,14 +2660,30 @@ class FinalizeUpgradeRequest(_message.Message):
     def __init__(self, request_id: _Optional[bytes] = ...) -> None: ...
 
 class UpgradeStatus(_message.Message):
-    __slots__ = ("format", "newest_format", "waiting_for")
+    __slots__ = ("format", "newest_format", "waiting_for", "conversions")
     FORMAT_FIELD_NUMBER: _ClassVar[int]
     NEWEST_FORMAT_FIELD_NUMBER: _ClassVar[int]
     WAITING_FOR_FIELD_NUMBER: _ClassVar[int]
+    CONVERSIONS_FIELD_NUMBER: _ClassVar[int]
     format: int
     newest_format: int
     waiting_for: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, format: _Optional[int] = ..., newest_format: _Optional[int] = ..., waiting_for: _Optional[_Iterable[str]] = ...) -> None: ...
+    conversions: _containers.RepeatedCompositeFieldContainer[ViewConversion]
+    def __init__(self, format: _Optional[int] = ..., newest_format: _Optional[int] = ..., waiting_for: _Optional[_Iterable[str]] = ..., conversions: _Optional[_Iterable[_Union[ViewConversion, _Mapping]]] = ...) -> None: ...
+
+class ViewConversion(_message.Message):
+    __slots__ = ("project", "view", "state", "problem", "begins_to_keep_events")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    BEGINS_TO_KEEP_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    state: str
+    problem: str
+    begins_to_keep_events: bool
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., begins_to_keep_events: _Optional[bool] = ...) -> None: ...
 
 class AuditLogRequest(_message.Message):
     __slots__ = ("limit",)

@@ -165,7 +165,7 @@ class _ViewCheck:
     def _compare(self, region: messages.HistoryRegion, gaps: list[Gap]) -> list[pyarrow.Table]:
         """Returns the differences of each column among the lookups of one region."""
         visibility = replace(self._visibility, region=region.id)
-        delays = self._open("delays", [region]) if visibility.needs_delays else []
+        delays = self._open("delays", [region]) if visibility.needs_delays or self._read.has_stream else []
         self._history = replace(self._history, delays=delays)
         rows = self._select(f"FROM logged WHERE _region = {region.id} AND _t >= {self._check.start}")
         self._database.register("compared", self._add_features(rows, "_trained", self._columns, visibility))

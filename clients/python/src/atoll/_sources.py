@@ -140,6 +140,8 @@ class ViewHistory:
             sources["owner_erasures"] = sources["erasures"]
         if read.visibility.needs_delays:
             sources["delays"] = Source(self.delays, new_delays_schema())
+        if read.has_stream and read.visibility.needs_follower_delays:
+            sources["stalls"] = Source(self.delays, new_stalls_schema())
         return sources
 
     def find_last_arrival(self, read: ViewRead, known_through: int) -> int:
@@ -220,6 +222,12 @@ def new_baselines_schema() -> pyarrow.Schema:
     fields = {"view_id": pa.int64(), "generation": pa.int64(), "origin": pa.int32(), "shard": pa.int32()}
     times = dict.fromkeys(["end_time", "baseline_time"], pa.timestamp("us", tz="UTC"))
     return pa.schema(fields | times | {"tombstone_watermark": pa.int64()})
+
+
+def new_stalls_schema() -> pyarrow.Schema:
+    import pyarrow as pa
+
+    return new_delays_schema().append(pa.field("stream_id", pa.int64()))
 
 
 def new_delays_schema() -> pyarrow.Schema:

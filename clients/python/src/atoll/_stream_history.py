@@ -15,7 +15,17 @@ from . import _messages as messages
 from ._features import format_micros
 from ._history import Gap, merge_gaps
 from ._plan import reach_micros
-from ._stream_timeline import LIVE, Period, Timeline, find_creation_time, list_supplies, list_timelines
+from ._stream_timeline import (
+    BEFORE_SINCE,
+    INHERITED_LOAD,
+    LIVE,
+    Period,
+    Timeline,
+    find_creation_time,
+    list_build_periods,
+    list_timelines,
+    name_event_holder,
+)
 from ._training_sql import NEVER, ViewRead
 
 if TYPE_CHECKING:
@@ -47,7 +57,7 @@ class StreamScan:
     Attributes:
         event_files, notice_files: The names of the files.
         copied: The known times in which copies are read, so that events may repeat.
-        first_live_event: The time of the oldest live event that no load hides, as far as the statistics tell.
+        first_live_event: The time of the oldest live event, as far as the statistics tell.
     """
 
     timelines: list[Timeline]
@@ -111,14 +121,8 @@ def plan_scan(read: ViewRead, files: list[StreamFile], earliest: int, latest: in
     with_events = [file for file in files if not file.has_notices]
     needed = list(filter(is_supplied, with_events))
     copied = [time for file in needed if file.has_copies for time in file.known_times]
-    # A late event within a load says nothing about the time between that load and the stream's creation.
-    unloaded = [supply for supply in list_supplies(read.view.stream.loads) if supply.load == LIVE]
-    live = [
-        file
-        for file in with_events
-        if file.load == LIVE
-        and any(start - PRECISION_MICROS < file.event_times[0] < end for start, end, _ in unloaded)
-    ]
+    since = read.view.stream.since_us
+    live = [file for file in with_events if file.load == LIVE and file.event_times[1] > since]
     return StreamScan(
         timelines=timelines,
         event_files=frozenset(file.name for file in needed),
@@ -141,11 +145,19 @@ def find_stream_gaps(
     expired = [gap for gap in recorded if gap.folded_through]
     expired_through = max((gap.end for gap in expired), default=0)
     created_at = find_creation_time(stream)
-    lost = [replace(gap, start=max(gap.start, created_at)) for gap in recorded if not gap.folded_through]
+    # After a restore with a baseline, lookups lack what the table lacks, so later examples are right.
+    outages = [Gap(gap.start, gap.end, gap.reason) for gap in recorded if gap.baseline_end]
+    lost = [
+        replace(gap, start=max(gap.start, created_at))
+        for gap in recorded
+        if not gap.folded_through and not gap.baseline_end
+    ]
 
     def list_missing(supplier: int) -> list[Gap]:
         if supplier == LIVE:
             return expired + lost
+        if supplier == BEFORE_SINCE:
+            return []
         load = loads[supplier]
         if row_counts[supplier] >= load.event_count:
             # Rows that do not count can make up the number of the expired ones.
@@ -154,12 +166,12 @@ def find_stream_gaps(
             return expired
         reason = (
             f"events of the load from {format_micros(load.start_us)} to {format_micros(load.end_us)} are not"
-            f" in the table of stream {stream.name}"
+            f" in the table of {name_event_holder(read.view)}"
         )
         return [Gap(load.start_us, load.end_us, reason)]
 
     reach = reach_micros(read.columns.values()) + read.view.events.max_future_us
-    gaps = _list_forgotten_builds(read)
+    gaps = _list_forgotten_builds(read) + _list_restored_builds(read, latest) + outages
     for timeline in list_timelines(read, earliest, latest):
         for supply in timeline.supplies:
             for gap in list_missing(supply.load):
@@ -172,9 +184,22 @@ def find_stream_gaps(
     return of_retention + merge_gaps([gap for gap in gaps if not gap.is_from_retention])
 
 
+def _list_restored_builds(read: ViewRead, latest: int) -> list[Gap]:
+    """Until its first build after a restore, a view serves totals without the events since the backup."""
+    restored_at = read.view.restore.at_us
+    if read.visibility.known != "served" or not restored_at:
+        return []
+    return [
+        Gap(restored_at, min(until - 1, latest), "the view still served the totals of a backup")
+        for build, (since, until) in list_build_periods(read.view.stream)
+        if build.may_lack_events and since <= restored_at < min(until, latest)
+    ]
+
+
 def _list_forgotten_builds(read: ViewRead) -> list[Gap]:
     stream = read.view.stream
-    if read.visibility.known != "served" or not stream.loads:
+    # Each event of an inherited load was served from its known time on, without a build.
+    if read.visibility.known != "served" or all(load.id == INHERITED_LOAD for load in stream.loads):
         return []
     known_since = max(stream.builds[0].at_us, read.view.restore.at_us)
     reason = "it is no longer known which loads were served at that time"

@@ -1,4 +1,4 @@
-"""Replaces a period of an event stream. `Client.load` and Spark carry out these operations.
+"""Replaces a period of a stream, or of a view with inline events, for `Client.load` and Spark.
 
 The events of a load count only once the load is completed, so a failure needs no cleanup.
 """
@@ -103,7 +103,12 @@ class StreamLoad:
         self._address = ""
 
     def check_columns(self, names: Sequence[str]) -> None:
-        stream, fields = self._schema.name, self._schema.features
+        kind = self._schema.kind
+        owner = f"{kind} {self._schema.name}"
+        fields = [*self._schema.keys, *self._schema.features]
+        if missing := [name for name in self._schema.keys if name not in names]:
+            message = f"the data has no column {missing[0]!r}, which is a join key; add or rename one"
+            raise InvalidArgument(message, reason="MISSING_KEY", argument=missing[0])
         if self._time_column not in names:
             raise InvalidArgument(
                 f"the data has no column {self._time_column!r} for the event time; name one of its columns as"
@@ -112,14 +117,14 @@ class StreamLoad:
             )
         if missing := [name for name in fields if name not in names]:
             raise InvalidArgument(
-                f"the data has no column {missing[0]!r}, which is a field of stream {stream}; add the column,"
+                f"the data has no column {missing[0]!r}, which is a field of {owner}; add the column,"
                 " with nulls if the events lack this field",
                 argument=missing[0],
             )
         if unknown := [name for name in names if name not in fields and name != self._time_column]:
             raise InvalidArgument(
-                f"stream {stream} has no field {' or '.join(map(repr, unknown))}. Add the missing fields to"
-                " the stream, or load only its columns, in `client.load` with"
+                f"{owner} has no field {' or '.join(map(repr, unknown))}. Add the missing fields to"
+                f" the {kind}, or load only its columns, in `client.load` with"
                 f" columns={list(dict.fromkeys([*fields, self._time_column]))}",
                 reason="UNKNOWN_FEATURE",
                 argument=unknown[0],
@@ -150,7 +155,7 @@ class StreamLoad:
                 part.events += table.row_count
         except Error as error:
             cause = error.message.removesuffix(". The write may have been applied")
-            error._reword(f"{cause}. The load has not changed stream {self._schema.name}")
+            error._reword(f"{cause}. The load has not changed {self._schema.kind} {self._schema.name}")
             raise
         return part
 

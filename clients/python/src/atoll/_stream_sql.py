@@ -16,6 +16,8 @@ from ._training_sql import EXPECTED_DELAY_MICROS, NEVER, ViewRead
 
 # An event is compared only with the delays of its own hour.
 HOUR_MICROS = 3_600_000_000
+# A follower that lags records several stalls in a second, so those are divided more finely.
+STALL_SLOT_MICROS = 10_000_000
 
 
 def list_stream_fields(read: ViewRead) -> list[str]:
@@ -27,7 +29,8 @@ def list_stream_fields(read: ViewRead) -> list[str]:
 def add_archived_events(steps: Steps, read: ViewRead, scan: StreamScan) -> None:
     """Adds the steps up to `archived_events`."""
     steps.add("unique_events", "Each event of the stream once.", select_unique_events(read, scan.copied))
-    joins = [*_join_supplies(steps, read, scan), *_join_erasures(steps, read), *_join_delays(steps, read)]
+    joins = [*_join_supplies(steps, read, scan), *_join_erasures(steps, read)]
+    joins += [*_join_stalls(steps, read), *_join_delays(steps, read)]
     fields = []
     for name in list_fields(read.view, read.columns.values()):
         value = read.column(name)
@@ -78,7 +81,7 @@ def _visible_time(read: ViewRead) -> str:
     after_event = f"{read.event_time} + 1"
     if read.visibility.known == "event":
         return after_event
-    arrival = read.known_time
+    arrival = _counted_time(read)
     if read.visibility.needs_delays:
         remote = f"greatest(late._arrival, {arrival} + {EXPECTED_DELAY_MICROS})"
         arrival = f"CASE WHEN c._origin = {read.visibility.region} THEN {arrival} ELSE {remote} END"
@@ -146,24 +149,65 @@ def _join_erasures(steps: Steps, read: ViewRead) -> list[str]:
     joins = []
     for number, rule in enumerate(rules):
         name = f"erased{number}"
-        keys = listed(map(read.column, rule.key_fields))
+        keys = list(map(read.column, rule.key_fields))
+        grouping = f" GROUP BY {listed(keys)}" if keys else ""
         steps.add(
             name,
             f"The time through which each key of entity {rule.entity} is erased.",
-            f"SELECT {keys}, max({read.event_time}) AS _through",
-            f"FROM notices AS c WHERE _erased_entity = '{rule.entity}' GROUP BY {keys}",
+            "SELECT " + listed([*keys, f"max({read.event_time}) AS _through"]),
+            f"FROM notices AS c WHERE _erased_entity = '{rule.entity}'{grouping}",
         )
         same_key = (f"{read.column(key, name)} = {read.column(key)}" for key in rule.key_fields)
-        joins.append(f"LEFT JOIN {name} ON {' AND '.join(same_key)}")
+        joins.append(f"LEFT JOIN {name} ON {' AND '.join(same_key) or 'TRUE'}")
     return joins
 
 
 def _list_conditions_to_keep(read: ViewRead, fields: list[str]) -> list[str]:
-    """The conditions under which no erasure blanks one of these fields in the event `c`."""
+    """The conditions under which no erasure removes the event `c`, or blanks one of these fields in it."""
     return [
         f"{read.event_time} > coalesce(erased{number}._through, -1)"
         for number, rule in enumerate(list_erasure_rules(read))
-        if any(name in rule.blanked_fields for name in fields)
+        if not rule.key_fields or any(name in rule.blanked_fields for name in fields)
+    ]
+
+
+def _counted_time(read: ViewRead) -> str:
+    """When the views had counted the event `c` in the region that accepted it."""
+    if not read.visibility.needs_follower_delays:
+        return read.known_time
+    return f"greatest({read.known_time}, stalled._counted)"
+
+
+def _join_stalls(steps: Steps, read: ViewRead) -> list[str]:
+    """An event waits for the slowest follower of its stream that had events from the same time."""
+    if not read.visibility.needs_follower_delays:
+        return []
+    micros = read.dialect.micros
+    steps.add(
+        "slowest_stalls",
+        "From each known time until the next one: when all followers had counted their earlier events.",
+        select(
+            f"origin, {micros}(first_known_time) AS _since",
+            f"{micros}(lead(first_known_time) OVER so_far) AS _next",
+            f"{micros}(max(last_known_time) OVER so_far) AS _last",
+            f"{micros}(max(arrival_time) OVER so_far) AS _counted",
+        ),
+        f"FROM {read.table('stalls')}",
+        f"WHERE region = {read.visibility.region} AND stream_id = {read.view.id}",
+        "WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)",
+    )
+    until = "least(_next, _last + 1)"
+    slots = read.dialect.series.format(floor_to("_since", STALL_SLOT_MICROS), until, STALL_SLOT_MICROS)
+    steps.add(
+        "stalled",
+        "These periods once for each of their time slots.",
+        select(f"origin, _since, {until} AS _until, _counted", f"{slots} AS _slot"),
+        f"FROM slowest_stalls WHERE _since < {until}",
+    )
+    return [
+        "LEFT JOIN stalled ON stalled.origin = c._origin",
+        f"  AND stalled._slot = {floor_to(read.known_time, STALL_SLOT_MICROS)}",
+        f"  AND {read.known_time} >= stalled._since AND {read.known_time} < stalled._until",
     ]
 
 
@@ -194,6 +238,6 @@ def _join_delays(steps: Steps, read: ViewRead) -> list[str]:
     )
     return [
         "LEFT JOIN late ON late.origin = c._origin",
-        f"  AND late._hour = {floor_to(read.known_time, HOUR_MICROS)}",
-        f"  AND {read.known_time} >= late._since AND {read.known_time} < late._until",
+        f"  AND late._hour = {floor_to(_counted_time(read), HOUR_MICROS)}",
+        f"  AND {_counted_time(read)} >= late._since AND {_counted_time(read)} < late._until",
     ]

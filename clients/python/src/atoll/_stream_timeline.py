@@ -17,6 +17,12 @@ from ._training_sql import NEVER, ViewRead
 # Stands for the live events where the id of a load is expected.
 LIVE = -1
 
+# Supplies no events. It hides the live events before the `since` of a view with inline events.
+BEFORE_SINCE = 1
+
+# The id of the load that a view has brought along from release 0.2.0.
+INHERITED_LOAD = 2
+
 # A hole that is shorter than this share of a window does not make the window incomplete.
 TOLERATED_HOLE_SHARE = 0.001
 
@@ -45,10 +51,12 @@ class Timeline(NamedTuple):
         return [(start, end)] if start < end else []
 
 
-def list_supplies(loads: Iterable[messages.TrainingLoad], revision: int = NEVER) -> list[Supply]:
+def list_supplies(
+    loads: Iterable[messages.TrainingLoad], revision: int = NEVER, since: int = 0
+) -> list[Supply]:
     """Divides all event times among the live events and the loads that counted at a revision."""
-    starts = [0]
-    suppliers = [LIVE]
+    starts = [0, since] if since else [0]
+    suppliers = [BEFORE_SINCE, LIVE] if since else [LIVE]
     for load in loads:
         if load.completed_at > revision or (load.HasField("undone_at") and load.undone_at <= revision):
             continue
@@ -76,7 +84,7 @@ def list_timelines(read: ViewRead, earliest: int, latest: int) -> list[Timeline]
         if since <= latest and earliest < until:
             oldest = max(since, earliest) - reach
             newest = min(until, latest) + read.view.events.max_future_us
-            supplies = list_supplies(stream.loads, revision)
+            supplies = list_supplies(stream.loads, revision, stream.since_us)
             reached = [supply for supply in supplies if supply.end > oldest and supply.start <= newest]
             timelines.append(Timeline((since, until), revision, reached))
     return timelines
@@ -90,11 +98,26 @@ def list_used_fields(view: messages.TrainingView, columns: Iterable[messages.Tra
 def list_erasure_rules(read: ViewRead) -> list[messages.TrainingErasureRule]:
     """Returns the rules that can change the columns."""
     used = list_used_fields(read.view, read.columns.values())
-    return [rule for rule in read.view.stream.erasure_rules if used.intersection(rule.blanked_fields)]
+    rules = read.view.stream.erasure_rules
+    return [rule for rule in rules if not rule.key_fields or used.intersection(rule.blanked_fields)]
 
 
 def find_creation_time(stream: messages.TrainingStream) -> int:
     return min(stream.fields_added_at_us.values(), default=0)
+
+
+def name_event_holder(view: messages.TrainingView) -> str:
+    """Returns the name of the object to which users write the view's events."""
+    return f"view {view.name}" if view.stream.is_private else f"stream {view.stream.name}"
+
+
+def _find_start_of_live_events(stream: messages.TrainingStream, first_live_event: int) -> int:
+    """Returns the time from which the live events are taken for complete."""
+    if all(load.HasField("undone_at") for load in stream.loads):
+        return first_live_event
+    # The first live event says nothing about the time after a load: it may be a single late event, or follow
+    # a quiet moment. It decides only if the creation time is unknown.
+    return stream.since_us or find_creation_time(stream) or first_live_event
 
 
 def find_incomplete_examples(
@@ -104,15 +127,17 @@ def find_incomplete_examples(
     stream = view.stream
     created_at = find_creation_time(stream)
     added_at = max((stream.fields_added_at_us[name] for name in list_used_fields(view, [column])), default=0)
-    # A quiet moment between a load and the first write must not look like missing events.
-    live_since = min(first_live_event, created_at) if stream.loads else first_live_event
+    live_since = _find_start_of_live_events(stream, first_live_event)
     if added_at > created_at:
         live_since = max(live_since, added_at)
-    without_fields = {load.id for load in stream.loads if load.written_before_us < added_at}
+    incomplete_loads = {load.id for load in stream.loads if load.written_before_us < added_at}
+    if column.lacks_inherited_events:
+        live_since = max(live_since, stream.inherited_before_us)
+        incomplete_loads.add(INHERITED_LOAD)
     holes = merge_periods(
         (start, min(end, live_since) if load == LIVE else end)
         for start, end, load in timeline.supplies
-        if load == LIVE or load in without_fields
+        if load in (LIVE, BEFORE_SINCE) or load in incomplete_loads
     )
     window = max(step.events.window_us for step in list_window_steps([column]))
     # A load without a period ends with its last event, which leaves a short hole before the next load.

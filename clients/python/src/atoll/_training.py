@@ -23,7 +23,7 @@ from ._sources import Source, ViewHistory, find_oldest_needed_time
 from ._spark_engine import SparkEngine, is_spark_frame
 from ._stream_history import find_stream_gaps, list_stream_files, plan_scan
 from ._stream_sql import add_archived_events
-from ._stream_timeline import list_build_periods
+from ._stream_timeline import INHERITED_LOAD, list_build_periods
 from ._training_set import TrainingSet
 from ._training_sql import NEVER, Known, Query, ViewRead, Visibility
 from .errors import IncompleteHistory, InvalidArgument, NotFound
@@ -283,9 +283,11 @@ class TrainingJob:
         else:
             self.flush([*regions, own] if own.url else regions, None)
         self.flush(regions, latest)
+        has_streams = any(view.HasField("stream") for view in self.plan.views)
+        needs_delays = visibility.needs_follower_delays if has_streams else visibility.needs_delays
 
         def open_all() -> list[ViewHistory]:
-            delays = self.access.open_tables([own] if own.url and visibility.needs_delays else [], "delays")
+            delays = self.access.open_tables([own] if own.url and needs_delays else [], "delays")
             # The views of one stream share its downloads.
             places = {view.path: of_view for view, of_view in zip(self.plan.views, holders)}
             tables = {path: self.access.open_tables(of_view, path) for path, of_view in places.items()}
@@ -340,7 +342,8 @@ class TrainingJob:
             return manifest
         changes = {}
         for number, (read, history) in enumerate(zip(reads, histories)):
-            was_copied = read.view.restore.at_us > self.pinned.built_at
+            was_converted = read.has_stream and not self.pinned.plan.views[number].HasField("stream")
+            was_copied = was_converted or read.view.restore.at_us > self.pinned.built_at
             if not was_copied and not set(self.pinned.tables[number]) <= set(tables[number]):
                 changes[read.view.name] = "its history tables were recreated"
             elif self.pinned.plan.views[number].events.known_after_us != read.view.events.known_after_us:
@@ -348,7 +351,8 @@ class TrainingJob:
             elif count := _count_added_rows(engine, read, history, self.pinned.built_at):
                 cause = "a load" if read.has_events else "a backfill"
                 if self.known == "event":
-                    cause = "a late write" if read.has_stream else f"{cause} or a late write"
+                    has_pinned_loads = read.has_stream and not was_converted
+                    cause = "a late write" if has_pinned_loads else f"{cause} or a late write"
                 changes[read.view.name] = (
                     f"{cause} has added {format_count(count, 'row')} for the examples' keys"
                 )
@@ -383,8 +387,7 @@ def _count_added_rows(engine: Engine, read: ViewRead, history: ViewHistory, sinc
     if read.visibility.known == "served":
         return 0
     if read.has_stream:
-        # The manifest pins the loads.
-        return _count_late_events(engine, read, history, since) if read.visibility.known == "event" else 0
+        return _count_added_events(engine, read, history, since)
     added_at = read.known_time
     is_seen = f"{read.visible_time()} <= _latest"
     if not read.has_events:
@@ -400,11 +403,17 @@ def _count_added_rows(engine: Engine, read: ViewRead, history: ViewHistory, sinc
     return engine.select_row(sql, read, history.list_sources(without_values, *engine.period))["added"]
 
 
-def _count_late_events(engine: Engine, read: ViewRead, history: ViewHistory, since: int) -> int:
+def _count_added_events(engine: Engine, read: ViewRead, history: ViewHistory, since: int) -> int:
+    """A manifest pins all loads except an inherited one, which may have run after it was written."""
+    is_unpinned = f"_load = {INHERITED_LOAD}"
+    if read.visibility.known == "event":
+        is_unpinned += " OR _load IS NULL"
+    elif all(load.id != INHERITED_LOAD for load in read.view.stream.loads):
+        return 0
     steps = read.begin_query()
     add_archived_events(steps, read, plan_scan(read, history.stream_files, *engine.period))
     sql = steps.finish(
-        "SELECT count(*) AS added FROM archived_events AS c WHERE _load IS NULL AND _visible <= _latest",
+        f"SELECT count(*) AS added FROM archived_events AS c WHERE ({is_unpinned}) AND _visible <= _latest",
         f"AND {read.known_time} > {since} AND {read.event_time} < {since}",
     )
     return engine.select_row(sql, read, history.list_sources(read, *engine.period))["added"]

@@ -10,6 +10,7 @@ A training set runs one query for each view, or several for a very wide one. `_s
     corrections   those replacements whose event times are in the folded part of the history
     baselines     the view's rows in the table of gaps
     delays        when the late writes of other regions arrived
+    stalls        the same table, for the events that the views of a stream have counted late
     defaults      one row, with the default of the Nth column of the training set as `_defaultN`
 
 It returns `_row`, the Nth column of the training set as `_valueN`, and the columns with `Reason`s.
@@ -40,7 +41,7 @@ class Visibility:
     Attributes:
         region: The id of the region whose lookups are repeated.
         regions: The ids of all regions, in ascending order.
-        has_delays: Whether the writes of other regions take time to arrive.
+        has_delays: Whether the writes of other regions take time to arrive, and events to be counted.
         sees_early_arrivals: Whether a change that is dated ahead counts from its arrival, as in a lookup.
             This is always so for "served".
     """
@@ -53,7 +54,12 @@ class Visibility:
 
     @property
     def needs_delays(self) -> bool:
-        return self.has_delays and self.known != "event" and len(self.regions) > 1
+        return self.needs_follower_delays and len(self.regions) > 1
+
+    @property
+    def needs_follower_delays(self) -> bool:
+        """Whether it matters when the views of a stream have counted its events."""
+        return self.has_delays and self.known != "event"
 
 
 @dataclass(frozen=True)

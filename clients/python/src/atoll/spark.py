@@ -36,7 +36,7 @@ from .errors import Error, InvalidArgument, RowsRejected
 CLIENT_OPTIONS = ("address", "project", "token", "token_file", "ca_file")
 LOAD_OPTIONS = ("view", "event_time", "ack", "nulls", "value_region", "timeout")
 OPTIONS = (*CLIENT_OPTIONS, *LOAD_OPTIONS, "on_rejected", "allow_smaller")
-EVENT_OPTIONS = (*CLIENT_OPTIONS, "stream", "event_time", "period", "known_after", "allow_smaller", "timeout")
+EVENT_OPTIONS = (*CLIENT_OPTIONS, "event_time", "period", "known_after", "allow_smaller", "timeout")
 REQUIRED_OPTIONS = ("project", "view", "event_time")
 
 # Spark passes these on, in lower case as all others.
@@ -61,13 +61,15 @@ class AtollDataSource(DataSource):
     def writer(self, schema: Any, overwrite: bool) -> DataSourceArrowWriter:
         if "stream" in self.options:
             if not overwrite:
-                raise _new_append_error(self.options["stream"])
-            return _PeriodWriter(self.options, schema)
+                raise _new_append_error("stream", self.options["stream"])
+            return _PeriodWriter(self.options, schema, "stream")
+        if overwrite and _names_view_with_events(self.options):
+            return _PeriodWriter(self.options, schema, "view")
         return (_ReplacingWriter if overwrite else _BatchWriter)(self.options, schema)
 
     def streamWriter(self, schema: Any, overwrite: bool) -> DataSourceStreamArrowWriter:
         if "stream" in self.options:
-            raise _new_append_error(self.options["stream"])
+            raise _new_append_error("stream", self.options["stream"])
         if overwrite:
             raise InvalidArgument(
                 "a stream cannot overwrite a view, because Atoll would keep the rows that are missing from"
@@ -77,12 +79,20 @@ class AtollDataSource(DataSource):
         return _StreamWriter(self.options, schema)
 
 
-def _new_append_error(stream: str) -> InvalidArgument:
+def _names_view_with_events(options: Mapping[str, str]) -> bool:
+    if any(name not in options for name in REQUIRED_OPTIONS):
+        return False
+    settings: dict[str, Any] = {name: options[name] for name in CLIENT_OPTIONS if name in options}
+    with Client(**settings) as client:
+        return client._read_schema(options["view"], float(options.get("timeout", 60.0))).takes_events
+
+
+def _new_append_error(kind: str, name: str) -> InvalidArgument:
     return InvalidArgument(
-        f"Spark cannot append to stream {stream}, because a retried task would count its events twice."
-        f' To replace a period, use a batch job with mode("overwrite") and the options stream="{stream}" and'
+        f"Spark cannot append to {kind} {name}, because a retried task would count its events twice."
+        f' To replace a period, use a batch job with mode("overwrite") and the options {kind}="{name}" and'
         ' period="FROM/TO". Send live events through Kafka or with client.write',
-        argument="stream",
+        argument=kind,
     )
 
 
@@ -146,8 +156,9 @@ class _Writer:
             return result
         with Client(**self._client) as client:
             view = client._read_schema(self._load["view"], self._load.get("timeout", 60.0))
-            if view.is_stream:
-                raise _new_append_error(view.name)
+            view.refuse_view_of_stream()
+            if view.takes_events:
+                raise _new_append_error(view.kind, view.name)
             keys = list(view.keys)
             for name in keys:
                 if name not in first.column_names:
@@ -245,26 +256,25 @@ class _PartResult(WriterCommitMessage):
 
 
 class _PeriodWriter(DataSourceArrowWriter):
-    """Replaces a period of an event stream.
+    """Replaces a period of an event stream, or of a view with inline events.
 
     Each attempt of a task writes a part of its own. Spark commits one attempt of each task, and the events of
     all other parts never count.
     """
 
-    def __init__(self, options: Mapping[str, str], schema: Any) -> None:
-        _refuse_unknown_options(options, EVENT_OPTIONS, "a stream")
+    def __init__(self, options: Mapping[str, str], schema: Any, kind: str) -> None:
+        _refuse_unknown_options(options, (kind, *EVENT_OPTIONS), f"a {kind}")
         for name in ("project", "event_time"):
             if name not in options:
                 raise InvalidArgument(f"the format atoll needs the option {name}", argument=name)
         self._client: dict[str, Any] = {name: options[name] for name in CLIENT_OPTIONS if name in options}
         timeout = float(options.get("timeout", 60.0))
         with Client(**self._client) as client:
-            stream = client._read_schema(options["stream"], timeout)
+            stream = client._read_schema(options[kind], timeout)
             stream.refuse_view_of_stream()
-            if not stream.is_stream:
-                raise InvalidArgument(
-                    f"{stream.name} is a view; name it in the option view", argument="stream"
-                )
+            if stream.kind != kind:
+                message = f"{stream.name} is a {stream.kind}; name it in the option {stream.kind}"
+                raise InvalidArgument(message, argument=kind)
             self._load = StreamLoad(
                 options["project"],
                 stream,

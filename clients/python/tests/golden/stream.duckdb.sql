@@ -51,6 +51,20 @@ erased0 AS (
 erased1 AS (
   SELECT c."shop_id", max(epoch_us(c.event_time)) AS _through
   FROM notices AS c WHERE _erased_entity = 'shop' GROUP BY c."shop_id"),
+-- From each known time until the next one: when all followers had counted their earlier events.
+slowest_stalls AS (
+  SELECT origin, epoch_us(first_known_time) AS _since,
+    epoch_us(lead(first_known_time) OVER so_far) AS _next,
+    epoch_us(max(last_known_time) OVER so_far) AS _last,
+    epoch_us(max(arrival_time) OVER so_far) AS _counted
+  FROM stalls
+  WHERE region = 1 AND stream_id = 0
+  WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)),
+-- These periods once for each of their time slots.
+stalled AS (
+  SELECT origin, _since, least(_next, _last + 1) AS _until, _counted,
+    unnest(generate_series((_since - (_since) % 10000000), least(_next, _last + 1), 10000000)) AS _slot
+  FROM slowest_stalls WHERE _since < least(_next, _last + 1)),
 -- From each known time until the next one: when all shards had delivered their earlier writes.
 slowest_delays AS (
   SELECT origin, epoch_us(first_known_time) AS _since,
@@ -67,7 +81,7 @@ late AS (
 -- The events of the examples' keys that can be in a window, without their erased fields.
 archived_events AS MATERIALIZED (
   SELECT _key, _earliest, _latest, c._load, c._known_time,
-    CASE WHEN c._load IS NULL THEN CASE WHEN c._origin = 1 THEN epoch_us(c._known_time) ELSE greatest(late._arrival, epoch_us(c._known_time) + 1000000) END ELSE epoch_us(c._known_time) END AS _visible,
+    CASE WHEN c._load IS NULL THEN CASE WHEN c._origin = 1 THEN greatest(epoch_us(c._known_time), stalled._counted) ELSE greatest(late._arrival, greatest(epoch_us(c._known_time), stalled._counted) + 1000000) END ELSE epoch_us(c._known_time) END AS _visible,
     c."event_time",
     c."action",
     c."is_new",
@@ -79,9 +93,12 @@ archived_events AS MATERIALIZED (
   ANTI JOIN abandoned ON abandoned._load = c._load AND abandoned._part = c._load_part
   LEFT JOIN erased0 ON erased0."user_id" = c."user_id"
   LEFT JOIN erased1 ON erased1."shop_id" = c."shop_id"
+  LEFT JOIN stalled ON stalled.origin = c._origin
+    AND stalled._slot = (epoch_us(c._known_time) - (epoch_us(c._known_time)) % 10000000)
+    AND epoch_us(c._known_time) >= stalled._since AND epoch_us(c._known_time) < stalled._until
   LEFT JOIN late ON late.origin = c._origin
-    AND late._hour = (epoch_us(c._known_time) - (epoch_us(c._known_time)) % 3600000000)
-    AND epoch_us(c._known_time) >= late._since AND epoch_us(c._known_time) < late._until
+    AND late._hour = (greatest(epoch_us(c._known_time), stalled._counted) - (greatest(epoch_us(c._known_time), stalled._counted)) % 3600000000)
+    AND greatest(epoch_us(c._known_time), stalled._counted) >= late._since AND greatest(epoch_us(c._known_time), stalled._counted) < late._until
   WHERE epoch_us(c.event_time) >= _earliest - 660000000 AND epoch_us(c.event_time) > coalesce(erased0._through, -1)),
 -- Those that an example can see.
 events AS (

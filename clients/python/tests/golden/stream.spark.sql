@@ -51,6 +51,20 @@ erased0 AS (
 erased1 AS (
   SELECT c.`shop_id`, max(unix_micros(c.event_time)) AS _through
   FROM notices AS c WHERE _erased_entity = 'shop' GROUP BY c.`shop_id`),
+-- From each known time until the next one: when all followers had counted their earlier events.
+slowest_stalls AS (
+  SELECT origin, unix_micros(first_known_time) AS _since,
+    unix_micros(lead(first_known_time) OVER so_far) AS _next,
+    unix_micros(max(last_known_time) OVER so_far) AS _last,
+    unix_micros(max(arrival_time) OVER so_far) AS _counted
+  FROM {stalls}
+  WHERE region = 1 AND stream_id = 0
+  WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)),
+-- These periods once for each of their time slots.
+stalled AS (
+  SELECT origin, _since, least(_next, _last + 1) AS _until, _counted,
+    explode(sequence((_since - (_since) % 10000000), least(_next, _last + 1), CAST(10000000 AS BIGINT))) AS _slot
+  FROM slowest_stalls WHERE _since < least(_next, _last + 1)),
 -- From each known time until the next one: when all shards had delivered their earlier writes.
 slowest_delays AS (
   SELECT origin, unix_micros(first_known_time) AS _since,
@@ -67,7 +81,7 @@ late AS (
 -- The events of the examples' keys that can be in a window, without their erased fields.
 archived_events AS (
   SELECT _key, _earliest, _latest, c._load, c._known_time,
-    CASE WHEN c._load IS NULL THEN CASE WHEN c._origin = 1 THEN unix_micros(c._known_time) ELSE greatest(late._arrival, unix_micros(c._known_time) + 1000000) END ELSE unix_micros(c._known_time) END AS _visible,
+    CASE WHEN c._load IS NULL THEN CASE WHEN c._origin = 1 THEN greatest(unix_micros(c._known_time), stalled._counted) ELSE greatest(late._arrival, greatest(unix_micros(c._known_time), stalled._counted) + 1000000) END ELSE unix_micros(c._known_time) END AS _visible,
     c.`event_time`,
     c.`action`,
     c.`is_new`,
@@ -79,9 +93,12 @@ archived_events AS (
   ANTI JOIN abandoned ON abandoned._load = c._load AND abandoned._part = c._load_part
   LEFT JOIN erased0 ON erased0.`user_id` = c.`user_id`
   LEFT JOIN erased1 ON erased1.`shop_id` = c.`shop_id`
+  LEFT JOIN stalled ON stalled.origin = c._origin
+    AND stalled._slot = (unix_micros(c._known_time) - (unix_micros(c._known_time)) % 10000000)
+    AND unix_micros(c._known_time) >= stalled._since AND unix_micros(c._known_time) < stalled._until
   LEFT JOIN late ON late.origin = c._origin
-    AND late._hour = (unix_micros(c._known_time) - (unix_micros(c._known_time)) % 3600000000)
-    AND unix_micros(c._known_time) >= late._since AND unix_micros(c._known_time) < late._until
+    AND late._hour = (greatest(unix_micros(c._known_time), stalled._counted) - (greatest(unix_micros(c._known_time), stalled._counted)) % 3600000000)
+    AND greatest(unix_micros(c._known_time), stalled._counted) >= late._since AND greatest(unix_micros(c._known_time), stalled._counted) < late._until
   WHERE unix_micros(c.event_time) >= _earliest - 660000000 AND unix_micros(c.event_time) > coalesce(erased0._through, -1)),
 -- Those that an example can see.
 events AS (

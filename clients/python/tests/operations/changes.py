@@ -90,13 +90,12 @@ def _note_revision(test: Experiment) -> None:
                 lookup.may_be_in_gap = True
 
     def is_settled() -> bool:
-        if any(client.status().revision < definitions.revision for client in test.cluster.clients):
-            return False
-        return not any(
-            "from its history" in warning for warning in test.client.plan(definitions.content).warnings
-        )
+        return all(client.status().revision >= definitions.revision for client in test.cluster.clients)
 
     wait_for_success("the definitions", is_settled)
+    for view in test.live_views:
+        if view.has_events:
+            test.client.wait_for_builds(view.label, progress=False)
     if any(view.lookups and view.lookups[-1].may_be_in_gap for view in test.live_views):
         flush(test)
 
@@ -115,6 +114,9 @@ def create(test: Experiment, label: str) -> None:
     }.get(kind, [counter, {"type": "float32"}, {"type": "string"}])
     features = [Feature([f"f{index}"], dict(of_feature)) for index, of_feature in enumerate(settings)]
     view = View(kind, int(version or 1), features, test.erasures)
+    for earlier in test.views:
+        if earlier.kind == kind and earlier.state != "dropped":
+            view.deletions.through |= earlier.deletions.through
     test.views.append(view)
     if kind == "topic":
         assert test.setup.broker, "this sequence needs Kafka"
@@ -127,6 +129,9 @@ def create(test: Experiment, label: str) -> None:
 
 @operation
 def remove(test: Experiment, view: View) -> None:
+    # The model must know which events a later restore finds in the history.
+    if view.has_events and test.backup:
+        flush(test)
     if view.kind != "topic":
         view.state = "removed"
         _apply(test)
@@ -258,10 +263,11 @@ def recover(test: Experiment) -> None:
     saved = test.backup
     if saved is None:
         return
-    # Loaded events also count for examples before the backup, but only if they were archived before the kill.
-    if any(
-        original.has_loaded_events and not in_backup.has_loaded_events for in_backup, original in saved.views
-    ):
+    # Aggregate views are built again from what was archived before the kill, which a purge deletes.
+    aggregate_views = [original for _, original in saved.views if original.has_events]
+    if any(view.state == "dropped" for view in aggregate_views):
+        return
+    if aggregate_views:
         test.cluster.run("history", "flush")
     # Otherwise the restore would ask the operator to delete the old files.
     _wait_for_end_of_move(test)
@@ -288,10 +294,13 @@ def _restore_view(in_backup: View, original: View, backup_time: float) -> View:
     for lookup in view.lookups:
         lookup.may_be_in_gap |= lookup.time > backup_time or not in_backup.has_history
     if view.has_events:
+        # Written events return from the history, but only the registry knows of loads.
         for key, events in view.generation().items():
-            for event in events[len(saved[key]) :]:
-                event.lost_at = now
-        view.has_lasting_gap |= original.has_lasting_gap or original.deleted_through != view.deleted_through
+            events[:] = [event for event in events if not event.is_backfill]
+            events += [deepcopy(event) for event in saved[key] if event.is_backfill]
+        for lookup in view.lookups:
+            lookup.may_be_in_gap |= in_backup.find_loaded_event() is not None
+        view.has_lasting_gap |= original.has_lasting_gap
         return view
     restored = new_generation()
     for key, changes in saved.items():

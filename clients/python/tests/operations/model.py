@@ -35,7 +35,7 @@ class Change:
     """A write, an event, or a deletion, whose `values` are None.
 
     Attributes:
-        lost_at: For an event: when the cluster was restored from a backup that lacks it.
+        undone_at: For a loaded event: when its load was undone.
     """
 
     event_time: float
@@ -43,7 +43,7 @@ class Change:
     values: Values | None
     region: int = 0
     is_backfill: bool = False
-    lost_at: float = NEVER
+    undone_at: float = NEVER
 
 
 # The changes of each key.
@@ -91,7 +91,7 @@ class View:
         previous: The generation to which an undo returns.
         state: "live", "removed" while a rollback can bring it back, or "dropped".
         has_lasting_gap: Whether the history may lack changes that also matter to future lookups.
-        deleted_through: For an aggregate view: until when the events of each key are deleted.
+        deletions: For an aggregate view, in which a deletion is as final as an erasure.
     """
 
     kind: str
@@ -105,8 +105,7 @@ class View:
     state: str = "live"
     is_being_replaced: bool = False
     has_lasting_gap: bool = False
-    has_loaded_events: bool = False
-    deleted_through: dict[int, float] = field(default_factory=dict)
+    deletions: Erasures = field(default_factory=Erasures)
 
     @property
     def label(self) -> str:
@@ -149,8 +148,13 @@ class View:
     def generation(self, at: float = NEVER) -> Generation:
         return [generation for since, generation in self.switches if since <= at][-1]
 
+    def find_loaded_event(self) -> Change | None:
+        """A sequence loads at most one event into each aggregate view."""
+        changes = (change for of_key in self.generation().values() for change in of_key)
+        return next((change for change in changes if self.has_events and change.is_backfill), None)
+
     def is_erased(self, key: int, event_time: float) -> bool:
-        return event_time <= max(self.erasures.through.get(key, 0), self.deleted_through.get(key, 0))
+        return event_time <= max(self.erasures.through.get(key, 0), self.deletions.through.get(key, 0))
 
     def is_fresh(self, event_time: float, at: float) -> bool:
         return "ttl" not in self.settings or event_time >= at - parse_seconds(self.settings["ttl"])
@@ -159,11 +163,13 @@ class View:
         """Returns the changes that count at a time, the winner last."""
 
         def counts(change: Change) -> bool:
-            if self.is_erased(key, change.event_time) or at >= change.lost_at:
+            if self.is_erased(key, change.event_time):
                 return False
             # Loaded events are served from their load on, and training sets see them from their own time.
-            if self.has_events:
-                return change.known_time <= at or (change.is_backfill and with_backfills)
+            if self.has_events and change.is_backfill:
+                if with_backfills:
+                    return change.undone_at == NEVER
+                return change.known_time <= at < change.undone_at
             return change.known_time <= at and (with_backfills or not change.is_backfill)
 
         changes = filter(counts, self.generation(at)[key])

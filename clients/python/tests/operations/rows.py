@@ -14,7 +14,7 @@ import pyarrow as pa
 from .checks import look_up
 from .cluster import ERASURE_LEAD_SECONDS, PROJECT, TIMEOUT_SECONDS, wait_for_success, wait_until
 from .experiment import Experiment, Violation, operation, to_datetime
-from .model import Change, Generation, View, new_generation
+from .model import NEVER, Change, Generation, View, new_generation
 
 EVERYWHERE: dict[str, Any] = {"ack": "all", "timeout": TIMEOUT_SECONDS}
 
@@ -41,27 +41,25 @@ def write(test: Experiment, view: View, key_word: str, age: str, mask: str) -> N
     event_time = test.to_event_time(age)
     values = test.new_values(view, key, mask)
     row = test.to_row(view, key, event_time, values)
-    if view.has_events:
-        must_fail = event_time < test.to_event_time(EVENTS_SINCE)
-    else:
-        must_fail = view.is_being_replaced or not values
-    if test.attempt(lambda: test.client.write(view.label, row, **EVERYWHERE), must_fail=must_fail):
+    must_fail = not view.has_events and (view.is_being_replaced or not values)
+    is_accepted = test.attempt(lambda: test.client.write(view.label, row, **EVERYWHERE), must_fail=must_fail)
+    is_superseded = view.has_events and event_time < test.to_event_time(EVENTS_SINCE)
+    if is_accepted and not is_superseded:
         test.record(view, key, event_time, values)
 
 
 @operation
 def load(test: Experiment, view: View, key_word: str, age: str) -> None:
-    """Loads a file with one row. An aggregate view takes one load, of events before its `since`."""
+    """Loads a file with one row. For an aggregate view, the model knows one load before its `since`."""
     key = _to_key(view, key_word)
     event_time = test.to_event_time(age)
-    if view.has_events and (view.has_loaded_events or event_time >= test.to_event_time(EVENTS_SINCE)):
+    if view.has_events and (view.find_loaded_event() or event_time >= test.to_event_time(EVENTS_SINCE)):
         return
     values = test.new_values(view, key, "v")
     file = test.new_path(".jsonl")
     file.write_text(json.dumps(test.to_row(view, key, event_time, values), default=datetime.isoformat))
     test.attempt(lambda: _load(test, view, file))
     if view.has_events:
-        view.has_loaded_events = True
         view.generation()[key].append(Change(event_time, time.time(), values, is_backfill=True))
     else:
         test.record(view, key, event_time, values)
@@ -101,7 +99,11 @@ def delete(test: Experiment, view: View, key_word: str, age: str) -> None:
     key = _to_key(view, key_word)
     if view.has_events:
         test.attempt(lambda: test.client.delete(view.label, view.join_keys(key), **EVERYWHERE))
-        view.deleted_through[key] = _wait_until_erasure_has_passed()
+        through = _wait_until_erasure_has_passed()
+        position = next(index for index, other in enumerate(test.views) if other is view)
+        for version in test.views[position:]:
+            if version.kind == view.kind:
+                version.deletions.through[key] = through
         return
     event_time = test.to_event_time(age)
     dated = to_datetime(event_time)
@@ -239,6 +241,11 @@ def replace(test: Experiment, view: View, key_digits: str, age: str, how: str = 
 
 @operation
 def undo(test: Experiment, view: View) -> None:
+    if (event := view.find_loaded_event()) and event.undone_at == NEVER:
+        test.attempt(lambda: test.client.undo(view.label))
+        test.client.wait_for_builds(view.label, progress=False)
+        event.undone_at = time.time()
+        return
     test.attempt(lambda: test.client.undo(view.label), must_fail=view.previous is None)
     if view.previous is not None:
         _switch(view, view.previous)

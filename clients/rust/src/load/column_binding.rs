@@ -67,8 +67,8 @@ pub struct ColumnBinding {
     pub constant_event_time: Option<i64>,
     /// Whether other regions may add their values to features with `combine: sum`.
     pub has_other_regions: bool,
-    pub(super) is_stream: bool,
-    has_events: bool,
+    is_stream: bool,
+    pub(super) has_events: bool,
     mappings: Vec<ColumnMapping>,
     partition: Vec<PartitionColumn>,
 }
@@ -399,7 +399,7 @@ impl ColumnBinding {
         if self.has_events { "event field" } else { "feature" }
     }
 
-    /// The end of the advice for a column that the view lacks. The fields of `events` cannot change.
+    /// The end of the advice for a column that the view lacks.
     pub(super) const fn advise_new_column(&self) -> &'static str {
         if self.is_stream {
             ", or add it to the stream first"

@@ -2,7 +2,7 @@
 //! is sent and after it is answered.
 
 use super::{
-    batch::{BatchReader, ConflictHashes, LoadBatch, SentRows},
+    batch::{BatchReader, ConflictHashes, LoadBatch},
     column_binding::{ColumnBinding, ColumnBindingError},
     progress::LoadProgress,
     rate_limiter::RowRateLimiter,
@@ -47,8 +47,8 @@ pub struct LoadOptions {
     pub value_region: String,
     /// Set if the rows are past changes for the history.
     pub backfill: Option<packed::Backfill>,
-    /// Set if the rows are past events of an aggregate view.
-    pub past_events: Option<EventFile>,
+    /// The view's `events.since`, if events from that time on are to be rejected.
+    pub since_micros: Option<i64>,
     /// The rate limit, if any.
     pub rows_per_second: Option<f64>,
     /// The path of the rejects file.
@@ -77,17 +77,16 @@ const fn may_both_be_midnight(one_micros: i64, other_micros: i64) -> bool {
 }
 
 impl LoadOptions {
-    const fn is_for_stream(&self) -> bool {
-        self.view_schema.view.is_stream
+    const fn has_events(&self) -> bool {
+        self.view_schema.view.events.is_some()
     }
 
-    /// The load of a stream is never resumed, because a batch with a new request id would count twice.
+    /// A load of events is never resumed, because a batch with a new request id would count twice.
     fn save_state(&self, state: &LoadState) -> Result<(), LoadStateError> {
-        if self.is_for_stream() { Ok(()) } else { state.write(&self.state_path) }
+        if self.has_events() { Ok(()) } else { state.write(&self.state_path) }
     }
 
-    /// Reads the whole file as events. Fails at the first row that is none, or if a field has no column,
-    /// because a backfill cannot be corrected.
+    /// Reads the whole file as events. Fails at the first row that is none, or if a field has no column.
     pub fn check_events(&self) -> Result<EventFileSummary, LoadError> {
         let source = RowSource::open(&self.file, self.binding.clone(), 0, self.limits.rows)?;
         if let fields @ [_, ..] = &source.binding().absent_features[..] {
@@ -144,31 +143,6 @@ pub struct EventFileSummary {
     pub has_only_dates: bool,
     /// The fields that none of its JSON lines has.
     pub unseen_fields: Vec<String>,
-}
-
-/// One of the files of an aggregate view's backfill.
-#[derive(Debug, Clone, Copy)]
-pub struct EventFile {
-    /// Of all files; see [`v1::PastEvents`].
-    pub fingerprint: u32,
-    pub incarnations: u64,
-    /// Its place among the files.
-    pub index: u64,
-}
-
-impl EventFile {
-    /// Leaves each file a trillion offsets.
-    const ROW_BITS: u32 = 40;
-
-    fn place(self, rows: &SentRows) -> packed::PastEvents {
-        let numbers = (0..).map_while(|index| rows.get(index));
-        let offsets = numbers.map(|(number, _)| self.index << Self::ROW_BITS | number).collect();
-        packed::PastEvents {
-            fingerprint: self.fingerprint,
-            incarnations: self.incarnations,
-            offsets,
-        }
-    }
 }
 
 /// The result of a load.
@@ -230,7 +204,7 @@ pub enum LoadError {
     /// The file's columns do not match the view.
     #[error(transparent)]
     Columns(#[from] ColumnBindingError),
-    /// A file of a backfill is wrong, or is read in the wrong way.
+    /// A file of events is wrong, or is read in the wrong way.
     #[error(
         "row {row} is not a valid event: {problem}. Nothing was loaded, so correct this and load \
          again"
@@ -241,7 +215,7 @@ pub enum LoadError {
         /// What is wrong with it.
         problem: String,
     },
-    /// A file of a backfill lacks fields of the events.
+    /// A file of events lacks some of their fields.
     #[error(
         "there is no column for {fields}; name it with --map, or add one, with nulls if the past events lack it. Nothing was loaded, so correct this and load again"
     )]
@@ -258,13 +232,13 @@ pub enum LoadError {
     /// The cluster refused a whole batch, or did not answer in time.
     #[error(
         "the cluster did not acknowledge rows {first} to {last}: {cause}; run the same command \
-         again to continue from there (a load with --replace or --stream starts over)"
+         again to continue from there (a load of events or with --replace starts over)"
     )]
     NotAcknowledged { first: u64, last: u64, cause: ClientError },
     /// Some rows of a batch have no final answer.
     #[error(
         "the cluster did not acknowledge {rows} of the rows {first} to {last} in time; run the \
-         same command again to continue from there (a load with --replace or --stream starts over)"
+         same command again to continue from there (a load of events or with --replace starts over)"
     )]
     Unfinished {
         /// The number of these rows.
@@ -372,7 +346,7 @@ pub async fn load(
 
 impl LoadRun {
     fn open(options: LoadOptions, gateways: Arc<GatewayClient>) -> Result<Self, LoadError> {
-        let earlier_state = if options.restart || options.is_for_stream() {
+        let earlier_state = if options.restart || options.has_events() {
             None
         } else {
             LoadState::read(&options.state_path, &options.identity)?
@@ -398,10 +372,11 @@ impl LoadRun {
         let progress = LoadProgress::new(source.rows(), options.quiet);
         let view = options.view.clone();
         // The start of the load is no time for a past row, so the gateway rejects those without one.
-        let is_past =
-            options.backfill.is_some() || options.past_events.is_some() || options.is_for_stream();
+        let is_past = options.backfill.is_some() || options.has_events();
         let event_time = if is_past { NO_EVENT_TIME } else { state.event_time_micros };
-        let batch_reader = BatchReader::new(source, view, options.limits, event_time, state.done);
+        let mut batch_reader =
+            BatchReader::new(source, view, options.limits, event_time, state.done);
+        batch_reader.since_micros = options.since_micros;
         options.save_state(&state)?;
         Ok(Self {
             rate_limiter: RowRateLimiter::new(options.rows_per_second, Instant::now()),
@@ -420,11 +395,11 @@ impl LoadRun {
         })
     }
 
-    /// If the later write wins, or later events hide earlier ones, only one batch is in flight.
+    /// If the later write wins, only one batch is in flight.
     fn max_in_flight(&self) -> usize {
         match self.options.view_schema.view.order_by {
-            OrderBy::EventTime if self.options.past_events.is_none() => self.options.max_in_flight,
-            OrderBy::EventTime | OrderBy::WriteTime => 1,
+            OrderBy::EventTime => self.options.max_in_flight,
+            OrderBy::WriteTime => 1,
         }
     }
 
@@ -459,8 +434,8 @@ impl LoadRun {
         self.state.request_count += 1;
         self.options.save_state(&self.state)?;
         self.rate_limiter.wait(batch.sent.count()).await;
-        // All events of a stream count, so their order does not matter.
-        if !self.options.is_for_stream() {
+        // All events count, so their order does not matter.
+        if !self.options.has_events() {
             self.conflict_hashes.insert(&batch);
         }
         self.spawn_request(batch, id);
@@ -470,7 +445,7 @@ impl LoadRun {
     fn spawn_request(&mut self, mut batch: LoadBatch, id: RequestId) {
         let gateways = Arc::clone(&self.gateways);
         let limits = self.options.retry_limits;
-        let must_keep_id = self.options.is_for_stream();
+        let must_keep_id = self.options.has_events();
         let rows = batch.rows.take();
         let sequence = self.state.request_count - 1;
         let request = rows.map(|rows| packed::WriteRequest {
@@ -480,7 +455,6 @@ impl LoadRun {
                 .backfill
                 .clone()
                 .map(|backfill| packed::Backfill { sequence, ..backfill }),
-            past_events: self.options.past_events.map(|file| file.place(&batch.sent)),
             ..send::build_request(&self.options.view_schema.project, rows, id)
         });
         self.in_flight.spawn(async move {
@@ -509,13 +483,14 @@ impl LoadRun {
         if rows > 0 {
             return Err(LoadError::Unfinished { rows, first, last });
         }
-        // The offsets of later events would hide these for ever.
-        if let Some(cause) = send::find_refusal_of_valid_row(&response)
-            .filter(|_| self.options.past_events.is_some() || self.options.is_for_stream())
+        // The load must not be completed without an event that is valid.
+        if let Some(cause) =
+            send::find_refusal_of_valid_row(&response).filter(|_| self.options.has_events())
         {
             return Err(LoadError::NotAcknowledged { first, last, cause });
         }
-        if self.options.is_for_stream() {
+        // The load of a view reports invalid events and goes on, as in release 0.2.0.
+        if self.options.view_schema.view.is_stream {
             check_nothing_is_rejected(&batch, &response)?;
         }
         self.conflict_hashes.remove(&batch);
@@ -569,7 +544,7 @@ impl LoadRun {
 
     fn end(&mut self, interrupted: bool) -> Result<(), LoadError> {
         self.progress.end();
-        if interrupted || self.options.keep_state || self.options.is_for_stream() {
+        if interrupted || self.options.keep_state || self.options.has_events() {
             return Ok(());
         }
         // Without a state file, the same command loads the file again from the beginning.

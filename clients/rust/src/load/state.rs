@@ -218,11 +218,6 @@ pub fn fingerprint(path: &Path) -> io::Result<(u64, String)> {
     }
 }
 
-/// Shortens the fingerprints and the options of all files of a backfill to one number.
-pub fn combine_fingerprints(descriptions: &[String]) -> u32 {
-    xxhash_rust::xxh3::xxh3_64(descriptions.join("\n").as_bytes()) as u32
-}
-
 /// Removes the state file of a complete load, if it exists.
 pub fn remove(path: &Path) -> Result<(), LoadStateError> {
     match fs::remove_file(path) {

@@ -77,7 +77,7 @@ impl LoadTest {
         let event_time = self.options.event_time.map(|text| text.parse().unwrap());
         let binding = ColumnBinding::new(&view_schema, map, event_time)?;
         let options = LoadOptions {
-            past_events: None,
+            since_micros: None,
             view_schema,
             view,
             file: self.path(self.file),
@@ -265,7 +265,7 @@ async fn second_run_continues_after_a_refused_batch() {
     );
     assert!(
         message.ends_with(
-            "run the same command again to continue from there (a load with --replace or --stream starts over)"
+            "run the same command again to continue from there (a load of events or with --replace starts over)"
         ),
         "{message}"
     );

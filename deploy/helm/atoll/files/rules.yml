@@ -327,7 +327,7 @@ groups:
         expr: max by (cluster, project, view) (atoll_window_build_age_seconds) > 600
         labels: { severity: warning }
         annotations:
-          summary: "The new windows of view {{ $labels.project }}/{{ $labels.view }} in {{ $labels.cluster }} have counted too few events for {{ $value | humanizeDuration }}"
+          summary: "The build of view {{ $labels.project }}/{{ $labels.view }} in {{ $labels.cluster }} has been running for {{ $value | humanizeDuration }}"
       - alert: AtollBackupOld
         # This suits daily backups. The age counts from the start of a backup, so it leaves six hours for the next one.
         expr: min by (cluster, state) (atoll_backup_age_seconds) > 30 * 3600

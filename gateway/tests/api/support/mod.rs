@@ -17,6 +17,7 @@ use gateway::{
 use proto::{
     environment::{Clock, ClockReading, Entropy},
     id::{ResidencyId, Revision},
+    injected_bug::BugInjection,
     reason::ErrorReason,
 };
 use registry::Catalog;
@@ -294,6 +295,7 @@ impl GatewayHarness {
         let rows = Arc::new(InMemoryReplicas::new(catalogs.subscribe(), Arc::clone(&clock)));
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
+            injected_bug: BugInjection::NONE,
             quotas: Arc::default(),
             source_watermarks: Arc::default(),
             lookup_log: None,

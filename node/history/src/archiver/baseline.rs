@@ -5,7 +5,10 @@ use crate::{
     batch::{BatchWriter, PendingRows},
     collect::Collector,
     gap::{Baseline, Gap},
-    list_removed_regions, run_in_background,
+    list_removed_regions,
+    maintenance::import::find_close_millis,
+    run_in_background,
+    stream_reader::stream_state,
 };
 use anyhow::Context as _;
 use proto::{
@@ -22,6 +25,7 @@ use std::{
 
 pub(crate) const DATA_LOSS: &str = "the shard was recovered with data loss";
 pub(crate) const LOST_REGION: &str = "a region was lost, and its last events may be missing";
+const NO_HISTORY: &str = "the region had no history yet";
 const NO_SPACE: &str = "the history had no space in the data directory";
 const LOST_FILES: &str = "the history of the view was off, or its files were lost";
 pub(crate) const REMOVED_REGION: &str =
@@ -142,9 +146,9 @@ impl<'a> Repair<'a> {
         let Collector { catalog, shard, region, store, .. } = &self.collector;
         let sharding = catalog.sharding()?;
         let reason = match self.from {
-            Some(_) if is_data_loss => DATA_LOSS,
+            _ if is_data_loss => DATA_LOSS,
             Some(_) => "the log was deleted before it was archived",
-            None => "the region had no history yet",
+            None => NO_HISTORY,
         };
         let is_affected = |view: &&Arc<CatalogView>| {
             if view.is_stream() {
@@ -153,9 +157,11 @@ impl<'a> Repair<'a> {
                 // The head of a log stays when its chunks are deleted.
                 let has_rows = !store.is_loaded(*shard)
                     || store.row_set_contents(*shard, view.row_set).usage.rows > 0;
+                // A converted view had events before its stream had any rows.
+                let is_inherited = stream_state(view).inherited.is_some();
                 return view.regions.contains(region)
                     && shards.any(|other| other == *shard)
-                    && (is_data_loss || has_rows);
+                    && (is_data_loss || has_rows || is_inherited);
             }
             let [first, last] =
                 [0, u64::MAX].map(|hash| sharding.shard_of_hash(hash, view.entity.distribution));
@@ -198,7 +204,7 @@ impl<'a> Repair<'a> {
             {
                 let lack =
                     self.incomplete.entry(view.row_set).or_insert(Lack { since_millis, reason });
-                // A window build looks for this reason. The build of a stream's view accepts it, so
+                // A training plan looks for this reason. The build of a stream's view accepts it, so
                 // it must not hide that files were lost.
                 if reason == DATA_LOSS && !view.is_stream() {
                     lack.reason = reason;
@@ -294,9 +300,11 @@ impl<'a> Repair<'a> {
             || self.from.is_none() && (self.history.store_epoch > 0 || may_lack_restored_events);
         let may_have_forgotten_batches =
             self.archived_through_millis() < self.collector.forgotten_before_millis;
+        // A build accepts a data loss, which therefore must not hide that the beginning is missing.
+        let reason = if lacks_beginning && self.from.is_none() { NO_HISTORY } else { lack.reason };
         let new_gap = |origin| Gap {
             start_millis: Some(lack.since_millis),
-            ..self.new_gap(stream, origin, lack.reason)
+            ..self.new_gap(stream, origin, reason)
         };
         if lacks_beginning || may_have_forgotten_batches || lack.reason == DATA_LOSS {
             gaps.push(new_gap(self.history.region));
@@ -333,7 +341,9 @@ impl<'a> Repair<'a> {
         let region = self.history.region;
         let gap = Gap { start_millis: None, ..self.new_gap(view, removed, REMOVED_REGION) };
         let copying_since = if stream.complete_archives.contains(&region) {
-            0
+            // Imported events have no copies.
+            let owner = self.collector.catalog.registry().owner_of(&view.definition);
+            owner.and_then(|owner| find_close_millis(owner)).unwrap_or(0)
         } else {
             let earlier = self.collector.catalog.registry().earlier_history.as_ref();
             earlier

@@ -3,7 +3,7 @@
 use super::{Change, KeyColumns, column::ColumnBuilder};
 use crate::{
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
-    table::{EVENT_COLUMNS, TableDefinition},
+    table::{EVENT_COLUMNS, TableDefinition, old_event_fields},
 };
 use aggregate::{AggregateSchema, TopicOffset, decode_events};
 use anyhow::Context as _;
@@ -15,10 +15,7 @@ use proto::{
     types::FeatureType,
     version::CellVersion,
 };
-use registry::{
-    Catalog,
-    catalog::{AggregateView, CatalogView},
-};
+use registry::{Catalog, catalog::CatalogView};
 
 /// What a row takes besides the bytes of its record, in each column.
 const SLOT_BYTES: usize = 8;
@@ -26,15 +23,14 @@ const SLOT_BYTES: usize = 8;
 pub(super) fn encode(
     changes: &[Change],
     view: &CatalogView,
-    aggregate: &AggregateView,
     catalog: &Catalog,
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
     let table = TableDefinition::for_view(view, catalog);
     let mut writer = DataFileWriter::for_new_changes(&table);
     let new_column = |ty| ColumnBuilder::new(FeatureType::Scalar(ty));
-    let schema = &*aggregate.stored.schema;
-    let fields = aggregate.definition.events.fields.iter();
+    let fields = old_event_fields(view).iter();
+    let schema = AggregateSchema::new(fields.clone().map(|field| field.ty).collect());
     let mut rows = EventRows {
         keys: KeyColumns::new(view),
         own: EVENT_COLUMNS.map(|(_, ty)| new_column(ty)),
@@ -43,7 +39,7 @@ pub(super) fn encode(
     let mut bytes = 0;
     for (index, change) in changes.iter().enumerate() {
         let count = rows
-            .add(change, schema)
+            .add(change, &schema)
             .with_context(|| format!("archive events of view {}", view.definition.label()))?;
         bytes += change.record.len() + count * table.schema.fields().len() * SLOT_BYTES;
         if bytes >= CHUNK_BYTES || index + 1 == changes.len() {

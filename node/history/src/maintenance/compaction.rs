@@ -2,7 +2,7 @@
 //! would otherwise have to open all of them.
 
 use super::{
-    files::{archived_at, generation_of, is_folded, stream_class_of},
+    files::{archived_at, generation_of, is_folded, is_imported, stream_class_of},
     to_millis,
 };
 use crate::{HistoryConfig, delta::AddFile};
@@ -38,7 +38,12 @@ impl Compaction {
         for file in files {
             if let Ok(period) = self.assign_period(&file) {
                 groups
-                    .entry((period, generation_of(&file), stream_class_of(&file)))
+                    .entry((
+                        period,
+                        generation_of(&file),
+                        stream_class_of(&file),
+                        is_imported(&file),
+                    ))
                     .or_default()
                     .push(file);
             }

@@ -24,6 +24,7 @@ use crate::{
     run_in_background,
     store_move::open_present_folder,
     table::{TableDefinition, list_paths_to_read},
+    view_record::read_cutover,
 };
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
@@ -39,6 +40,8 @@ use tokio::time::Instant;
 use translation::Translation;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_mins(1);
+/// The Kafka records of a view go to its stream from at most this long before its cutover.
+const CUTOVER_LEAD_MILLIS: u64 = 60_000;
 
 /// The transaction in a table that says that it has the files of this region of the old cluster.
 pub fn copy_transaction_id(old_region: RegionId) -> String {
@@ -127,7 +130,8 @@ impl TableCopy<'_> {
                     "the cluster was restored, and its earlier history had been turned off",
                 )]
             }
-            Some(source) if self.view.is_stream() => {
+            Some(mut source) if self.view.is_stream() => {
+                source.files = self.list_stream_files(&source);
                 copies = self.copy_stream(&source, &mut target).await?;
                 self.list_gaps(&source, 0).await?
             }
@@ -372,7 +376,16 @@ impl TableCopy<'_> {
         if self.region.was_removed {
             return Ok(gaps);
         }
-        let complete_through_millis = self.complete_through_millis(source).await?;
+        let mut complete_through_millis = self.complete_through_millis(source).await?;
+        // If the old cluster converted the view after the backup, this table ends there.
+        if self.view.definition.is_unconverted()
+            && let Some(root) = roots.first()
+            && let Some(cutover_millis) = read_cutover(root, self.view_id(), self.id).await?
+        {
+            let end_millis = cutover_millis.saturating_sub(CUTOVER_LEAD_MILLIS);
+            complete_through_millis =
+                complete_through_millis.min(end_millis.max(self.earlier.backup_began_millis));
+        }
         let mut last = self.new_gap(complete_through_millis, RESTORE);
         // For a stream, another reason keeps a build from replacing the backup's totals with smaller ones.
         if self.view.definition.events().is_some()
@@ -380,7 +393,7 @@ impl TableCopy<'_> {
         {
             last.reason =
                 "the cluster was restored from a backup whose last events were not archived".into();
-        } else if self.view.as_aggregate().is_some() {
+        } else if self.view.as_aggregate().is_some() || self.view.definition.owner_id().is_some() {
             if last_deletion_millis > self.earlier.backup_began_millis {
                 last.reason = "the cluster was restored from a backup that has events which were deleted later".into();
             } else {
@@ -435,7 +448,7 @@ impl TableCopy<'_> {
         }
         gap.origin = self.earlier.regions.get(&gap.origin).unwrap_or(self.region).successor;
         gap.end_millis = gap.end_millis.min(self.restored_at_millis);
-        if self.view.as_aggregate().is_none() {
+        if self.view.definition.events().is_none() {
             gap.baseline = gap.baseline.and_then(|baseline| {
                 let generation = *self.earlier_view().generations.get(&baseline.generation)?;
                 Some(Baseline { generation, ..baseline })

@@ -154,6 +154,9 @@ pub(super) fn inherit_tags(new: &mut AddFile, sources: &[AddFile], index: usize)
     {
         FileTag::AppliedEntries.set(new, count);
     }
+    if sources.iter().all(is_imported) {
+        FileTag::Imported.set(new, 1);
+    }
     if sources.iter().all(is_folded) {
         FileTag::Folded.set(new, 1);
     }
@@ -171,6 +174,11 @@ pub(super) fn generation_of(file: &AddFile) -> Option<u64> {
 /// The tags by which readers choose among the files of a stream. Files of notices have none of them.
 pub(crate) fn stream_class_of(file: &AddFile) -> [Option<u64>; 3] {
     [FileTag::EventOrigin, FileTag::CopyBy, FileTag::Load].map(|tag| tag.get(file))
+}
+
+/// An import that begins again removes these files, so they are never merged with others.
+pub(super) fn is_imported(file: &AddFile) -> bool {
+    FileTag::Imported.get(file).is_some()
 }
 
 pub(super) fn is_folded(file: &AddFile) -> bool {

@@ -93,8 +93,7 @@ pub(super) async fn list_views(
         let mut view = catalog.dropped_view(&record.view, &record.entity);
         // The two clusters may have given one id to different entities.
         view.erasure_list = registry
-            .erasure_lists
-            .values()
+            .entity_lists()
             .rfind(|list| list.entity.has_name_and_keys_of(&record.entity))
             .cloned();
         Arc::new(view)

@@ -43,7 +43,8 @@ impl RetentionPolicy {
             .positions
             .values()
             .all(|position| position.skipped_views.contains(&view.row_set));
-        match (view.history(), &view.kind) {
+        // The old table of a converted view gets no further events, but older backups need it.
+        match (view.definition.history(), &view.kind) {
             (Some(history), ViewKind::Rows) => Self::FoldChanges(history),
             (Some(history), ViewKind::Aggregate(aggregate)) => {
                 Self::DropEvents(history + aggregate.definition.retention)

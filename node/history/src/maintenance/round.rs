@@ -193,7 +193,9 @@ impl Round<'_> {
         let ViewTables { changes, lookups } = tables;
         let history = self.history;
         let id = view.definition.id;
-        changes.drop_generations(id, self.catalog.registry()).await?;
+        if view.as_aggregate().is_none() {
+            changes.drop_generations(id, self.catalog.registry()).await?;
+        }
         let expired_before = retention::lookups_expire_before(
             view.definition.history(),
             self.settled_before,
@@ -201,6 +203,10 @@ impl Round<'_> {
         );
         lookups.clear(expired_before).await?;
         lookups.compact().await?;
+        // The import would begin again if these files changed.
+        if view.is_importing() {
+            return Ok(());
+        }
         let record_gap = async |end_millis| {
             publish_gaps(history, vec![Gap::until(id, history.region, end_millis, EXPIRED)]).await
         };
@@ -265,7 +271,9 @@ impl Round<'_> {
             self.erase_in_stream(tables, view, &mut changes).await?;
             return Ok(ViewTables { changes, lookups: lookups? });
         }
-        let has_only_lookups = view.definition.stream_id().is_some();
+        // A converted view still has its old table.
+        let has_only_lookups = view.definition.stream_id().is_some()
+            && !changes.as_ref().is_ok_and(|changes| changes.table.snapshot.version.is_some());
         let entries = self.list_erasure_files(view).await?;
         let scope = self.name_scope(tables, &definition)?;
         let ledger = if has_only_lookups { &lookups } else { &changes };

@@ -92,6 +92,8 @@ pub(crate) fn try_read_key(
 /// The newest erasure of each erased key.
 #[derive(Default)]
 pub(crate) struct Erasures {
+    /// Whether the listed entries come from deletion lists, and so must not touch other views.
+    pub are_deletions: bool,
     key_count: usize,
     owner_columns: Vec<usize>,
     /// From the rows of the table itself.
@@ -158,6 +160,9 @@ impl Erasures {
     /// Adds the ids of the logged lookups whose rows in other tables tell of an erased person too. That is so if
     /// the whole lookup was made for that person, or if it has request features.
     pub fn find_personal_lookups(&self, batch: &RecordBatch, ids: &mut BTreeSet<i64>) {
+        if self.are_deletions {
+            return;
+        }
         for row in 0..batch.num_rows() {
             let is_personal = batch[LOOKUP_ROW].is_null(row)
                 || batch[REQUEST].is_valid(row)

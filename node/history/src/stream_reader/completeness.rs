@@ -1,13 +1,22 @@
 //! Decides whether a stream's table contains all events that a build needs. Pure.
 
-use super::{EventFile, VisibleEvents, intersect, list_live_periods};
-use crate::gap::Gap;
-use proto::{id::RegionId, time::EventTime};
-use registry::{
-    catalog::{CatalogView, StreamFeed},
-    stream::load::Period,
+use super::{EventFile, VisibleEvents, intersect, list_live_periods, summaries::EventCounts};
+use crate::{gap::Gap, maintenance::import::find_close_millis};
+use aggregate::WindowBuild;
+use proto::{
+    id::{RegionId, SchemaVersion},
+    time::EventTime,
 };
-use std::collections::BTreeMap;
+use registry::{
+    aggregation::Computation,
+    catalog::{CatalogView, StreamFeed},
+    state::View,
+    stream::{
+        conversion::Inheritance,
+        load::{BEFORE_SINCE, INHERITED_LOAD, Period},
+    },
+};
+use std::{collections::BTreeMap, time::Duration};
 
 /// A build cannot go on until somebody acts. The text says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +32,7 @@ struct MissingPeriod {
 
 /// Collects what the table lacks for one generation of a view.
 pub(crate) struct Completeness<'a> {
+    view: &'a View,
     feed: &'a StreamFeed,
     /// Whether lookups would lose complete totals if the build went on without some events.
     replaces_features: bool,
@@ -34,6 +44,7 @@ impl<'a> Completeness<'a> {
     pub fn new(view: &'a CatalogView, now: EventTime) -> Self {
         let served = view.generations.as_ref().and_then(|generations| generations.served_build());
         Self {
+            view: &view.definition,
             feed: view.feed().expect("only views of streams are built"),
             replaces_features: served.is_some_and(|build| !build.computations.is_empty()),
             now,
@@ -44,11 +55,72 @@ impl<'a> Completeness<'a> {
     pub fn add_gap(&mut self, gap: &Gap) {
         let start = EventTime::saturating(gap.start_millis.unwrap_or(0) * 1_000);
         let end = EventTime::saturating(gap.end_millis * 1_000);
-        let stops_build = self.replaces_features && !gap.is_accepted_loss();
-        for period in list_live_periods(&self.feed.loads, Period { start, end }) {
+        let mut stops_build = self.replaces_features && !gap.is_accepted_loss();
+        let mut periods = list_live_periods(&self.feed.loads, Period { start, end });
+        if let Some((inherited, closed_at)) = self.find_inheritance()
+            && end <= closed_at
+        {
+            // Release 0.2.0 has let a longer window begin without the events of such a gap.
+            stops_build &= self.find_window_start(&inherited.computations, self.now) < end;
+            periods = self.list_inherited_periods(Period { start, end });
+        }
+        for period in periods {
             let reason = gap.reason.to_string();
             self.missing.push(MissingPeriod { period, reason, stops_build });
         }
+    }
+
+    /// The old table of a converted view had only the events that its features selected. Such an
+    /// event can be dated `lead` after its write.
+    pub fn add_unselected_events(&mut self, lead: Duration) {
+        let Some((inherited, closed_at)) = self.find_inheritance() else { return };
+        let mut affected = self.feed.build.computations.clone();
+        affected.retain(|computation| match computation {
+            Computation::Window(window) => inherited.lacks_events_of(self.view, window),
+            Computation::Ratio(_) => false,
+        });
+        if affected.is_empty() {
+            return;
+        }
+        let began_at = EventTime::saturating(self.feed.build.began_at_millis * 1_000);
+        let start = self.find_window_start(&affected, began_at);
+        let needed_from = self.find_window_start(&affected, self.now);
+        for period in self.list_inherited_periods(Period { start, end: closed_at.plus(lead) }) {
+            if period.end > needed_from {
+                let reason = "release 0.2.0 kept only the events that matched the `where` of an \
+                              existing feature";
+                self.missing.push(MissingPeriod {
+                    period,
+                    reason: reason.into(),
+                    stops_build: true,
+                });
+            }
+        }
+    }
+
+    /// For a converted view, also returns when its old table got its last event.
+    fn find_inheritance(&self) -> Option<(&'a Inheritance, EventTime)> {
+        let inherited = self.feed.stream.stream.as_ref()?.inherited.as_ref()?;
+        Some((inherited, EventTime::saturating(find_close_millis(self.view)? * 1_000)))
+    }
+
+    /// The parts of a period whose events come from the old table, because no new load covers them.
+    fn list_inherited_periods(&self, within: Period) -> Vec<Period> {
+        let had_load = self.view.aggregation.as_ref().is_some_and(|view| view.load.is_some());
+        let mut loads = self.feed.stream.stream.iter().flat_map(|stream| &stream.loads);
+        let has_lost_load = had_load && loads.all(|load| load.request.id != INHERITED_LOAD);
+        let mut periods = list_live_periods(&self.feed.loads, within);
+        for (period, load) in self.feed.loads.periods() {
+            if load == INHERITED_LOAD || load == BEFORE_SINCE && has_lost_load {
+                periods.extend(intersect(period, within));
+            }
+        }
+        periods
+    }
+
+    fn find_window_start(&self, computations: &[Computation], time: EventTime) -> EventTime {
+        let schema = self.view.schema_of(computations).expect("the planner has checked them");
+        WindowBuild::new(&schema, SchemaVersion(1), time).earliest_event_time()
     }
 
     /// The store may come back, so even a view's first build waits for it.
@@ -66,6 +138,7 @@ impl<'a> Completeness<'a> {
         origin: RegionId,
         visible: &VisibleEvents,
         files: &[EventFile],
+        surplus: &EventCounts,
     ) {
         let mut stored_counts = BTreeMap::<_, u64>::new();
         for file in files {
@@ -80,7 +153,8 @@ impl<'a> Completeness<'a> {
             } else {
                 request.event_count
             };
-            if stored_counts.get(&load).copied().unwrap_or(0) >= required {
+            let surplus_rows = surplus.get(&load).copied().unwrap_or(0);
+            if stored_counts.get(&load).copied().unwrap_or(0) >= required + surplus_rows {
                 continue;
             }
             let supplied = self.feed.loads.periods().filter(|(_, id)| *id == request.id);
@@ -117,11 +191,14 @@ impl<'a> Completeness<'a> {
         let began_at = EventTime::saturating(self.feed.build.began_at_millis * 1_000);
         let start = obstacles.map(|missing| missing.period.start).min().unwrap_or_default();
         let period = Period { start: start.max(reach_at(began_at).start), end: last.period.end };
-        let stream = &self.feed.stream.name;
+        let object = self.feed.stream.object_name();
+        let option = match self.feed.stream.owner_id() {
+            Some(_) => format!("--view {}", self.view.label()),
+            None => format!("--stream {}", self.feed.stream.name),
+        };
         Err(BuildBlockedError(format!(
-            "the history of stream {stream} may lack events {period}, because {}; load that period \
-             with `atoll load --stream {stream} --period`, or wait until the view's windows have \
-             passed it",
+            "the history of {object} may lack events {period}, because {}; load that period with \
+             `atoll load {option} --period`, or wait until the view's windows have passed it",
             last.reason
         )))
     }

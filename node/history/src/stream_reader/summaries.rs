@@ -1,12 +1,16 @@
 //! Counts the events that a load contains and hides, and finds the last archived Kafka records.
 
-use super::{StreamReader, VisibleEvents, micros, numbers, to_time};
-use crate::table::{KAFKA_OFFSET, KAFKA_PARTITION, LOAD_PART, SOURCE, TOPIC};
+use super::{EventFile, StreamReader, VisibleEvents, micros, numbers, to_time};
+use crate::{
+    data_file::FileTag,
+    stream_erasure::DELETED_MICROS,
+    table::{KAFKA_OFFSET, KAFKA_PARTITION, LOAD_PART, SOURCE, TOPIC},
+};
 use anyhow::ensure;
 use arrow_array::{Array as _, RecordBatch, cast::AsArray as _, types::Int32Type};
 use proto::{
     event_stream::{KafkaOffset, KafkaOffsets, LoadId},
-    id::{Revision, SourceId, SourcePartition},
+    id::{RegionId, Revision, SourceId, SourcePartition},
     name::{EVENT_TIME, KNOWN_TIME},
     time::EventTime,
 };
@@ -44,6 +48,33 @@ impl StreamReader {
             add_to_parts(parts, &batch, written_before)
         })
         .await
+    }
+
+    /// For the loads that `origin` has completed, counts the rows in `files` that add no event:
+    /// repeats, abandoned parts and late writes. Such rows must not make up for lost ones.
+    pub(crate) async fn count_surplus_rows(
+        &self,
+        origin: RegionId,
+        visible: &VisibleEvents,
+        files: &[EventFile],
+    ) -> anyhow::Result<EventCounts> {
+        let mut surplus = EventCounts::new();
+        for request in visible.requests.values() {
+            let load = Some(request.id);
+            let mut row_count = 0;
+            let mut may_have_surplus = self.roots.len() > 1 || !request.abandoned_parts.is_empty();
+            for file in files.iter().filter(|file| file.load == load) {
+                row_count += FileTag::Rows.get(&file.stored.1).unwrap_or(0);
+                may_have_surplus |= file.copied_by.is_some();
+            }
+            if request.region == origin && (may_have_surplus || row_count > request.event_count) {
+                let mut parts = self.summarize_load(request.id, request.written_before).await?;
+                parts.retain(|part, _| !request.abandoned_parts.contains(part));
+                let event_count: u64 = parts.values().map(|part| part.event_count).sum();
+                surplus.insert(load, u64::saturating_sub(row_count, event_count));
+            }
+        }
+        Ok(surplus)
     }
 
     /// Counts the events of all regions that count in a period at a revision of the registry.
@@ -101,10 +132,12 @@ fn add_to_parts(
             continue;
         }
         let time = to_time(event_times[row]);
-        let empty = PartSummary { event_count: 0, first: time, last: time };
+        let empty = PartSummary { event_count: 0, first: EventTime::MAX, last: time };
         let summary = summaries.entry(part.cast_unsigned()).or_insert(empty);
         summary.event_count += 1;
-        summary.first = summary.first.min(time);
+        if event_times[row] != DELETED_MICROS {
+            summary.first = summary.first.min(time);
+        }
         summary.last = summary.last.max(time);
     }
     ensure!(

@@ -1,7 +1,7 @@
 //! Selects the events from which a build computes one generation of a stream's view.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use super::{
     EarlierEvents, EventSink, Selection,
@@ -31,12 +31,8 @@ use registry::{
     aggregation::EventField,
     catalog::CatalogView,
     stream::{build::SLICE_COUNT, load::Period},
-    window_build::BuildProgress,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 use store::disk::Disk;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -104,15 +100,17 @@ impl EarlierEvents {
         gaps.iter().for_each(|gap| completeness.add_gap(gap));
         let mut events = StreamSelection::new(reader, share, catalog, time)?;
         events.last_gap_end = gaps.iter().map(|gap| gap.end_millis).max();
-        completeness.add_lost_loads(origin, &events.visible, &files);
+        let surplus = events.reader.count_surplus_rows(origin, &events.visible, &files).await?;
+        completeness.add_unselected_events(catalog.erasure_lead());
+        completeness.add_lost_loads(origin, &events.visible, &files, &surplus);
         let lacks_before_millis = completeness.check(|time| window_start(&share.view, time))?;
 
         let erasures = StreamErasures::read(history, stream, catalog).await?;
         events.erasures = Some(erasures).filter(|erasures| !erasures.is_empty());
         events.inject(history.injected_bug, stream, catalog);
         let max_bytes = 2 * history.config.batch_bytes;
-        let selection = Selection::for_stream(events, share, catalog, time, max_bytes)?;
-        Self::new(history, disk, selection, BuildProgress { before_millis: 0, lacks_before_millis })
+        let selection = Selection::new(events, share, time, max_bytes);
+        Ok(Self::new(history, disk, selection, lacks_before_millis))
     }
 
     /// Whether [`Self::next`] has returned all rows of one of the share's slices.
@@ -122,27 +120,15 @@ impl EarlierEvents {
 }
 
 impl Selection {
-    fn for_stream(
-        events: StreamSelection,
-        share: &BuildShare,
-        catalog: &Catalog,
-        time: EventTime,
-        max_bytes: usize,
-    ) -> anyhow::Result<Self> {
-        Ok(Self {
+    fn new(events: StreamSelection, share: &BuildShare, time: EventTime, max_bytes: usize) -> Self {
+        Self {
             view: Arc::clone(&share.view),
             schema: Arc::clone(schema_of(&share.view)),
-            table: events.reader.table.clone(),
             origin: share.origin,
-            version: STREAM_BUILD_VERSION,
             time,
-            losses: BTreeMap::new(),
-            losses_before_restore: BTreeMap::new(),
-            sharding: *catalog.sharding()?,
-            max_future: catalog.erasure_lead(),
             max_bytes,
-            stream: Some(Arc::new(events)),
-        })
+            stream: Arc::new(events),
+        }
     }
 }
 
@@ -235,7 +221,7 @@ impl StreamSelection {
             gaps.iter()
                 .all(|gap| gap.origin != selection.origin
                     || Some(gap.end_millis) <= self.last_gap_end),
-            "the stream's history has lost events during the build, which therefore begins again"
+            "the history has lost events during the build, which therefore begins again"
         );
         files.retain(|file| file.origin == selection.origin && self.visible.may_be_in(file));
         let events = Arc::clone(self);
@@ -282,8 +268,7 @@ impl StreamSelection {
                 continue;
             }
             let start = records.len();
-            let deleted_through = EventTime::default();
-            EventHeader { key: key.as_bytes(), time, deleted_through }.encode(&mut records);
+            EventHeader { key: key.as_bytes(), time }.encode(&mut records);
             for column in &values {
                 column.encode(row, &mut records);
             }

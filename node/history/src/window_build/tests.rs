@@ -1,33 +1,24 @@
 //! Builds a view from a real Parquet file, with little memory and little disk space.
 
-use super::*;
-use crate::{
-    data_file::{DataFile, FileName, encode_rows},
-    delta::{Action, DeltaTable, Metadata},
+use super::{
+    stream::tests::{build_from, delete_history},
+    *,
 };
-use aggregate::{Aggregate, AggregateFunction, AggregateQuery, Operand, Window, WindowAggregate};
-use object_store::memory::InMemory;
+use aggregate::AggregateQuery;
 use proto::{
-    id::FeatureId,
     record::{RecordKind, RecordView, encode},
+    types::ScalarType,
     value::TypedValue,
 };
-use serde_json::{Value, json};
+use serde_json::json;
+use std::collections::BTreeMap;
 use store::disk::FaultDisk;
 
 pub(super) const NOW: i64 = 1_796_000_000_000_000;
 /// Most buckets get several keys.
-const KEY_COUNT: i64 = 600;
-const ERASED_KEY: i64 = 7;
-const DEFINITIONS: &str = "project: lab
-entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
-views:
-  - name: seen
-    entity: thing
-    events: { fields: [{ name: note, type: string }, { name: amount, type: int64 }] }
-    features: [{ name: n, aggregate: count, window: 1h }]";
+pub(super) const KEY_COUNT: i64 = 600;
 
-/// For each key: its number of events, the number of those with a note, and the sum of their amounts.
+/// For each key: the sum of its amounts, and the number of its events with a note.
 pub(super) type Totals = BTreeMap<Vec<u8>, Vec<i64>>;
 
 pub(super) fn key_of(id: i64) -> EntityKey {
@@ -36,99 +27,17 @@ pub(super) fn key_of(id: i64) -> EntityKey {
     key
 }
 
-fn event(id: i64, changes: &Value) -> Value {
-    let mut event = json!({
-        "id": id, "amount": id, "event_time": NOW, "_known_time": NOW, "_write_time": 1, "_origin": 1,
-        "_shard": 0, "_schema_version": 1, "_deleted_through": 0, "_deleted": false, "_erased": false,
-    });
-    event.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-    event
-}
-
-/// Each key has two events that count. They name the shards of an earlier cluster.
-fn list_events() -> Vec<Value> {
-    let kinds = [
-        json!({ "note": "" }),
-        json!({ "_shard": 3, "_known_time": NOW + 1 }),
-        // These do not count.
-        json!({ "_shard": 3 }),
-        json!({ "_origin": 2 }),
-        json!({ "_schema_version": 2 }),
-        json!({ "event_time": NOW - 7_200_000_000 }),
-    ];
-    let erasure = json!({ "_schema_version": null, "_deleted_through": 9, "_deleted": true, "_erased": true });
-    let events = kinds.iter().flat_map(|kind| (0..KEY_COUNT).map(|id| event(id, kind)));
-    events.chain([event(ERASED_KEY, &erasure)]).collect()
-}
-
-fn new_schema() -> AggregateSchema {
-    let mut schema = AggregateSchema::new(vec![ScalarType::String, ScalarType::Int64]);
-    schema.begin_version(SchemaVersion(2));
-    for (function, field) in [
-        (AggregateFunction::Count, None),
-        (AggregateFunction::Count, Some(FeatureId(0))),
-        (AggregateFunction::Sum, Some(FeatureId(1))),
-    ] {
-        let aggregate = WindowAggregate {
-            function,
-            operand: field.map(Operand::Field),
-            filter: BTreeMap::new(),
-            window: Window::new(Duration::from_hours(1)).unwrap(),
-            n: None,
-        };
-        schema.add_feature(&Aggregate::Window(aggregate)).unwrap();
-    }
-    schema
-}
-
-async fn store_events(table: &TableDefinition) -> ObjectLocation {
-    let root = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://");
-    let folder = root.join(&table.path);
-    let name = FileName { region: RegionId(1), began_at_millis: 0, random: 0 };
-    let DataFile { add, bytes } = encode_rows(table, &list_events(), name).unwrap().unwrap();
-    folder.join(&add.path).put(bytes).await.unwrap();
-    let actions = vec![Action::MetaData(Metadata::new(table, 1, 0)), Action::Add(add)];
-    DeltaTable::open(folder).await.unwrap().commit("WRITE", actions, 0).await.unwrap();
-    root
-}
-
 /// Returns a build with these limits, and the totals that it must compute.
 async fn open_build(memory_bytes: usize, disk_bytes: u64) -> (EarlierEvents, Totals) {
-    let catalog = registry::testing::catalog_with(&["eu"], DEFINITIONS);
-    let view = Arc::clone(catalog.current_views().next().unwrap());
-    let sharding = *catalog.sharding().unwrap();
-    let shard_of_id = |id| shard_of(&view, &key_of(id), &sharding).unwrap();
-    let lost_shard = shard_of_id(0);
-    let expected = (0..KEY_COUNT)
-        .filter(|id| *id != ERASED_KEY && shard_of_id(*id) != lost_shard)
-        .map(|id| (key_of(id).as_bytes().to_vec(), vec![2, 1, 2 * id]))
-        .collect();
-    let selection = Selection {
-        table: TableDefinition::for_view(&view, &catalog),
-        view,
-        schema: Arc::new(new_schema()),
-        origin: RegionId(1),
-        version: SchemaVersion(2),
-        time: EventTime::saturating(NOW.cast_unsigned()),
-        losses: [(lost_shard, NOW + 1)].into(),
-        losses_before_restore: [(ShardId(3), NOW)].into(),
-        sharding,
-        max_future: Duration::ZERO,
-        max_bytes: memory_bytes,
-        stream: None,
-    };
-    let disk = FaultDisk::new(1);
-    let free_bytes = disk.capacity().unwrap().free_bytes;
-    let build = EarlierEvents {
-        progress: BuildProgress { before_millis: 0, lacks_before_millis: 0 },
-        root: store_events(&selection.table).await,
-        selection: Arc::new(selection),
-        blocking: BlockingExecutor::Inline,
-        disk: Arc::new(disk),
-        reserve_bytes: free_bytes - disk_bytes * FREE_SPACE_DIVISOR,
-        shuffled: None,
-        next_hash: Some(0),
-    };
+    let kinds = [
+        json!({ "amount": 1, "note": "" }),
+        json!({ "amount": 10 }),
+        json!({ "event_time": NOW - 7_200_000_000 }),
+    ];
+    let mut build = build_from(&kinds, memory_bytes).await;
+    let free_bytes = build.disk.capacity().unwrap().free_bytes;
+    build.reserve_bytes = free_bytes - disk_bytes * FREE_SPACE_DIVISOR;
+    let expected = (0..KEY_COUNT).map(|id| (key_of(id).as_bytes().to_vec(), vec![11, 1])).collect();
     (build, expected)
 }
 
@@ -172,7 +81,7 @@ async fn history_is_read_once_even_if_only_one_key_fits_into_memory() {
     let (mut build, expected) = open_build(1, 1 << 20).await;
     let mut totals = Totals::new();
     advance(&mut build, &mut totals).await.unwrap();
-    build.root = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://empty");
+    delete_history(&build).await;
     assert!(finish(&mut build, &mut totals).await.unwrap() > BUCKET_COUNT);
     assert_eq!(totals, expected);
 }

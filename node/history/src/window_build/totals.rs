@@ -1,7 +1,7 @@
 //! Computes the totals of each key from encoded events, which usually are one bucket of a shuffle.
 //!
 //! ```text
-//! an event in the shuffle: length of the key, a varint | key | event time 8 | deleted through, a varint |
+//! an event in the shuffle: length of the key, a varint | key | event time 8 |
 //! each field, a varint: 0 for null, or its length + 1, and then its bytes
 //! ```
 
@@ -22,8 +22,6 @@ use xxhash_rust::xxh3::xxh3_128;
 pub(super) struct EventHeader<'a> {
     pub key: &'a [u8],
     pub time: EventTime,
-    /// The last deletion of the key that the primary knew of when it added the event.
-    pub deleted_through: EventTime,
 }
 
 impl<'a> EventHeader<'a> {
@@ -31,16 +29,11 @@ impl<'a> EventHeader<'a> {
         put_varint(self.key.len() as u64, out);
         out.extend_from_slice(self.key);
         out.extend_from_slice(&self.time.micros().to_le_bytes());
-        put_varint(self.deleted_through.micros(), out);
     }
 
     fn decode(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
         let key_length = reader.varint_as()?;
-        Ok(Self {
-            key: reader.take(key_length)?,
-            time: EventTime::saturating(reader.u64()?),
-            deleted_through: EventTime::saturating(reader.varint()?),
-        })
+        Ok(Self { key: reader.take(key_length)?, time: EventTime::saturating(reader.u64()?) })
     }
 }
 
@@ -116,8 +109,6 @@ pub(super) struct KeyTotals {
     hash: u128,
     pub key: EntityKey,
     pub events: BuiltKey,
-    /// The earliest [`EventHeader::deleted_through`] of its events. A later deletion must hide them all.
-    pub deleted_through: EventTime,
 }
 
 impl KeyTotals {
@@ -182,12 +173,10 @@ impl Pass {
                     hash,
                     key: EntityKey::from_canonical(header.key),
                     events: BuiltKey::default(),
-                    deleted_through: header.deleted_through,
                 })
                 .into_mut(),
         };
         build.add(&mut key.events, &Event::archived(header.time, fields.iter().copied()));
-        key.deleted_through = key.deleted_through.min(header.deleted_through);
         self.bytes += key.bytes();
         self.leave_excess_keys();
     }

@@ -244,11 +244,12 @@ impl ShardRows {
         let mut by_hash = BTreeMap::<RowSetId, BTreeSet<RowSetId>>::new();
         let mut of_parts = BTreeSet::new();
         for view in self.catalog.views() {
-            let Some(list) = &view.erasure_list else { continue };
-            if list.owner.is_some_and(|owner| erased.contains_key(&owner)) {
+            if view.list_of_owners().is_some_and(|owner| erased.contains_key(&owner)) {
                 of_parts.insert(view.row_set);
-            } else if erased.contains_key(&list.row_set()) {
-                by_hash.entry(list.row_set()).or_default().insert(view.row_set);
+                continue;
+            }
+            for list in view.lists_of_keys().filter(|list| erased.contains_key(list)) {
+                by_hash.entry(list).or_default().insert(view.row_set);
             }
         }
         let mut scans = vec![self.store.scan_row_sets(self.shard, of_parts)?];

@@ -1,4 +1,5 @@
-//! Saves a follower's checkpoint, and deletes the chunks that are counted, archived and replicated.
+//! Saves a follower's checkpoint and delays, and deletes the chunks that are counted, archived and
+//! replicated.
 
 use super::follower::{Follower, WRITE_TIMEOUT};
 use datapath::{
@@ -11,7 +12,7 @@ use datapath::{
     },
 };
 use proto::{
-    event_stream::{StreamRowKey, StreamRowKind},
+    event_stream::{FollowerDelay, StreamRowKey, StreamRowKind},
     id::{FeatureId, Position},
     record::RecordView,
     row::CellValue,
@@ -172,6 +173,22 @@ impl Follower {
         .await
     }
 
+    /// Tells the history if chunks were counted late. There is only one attempt, because further
+    /// ones would delay the next events as well.
+    pub async fn record_delay(&self, catalog: &Catalog, appended_at_millis: &[u64]) {
+        let now_millis = self.environment.clock.now().wall_millis();
+        let Some(delay) = FollowerDelay::measure(appended_at_millis, now_millis) else { return };
+        let region = catalog.registry().regions.get(&self.environment.region.id());
+        if !region.is_some_and(|region| region.state.accepts_writes()) {
+            return;
+        }
+        let cells = [(FeatureId(0), CellValue::Value(delay.encode().into()))].into_iter().collect();
+        let change = (StreamRowKind::Delay(self.log), RowChange::Set(cells));
+        if let Err(error) = self.change_rows(catalog, vec![change]).await {
+            tracing::warn!(?delay, "the history may lack a delay in counting events: {error:#}");
+        }
+    }
+
     async fn change_rows(
         &self,
         catalog: &Catalog,
@@ -184,6 +201,6 @@ impl Follower {
             route_stream_row(stream, &StreamRowKey { partition, kind }, change.into(), sharding)
         });
         let parts = group(rows.collect());
-        self.write(catalog, BatchKind::Rows { reader: self.assignment.token }, parts).await
+        self.write(catalog, BatchKind::Rows { reader: self.assignment.token }, parts, &mut []).await
     }
 }

@@ -34,6 +34,7 @@ pub(super) struct FanOut<'a> {
 
 impl FanOut<'_> {
     /// Returns one batch for each sequence of offsets among the chunks, in the order in which to write them.
+    /// The number of each row is the index of its chunk.
     pub fn to_batches(&self, chunks: &[Chunk]) -> Vec<(EventTopic, Vec<WritePart>)> {
         let mut batches = Vec::<(EventTopic, Vec<WritePart>)>::new();
         for topic in chunks.iter().filter_map(|chunk| self.topic_of(chunk)) {
@@ -44,8 +45,10 @@ impl FanOut<'_> {
             // Newer generations come first, so a switch never takes back an event that a lookup has seen.
             for view in self.catalog.generations_fed_by(self.stream) {
                 let first = rows.len();
-                for chunk in chunks.iter().filter(|chunk| self.topic_of(chunk) == Some(topic)) {
-                    self.add_events(chunk, view, &mut rows);
+                for (chunk, index) in chunks.iter().zip(0..) {
+                    if self.topic_of(chunk) == Some(topic) {
+                        self.add_events(chunk, index, view, &mut rows);
+                    }
                 }
                 // The events of a key become adjacent, and keep their order.
                 rows[first..].sort_by_cached_key(|routed| routed.row.hash);
@@ -70,7 +73,7 @@ impl FanOut<'_> {
         }
     }
 
-    fn add_events(&self, chunk: &Chunk, view: &CatalogView, rows: &mut Vec<RoutedRow>) {
+    fn add_events(&self, chunk: &Chunk, index: u32, view: &CatalogView, rows: &mut Vec<RoutedRow>) {
         let Some(feed) = view.feed() else { return };
         // The build of this generation takes earlier chunks from the history.
         if chunk.revision < feed.build.revision {
@@ -112,9 +115,10 @@ impl FanOut<'_> {
             let content = WriteContent::Event(EventWrite {
                 fields: event.fields.clone(),
                 offset: Some(EventOffset { partition, offset }),
+                is_erased: false,
             });
             let mut routed = route_row(view, shard, key, content);
-            routed.row.row = rows.len() as u32;
+            routed.row.row = index;
             routed.row.event_time = Some(event.time);
             rows.push(routed);
         }

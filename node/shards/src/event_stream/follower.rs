@@ -3,7 +3,11 @@
 //! A follower has one batch in flight, and repeats it until every shard has accepted it. Each key
 //! therefore receives its events in the order of their offsets, and can skip the repeats.
 
-use super::{Assignment, FollowerEnvironment, fan_out::FanOut};
+use super::{
+    Assignment, FollowerEnvironment,
+    fan_out::FanOut,
+    superseded::{CountedChunk, KEY_WAS_DELETED, SupersededEvents},
+};
 use crate::shard::prepare::{CurrentRows, stream::read_stream_row};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -81,11 +85,15 @@ pub(super) struct Progress {
     pub checkpoint: Option<Checkpoint>,
     /// All chunks up to this position of the shard's log are counted.
     pub counted_through: Position,
+    pub superseded: SupersededEvents,
 }
 
 /// The writes for the next chunks of the log.
 struct Delivery {
     batches: Vec<(EventTopic, Vec<WritePart>)>,
+    chunks: Vec<CountedChunk>,
+    /// When the chunks with new live events were appended.
+    appended_at_millis: Vec<u64>,
     /// The checkpoint after the writes, whose token does not cover them yet.
     checkpoint: Checkpoint,
     /// [`Progress::counted_through`] after the writes.
@@ -110,6 +118,8 @@ pub(super) struct Follower {
     pub saving: Mutex<()>,
     /// Has a permit for each row that the followers of this node may have in flight.
     row_permits: Arc<Semaphore>,
+    /// Older chunks say nothing about delays, because the previous follower may have counted them.
+    started_at_millis: u64,
 }
 
 impl Follower {
@@ -126,6 +136,7 @@ impl Follower {
                 token.incarnation,
                 partition,
             ),
+            started_at_millis: environment.clock.now().wall_millis(),
             environment,
             assignment,
             progress: watch::Sender::default(),
@@ -190,9 +201,15 @@ impl Follower {
                 let origin =
                     EventOrigin::Topic { topic, reader, is_synchronized: delivery.is_synchronized };
                 let kind = BatchKind::Events(EventBatch { origin, incarnations });
-                delivery.checkpoint.token.merge(&self.write(catalog, kind, parts).await?);
+                let token = self.write(catalog, kind, parts, &mut delivery.chunks).await?;
+                delivery.checkpoint.token.merge(&token);
             }
+            drop(permit);
+            self.record_delay(catalog, &delivery.appended_at_millis).await;
             self.progress.send_modify(|progress| {
+                for chunk in delivery.chunks {
+                    progress.superseded.record(chunk);
+                }
                 progress.checkpoint = Some(delivery.checkpoint);
                 progress.counted_through = progress.counted_through.max(delivery.counted_through);
             });
@@ -237,6 +254,8 @@ impl Follower {
 
         let view_count = catalog.generations_fed_by(stream.definition.id).count().max(1);
         let mut chunks = Vec::new();
+        let mut counts = Vec::new();
+        let mut appended_at_millis = Vec::new();
         let mut last_position = Position(0);
         let mut row_count = 0;
         let mut bytes = 0;
@@ -258,6 +277,14 @@ impl Follower {
                 row_count += view_count * chunk.events.len();
                 bytes += view_count * row.cell.len();
                 last_position = row.position;
+                if row.written_at_millis >= self.started_at_millis
+                    && !chunk.origin.is_replay()
+                    && !matches!(chunk.origin, ChunkOrigin::Load(_))
+                {
+                    appended_at_millis.push(row.written_at_millis);
+                }
+                let event_count = chunk.events.len() as u32;
+                counts.push(CountedChunk { position: row.position, event_count, superseded: 0 });
                 chunks.push(chunk);
             }
             checkpoint.chunk_count += 1;
@@ -284,6 +311,8 @@ impl Follower {
         Ok(Delivery {
             is_synchronized: !has_more && chunks.iter().all(is_synchronized),
             batches: fan_out.to_batches(&chunks),
+            chunks: counts,
+            appended_at_millis,
             checkpoint,
             counted_through,
             has_more,
@@ -295,12 +324,14 @@ impl Follower {
         catalog.view(self.assignment.stream).context("the stream was removed")
     }
 
-    /// Makes one attempt to write all parts, and returns the token that covers them.
+    /// Makes one attempt to write all parts, and returns the token that covers them. The events of
+    /// deleted keys are counted in `chunks`.
     pub async fn write(
         &self,
         catalog: &Catalog,
         kind: BatchKind,
         parts: Vec<WritePart>,
+        chunks: &mut [CountedChunk],
     ) -> anyhow::Result<ConsistencyToken> {
         let FollowerEnvironment { region, clock, entropy, writer, .. } = &*self.environment;
         let now = clock.now();
@@ -323,7 +354,17 @@ impl Follower {
             match outcome {
                 // Only a key whose stored totals are beyond repair rejects events. It must not stop all others.
                 WriteOutcome::Written { receipt, .. } => {
-                    if let Some(rejection) = receipt.outcome.rejected.first() {
+                    let mut missed = None;
+                    for rejection in receipt.outcome.rejected {
+                        if rejection.error.reason == KEY_WAS_DELETED
+                            && let Some(chunk) = chunks.get_mut(rejection.row as usize)
+                        {
+                            chunk.superseded += 1;
+                        } else {
+                            missed = Some(rejection);
+                        }
+                    }
+                    if let Some(rejection) = missed {
                         record_error(format!(
                             "a view has missed events: {}",
                             rejection.error.message

@@ -22,6 +22,7 @@ use proto::{
     event_stream::{StreamPartition, StreamRowKey, StreamRowKind},
     id::{Incarnation, NodeId, Position, RegionId, RowSetId, ShardId},
     injected_bug::InjectedBug,
+    request::RowSummary,
     token::ConsistencyToken,
 };
 use registry::Catalog;
@@ -39,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How many nodes of another region are asked, one after the other.
 const MAX_CONTACTS: usize = 3;
 
-/// The last entry with which a write has appended events to a partition.
+/// The last entry with which a part of a write has appended events to a partition.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Append {
     stream: RowSetId,
@@ -47,6 +48,15 @@ struct Append {
     shard: ShardId,
     incarnation: Incarnation,
     position: Position,
+    /// How many events the part has appended, in this entry and in those just before it.
+    event_count: u32,
+}
+
+/// What a follower says about an [`Append`] that it has counted.
+#[derive(Default)]
+struct Counted {
+    token: ConsistencyToken,
+    superseded: u32,
 }
 
 /// Asks any node of the region that has accepted a write to wait until its events are counted.
@@ -67,6 +77,8 @@ pub struct CountReceipt {
     token: Vec<u8>,
     /// The other regions that are known to have all of that.
     confirmed_by: BTreeSet<RegionId>,
+    /// How many events of private streams belonged to deleted keys.
+    superseded: u32,
 }
 
 impl Call for AwaitCounted {
@@ -135,19 +147,26 @@ impl CountWaiter {
                 Some(self.wait_for_primary(*append, deadline).await)
             }
         });
+        let mut superseded = 0;
         for counted in timeout(call.timeout, join_all(waits)).await.ok()? {
-            token.merge(&counted?);
+            let counted = counted?;
+            token.merge(&counted.token);
+            superseded += counted.superseded;
         }
         let mut confirmed_by = BTreeSet::new();
         if call.ack != AckLevel::Region {
             let entries = entries_of(&token);
             confirmed_by = environment.confirmations.wait(&entries, call.ack, deadline).await;
         }
-        Some(CountReceipt { token: token.encode_for_node(environment.cluster), confirmed_by })
+        Some(CountReceipt {
+            token: token.encode_for_node(environment.cluster),
+            confirmed_by,
+            superseded,
+        })
     }
 
     /// Asks the partition's primary, through failovers, until the future is dropped.
-    async fn wait_for_primary(&self, append: Append, deadline: Deadline) -> ConsistencyToken {
+    async fn wait_for_primary(&self, append: Append, deadline: Deadline) -> Counted {
         let region = &self.followers.environment.region;
         loop {
             if let Some(target) = region.write_target(append.shard) {
@@ -156,20 +175,15 @@ impl CountWaiter {
                     counted = self.ask_node(target.primary.node, append, deadline) => counted,
                     () = region.wait_for_other_primary(append.shard, target.primary) => None,
                 };
-                if let Some(token) = counted {
-                    return token;
+                if let Some(counted) = counted {
+                    return counted;
                 }
             }
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn ask_node(
-        &self,
-        node: NodeId,
-        append: Append,
-        deadline: Deadline,
-    ) -> Option<ConsistencyToken> {
+    async fn ask_node(&self, node: NodeId, append: Append, deadline: Deadline) -> Option<Counted> {
         let environment = &self.followers.environment;
         if node == environment.region.node_id() {
             return self.wait_for_own_follower(append).await;
@@ -182,18 +196,19 @@ impl CountWaiter {
             is_for_primary: true,
         };
         let receipt = self.mesh.call(node, &call, call.timeout).await.ok()??;
-        ConsistencyToken::decode_from_node(&receipt.token, environment.cluster).ok()
+        let token = ConsistencyToken::decode_from_node(&receipt.token, environment.cluster).ok()?;
+        Some(Counted { token, superseded: receipt.superseded })
     }
 
     /// Returns `None` if this node does not follow the partition now.
-    async fn wait_for_own_follower(&self, append: Append) -> Option<ConsistencyToken> {
+    async fn wait_for_own_follower(&self, append: Append) -> Option<Counted> {
         loop {
             let follower =
                 self.followers.running.borrow().get(&(append.stream, append.partition)).cloned()?;
             match follower.assignment.token.incarnation.cmp(&append.incarnation) {
                 Ordering::Less => return None,
                 // The shard has lost data since. The build that follows counts what is left of the old log.
-                Ordering::Greater => return Some(ConsistencyToken::default()),
+                Ordering::Greater => return Some(Counted::default()),
                 Ordering::Equal => {}
             }
             let mut progress = follower.progress.subscribe();
@@ -201,7 +216,10 @@ impl CountWaiter {
             let counted = progress.wait_for(|progress| progress.counted_through >= append.position);
             // The follower may be replaced meanwhile, or may have looked before the entry was applied.
             if let Ok(Ok(progress)) = timeout(RETRY_PAUSE, counted).await {
-                return progress.checkpoint.as_ref().map(|checkpoint| checkpoint.token.clone());
+                return Some(Counted {
+                    token: progress.checkpoint.as_ref()?.token.clone(),
+                    superseded: progress.superseded.count(append.position, append.event_count),
+                });
             }
         }
     }
@@ -275,8 +293,9 @@ impl StreamWriter {
                     shard: part.shard,
                     incarnation: receipt.incarnation,
                     position: receipt.position,
+                    event_count: count_appended(part, stream, &receipt.outcome),
                 };
-                appends.insert((stream, partition), append);
+                appends.insert((stream, partition, receipt.position), append);
             }
         }
         let call = AwaitCounted {
@@ -287,10 +306,13 @@ impl StreamWriter {
             is_for_primary: false,
         };
         let receipt = self.waiter.wait_in_region(origin, call, batch.deadline).await;
+        // The response has only the sum of all parts, so the first part gets the whole count.
+        let mut superseded = receipt.as_ref().map_or(0, |receipt| receipt.superseded);
         for (_, outcome) in parts {
             if let Some(receipt) = &receipt
-                && let WriteOutcome::Written { copies, .. } = outcome
+                && let WriteOutcome::Written { receipt: written, copies } = outcome
             {
+                written.outcome.superseded += std::mem::take(&mut superseded);
                 copies.confirmed_by.clone_from(&receipt.confirmed_by);
             } else {
                 *outcome = WriteOutcome::Unknown;
@@ -298,6 +320,13 @@ impl StreamWriter {
         }
         ConsistencyToken::decode_from_node(&receipt?.token, environment.cluster).ok()
     }
+}
+
+/// The number of a part's events that a stream has accepted.
+fn count_appended(part: &WritePart, stream: RowSetId, outcome: &RowSummary) -> u32 {
+    let rejected: BTreeSet<_> = outcome.rejected.iter().map(|row| (row.write, row.row)).collect();
+    let events = part.rows.iter().filter(|row| row.row_set == stream);
+    events.filter(|row| !rejected.contains(&(row.write, row.row))).count() as u32
 }
 
 /// The region that has accepted a part.

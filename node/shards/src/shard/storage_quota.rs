@@ -23,8 +23,12 @@ pub fn measure_projects(
     shards: impl Iterator<Item = ShardId>,
 ) -> ProjectUsageMap {
     let mut usages = ProjectUsageMap::new();
-    for (view, usage) in store.usage_by_row_set(shards) {
+    for (view, mut usage) in store.usage_by_row_set(shards) {
         if let Some(view) = catalog.view(view).filter(|view| !view.is_erasure_list()) {
+            // A view with inline events has as many rows as its keys need.
+            if view.definition.owner_id().is_some() {
+                usage.rows = 0;
+            }
             *usages.entry(view.definition.project).or_default() += usage;
         }
     }
@@ -112,7 +116,7 @@ impl StorageQuotaCheck {
 impl StorageLimit {
     fn describe(self, project: &str) -> String {
         let (limit, unit, effect) = match self {
-            Self::Rows(limit) => (limit, "rows", "its new keys are refused"),
+            Self::Rows(limit) => (limit, "rows", "its new keys are refused, as are events"),
             Self::Bytes(limit) => (limit, "bytes", "its writes are refused, except deletions"),
         };
         format!(

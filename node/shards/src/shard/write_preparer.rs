@@ -199,10 +199,10 @@ impl PrepareTask {
         let mut probes = Vec::with_capacity(part.rows.len());
         for rows in part.rows.chunk_by(|row, next| row.row_set == next.row_set) {
             let Some(view) = self.catalog.view(rows[0].row_set) else { continue };
-            let Some(list) = &view.erasure_list else { continue };
-            let own = list.row_set();
-            probes.extend(rows.iter().map(|row| (own, row.hash.with_row_set(own))));
-            if let Some(owner) = list.owner {
+            for list in view.lists_of_keys() {
+                probes.extend(rows.iter().map(|row| (list, row.hash.with_row_set(list))));
+            }
+            if let Some(owner) = view.list_of_owners() {
                 let keys = rows.iter().map(|row| view.entity.shard_key(row.key.as_bytes()));
                 probes.extend(keys.map(|key| (owner, key.hash().with_row_set(owner))));
             }

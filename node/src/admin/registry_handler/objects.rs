@@ -23,7 +23,7 @@ const LISTED_LOADS: usize = 50;
 /// Lists all projects.
 pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
     let to_object = |(id, name): (&ProjectId, &Name)| {
-        let views = registry.views.values().filter(|view| view.project == *id);
+        let views = registry.declared_views().filter(|view| view.project == *id);
         let revisions = views.clone().map(|view| view.revisions);
         let mut definition = serde_json::json!({ "name": name });
         let streams = views.clone().filter(|view| view.stream.is_some()).count();
@@ -55,7 +55,7 @@ pub fn list<'a>(registry: &'a Registry, project: ProjectId, kind: &str) -> Vec<R
     let entities = registry.entities.values().filter(|entity| entity.declared_name().is_some());
     (entities.map(|entity| RegistryItem::Entity(entity)))
         .chain(registry.sources.values().map(|source| RegistryItem::Source(source)))
-        .chain(registry.views.values().map(|view| RegistryItem::view_or_stream(view)))
+        .chain(registry.declared_views().map(|view| RegistryItem::view_or_stream(view)))
         .chain(registry.services.values().map(|service| RegistryItem::Service(service)))
         .filter(|item| item.project() == project && (kind.is_empty() || kind == item.kind()))
         .collect()
@@ -93,6 +93,11 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
         }
         RegistryItem::View(view) | RegistryItem::Feature(view, _) => {
             described.read_by = registry.readers(view.id);
+            if let Some(private) = registry.private_stream_of(view)
+                && let Some(stream) = &private.stream
+            {
+                described.loads = list_loads(registry, stream);
+            }
             (to_json(&registry.view_definition(view)), view.revisions)
         }
         RegistryItem::Service(service) => {
@@ -210,7 +215,9 @@ fn summarize(registry: &Registry, object: RegistryItem<'_>) -> String {
             let entity =
                 registry.entities[&view.entity].declared_name().map_or("no entity", Name::as_str);
             let mut summary = format!("{} of {entity}", counted(view.features.len(), "feature"));
-            if let Some(stream) = view.stream_id().and_then(|id| registry.stored_view(id)) {
+            if let Some(stream) = view.stream_id().and_then(|id| registry.stored_view(id))
+                && stream.owner_id().is_none()
+            {
                 summary += &format!(" from stream {}", stream.name);
             }
             match view.features.iter().filter(|feature| feature.deprecated).count() {

@@ -6,10 +6,11 @@
 use super::{RegistryHandler, responses};
 use datapath::error::ApiError;
 use proto::{
+    id::ProjectId,
     name::Name,
     reason::{ErrorReason, RequestError},
 };
-use registry::{Registry, RegistryPlan, plan::shorten_list, state::View};
+use registry::{Registry, RegistryPlan, aggregation::Computation, plan::shorten_list, state::View};
 use std::collections::BTreeSet;
 use wire::v1;
 
@@ -28,16 +29,32 @@ impl RegistryHandler {
         next: &Registry,
         plan: &RegistryPlan,
     ) -> StreamReview {
+        let projects: BTreeSet<_> = plan
+            .changes
+            .iter()
+            .filter_map(|change| next.project(change.project.as_str()))
+            .collect();
+        self.review_projects(present, next, plan, &projects)
+    }
+
+    /// Like [`Self::review_streams`], for projects that the plan need not change.
+    pub(super) fn review_projects(
+        &self,
+        present: &Registry,
+        next: &Registry,
+        plan: &RegistryPlan,
+        projects: &BTreeSet<ProjectId>,
+    ) -> StreamReview {
         let mut review = StreamReview::default();
         if !plan.is_possible() {
             return review;
         }
-        let projects: BTreeSet<_> = plan.changes.iter().map(|change| &change.project).collect();
         // The draft lacks the erasure lists of its new entities.
         let mut with_lists = next.clone();
         with_lists.add_erasure_lists(present.next_ids.entity);
-        let views = next.views.values();
-        for view in views.filter(|view| projects.contains(&next.projects[&view.project])) {
+        for view in next.declared_views().filter(|view| projects.contains(&view.project)) {
+            review.refusals.extend(refuse_window_before_conversion(present, view));
+            review.warnings.extend(describe_short_history(present, view));
             if view.stream.is_some() && present.stored_view(view.id).is_none() {
                 review.warnings.extend(describe_surviving_fields(next, view));
             }
@@ -86,18 +103,26 @@ impl StreamReview {
         let generations = present.generations.get(&view.id);
         let served = generations.and_then(|generations| generations.served_build());
         let built = served.map(|build| build.computations.as_slice()).unwrap_or_default();
-        if !built.is_empty() && view.can_be_served_by(built) {
+        if !built.is_empty() && served.is_some_and(|build| view.can_be_served_by(build)) {
             return;
         }
         let defined = view.computations();
         let is_changed =
             present.views.get(&view.id).is_none_or(|old| old.computations() != defined);
         let label = view.label();
+        let added = view.features.iter().skip(built.len());
+        let added: Vec<_> = added.map(|feature| feature.name.as_str()).collect();
         if let Some(region) = region_without_store.filter(|_| is_changed) {
             if built.is_empty() {
                 self.warnings.push(format!(
                     "view {label} will start empty, without the earlier events of region {region}, \
                      because that region has no object store and thus no history"
+                ));
+            } else if view.private_stream_id().is_some() && defined.starts_with(built) {
+                self.warnings.push(format!(
+                    "view {label} will report {} as UNAVAILABLE until its longest window has \
+                     passed, because region {region} has no object store and thus no history",
+                    shorten_list(&added.join(", "))
                 ));
             } else {
                 self.refusals.push(missing_store_error(view, region));
@@ -106,8 +131,6 @@ impl StreamReview {
         }
 
         let mut effects = Vec::new();
-        let added = view.features.iter().skip(built.len());
-        let added: Vec<_> = added.map(|feature| feature.name.as_str()).collect();
         if !added.is_empty() {
             effects.push(format!("report {} as UNAVAILABLE", shorten_list(&added.join(", "))));
         }
@@ -115,18 +138,52 @@ impl StreamReview {
             effects.push("return the corrected features as they were defined before".to_owned());
         }
         let verb = if is_changed { "will be" } else { "is still being" };
+        let history =
+            if view.private_stream_id().is_some() { "history" } else { "stream's history" };
         self.warnings.push(format!(
-            "view {label} {verb} built from its stream's history. Until the build is done, lookups \
+            "view {label} {verb} built from its {history}. Until the build is done, lookups \
              {}; `atoll view builds` shows the progress",
             effects.join(", and ")
         ));
     }
 }
 
+/// Only nodes of release 0.2.0 could fill the new totals of a view that has no stream. The registry
+/// still has to accept such a change from those nodes.
+fn refuse_window_before_conversion(present: &Registry, view: &View) -> Option<RequestError> {
+    let before = present.stored_view(view.id)?.aggregation.as_ref()?;
+    let after = view.aggregation.as_ref()?;
+    (view.is_unconverted() && after.window_builds.len() > before.window_builds.len()).then(|| {
+        let object = view.object_name();
+        let message = format!(
+            "{object}: a feature that needs new totals cannot be added until the upgrade from \
+             release 0.2.0 has converted the view; run `atoll upgrade finalize`, or see `atoll \
+             upgrade status`"
+        );
+        RequestError::for_field(ErrorReason::IncompatibleChange, &object, message)
+    })
+}
+
+/// Warns of a new window that reaches further back than a view with inline events has kept them.
+fn describe_short_history(present: &Registry, view: &View) -> Option<String> {
+    let stream = present.private_stream_of(view)?;
+    let feature = view.features.iter().find(|feature| match &feature.computation {
+        Some(Computation::Window(computed)) => Some(computed.window.duration()) > stream.history(),
+        Some(Computation::Ratio(_)) | None => false,
+    })?;
+    Some(format!(
+        "view {} has kept its events for only {}, so {} may undercount until its window has \
+         filled; add the earlier events with `atoll load`",
+        view.label(),
+        stream.settings.history,
+        feature.name
+    ))
+}
+
 fn missing_store_error(view: &View, region: &Name) -> RequestError {
     let object = view.object_name();
     let message = format!(
-        "{object}: this change needs a build from the stream's history, but region {region} has no \
+        "{object}: this change needs a build from the history, but region {region} has no \
          object store, so the present totals would be lost; define a new view, which starts empty. \
          To keep a history from now on, run `atoll region set-object-store`"
     );

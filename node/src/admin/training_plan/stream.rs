@@ -1,10 +1,12 @@
 //! What a training set needs to know about a stream: its loads, its erasure rules, and what each
 //! generation of a view has contained.
 
+use datapath::error::ApiError;
 use history::table::lookups_path;
-use proto::id::FeatureId;
+use proto::{id::FeatureId, reason::ErrorReason};
 use registry::{
     Catalog,
+    aggregation::WindowComputation,
     catalog::CatalogView,
     generation::Switch,
     stream::{ErasureRule, Stream, load::Load},
@@ -16,6 +18,46 @@ pub(super) fn find_stream<'a>(view: &CatalogView, catalog: &'a Catalog) -> Optio
     Some(catalog.current_view(view.definition.stream_id()?)?)
 }
 
+fn find_state<'a>(view: &CatalogView, catalog: &'a Catalog) -> Option<&'a Stream> {
+    find_stream(view, catalog)?.definition.stream.as_ref()
+}
+
+/// During an import, neither the view's old table nor its new one has all events.
+pub(super) fn check_is_not_importing(
+    view: &CatalogView,
+    catalog: &Catalog,
+) -> Result<(), ApiError> {
+    if !find_state(view, catalog).is_some_and(Stream::is_importing) {
+        return Ok(());
+    }
+    let message = format!(
+        "the history of view {} from release 0.2.0 is being converted; try again when `atoll \
+         upgrade status` no longer lists the view",
+        view.definition.label()
+    );
+    Err(ApiError::new(ErrorReason::NotReady, message))
+}
+
+/// Whether these windows select events that the view did not archive before its conversion.
+pub(super) fn lacks_inherited_events(
+    view: &CatalogView,
+    windows: &[WindowComputation],
+    catalog: &Catalog,
+) -> bool {
+    let Some(inherited) = find_state(view, catalog).and_then(|stream| stream.inherited.as_ref())
+    else {
+        return false;
+    };
+    windows.iter().any(|window| inherited.lacks_events_of(&view.definition, window))
+}
+
+/// The events that a converted view has taken in the old way are all dated before this time.
+fn find_end_of_inherited_events(view: &CatalogView, catalog: &Catalog) -> Option<i64> {
+    let conversion = view.definition.aggregation.as_ref()?.conversion.as_ref()?;
+    let lead = catalog.max_future() + catalog.max_offset();
+    Some((conversion.closed_at_millis? + lead.as_millis() as u64).cast_signed() * 1_000)
+}
+
 pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v1::TrainingStream> {
     let definition = &find_stream(view, catalog)?.definition;
     let stream = definition.stream.as_ref()?;
@@ -24,9 +66,18 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
     let describe_rule = |rule: &ErasureRule| v1::TrainingErasureRule {
         entity: rule.list.entity.name.to_string(),
         key_fields: rule.key_fields.iter().map(name_of).collect(),
-        blanked_fields: rule.blanked_fields.iter().map(name_of).collect(),
+        // The owner of a private stream skips an event without its key, whatever the other fields are.
+        blanked_fields: rule
+            .blanked_fields
+            .iter()
+            .filter(|field| stream.owner.is_none() || rule.key_fields.contains(field))
+            .map(name_of)
+            .collect(),
     };
-    let registry = catalog.registry();
+    let mut erasure_rules: Vec<_> =
+        catalog.registry().erasure_rules(definition).iter().map(describe_rule).collect();
+    // The notices of deletions look like those of the entity's erasures.
+    erasure_rules.dedup();
     Some(v1::TrainingStream {
         name: definition.name.to_string(),
         lookups_path: lookups_path(view, catalog),
@@ -37,7 +88,10 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
             .collect(),
         loads: stream.loads.iter().map(describe_load).collect(),
         builds: describe_builds(view, stream),
-        erasure_rules: registry.erasure_rules(definition).iter().map(describe_rule).collect(),
+        is_private: stream.owner.is_some(),
+        since_us: stream.events.since.map_or(0, |since| since.event_time().micros().cast_signed()),
+        inherited_before_us: find_end_of_inherited_events(view, catalog).unwrap_or(0),
+        erasure_rules,
     })
 }
 

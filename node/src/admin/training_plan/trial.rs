@@ -41,9 +41,13 @@ pub(super) fn check_has_history(
             present.history().is_some() && index < present.definition.features.len()
         });
         (!is_archived).then(|| {
-            "only a view with `stream` can compute new features from past events; use such a \
-             view, or apply the definitions and write the data first"
-                .to_owned()
+            let problem = if view.definition.is_unconverted() {
+                "its view can compute new features only after `atoll upgrade finalize`"
+            } else {
+                "only a view with `stream` or `events` can compute new features from past events; \
+                 use such a view, or apply the definitions and write the data first"
+            };
+            problem.to_owned()
         })
     };
     let Some(problem) = problem else { return Ok(()) };
@@ -56,9 +60,15 @@ fn describe_missing_events(
     feature: &Name,
     applied: &Catalog,
 ) -> Option<String> {
+    let is_inline = view.definition.private_stream_id().is_some();
+    let kind = if is_inline { "view" } else { "stream" };
     let Some(stream) = find_stream(view, applied) else {
-        return Some("its stream is new; apply the stream and load its events first".to_owned());
+        return Some(format!("its {kind} is new; apply the {kind} and load its events first"));
     };
+    let owner = applied.registry().owner_of(&stream.definition);
+    if owner.is_some_and(|owner| owner.history().is_none()) {
+        return Some("its view has `history: none`; apply a longer `history` first".to_owned());
+    }
     let windows = view.definition.window_computations(feature);
     let is_read = |field: &Name| {
         view.entity.keys.iter().any(|key| key.name == *field)
@@ -70,7 +80,7 @@ fn describe_missing_events(
     let mut new_fields = view.definition.events()?.fields.iter().skip(applied_count);
     let field = new_fields.find(|field| is_read(&field.name))?;
     Some(format!(
-        "no event of stream {} contains the new field {}; apply the field and load events with \
+        "no event of {kind} {} contains the new field {}; apply the field and load events with \
          it first",
         stream.definition.name, field.name
     ))

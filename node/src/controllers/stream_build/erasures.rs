@@ -42,6 +42,8 @@ pub(super) async fn check(
     let max_age_millis = (pause * (CHECK_COUNT - 2)).as_millis() as u64;
     let due_through = node.clock().now().wall_millis().saturating_sub(max_age_millis);
     let has_history = node.history.current().is_some();
+    // A restore withholds features without knowing the times of the erasures.
+    let is_withheld = view.feed().is_some_and(|feed| !feed.withheld_features.is_empty());
     let is_building =
         view.generations.as_ref().is_some_and(|generations| generations.replacement.is_some());
     for rule in catalog.registry().erasure_rules_needing_build(&view.definition) {
@@ -55,7 +57,9 @@ pub(super) async fn check(
         }
         // Late events of an erased key still reach the view, so even an old erasure is worth a
         // build. Without a history, their windows would pass sooner than that build could end.
-        if !is_building && (times.last >= began_at || has_history && times.last.is_some()) {
+        if !is_building
+            && (is_withheld || times.last >= began_at || has_history && times.last.is_some())
+        {
             builder.change_build(view, BuildChange::Erase).await?;
         }
     }

@@ -228,7 +228,7 @@ impl StreamBuilder {
             origin: EventOrigin::WindowBuild { origin, version: STREAM_BUILD_VERSION },
             incarnations: attempt.incarnations,
         });
-        let lacks_before_millis = events.progress.lacks_before_millis;
+        let lacks_before_millis = events.lacks_before_millis;
         let mut reported_at = Instant::now();
         while !pending.is_empty() {
             let rows = events.next().await?.unwrap_or_default();
@@ -339,6 +339,7 @@ impl StreamBuilder {
         let Some(history) = history else { return Ok(None) };
         let mut reader = StreamReader::open(&history, stream, catalog).await?;
         flush_stream(node, &history, stream, catalog).await?;
+        history::record_lost_import(&history, stream, catalog).await?;
         if state.topics.is_empty() || self.has_bug(InjectedBug::ArchivedOffsetsIgnored) {
             return Ok(Some(BTreeMap::new()));
         }

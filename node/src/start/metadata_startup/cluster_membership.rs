@@ -213,8 +213,14 @@ impl MetadataStartup<'_> {
             let entropy = &*self.components.entropy;
             let cluster = ClusterId(entropy.bits());
             let security = self.create_security(cluster, config)?;
-            let request =
-                cluster_init::init_request(config, self.settings, cluster, security, entropy);
+            let request = cluster_init::init_request(
+                config,
+                self.settings,
+                cluster,
+                security,
+                self.components.initial_format,
+                entropy,
+            );
             self.propose_change(&global, operation, request).await?;
             registry = group.read_linearizable(INIT_TIMEOUT).await.map_err(propose_error)?.state;
         }

@@ -92,7 +92,14 @@ impl FeatureTable {
         let schema = RowSchema::new(RowSetId::NONE, view.schema, columns.collect());
         let features = fields.iter().map(|field| CatalogFeature::new(&field.name, &[])).collect();
         let table = Self::new(view.name.clone(), "event field", schema, features);
-        Self { is_of_stream: view.stream.is_some(), ..table }
+        Self { is_of_stream: view.stream.is_some() && view.owner_id().is_none(), ..table }
+    }
+
+    /// Makes it impossible to name these join keys as fields. They keep their ids.
+    pub(super) fn hide_names_of(&mut self, keys: &[JoinKey]) {
+        for key in keys {
+            self.ids_by_name.remove(&key.name);
+        }
     }
 
     pub(super) fn for_request(features: &[RequestFeature]) -> Self {

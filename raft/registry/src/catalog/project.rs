@@ -8,7 +8,7 @@ use crate::{
     state::{Entity, Registry, Service},
 };
 use proto::{
-    id::{FeatureId, ProjectId, RowSetId},
+    id::{FeatureId, ProjectId, RowSetId, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
     suggestion::suggest_names,
@@ -31,6 +31,8 @@ pub struct CatalogProject {
     pub services: BTreeMap<Name, CatalogService>,
     /// The generations that jobs are writing.
     replacements: ViewsByRowSet,
+    /// By the id of each owner.
+    private_streams: BTreeMap<ViewId, Arc<CatalogView>>,
     /// Row sets from this one on belong to a later revision.
     next_row_set: RowSetId,
 }
@@ -67,13 +69,16 @@ impl CatalogProject {
                 })
                 .collect(),
             replacements: BTreeMap::new(),
+            private_streams: BTreeMap::new(),
             next_row_set: registry.next_ids.row_set(),
         };
         for view in
             views.values().filter(|view| view.definition.project == id && !view.is_overlay())
         {
             let definition = &view.definition;
-            if registry.removed_views.contains_key(&definition.id) {
+            if let Some(owner) = definition.owner_id() {
+                project.private_streams.insert(owner, Arc::clone(view));
+            } else if registry.removed_views.contains_key(&definition.id) {
                 project.removed_views.push(Arc::clone(view));
             } else if view.row_set == registry.current_generation(definition.id) {
                 project.views.entry(definition.name.clone()).or_default().push(Arc::clone(view));
@@ -93,6 +98,7 @@ impl CatalogProject {
         if let Some((view, generation)) = reference.split_once('#') {
             let view = self.view(view)?;
             // The target of a load is its stream.
+            let view = self.private_streams.get(&view.definition.id).unwrap_or(view);
             return if view.is_stream() {
                 Ok(view)
             } else {

@@ -39,6 +39,8 @@ pub struct CatalogView {
     pub expiry_watermark: EventTime,
     /// The list of the entity's erased keys, unless this row set is that list itself.
     pub erasure_list: Option<Arc<ErasureList>>,
+    /// For a view with inline `events`: its own deletion list, then those of its earlier versions.
+    pub deletion_lists: Vec<RowSetId>,
     /// The periods that loads supply now. Empty unless this is a stream.
     pub stream_loads: LoadTimeline,
     /// The stored schemas of all versions; version 1 has index 0.
@@ -68,6 +70,7 @@ pub struct AggregateView {
     pub defined_schema: Arc<AggregateSchema>,
     /// Set for a view of a stream.
     pub feed: Option<StreamFeed>,
+    /// With a private stream, these include the join keys, but no name leads to those.
     pub event_fields: FeatureTable,
     /// The older views with the same name and entity. Some may have been dropped since.
     pub earlier_versions: Vec<ViewId>,
@@ -135,6 +138,7 @@ impl CatalogView {
                 .erasure_list(entity)
                 .filter(|_| !row_set.is_erasure_list())
                 .cloned(),
+            deletion_lists: registry.deletion_row_sets(definition),
             stream_loads: definition
                 .stream
                 .as_ref()
@@ -159,6 +163,7 @@ impl CatalogView {
                     .is_some_and(|stream| Arc::ptr_eq(stream, &feed.stream))
             })
             && self.erasure_list.as_ref() == registry.erasure_list(entity)
+            && self.deletion_lists == registry.deletion_row_sets(definition)
             && self.generations.as_ref() == registry.generations.get(&definition.id)
             && self.regions == registry.residency_regions(definition.residency)
     }
@@ -237,9 +242,12 @@ impl CatalogView {
         Err(RequestError::for_field(ErrorReason::IncompatibleChange, "view", message))
     }
 
-    /// Refuses a write or a deletion that the next build would undo.
+    /// Refuses a write or a deletion that the next build would undo. A view with inline `events`
+    /// takes both, because they reach its private stream.
     pub fn check_is_not_fed_by_stream(&self) -> Result<(), RequestError> {
-        let Some(feed) = self.feed() else { return Ok(()) };
+        let Some(feed) = self.feed().filter(|feed| feed.stream.owner_id().is_none()) else {
+            return Ok(());
+        };
         let stream = &feed.stream.name;
         let message = format!(
             "view {} is computed from stream {stream}; write or load events to {stream} instead, and \
@@ -252,6 +260,17 @@ impl CatalogView {
     /// The second row set that a reader of a key needs, if the view has one.
     pub fn overlay(&self) -> Option<RowSetId> {
         self.as_aggregate().map(|aggregate| aggregate.stored.overlay)
+    }
+
+    /// The lists whose entries name whole keys of this view.
+    pub fn lists_of_keys(&self) -> impl Iterator<Item = RowSetId> {
+        let of_entity = self.erasure_list.as_ref().map(|list| list.row_set());
+        of_entity.into_iter().chain(self.deletion_lists.iter().copied())
+    }
+
+    /// If the view's entity has `part_of`, the erasure list of that other entity.
+    pub fn list_of_owners(&self) -> Option<RowSetId> {
+        self.erasure_list.as_ref()?.owner
     }
 
     pub const fn is_erasure_list(&self) -> bool {
@@ -274,11 +293,18 @@ impl CatalogView {
 
     /// How long the changes of this row set are kept for training sets. Overlays have no history,
     /// because events are archived with the view's other row set. The views of a stream have
-    /// none either, because the stream's history contains their events.
+    /// none either, because the stream's history contains their events. A converted view keeps
+    /// archiving its direct writes until its old table is imported.
     pub fn history(&self) -> Option<Duration> {
-        self.definition
-            .history()
-            .filter(|_| !self.is_overlay() && self.definition.stream_id().is_none())
+        let has_table = self.definition.stream_id().is_none()
+            || self.is_importing() && self.row_set == self.definition.id.first_generation();
+        self.definition.history().filter(|_| has_table && !self.is_overlay())
+    }
+
+    /// Whether this is a converted view whose stream still lacks the events of its old table.
+    pub fn is_importing(&self) -> bool {
+        let stream = self.feed().and_then(|feed| feed.stream.stream.as_ref());
+        stream.is_some_and(crate::stream::Stream::is_importing)
     }
 
     /// The maximum age of the values that lookups return.
@@ -310,6 +336,13 @@ impl CatalogView {
 }
 
 impl AggregateView {
+    /// The event time below which an event that arrives now is reported as expired.
+    pub fn expired_before(&self, now: EventTime) -> EventTime {
+        let window = self.defined_schema.longest_window();
+        let start = window.start(now.minus(aggregate::limits::CLOCK_MARGIN));
+        start.max(self.stored.schema.forgotten_before)
+    }
+
     fn new(
         registry: &Registry,
         view: &View,
@@ -328,9 +361,7 @@ impl AggregateView {
             .find(|(generation, _)| [**generation, overlay_of(**generation)].contains(&row_set));
         let stored = match build {
             Some((generation, build)) => ViewAggregates {
-                schema: Arc::new(
-                    view.schema_of(&build.computations).expect("the planner has checked it"),
-                ),
+                schema: Arc::new(view.stored_schema(build).expect("the planner has checked it")),
                 overlay: overlay_of(*generation),
             },
             None => {
@@ -353,16 +384,23 @@ impl AggregateView {
         });
         let defined = registry.views.range(..view.id).map(|(_, older)| older);
         let removed = registry.removed_views.range(..view.id).map(|(_, removed)| &removed.view);
+        let mut event_fields = FeatureTable::for_events(view, &aggregation.events.fields);
+        if view.private_stream_id().is_some() {
+            event_fields.hide_names_of(&entity.keys);
+        }
         Self {
             definition: aggregation.clone(),
             stored,
             defined_schema,
             feed,
-            event_fields: FeatureTable::for_events(view, &aggregation.events.fields),
+            event_fields,
             earlier_versions: defined
                 .chain(removed)
-                // Builds and training sets know only erasures, so the view of a stream inherits no deletions.
-                .filter(|_| aggregation.input.is_none())
+                // Builds and training sets know only the lists, so the view of a stream obeys just
+                // the tombstones that are about to be copied into one.
+                .filter(|older| {
+                    aggregation.input.is_none() || registry.awaits_deletions_of(view, older.id)
+                })
                 .filter(|older| older.entity == view.entity && older.name == view.name)
                 .map(|older| older.id)
                 .collect(),

@@ -1,5 +1,5 @@
-//! Aggregate views. A version accepts a new feature if its rows have all that the feature needs, or if its history
-//! has the events for it.
+//! Aggregate views and their sources. A view that is not [converted](crate::stream::conversion) yet
+//! keeps the rules of release 0.2.0, because old nodes must reach the same registry.
 
 use super::{
     super::{
@@ -7,6 +7,7 @@ use super::{
         definition::ViewDefinition,
         source::Source,
         state::View,
+        stream::Stream,
         window_build::RegionBuilds,
     },
     draft::PlanDraft,
@@ -24,6 +25,9 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+
+const FIXED_KEYS: &str =
+    "`events.keys` cannot change, because a replay would count each record for another key too";
 
 impl PlanDraft {
     /// Makes a new view an aggregate view, if its definition has events.
@@ -46,6 +50,7 @@ impl PlanDraft {
         view.aggregation = Some(Aggregation {
             events,
             input: self.find_input(view.project, definition),
+            conversion: None,
             float_sums,
             overlay,
             retention: Duration::ZERO,
@@ -57,6 +62,9 @@ impl PlanDraft {
             halted_watermark: EventTime::default(),
         });
         self.resolve_event_sources(view, object);
+        if view.is_unconverted() && self.registry.has_private_streams() {
+            self.registry.add_private_stream(view);
+        }
         let schema = view.aggregate_schema().ok().flatten().expect("the file was validated");
         self.fit_rows(view, &schema, object);
     }
@@ -82,9 +90,11 @@ impl PlanDraft {
         definition: &ViewDefinition,
         object: &str,
     ) {
-        let (Some(aggregation), Some(events)) = (&mut view.aggregation, &definition.events) else {
-            return;
-        };
+        let Some(events) = &definition.events else { return };
+        if let Some(stream) = self.registry.private_stream_of(view).cloned() {
+            return self.alter_private_stream(view, &stream, events, object);
+        }
+        let Some(aggregation) = &mut view.aggregation else { return };
         let describe = |events| serde_json::to_string(events).expect("a definition is plain data");
         let from = describe(&aggregation.events);
         let to = describe(events);
@@ -143,11 +153,8 @@ impl PlanDraft {
         let is_joining = !fed_before.contains(&view.id)
             && fed.iter().any(|other| fed_before.contains(&other.id));
         let is_new_with_since = !self.original_registry.views.contains_key(&view.id)
-            && view
-                .aggregation
-                .as_ref()
-                .is_some_and(|aggregation| aggregation.events.since.is_some());
-        let message = if view.stream.is_some() && fed.len() > 1 {
+            && view.events().is_some_and(|events| events.since.is_some());
+        let message = if view.stream.is_some() && view.owner_id().is_none() && fed.len() > 1 {
             format!(
                 "{object}: a source that feeds a stream can feed nothing else; define a second \
                  source with the same topic as {name}"
@@ -222,7 +229,8 @@ impl PlanDraft {
         object: &str,
     ) -> bool {
         let stream = self.find_input(present.project, definition).map(|input| input.stream);
-        if stream != present.stream_id() {
+        let private_stream = self.registry.private_stream_of(present).cloned();
+        if stream != present.stream_id().filter(|_| private_stream.is_none()) {
             let message = format!(
                 "{object}: its `stream` cannot change; define the next version of the view, and switch services to it"
             );
@@ -232,11 +240,27 @@ impl PlanDraft {
         if stream.is_some() {
             return true;
         }
+        let private_stream = private_stream.as_ref().and_then(|view| view.stream.as_ref());
+        let has_conversion =
+            present.aggregation.as_ref().is_some_and(|old| old.conversion.is_some());
+        if has_conversion
+            && private_stream.is_none_or(Stream::is_importing)
+            && self.registry.inline_events(present) != definition.events
+        {
+            let message = format!(
+                "{object} is being upgraded, so its `events` cannot change now; try again when \
+                 `atoll upgrade status` no longer lists the view"
+            );
+            self.refuse(ErrorReason::IncompatibleChange, object, message);
+            return false;
+        }
+        if let Some(stream) = private_stream {
+            return self.check_same_private_stream(present, stream, definition, object);
+        }
         let events = match (&present.aggregation, &definition.events) {
             (None, None) => return true,
             (Some(old), Some(new)) if !old.topics.is_empty() && old.events.keys != new.keys => {
-                let reason = "`events.keys` cannot change, because a replay would count each record for another key too";
-                self.require_new_version(present, object, reason.into());
+                self.require_new_version(present, object, FIXED_KEYS.into());
                 return false;
             }
             (Some(old), Some(new)) if old.events.has_same_events(new) => &old.events,
@@ -255,6 +279,28 @@ impl PlanDraft {
             (!is_same).then(|| format!("{} is {old}, and cannot become {new}", feature.name))
         });
         changed.map(|reason| self.require_new_version(present, object, reason)).is_none()
+    }
+
+    /// Refuses to change what is fixed about inline `events`. Returns whether that is the same.
+    fn check_same_private_stream(
+        &mut self,
+        present: &View,
+        stream: &Stream,
+        definition: &ViewDefinition,
+        object: &str,
+    ) -> bool {
+        let reason = match &definition.events {
+            None => "its `events` cannot be removed",
+            Some(events) if events.since != stream.events.since => {
+                "`events.since` cannot change, and a load does not need it to"
+            }
+            Some(events) if events.keys != stream.events.keys && !stream.topics.is_empty() => {
+                FIXED_KEYS
+            }
+            Some(_) => return true,
+        };
+        self.require_new_version(present, object, reason.into());
+        false
     }
 
     /// Lets the history fill what the rows of a view lack for its new features, or refuses these.

@@ -8,6 +8,7 @@ use super::{
     },
     draft::{ObjectInfoInput, PlanDraft, new_object_info},
 };
+use crate::state::Registry;
 use proto::{
     id::{EntityId, ProjectId},
     name::Name,
@@ -92,28 +93,6 @@ impl PlanDraft {
             None => self.create_entity(project, definition, object),
             Some(present) => self.compare_entity(&present, definition, &object),
         }
-    }
-
-    /// Every lookup of its views reads the same row, so that is on every node.
-    pub(super) fn find_or_create_no_entity(&mut self, project: ProjectId) -> Arc<Entity> {
-        if let Some(entity) = self.registry.entity(project, NO_ENTITY) {
-            return Arc::clone(entity);
-        }
-        let id = self.registry.next_ids.entity;
-        self.registry.next_ids.entity = EntityId(id.0 + 1);
-        let entity = Arc::new(Entity {
-            id,
-            project,
-            name: Name::new(NO_ENTITY).expect("it is a valid name"),
-            keys: Vec::new(),
-            shard_by: Vec::new(),
-            distribution: EntityDistribution::EveryNode,
-            part_of: None,
-            info: Default::default(),
-            revisions: Default::default(),
-        });
-        self.registry.entities.insert(id, Arc::clone(&entity));
-        entity
     }
 
     fn create_entity(&mut self, project: ProjectId, definition: &EntityDefinition, object: String) {
@@ -210,6 +189,30 @@ impl PlanDraft {
             (Some(_), _) | (None, None) => {}
         }
         present.part_of.clone().or_else(|| definition.part_of.clone())
+    }
+}
+
+impl Registry {
+    /// Every lookup of a view without an entity reads the same row, so that is on every node.
+    pub(crate) fn find_or_create_no_entity(&mut self, project: ProjectId) -> Arc<Entity> {
+        if let Some(entity) = self.entity(project, NO_ENTITY) {
+            return Arc::clone(entity);
+        }
+        let id = self.next_ids.entity;
+        self.next_ids.entity = EntityId(id.0 + 1);
+        let entity = Arc::new(Entity {
+            id,
+            project,
+            name: Name::new(NO_ENTITY).expect("it is a valid name"),
+            keys: Vec::new(),
+            shard_by: Vec::new(),
+            distribution: EntityDistribution::EveryNode,
+            part_of: None,
+            info: Default::default(),
+            revisions: Default::default(),
+        });
+        self.entities.insert(id, Arc::clone(&entity));
+        entity
     }
 }
 

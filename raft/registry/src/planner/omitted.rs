@@ -50,8 +50,12 @@ impl PlanDraft {
 
     /// Returns the views that stay because the files define or read them.
     fn handle_omitted_views(&mut self, project: ProjectId) -> Vec<Arc<View>> {
-        let views: Vec<_> =
-            self.registry.views.values().filter(|view| view.project == project).cloned().collect();
+        let views: Vec<_> = self
+            .registry
+            .declared_views()
+            .filter(|view| view.project == project)
+            .cloned()
+            .collect();
         let mut needed_views = Vec::new();
         for view in views {
             let object = view.object_name();
@@ -66,6 +70,9 @@ impl PlanDraft {
                 needed_views.push(view);
             } else if self.must_remove(project, &object) {
                 self.registry.views.remove(&view.id);
+                if let Some(stream) = view.private_stream_id() {
+                    self.registry.views.remove(&stream);
+                }
                 let read_by = self.original_registry.readers(view.id);
                 let change = self.add_change(project, DefinitionAction::Remove, object);
                 change.breaks_readers = true;

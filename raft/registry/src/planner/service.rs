@@ -142,7 +142,7 @@ impl PlanDraft {
         let id = self.registry.next_ids.service;
         self.registry.next_ids.service = ServiceId(id.0 + 1);
         let mut version_counts = BTreeMap::<_, usize>::new();
-        for view in self.registry.views.values().filter(|view| view.project == project) {
+        for view in self.registry.declared_views().filter(|view| view.project == project) {
             *version_counts.entry(&view.name).or_default() += 1;
         }
         let references = self.registry.column_references(&columns).into_iter();

@@ -252,7 +252,8 @@ impl PlanDraft {
             );
             self.refuse(ErrorReason::InvalidDefinition, &object, message);
         }
-        let entity = Arc::clone(&self.registry.entities[&view.entity]);
+        let entity = self.registry.owner_of(view).map_or(view.entity, |owner| owner.entity);
+        let entity = Arc::clone(&self.registry.entities[&entity]);
         let keys: Vec<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
         let (section, features): (_, Vec<&str>) = match view.events() {
             Some(events) => {

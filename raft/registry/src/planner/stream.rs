@@ -12,14 +12,14 @@ use crate::{
 };
 use aggregate::limits::FIELDS;
 use proto::{
-    id::{ProjectId, ResidencyId, Revision, SchemaVersion},
+    id::{ProjectId, ResidencyId, SchemaVersion},
     name::Name,
     reason::ErrorReason,
     suggestion::suggest_names,
     version::OrderBy,
 };
 use serde_json::json;
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 impl PlanDraft {
     pub(super) fn plan_streams(&mut self, file: &DefinitionFile) {
@@ -70,15 +70,12 @@ impl PlanDraft {
         residency: ResidencyId,
         object: &str,
     ) {
-        let entity = self.find_or_create_no_entity(project);
+        let entity = self.registry.find_or_create_no_entity(project);
         let id = self.registry.next_ids.view;
         self.registry.next_ids.take_row_set();
-        let mut complete_archives = self.registry.residency_regions(residency);
-        complete_archives
-            .retain(|region| self.registry.regions[region].state.can_have_unreplicated_writes());
-        let mut stream = Stream { complete_archives, ..Stream::default() };
+        let mut stream = self.registry.new_stream(residency);
         stream.events.fields.clone_from(&definition.fields);
-        self.resolve_stream_sources(project, &mut stream, definition, object);
+        self.resolve_stream_sources(project, &mut stream, &definition.events(), object);
         self.check_erased_fields(project, &stream.events, &[], object);
         let view = View {
             stream: Some(stream),
@@ -101,12 +98,55 @@ impl PlanDraft {
         if view.settings.history.span() < present.settings.history.span() {
             self.mark_as_breaking(present, object, HISTORY_FIELD);
         }
+        self.alter_stream_events(&mut view, &definition.events(), FIELDS, object);
+        if let Some(events) = view.events() {
+            let readers = self.registry.views.values_mut();
+            for reader in readers.filter(|reader| reader.stream_id() == Some(present.id)) {
+                if reader.events().is_some_and(|known| known.fields != events.fields)
+                    && let Some(aggregation) = &mut Arc::make_mut(reader).aggregation
+                {
+                    aggregation.events.fields.clone_from(&events.fields);
+                }
+            }
+        }
+        if view != *present {
+            self.registry.views.insert(view.id, Arc::new(view));
+        }
+    }
+
+    /// Gives the private stream of a view the fields and the sources of the view's `events`.
+    pub(super) fn alter_private_stream(
+        &mut self,
+        owner: &mut View,
+        present: &View,
+        wanted: &EventsDefinition,
+        object: &str,
+    ) {
+        let mut stream = present.clone();
+        let key_count = self.registry.entities[&owner.entity].keys.len();
+        self.alter_stream_events(&mut stream, wanted, FIELDS + key_count, object);
+        if let Some((aggregation, events)) = owner.aggregation.as_mut().zip(stream.events()) {
+            aggregation.events.fields.clone_from(&events.fields);
+        }
+        if stream != *present {
+            self.registry.views.insert(stream.id, Arc::new(stream));
+        }
+    }
+
+    fn alter_stream_events(
+        &mut self,
+        view: &mut View,
+        wanted: &EventsDefinition,
+        max_fields: usize,
+        object: &str,
+    ) {
+        let project = view.project;
         let stream = view.stream.as_mut().expect("the caller has found a stream");
         let before = stream.events.clone();
-        for field in &definition.fields {
+        for field in &wanted.fields {
             self.alter_field(project, &mut stream.events.fields, field, object);
         }
-        if stream.events.fields.len() > FIELDS {
+        if stream.events.fields.len() > max_fields {
             let message = format!(
                 "{object} can have at most {FIELDS} fields, including those that the file no longer lists"
             );
@@ -115,28 +155,17 @@ impl PlanDraft {
         if stream.events.fields.len() > before.fields.len() {
             view.schema = SchemaVersion(view.schema.0 + 1);
         }
-        self.resolve_stream_sources(project, stream, definition, object);
+        self.resolve_stream_sources(project, stream, wanted, object);
         self.check_erased_fields(project, &stream.events, &before.fields, object);
         let describe_sources = |events: &EventsDefinition| {
             events.sources.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
         };
-        let [from, to] = [&before, &stream.events].map(describe_sources);
+        let [from, to] = [&before, wanted].map(describe_sources);
         self.add_setting_change(project, object, "sources", from, to);
-        let [from, to] =
-            [&before, &stream.events].map(|events| json!(events.event_time).to_string());
+        let [from, to] = [&before, wanted].map(|events| json!(events.event_time).to_string());
         self.add_setting_change(project, object, "event_time", from, to);
-
-        if stream.events.fields != before.fields {
-            let readers = self.registry.views.values_mut();
-            for reader in readers.filter(|reader| reader.stream_id() == Some(present.id)) {
-                if let Some(aggregation) = &mut Arc::make_mut(reader).aggregation {
-                    aggregation.events.fields.clone_from(&stream.events.fields);
-                }
-            }
-        }
-        if view != *present {
-            self.registry.views.insert(view.id, Arc::new(view));
-        }
+        let [from, to] = [&before, wanted].map(|events| json!(events.keys).to_string());
+        self.add_setting_change(project, object, "keys", from, to);
     }
 
     /// Fields are never removed, because events contain them by position.
@@ -205,11 +234,12 @@ impl PlanDraft {
         &mut self,
         project: ProjectId,
         stream: &mut Stream,
-        definition: &StreamDefinition,
+        definition: &EventsDefinition,
         object: &str,
     ) {
         stream.events.sources.clone_from(&definition.sources);
         stream.events.event_time.clone_from(&definition.event_time);
+        stream.events.keys.clone_from(&definition.keys);
         stream.sources =
             self.find_event_sources(project, &definition.sources, &mut stream.topics, object);
     }
@@ -302,12 +332,7 @@ impl PlanDraft {
         definition: &ViewDefinition,
     ) -> Option<StreamInput> {
         let stream = self.registry.view(project, definition.stream.as_ref()?.as_str(), None)?.id;
-        Some(StreamInput {
-            stream,
-            before_correction: Vec::new(),
-            corrected_at: BTreeMap::new(),
-            erased_at: Revision(0),
-        })
+        Some(StreamInput::new(stream))
     }
 
     /// Gives the features of a stream's view the computations of its definition.
@@ -400,6 +425,17 @@ impl PlanDraft {
                     format!("{object}: {problem}"),
                 );
             }
+        }
+    }
+}
+
+impl StreamDefinition {
+    fn events(&self) -> EventsDefinition {
+        EventsDefinition {
+            sources: self.sources.clone(),
+            event_time: self.event_time.clone(),
+            fields: self.fields.clone(),
+            ..EventsDefinition::default()
         }
     }
 }

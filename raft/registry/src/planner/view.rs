@@ -126,7 +126,7 @@ impl PlanDraft {
         object: &str,
     ) -> Option<Arc<Entity>> {
         let Some(entity) = &definition.entity else {
-            return Some(self.find_or_create_no_entity(project));
+            return Some(self.registry.find_or_create_no_entity(project));
         };
         if let Some(found) = self.registry.entity(project, entity.as_str()) {
             return Some(Arc::clone(found));
@@ -241,8 +241,9 @@ impl PlanDraft {
         view.max_late = max_late;
         self.alter_events(&mut view, definition, object);
         self.alter_features(&mut view, definition, object);
-        if definition.stream.is_some() {
+        if view.stream_id().is_some() {
             self.plan_corrections(present, &mut view, definition, object);
+            self.registry.update_private_stream(&view);
         } else {
             self.plan_window_build(present, &mut view, object);
         }
@@ -333,7 +334,9 @@ impl PlanDraft {
                 .view(view.project, view.name.as_str(), None)
                 .map_or(view.version, |v| v.version);
             let next = newest.saturating_add(1);
-            let fill = if view.stream_id().is_some() {
+            let fill = if view.private_stream_id().is_some() {
+                "load its past events"
+            } else if view.stream_id().is_some() {
                 "wait for its build"
             } else if view.aggregation.is_some() {
                 "give it `events.since`, load its past events"
@@ -465,7 +468,7 @@ fn describe_entity(entity: &Entity) -> &str {
 
 /// The version that each name of a view means.
 fn default_versions(registry: &Registry) -> BTreeMap<(ProjectId, Name), Arc<View>> {
-    let mut views: Vec<_> = registry.views.values().cloned().collect();
+    let mut views: Vec<_> = registry.declared_views().cloned().collect();
     views.sort_by_key(|view| view.precedence());
     let mut versions = BTreeMap::new();
     versions.extend(views.into_iter().map(|view| ((view.project, view.name.clone()), view)));

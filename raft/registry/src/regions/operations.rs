@@ -185,8 +185,7 @@ fn views_only_in(registry: &Registry, own_region_id: RegionId) -> Vec<String> {
             && !others.any(|region| registry.regions[region].state.is_required_for_operations())
     };
     registry
-        .views
-        .values()
+        .declared_views()
         .filter(|view| is_only_region(view.residency))
         .map(|view| view.label())
         .collect()

@@ -37,12 +37,30 @@ const OLDER_GENERATION_MILLIS: u64 = 30_000;
 #[serde(deny_unknown_fields)]
 pub struct StreamInput {
     pub stream: ViewId,
+    /// Whether the view declares its `events` itself, and [owns the stream](super::private).
+    pub is_private: bool,
+
     /// The features before their last correction, for an undo. Empty if there is nothing to undo.
     pub before_correction: Vec<Computation>,
     /// The revision in which each corrected feature got its present meaning.
     pub corrected_at: BTreeMap<FeatureId, Revision>,
     /// Totals whose build began before this revision may contain erased values.
     pub erased_at: Revision,
+    /// Whether release 0.2.0 was still computing a new window when the view was converted.
+    pub has_unfinished_fill: bool,
+}
+
+impl StreamInput {
+    pub(crate) const fn new(stream: ViewId) -> Self {
+        Self {
+            stream,
+            is_private: false,
+            before_correction: Vec::new(),
+            corrected_at: BTreeMap::new(),
+            erased_at: Revision(0),
+            has_unfinished_fill: false,
+        }
+    }
 }
 
 /// What one generation of a stream's view contains, and how far it is computed.
@@ -76,6 +94,9 @@ pub struct Build {
     pub takes_replays: bool,
     /// Whether such a recovery may have lost totals from the history, which Kafka cannot repair.
     pub has_lost_history: bool,
+    /// Whether these are the rows of a converted view, in which features that were added later
+    /// have totals of their own.
+    pub has_old_layout: bool,
 }
 
 /// A step of a build.
@@ -217,22 +238,53 @@ impl View {
         &self,
         computations: &[Computation],
     ) -> Result<AggregateSchema, ComputationError> {
-        self.extended_schema(computations, computations.len())
+        self.schema_with_versions(computations, |_| SchemaVersion(1))
     }
 
-    /// Like [`Self::schema_of`], but the features from `built_count` on were added after the build.
+    /// What the generation of a build stores.
+    pub fn stored_schema(&self, build: &Build) -> Result<AggregateSchema, ComputationError> {
+        self.extended_schema(build, &build.computations)
+    }
+
+    /// What the generation of a build would have to store for its own features and for further ones.
     fn extended_schema(
         &self,
+        build: &Build,
         computations: &[Computation],
-        built_count: usize,
+    ) -> Result<AggregateSchema, ComputationError> {
+        if build.has_old_layout {
+            return self.schema_with_old_layout(computations);
+        }
+        self.schema_with_versions(computations, |index| {
+            SchemaVersion(if index < build.computations.len() { 1 } else { 2 })
+        })
+    }
+
+    /// The layout of release 0.2.0, which depends on the version that added each feature.
+    pub(crate) fn schema_with_old_layout(
+        &self,
+        computations: &[Computation],
+    ) -> Result<AggregateSchema, ComputationError> {
+        let aggregation = self.aggregation.as_ref().ok_or(ComputationError::WithoutEvents)?;
+        let mut schema = self.schema_with_versions(computations, |index| {
+            let first_type = self.features.get(index).and_then(|feature| feature.types.first());
+            first_type.map_or(self.schema, |(version, _)| *version)
+        })?;
+        schema.forgotten_before = aggregation.forgotten_before;
+        Ok(schema)
+    }
+
+    /// `version_of` returns the version that has added the feature at an index.
+    fn schema_with_versions(
+        &self,
+        computations: &[Computation],
+        version_of: impl Fn(usize) -> SchemaVersion,
     ) -> Result<AggregateSchema, ComputationError> {
         let Aggregation { events, float_sums, .. } =
             self.aggregation.as_ref().ok_or(ComputationError::WithoutEvents)?;
         let mut schema = events.empty_schema().with_float_sums(*float_sums);
         for (index, computation) in computations.iter().enumerate() {
-            if index == built_count {
-                schema.begin_version(SchemaVersion(2));
-            }
+            schema.begin_version(version_of(index));
             let aggregate = events.resolve(computation, |name| {
                 let (operand, _) = self.feature(name)?;
                 computations.get(usize::from(operand.0)).cloned()
@@ -244,14 +296,14 @@ impl View {
 
     /// Whether totals that were built for some features can serve all that the view defines. A new
     /// ratio of two existing counts, for example, needs no build.
-    pub fn can_be_served_by(&self, built: &[Computation]) -> bool {
+    pub fn can_be_served_by(&self, build: &Build) -> bool {
         let defined = self.computations();
-        if defined == built {
+        if defined == build.computations {
             return true;
         }
-        defined.starts_with(built)
-            && self.schema_of(built).is_ok_and(|before| {
-                let after = self.extended_schema(&defined, built.len());
+        defined.starts_with(&build.computations)
+            && self.stored_schema(build).is_ok_and(|before| {
+                let after = self.extended_schema(build, &defined);
                 after.is_ok_and(|after| before.has_same_state(&after))
             })
     }
@@ -259,12 +311,14 @@ impl View {
     /// Whether a generation contains what a new build would compute.
     fn is_up_to_date(&self, build: &Build, stream: &Stream, now_millis: u64) -> bool {
         let Some(aggregation) = &self.aggregation else { return true };
-        let erased_at = aggregation.input.as_ref().map(|input| input.erased_at).unwrap_or_default();
+        let Some(input) = &aggregation.input else { return true };
+        let undercounts = build.has_old_layout && input.has_unfinished_fill;
         let earliest = EventTime::saturating(now_millis * 1_000).minus(aggregation.retention);
-        build.revision >= erased_at
+        build.revision >= input.erased_at
+            && !undercounts
             && !build.is_damaged(stream)
             && !stream.has_other_loads_than(build.revision, earliest)
-            && self.can_be_served_by(&build.computations)
+            && self.can_be_served_by(build)
     }
 }
 
@@ -372,7 +426,7 @@ impl Registry {
         Generations::with_build(view.id.first_generation(), build)
     }
 
-    fn new_build(&self, view: &View, now_millis: u64) -> Build {
+    pub(super) fn new_build(&self, view: &View, now_millis: u64) -> Build {
         Build {
             revision: self.next_revision(),
             began_at_millis: now_millis,
@@ -386,6 +440,7 @@ impl Registry {
             offsets_at_cut: BTreeMap::new(),
             takes_replays: false,
             has_lost_history: false,
+            has_old_layout: false,
         }
     }
 
@@ -412,7 +467,7 @@ impl Registry {
     fn keep_rows_of_all_generations(&mut self, view: &View, generations: &Generations) {
         let max_future = self.max_future();
         let builds = generations.builds.values().filter(|build| !build.computations.is_empty());
-        let schemas = builds.filter_map(|build| view.schema_of(&build.computations).ok());
+        let schemas = builds.filter_map(|build| view.stored_schema(build).ok());
         let retention: Option<Duration> = schemas.map(|schema| schema.retention(max_future)).max();
         if let Some(retention) = retention.filter(|needed| view.retention() != Some(*needed))
             && let Some(view) = self.views.get_mut(&view.id)
@@ -531,6 +586,7 @@ impl Registry {
             )));
         }
         view.revisions.changed = self.next_revision();
+        self.update_private_stream(&view);
         let project = &self.projects[&view.project];
         self.views.insert(id, Arc::new(view));
         Ok(vec![format!("undo the last correction of view {project}/{label}")])
@@ -538,6 +594,9 @@ impl Registry {
 
     /// Refuses to undo a view's last correction if a service reads a feature that would change.
     pub fn check_undo_breaks_no_readers(&self, view: &View) -> Result<(), RequestError> {
+        if self.undoes_load(view) {
+            return Ok(());
+        }
         for feature in view.without_last_correction().list_changed_features(view) {
             if let Some(service) = self.readers_of_feature(view.id, feature).first() {
                 let message = format!(
@@ -595,6 +654,10 @@ impl View {
         }
         if let Some(problem) = self.describe_oversized_rows(max_future) {
             return Some(problem);
+        }
+        // The history of a private stream grows with the windows.
+        if stream.owner_id().is_some() {
+            return None;
         }
         self.features.iter().find_map(|feature| {
             let Some(Computation::Window(computation)) = &feature.computation else { return None };

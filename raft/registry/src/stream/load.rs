@@ -28,6 +28,12 @@ const MAX_LOADS: usize = 10_000;
 /// Lets a stream with a history of one year load the last year from midnight, also in a leap year.
 const HISTORY_MARGIN: Duration = Duration::from_hours(48);
 
+/// Stands for the time before a view's `since`, which is like a load without events. It is only in
+/// timelines, and never in [`Stream::loads`].
+pub const BEFORE_SINCE: LoadId = LoadId(1);
+/// The one load that a view of release 0.2.0 could have.
+pub const INHERITED_LOAD: LoadId = LoadId(2);
+
 /// The event times from `start` up to, but not including, `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -121,6 +127,10 @@ impl Stream {
     /// The loads as they were at a revision of the registry.
     pub fn timeline_at(&self, revision: Revision) -> LoadTimeline {
         let mut timeline = LoadTimeline::default();
+        if let Some(since) = self.events.since {
+            let period = Period { start: EventTime::default(), end: since.event_time() };
+            timeline.cover(period, BEFORE_SINCE);
+        }
         for load in self.loads.iter().filter(|load| load.counts_at(revision)) {
             timeline.cover(load.request.period, load.request.id);
         }
@@ -138,6 +148,7 @@ impl Stream {
 
 impl View {
     /// Refuses a period that is empty, ends in the future, or begins before this stream's `history`.
+    /// A private stream accepts events of any age, because scripts of release 0.2.0 rely on that.
     pub fn check_load_period(&self, period: Period, now_millis: u64) -> Result<(), RequestError> {
         let now = EventTime::saturating((now_millis + 1) * 1_000);
         let problem = if period.start >= period.end {
@@ -146,7 +157,9 @@ impl View {
         } else if period.end > now {
             "ends in the future, so it would hide events that have yet to happen; let it end now or earlier"
                 .to_owned()
-        } else if period.start < now.minus(self.history().unwrap_or_default() + HISTORY_MARGIN) {
+        } else if self.owner_id().is_none()
+            && period.start < now.minus(self.history().unwrap_or_default() + HISTORY_MARGIN)
+        {
             format!(
                 "begins before the history of stream {}, which is {}; set a longer `history` in the \
                  stream's definition, or leave out the older events",
@@ -196,8 +209,7 @@ impl Registry {
         now_millis: u64,
     ) -> Result<Vec<String>, RequestError> {
         let revision = self.next_revision();
-        let view = &self.views[&id];
-        let name = format!("{}/{}", self.projects[&view.project], view.name);
+        let name = self.qualified_name(&self.views[&id]);
         let stream = self.stream_mut(id)?;
         let last = stream.loads.last_mut().filter(|load| {
             let is_recent = load.request.written_before.micros() / 1_000 + UNDO_MILLIS > now_millis;
@@ -205,13 +217,13 @@ impl Registry {
         });
         let Some(load) = last else {
             let message = format!(
-                "stream {name} has nothing to undo: only the last load can be undone, only once, \
+                "{name} has nothing to undo: only the last load can be undone, only once, \
                  and within a day; load the period again instead"
             );
             return Err(RequestError::for_field(ErrorReason::InvalidRequest, "view", message));
         };
         load.undone_at = Some(revision);
         stream.undoable_after = revision;
-        Ok(vec![format!("undo the load {} of stream {name}", load.request.period)])
+        Ok(vec![format!("undo the load {} of {name}", load.request.period)])
     }
 }

@@ -1,4 +1,4 @@
-//! Aggregate views: their definitions, and which changes a version accepts.
+//! Aggregate views: their definitions, and which changes a version accepts before it has a stream.
 
 use super::{apply, apply_with, check_refused, command, empty_registry, rollback};
 use crate::{

@@ -146,3 +146,28 @@ fn longer_ttl_lowers_the_watermark_only_of_later_generations() {
     let view = registry.views.values().next().unwrap();
     assert_eq!(to_day(view.watermark_of(registry.next_ids.row_set())), 963);
 }
+
+#[test]
+fn inline_events_obey_only_the_lists_of_their_keys_and_of_earlier_versions() {
+    let item = "{ name: item, keys: [{ name: item_id, type: int64 }] }";
+    let version = |number: u32| {
+        format!(
+            "{{ name: taps, version: {number}, entity: pair, \
+             events: {{ fields: [{{ name: item_id, type: int64 }}] }}, \
+             features: [{{ name: taps_1h, aggregate: count, window: 1h }}] }}"
+        )
+    };
+    let pair = format!("{{ name: pair, {PAIR_KEYS}, part_of: user }}");
+    let yaml = format!("{}\nviews: [{}, {}]", file(&[USER, item, &pair]), version(1), version(2));
+    let catalog = crate::testing::catalog_in_format(ClusterFormat::EVENT_STREAMS, &["eu"], &yaml);
+    let mut described = Vec::new();
+    for stream in catalog.streams() {
+        let rules = catalog.registry().erasure_rules(&stream.definition);
+        assert!(rules.iter().all(|rule| rule.blanked_fields.len() == 3));
+        let names = rules.iter().map(|rule| {
+            rule.list.view.as_ref().map_or(&rule.list.entity.name, |view| &view.name).as_str()
+        });
+        described.push(names.collect::<Vec<_>>().join(" "));
+    }
+    assert_eq!(described, ["taps pair user", "taps taps pair user"]);
+}

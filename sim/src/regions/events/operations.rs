@@ -1,4 +1,4 @@
-//! What operators do to the aggregate view while its events flow: a backfill, and one further operation.
+//! What operators do to the aggregate view while its events flow: loads, and one further operation.
 
 use super::{AT_THE_END, BACKFILL, DEFINITIONS, EventFeed, PAUSE, SECOND, SentEvent};
 use crate::{
@@ -8,13 +8,16 @@ use crate::{
     },
     faults::Host,
     random::Random,
-    regions::{faults::DataLoss, gateway_address, hosts_in_region},
+    regions::{
+        MultiRegionScenario, faults::DataLoss, gateway_address, hosts_in_region,
+        streams::check_builds,
+    },
     shared_history::{self, wall_micros},
 };
 use anyhow::{Result, ensure};
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
-use tonic::transport::Channel;
+use tonic::{Code, transport::Channel};
 use wire::v1::{self, admin_service_client::AdminServiceClient};
 
 /// They follow the features of [`DEFINITIONS`].
@@ -27,17 +30,20 @@ const OPERATION_DELAY: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PAST_EVENTS: usize = 30;
 /// In seconds. These events precede the view's `since`, and are in its longest window.
-const PAST_AGES: Range<u64> = 25 * 86_400..29 * 86_400;
-/// The backfill also has so many events of the topics, which it must reject.
-const OVERLAPPING_EVENTS: usize = 4;
+const PAST_AGES: Range<u64> = 25 * 86_400..28 * 86_400;
+/// In seconds. No load covers this age, so only the view's `since` keeps such an event out.
+const HIDDEN_AGE: u64 = 29 * 86_400;
 const ROWS_PER_REQUEST: usize = 12;
-const FINGERPRINT: u32 = 1;
+/// The pause before each load. The second load is sent during the faults.
+const LOAD_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
+/// Completing a load waits for the object store and for other regions.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What happens to the aggregate view besides the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum EventOperation {
-    /// New windows are filled from the history, whose object store has faults too.
-    Fill,
+    /// New windows are built from the history, whose object store has faults too.
+    NewWindows,
     /// A region loses all replicas of some shards, and continues without their data.
     DataLoss,
     /// A region is evacuated, its source moves to another one, and it rejoins.
@@ -53,58 +59,80 @@ fn connect(host: Host) -> Result<AdminServiceClient<Channel>> {
 }
 
 impl EventFeed {
-    /// Carries out the operation. Meanwhile the backfill is sent again and again, and once more after it.
+    /// Carries out the operation. Meanwhile the past events are loaded, if the run has loads.
     pub async fn run_operations(
         self: Arc<Self>,
         workload: Arc<ConflictWorkload>,
-        seed: u64,
+        scenario: MultiRegionScenario,
     ) -> Result<()> {
+        let mut random = workload.random_for("loads");
+        self.send_event_before_since(&workload, &mut random).await?;
         let operate = async {
             sleep(OPERATION_DELAY).await;
             match self.operation {
-                Some(EventOperation::Fill) => apply(format!("{DEFINITIONS}{NEW_FEATURES}")).await?,
+                Some(EventOperation::NewWindows) => {
+                    apply(format!("{DEFINITIONS}{NEW_FEATURES}")).await?;
+                }
                 Some(EventOperation::DataLoss) => {
-                    accept_loss(DataLoss::from_seed(seed).region, || workload.is_load_over())
-                        .await?;
+                    accept_loss(DataLoss::from_seed(scenario.seed).region, || {
+                        workload.is_load_over()
+                    })
+                    .await?;
                 }
                 Some(EventOperation::Move) => self.move_source().await?,
                 Some(EventOperation::Delete | EventOperation::Skew) | None => {}
             }
-            self.state.lock().is_operation_done = true;
-            Ok(())
+            anyhow::Ok(())
         };
-        let backfill = async {
-            let mut random = workload.random_for("backfill");
-            sleep(OPERATION_DELAY / 2).await;
-            let rows = self.add_past_events(&workload, &mut random);
-            loop {
-                let is_last = self.state.lock().is_operation_done;
-                let is_complete = send_backfill(&rows, &workload, &mut random).await.is_ok();
-                self.state.lock().coverage.backfills += usize::from(is_complete);
-                if is_complete && is_last {
-                    return Ok(());
-                }
-                sleep(5 * PAUSE).await;
-            }
-        };
-        futures::future::try_join(operate, backfill).await.map(drop)
+        if !scenario.has_loads() {
+            return operate.await;
+        }
+        let load = async { Ok(self.load_past_events(&workload, &mut random).await) };
+        let ((), revision) = Box::pin(futures::future::try_join(operate, load)).await?;
+        // The totals do not show whether the build of a repeated load is served yet.
+        while check_builds(Host(0), revision).await.is_err() {
+            sleep(PAUSE).await;
+        }
+        Ok(())
     }
 
-    /// Returns the rows of the backfill.
-    fn add_past_events(&self, workload: &ConflictWorkload, random: &mut Random) -> Vec<SentEvent> {
-        let new_event = |_| SentEvent {
-            time: wall_micros() - random.next_in(PAST_AGES) * SECOND,
+    /// The event is not recorded, so any lookup that counts it is a violation.
+    async fn send_event_before_since(
+        &self,
+        workload: &ConflictWorkload,
+        random: &mut Random,
+    ) -> Result<()> {
+        let time = wall_micros() - HIDDEN_AGE * SECOND;
+        let event = SentEvent { key: 0, time, ..self.new_event(BACKFILL, workload, random) };
+        let request = build_write("events", &[event], workload.next_request_id(random));
+        // The format of release 0.2.0 rejects the event.
+        drop(RegionGateways::connect(workload)?.write(0, &request).await);
+        Ok(())
+    }
+
+    /// Loads the same events twice, and returns the revision of the second load.
+    async fn load_past_events(&self, workload: &ConflictWorkload, random: &mut Random) -> u64 {
+        let now = wall_micros();
+        let times = now - PAST_AGES.end * SECOND..now - PAST_AGES.start * SECOND;
+        let events = [(); PAST_EVENTS].map(|()| SentEvent {
+            time: random.next_in(times.clone()),
             amount: random.next_in(1..1_000_000).cast_signed(),
             accepted: Some((0, AT_THE_END)),
             ..self.new_event(BACKFILL, workload, random)
-        };
-        let mut rows: Vec<_> = (0..PAST_EVENTS).map(new_event).collect();
-        let events = &mut self.state.lock().events;
-        events.extend(&rows);
-        rows.extend(
-            events.iter().filter(|event| event.sender < REGIONS.len()).take(OVERLAPPING_EVENTS),
-        );
-        rows
+        });
+        self.state.lock().events.extend(events);
+        let mut revision = 0;
+        for delay in LOAD_DELAYS {
+            sleep(delay).await;
+            revision = loop {
+                if let Ok(revision) = send_load(&events, &times, workload, random).await {
+                    break revision;
+                }
+                sleep(5 * PAUSE).await;
+            };
+            self.state.lock().coverage.backfills += 1;
+        }
+        revision
     }
 
     async fn move_source(&self) -> Result<()> {
@@ -122,7 +150,7 @@ impl EventFeed {
         seed: u64,
     ) -> Option<usize> {
         match operation? {
-            EventOperation::Fill | EventOperation::Delete | EventOperation::Skew => None,
+            EventOperation::NewWindows | EventOperation::Delete | EventOperation::Skew => None,
             EventOperation::DataLoss => Some(DataLoss::from_seed(seed).region),
             EventOperation::Move => Some(MOVED_REGION),
         }
@@ -177,47 +205,54 @@ pub async fn accept_loss(region: usize, have_faults_ended: impl Fn() -> bool) ->
     }
 }
 
-/// Sends all rows from the first, as `atoll load` does. Fails at the first request without a complete answer.
-async fn send_backfill(
-    rows: &[SentEvent],
+/// Returns the revision of a new load. Abandons the load at the first request that fails.
+async fn send_load(
+    events: &[SentEvent],
+    times: &Range<u64>,
     workload: &ConflictWorkload,
     random: &mut Random,
-) -> Result<()> {
+) -> Result<u64> {
     let mut admin = connect(Host(0))?;
     let mut gateways = RegionGateways::connect(workload)?;
-    let mut record = async |sent_with| -> Result<u64> {
-        let request = v1::BackfillEventsRequest {
-            project: PROJECT.into(),
-            view: "events".into(),
-            fingerprint: FINGERPRINT,
-            known_after_us: None,
-            sent_with,
-        };
-        Ok(timeout(CALL_TIMEOUT, admin.backfill_events(request)).await??.into_inner().incarnations)
-    };
-    let incarnations = record(None).await?;
-    for (rows, first) in rows.chunks(ROWS_PER_REQUEST).zip((0..).step_by(ROWS_PER_REQUEST)) {
-        let column = |name, value: fn(&SentEvent) -> i64| {
-            let rows: Vec<_> = rows
-                .iter()
-                .map(|event| (event.key, value(event), event.time.cast_signed()))
-                .collect();
-            build_view_rows("events", &[name], &rows)
-        };
-        let mut write = column("sender", |event| event.sender as i64);
-        write.features.extend(column("amount", |event| event.amount).features);
-        let offsets = (first..).take(rows.len()).collect();
-        let request = v1::WriteRequest {
-            project: PROJECT.into(),
-            request_id: workload.next_request_id(random).into(),
-            writes: vec![write],
-            past_events: Some(v1::PastEvents { fingerprint: FINGERPRINT, incarnations, offsets }),
-            ..v1::WriteRequest::default()
-        };
+    let period = Some(v1::EventPeriod {
+        start_us: times.start.cast_signed(),
+        end_us: times.end.cast_signed(),
+    });
+    let request = v1::BeginLoadRequest { project: PROJECT.into(), stream: "events".into(), period };
+    let target = timeout(CALL_TIMEOUT, admin.begin_load(request)).await??.into_inner().target;
+    for events in events.chunks(ROWS_PER_REQUEST) {
+        let request = build_write(&format!("{target}.1"), events, workload.next_request_id(random));
         let response = gateways.write(0, &request).await?;
-        let are_own_faults =
-            response.rejected.iter().all(|rejection| rejection.field == "event_time");
-        ensure!(response.unknown.is_empty() && are_own_faults, "{response:?}");
+        ensure!(response.accepted == events.len() as u64, "{response:?}");
     }
-    record(Some(incarnations)).await.map(drop)
+    let request = v1::CompleteLoadRequest {
+        project: PROJECT.into(),
+        target,
+        period,
+        parts: vec![v1::LoadedPart { part: 1, events: events.len() as u64 }],
+        ..Default::default()
+    };
+    loop {
+        match timeout(COMPLETION_TIMEOUT, admin.complete_load(request.clone())).await? {
+            // A repeated call continues the check of the load.
+            Err(status) if status.code() == Code::DeadlineExceeded => {}
+            result => return Ok(result?.into_inner().revision),
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+fn build_write(target: &str, events: &[SentEvent], request_id: Vec<u8>) -> v1::WriteRequest {
+    let column = |name, value: fn(&SentEvent) -> i64| {
+        let to_row = |event: &SentEvent| (event.key, value(event), event.time.cast_signed());
+        build_view_rows(target, &[name], &events.iter().map(to_row).collect::<Vec<_>>())
+    };
+    let mut write = column("sender", |event| event.sender as i64);
+    write.features.extend(column("amount", |event| event.amount).features);
+    v1::WriteRequest {
+        project: PROJECT.into(),
+        request_id: request_id.into(),
+        writes: vec![write],
+        ..v1::WriteRequest::default()
+    }
 }

@@ -1,8 +1,9 @@
 //! What the operator does to the stream while its events flow.
 
 use super::{
-    CALL_TIMEOUT, STREAM, StreamClients, build_key_column, call, connect,
+    CALL_TIMEOUT, STREAM, StreamClients, StreamOperation, build_key_column, call, connect,
     ledger::{Change, ERASED_USER, Sender},
+    upgrade::INLINE_VIEWS,
 };
 use crate::{
     conflicts::{PROJECT, REGIONS},
@@ -31,6 +32,8 @@ sources:
   - { name: events_a, topic: events_a, region: a }
   - { name: events_b, topic: events_b, region: b }
   - { name: events_c, topic: events_c, region: c }
+";
+const STREAM_AND_VIEWS: &str = "
 streams:
   - name: activity
     sources: [events_a, events_b, events_c]
@@ -70,11 +73,14 @@ const LAST_VIEW: &str = "
 const DAY: u64 = 86_400 * SECOND;
 const EVENTS_PER_LOAD: usize = 24;
 /// The time limit of calls that wait for the object store or for other regions.
-const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl StreamClients {
     /// Returns when the faults have ended and all gateways serve all changes.
     pub(super) async fn run_operations(&self) -> Result<()> {
+        if self.operation == StreamOperation::Upgrade {
+            return Box::pin(self.run_upgrade()).await;
+        }
         sleep_until(self.fault_period.start).await;
         let erase = async {
             sleep_until(self.draw(self.fault_period.clone())).await;
@@ -132,7 +138,9 @@ impl StreamClients {
     }
 
     fn definitions(&self) -> String {
-        let mut text = DEFINITIONS.to_owned();
+        let is_upgrade = self.operation == StreamOperation::Upgrade;
+        let views = if is_upgrade { INLINE_VIEWS } else { STREAM_AND_VIEWS };
+        let mut text = format!("{DEFINITIONS}{views}");
         for change in &self.ledger.lock().changes {
             match change {
                 Change::AddView => text.push_str(ADDED_VIEW),
@@ -253,14 +261,10 @@ pub(super) fn overlapping_loads() -> [Change; 2] {
 }
 
 /// Fails unless a gateway serves all changes up to a revision.
-async fn check_builds(host: Host, min_revision: u64) -> Result<()> {
+pub async fn check_builds(host: Host, min_revision: u64) -> Result<()> {
     let mut admin = AdminServiceClient::new(connect(host)?);
-    let request = v1::ListBuildsRequest {
-        project: PROJECT.into(),
-        name: STREAM.into(),
-        min_revision,
-        ..Default::default()
-    };
+    let request =
+        v1::ListBuildsRequest { project: PROJECT.into(), min_revision, ..Default::default() };
     let views = call(request, CALL_TIMEOUT, |request| admin.list_builds(request)).await?.views;
     ensure!(views.iter().all(|view| !view.is_building), "host {host} reports {views:?}");
     Ok(())

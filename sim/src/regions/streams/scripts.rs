@@ -68,7 +68,10 @@ impl StreamClients {
             }
             StreamOperation::LostShards => self.lose_shards().await?,
             StreamOperation::LostHistory => self.lose_region().await?,
-            StreamOperation::Builds | StreamOperation::DataLoss | StreamOperation::RegionLoss => {
+            StreamOperation::Builds
+            | StreamOperation::DataLoss
+            | StreamOperation::RegionLoss
+            | StreamOperation::Upgrade => {
                 unreachable!("runs with random faults have no script")
             }
         };

@@ -43,13 +43,15 @@ const ERASE_ROW: u16 = u16::MAX - 2;
 const REPLACE_ROW: u16 = u16::MAX - 3;
 /// Precedes the number of cells of an event.
 const EVENT: u16 = u16::MAX - 4;
+/// The same for an event of an erased key.
+const ERASED_EVENT: u16 = u16::MAX - 5;
 const HAS_READER: u8 = 1;
 const HAS_EVENT_ORIGIN: u8 = 2;
 const NULL: u32 = u32::MAX;
 /// Stands for a row without an event time.
 const NO_EVENT_TIME: u64 = u64::MAX;
 const FORMAT: &str = "part of a write";
-const _: () = assert!(FEATURES_PER_VIEW < EVENT as usize && CELL_BYTES < NULL as usize);
+const _: () = assert!(FEATURES_PER_VIEW < ERASED_EVENT as usize && CELL_BYTES < NULL as usize);
 
 /// A part of a write as it is sent between nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -183,9 +185,10 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
             encode_position(position.map(|position| [position.changelog, position.offset]), out);
             encode_change(change, out);
         }
-        WriteContent::Event(EventWrite { fields, offset }) => {
+        WriteContent::Event(EventWrite { fields, offset, is_erased }) => {
             encode_position(offset.map(|place| [place.partition.0.into(), place.offset]), out);
-            out.extend(EVENT.to_le_bytes());
+            let marker = if *is_erased { ERASED_EVENT } else { EVENT };
+            out.extend(marker.to_le_bytes());
             encode_cells(fields, out);
         }
     }
@@ -316,7 +319,7 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
         _ => return Err(reader.malformed("a row neither has nor lacks a position")),
     };
     let count = reader.u16()?;
-    if count != EVENT {
+    if count != EVENT && count != ERASED_EVENT {
         let position = position.map(|[changelog, offset]| ChangelogPosition { changelog, offset });
         let change = decode_change(count, reader, bytes)?;
         return Ok(WriteContent::Row(RowWrite { change, position }));
@@ -327,7 +330,7 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
     };
     let offset = position.map(to_offset).transpose()?;
     let fields = decode_cells(reader.u16()?, reader, bytes)?;
-    Ok(WriteContent::Event(EventWrite { fields, offset }))
+    Ok(WriteContent::Event(EventWrite { fields, offset, is_erased: count == ERASED_EVENT }))
 }
 
 /// `count` is the number of cells, or the marker that takes its place.

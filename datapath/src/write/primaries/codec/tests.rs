@@ -127,7 +127,7 @@ fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
     let offset = Some(EventOffset { partition: SourcePartition(2), offset: 9 });
     let contents = [
         WriteContent::Row(RowWrite { change: RowChange::Delete, position }),
-        WriteContent::Event(EventWrite { fields: CellList::default(), offset }),
+        WriteContent::Event(EventWrite { fields: CellList::default(), offset, is_erased: false }),
     ];
     let rows = contents.map(|content| WriteRow { content, ..row(0, "a", RowChange::Delete) });
     let events = |origin| BatchKind::Events(EventBatch { origin, incarnations: 64 });

@@ -3,7 +3,7 @@
 
 use super::{Source, TableCopy, download, translation::map_regions};
 use crate::{
-    data_file::{DataFileWriter, FileTag, read_batches, read_column, times},
+    data_file::{DataFileWriter, FileName, FileTag, read_batches, read_column, times},
     delta::AddFile,
     maintenance::{
         TableMaintenance,
@@ -24,7 +24,7 @@ use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
 use proto::{id::RegionId, name::KNOWN_TIME};
 use registry::earlier_history::EarlierHistory;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 struct StreamTranslation {
     earlier: Arc<EarlierHistory>,
@@ -38,7 +38,29 @@ struct StreamTranslation {
     default_origin: RegionId,
 }
 
+/// Returns the old region with whose files a file is copied, given the regions that share its table.
+/// The old cluster may rewrite a removed region's files between two copies. That changes the region
+/// in their names but not the one in their tags, so only the tags put each event in exactly one copy.
+fn assign_file(file: &AddFile, sharing_regions: &BTreeSet<RegionId>) -> Option<RegionId> {
+    let writer = FileName::parse(&file.path)?.region;
+    let archiver = FileTag::CopyBy.get(file).or_else(|| FileTag::EventOrigin.get(file));
+    let archiver = archiver.map(|id| RegionId(id as u16));
+    Some(archiver.filter(|region| sharing_regions.contains(region)).unwrap_or(writer))
+}
+
 impl TableCopy<'_> {
+    /// Lists the files that belong to this copy, oldest first.
+    pub(super) fn list_stream_files(&self, source: &Source) -> Vec<AddFile> {
+        let url_of = |id: RegionId| self.earlier.regions[&id].folder.as_ref().map(|root| &root.url);
+        let holders = self.earlier.assign_copies(&self.view.definition, self.catalog.registry());
+        let sharing_regions: BTreeSet<_> =
+            holders.into_keys().filter(|id| url_of(*id) == url_of(self.id)).collect();
+        let mut files: Vec<_> = source.table.snapshot.files.values().cloned().collect();
+        files.retain(|file| assign_file(file, &sharing_regions) == Some(self.id));
+        files.sort_by_key(archived_at);
+        files
+    }
+
     /// Uploads the files of events with their erased keys blanked, and returns them.
     pub(super) async fn copy_stream(
         &self,
@@ -149,5 +171,21 @@ impl StreamTranslation {
             REVISION => Arc::new(Int64Array::from_value(0, batch.num_rows())),
             _ => read_column(batch, field)?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rewritten_file_of_a_removed_region_stays_in_the_same_copy() {
+        let file_by =
+            |writer| crate::testing::file_of_region(writer, 0).with(FileTag::EventOrigin, 3);
+        let both = [RegionId(1), RegionId(3)].into();
+        assert_eq!(assign_file(&file_by(3), &both), Some(RegionId(3)));
+        assert_eq!(assign_file(&file_by(1), &both), Some(RegionId(3)));
+        assert_eq!(assign_file(&file_by(1).with(FileTag::CopyBy, 1), &both), Some(RegionId(1)));
+        assert_eq!(assign_file(&file_by(1), &[RegionId(1)].into()), Some(RegionId(1)));
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     table::LOOKUP_TIME,
 };
 use proto::id::{RegionId, RowSetId};
-use registry::catalog::CatalogView;
+use registry::{catalog::CatalogView, stream::load::INHERITED_LOAD};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 impl Round<'_> {
@@ -81,6 +81,8 @@ impl Round<'_> {
             .iter()
             .flat_map(|state| &state.loads)
             .map(|load| load.request.id.0)
+            // The registry lists this load only when its import has ended.
+            .chain([INHERITED_LOAD.0])
             .collect();
         let last_change = self.catalog.registry().history.back();
         let listed_at = last_change.map_or(0, |change| change.at_millis).min(table.now_millis());
@@ -93,6 +95,9 @@ impl Round<'_> {
             .filter(|view| view.definition.stream_id() == Some(id))
             .filter_map(|view| Some(view.as_aggregate()?.definition.retention))
             .max();
+        // The `history` of a private stream may be its owner's longest window, which is added anyway.
+        let owner = self.catalog.registry().owner_of(&stream.definition);
+        let history = owner.map_or(history, |owner| owner.history().unwrap_or_default());
         let age = history + longest_window.unwrap_or_default();
         let plan = retention::plan_event_expiry(table.own_files(), age, table.now_millis());
         let Some(expiry) = table.log_if_skipped("drop events", plan) else {
@@ -141,6 +146,9 @@ impl Round<'_> {
         view: &CatalogView,
     ) -> anyhow::Result<bool> {
         let Some(stream) = view.definition.stream_id() else { return Ok(false) };
+        if view.definition.private_stream_id().is_some() {
+            return Ok(false);
+        }
         let catalog = Arc::clone(&self.catalog);
         let registry = catalog.registry();
         let lists: Vec<RowSetId> = if registry.stored_view(stream).is_some()
@@ -150,7 +158,7 @@ impl Round<'_> {
             rules.iter().map(|rule| rule.list.row_set()).collect()
         } else {
             // The rules are no longer known, so any erasure in the project counts.
-            let lists = registry.erasure_lists.values();
+            let lists = registry.entity_lists();
             lists
                 .filter(|list| list.entity.project == view.definition.project)
                 .map(|list| list.row_set())

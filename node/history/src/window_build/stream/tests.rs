@@ -6,7 +6,7 @@ use crate::{
     delta::{Action, DeltaTable, Metadata},
     gap::Gap,
     table::TableDefinition,
-    window_build::tests::{NOW, Totals, finish, key_of},
+    window_build::tests::{KEY_COUNT, NOW, Totals, finish, key_of},
 };
 use net::object_location::ObjectLocation;
 use object_store::memory::InMemory;
@@ -24,7 +24,6 @@ use serde_json::{Value, json};
 use store::disk::FaultDisk;
 
 const MINUTE: i64 = 60_000_000;
-const KEY_COUNT: i64 = 40;
 const DEFINITIONS: &str = "project: lab
 entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
 streams:
@@ -34,7 +33,9 @@ views:
   - name: seen
     entity: thing
     stream: activity
-    features: [{ name: total, aggregate: sum, of: amount, window: 1h }]";
+    features:
+      - { name: total, aggregate: sum, of: amount, window: 1h }
+      - { name: notes, aggregate: count, of: note, window: 1h }";
 
 fn minutes_ago(minutes: i64) -> EventTime {
     EventTime::saturating((NOW - minutes * MINUTE).cast_unsigned())
@@ -97,6 +98,39 @@ async fn store_events(catalog: &Catalog, kinds: &[Value]) -> StreamReader {
     }
 }
 
+fn new_build(
+    reader: StreamReader,
+    share: &BuildShare,
+    catalog: &Catalog,
+    memory_bytes: usize,
+) -> EarlierEvents {
+    let events = StreamSelection::new(reader, share, catalog, minutes_ago(0)).unwrap();
+    EarlierEvents {
+        lacks_before_millis: 0,
+        selection: Arc::new(Selection::new(events, share, minutes_ago(0), memory_bytes)),
+        blocking: BlockingExecutor::Inline,
+        disk: Arc::new(FaultDisk::new(1)),
+        reserve_bytes: 0,
+        shuffled: None,
+        next_hash: Some(0),
+    }
+}
+
+/// Returns a build of all slices from these kinds of events.
+pub(crate) async fn build_from(kinds: &[Value], memory_bytes: usize) -> EarlierEvents {
+    let (catalog, view) = begin_build();
+    let share = BuildShare { view, origin: RegionId(1), slices: (0..SLICE_COUNT).collect() };
+    new_build(store_events(&catalog, kinds).await, &share, &catalog, memory_bytes)
+}
+
+pub(crate) async fn delete_history(build: &EarlierEvents) {
+    let reader = &build.selection.stream.reader;
+    let folder = reader.roots[0].join(&reader.table.path);
+    for name in folder.list().await.unwrap() {
+        folder.join(&name).delete().await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn shares_of_a_build_together_count_each_visible_event_once() {
     let (catalog, view) = begin_build();
@@ -115,30 +149,18 @@ async fn shares_of_a_build_together_count_each_visible_event_once() {
         json!({ "event_time": loaded, "_load": 7, "_load_part": 2, "_known_time": NOW }),
         json!({ "event_time": loaded, "_load": 8, "_load_part": 0 }),
     ];
-    let time = minutes_ago(0);
     let mut totals = Totals::new();
     for first_slice in [0, 1] {
         let slices = (first_slice..SLICE_COUNT).step_by(2).collect();
         let share = BuildShare { view: Arc::clone(&view), origin: RegionId(1), slices };
         let reader = store_events(&catalog, &kinds).await;
-        let root = reader.roots[0].clone();
-        let events = StreamSelection::new(reader, &share, &catalog, time).unwrap();
-        let mut build = EarlierEvents {
-            progress: BuildProgress::default(),
-            selection: Arc::new(Selection::for_stream(events, &share, &catalog, time, 1).unwrap()),
-            root,
-            blocking: BlockingExecutor::Inline,
-            disk: Arc::new(FaultDisk::new(1)),
-            reserve_bytes: 0,
-            shuffled: None,
-            next_hash: Some(0),
-        };
+        let mut build = new_build(reader, &share, &catalog, 1);
         assert!(!build.has_passed_slice(first_slice));
         finish(&mut build, &mut totals).await.unwrap();
         assert!(build.has_passed_slice(SLICE_COUNT - 1));
     }
     let expected: Totals =
-        (0..KEY_COUNT).map(|id| (key_of(id).as_bytes().to_vec(), vec![111])).collect();
+        (0..KEY_COUNT).map(|id| (key_of(id).as_bytes().to_vec(), vec![111, 0])).collect();
     assert_eq!(totals, expected);
 }
 
@@ -152,8 +174,8 @@ async fn scan_fails_if_the_history_has_got_a_gap_since_the_build_checked_it() {
     let share = BuildShare { view, origin: RegionId(1), slices: [0].into() };
     let time = minutes_ago(0);
     let events = StreamSelection::new(reader, &share, &catalog, time).unwrap();
-    let selection = Arc::new(Selection::for_stream(events, &share, &catalog, time, 1).unwrap());
-    let events = selection.stream.as_ref().unwrap();
+    let selection = Arc::new(Selection::new(events, &share, time, 1));
+    let events = &selection.stream;
     let scan = || events.scan(Arc::clone(&selection), (), |(), _, _, _| Ok(()));
     scan().await.unwrap();
 
@@ -195,4 +217,23 @@ fn gap_stops_a_build_unless_a_load_covers_it_or_the_windows_have_passed_it() {
     assert_eq!(check(200, 100).unwrap(), millis(100));
     let uncovered = Period { start: minutes_ago(20), end: minutes_ago(10) };
     assert!(check(28, 10).unwrap_err().0.contains(&uncovered.to_string()));
+}
+
+#[tokio::test]
+async fn abandoned_part_does_not_hide_the_lost_files_of_a_load() {
+    let (catalog, view) = begin_build();
+    let origin = RegionId(1);
+    let now = minutes_ago(0);
+    let share = BuildShare { view: Arc::clone(&view), origin, slices: [0].into() };
+    for (part, is_complete) in [(0, true), (1, false)] {
+        let original = json!({ "_load": 7, "_load_part": part, "_log": 0 });
+        let copy = json!({ "_load": 7, "_load_part": part, "_log": 0, "_is_copy": true });
+        let reader = store_events(&catalog, &[original, copy]).await;
+        let files = reader.list_files().await.unwrap();
+        let events = StreamSelection::new(reader, &share, &catalog, now).unwrap();
+        let surplus = events.reader.count_surplus_rows(origin, &events.visible, &files).await;
+        let mut completeness = Completeness::new(&view, now);
+        completeness.add_lost_loads(origin, &events.visible, &files, &surplus.unwrap());
+        assert_eq!(completeness.check(|time| window_start(&view, time)).is_ok(), is_complete);
+    }
 }

@@ -150,8 +150,11 @@ impl RestoreWriter {
         let sharding = *self.global.catalog().sharding()?;
         let barriers = StreamPartition::all().map(|partition| {
             let key = StreamRowKey { partition, kind: StreamRowKind::Barrier };
-            let content =
-                WriteContent::Event(EventWrite { fields: CellList::default(), offset: None });
+            let content = WriteContent::Event(EventWrite {
+                fields: CellList::default(),
+                offset: None,
+                is_erased: false,
+            });
             route_stream_row(stream, &key, content, &sharding)
         });
         let origin =

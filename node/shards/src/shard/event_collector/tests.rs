@@ -61,6 +61,7 @@ fn batch(partition: u16, keys: &[i64], sender: Sender) -> Arc<WriteBatch> {
                 partition: SourcePartition(partition.into()),
                 offset: number.into(),
             }),
+            is_erased: false,
         }),
         ..row(&catalog(), "log", *key, 0, RowChange::Delete)
     };

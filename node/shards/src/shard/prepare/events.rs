@@ -7,6 +7,7 @@ use super::{
     ValidationContext, damaged, decode_stored_row, encode_row, find_view, new_version, stream,
     too_large, without_erased, wrong_kind,
 };
+use crate::event_stream::KEY_WAS_DELETED;
 use aggregate::{
     Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events, encode_events,
     limits::SMALL_PARTIAL_BYTES,
@@ -54,7 +55,7 @@ impl KeyChange {
 
 /// Adjacent events of one key, after their fields were checked.
 struct KeyEvents<'a> {
-    first: &'a WriteRow,
+    writes: &'a [WriteRow],
     view: &'a CatalogView,
     aggregate: &'a AggregateView,
     /// The valid events that some feature selects.
@@ -162,10 +163,12 @@ fn reject_all(rows: &[WriteRow], error: &RequestError) -> KeyChange {
 
 impl<'a> KeyEvents<'a> {
     fn check(rows: &'a [WriteRow], context: &ValidationContext<'a>) -> Result<Self, RequestError> {
-        let first = &rows[0];
-        let view = find_view(first.row_set, context.catalog)?;
+        let view = find_view(rows[0].row_set, context.catalog)?;
         let aggregate =
             view.as_aggregate().ok_or_else(|| wrong_kind(view, "rows, and no events"))?;
+        if context.events.is_none() && !context.injected_bug.has(InjectedBug::ImportBeforeClose) {
+            check_not_closed(view, aggregate)?;
+        }
         let mut selected = Vec::with_capacity(rows.len());
         let mut outcome = RowSummary::default();
         for row in rows {
@@ -176,15 +179,35 @@ impl<'a> KeyEvents<'a> {
             }
         }
         outcome.accepted = (rows.len() - outcome.rejected.len()) as u32;
-        Ok(Self { first, view, aggregate, selected, outcome })
+        Ok(Self { writes: rows, view, aggregate, selected, outcome })
     }
 
     /// The key's base and overlay, unless there is nothing to add to them.
     fn stored_rows(&self) -> Option<[IndexedRowKey<'a>; 2]> {
         let row_sets = [self.view.row_set, self.aggregate.stored.overlay];
         (!self.selected.is_empty())
-            .then(|| row_sets.map(|row_set| IndexedRowKey::in_row_set(self.first, row_set)))
+            .then(|| row_sets.map(|row_set| IndexedRowKey::in_row_set(&self.writes[0], row_set)))
     }
+}
+
+/// Rejects direct events once a converted view's old table is complete. The rejection is committed
+/// to the log, so it proves that no earlier attempt has written the events, even to another primary.
+fn check_not_closed(view: &CatalogView, aggregate: &AggregateView) -> Result<(), RequestError> {
+    let conversion = aggregate.definition.conversion.as_ref();
+    if conversion.is_none_or(|conversion| conversion.closed_at_millis.is_none()) {
+        return Ok(());
+    }
+    let message = format!(
+        "the request id is older than the upgrade of view {}; send the rejected events with a \
+         new id, and check the writer's clock",
+        view.definition.label()
+    );
+    Err(RequestError::for_field(ErrorReason::RequestIdExpired, "request_id", message))
+}
+
+/// Whether a stream has accepted the events, and has therefore checked and archived them.
+fn is_from_follower(aggregate: &AggregateView, context: &ValidationContext<'_>) -> bool {
+    aggregate.feed.is_some() && matches!(context.event_origin(), Some(EventOrigin::Topic { .. }))
 }
 
 fn change_key(
@@ -193,7 +216,8 @@ fn change_key(
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<KeyChange, RequestError> {
-    let KeyEvents { first, view, aggregate, selected: mut events, outcome } = events;
+    let KeyEvents { writes, view, aggregate, selected: mut events, outcome } = events;
+    let first = &writes[0];
     let mut change = KeyChange::without_records(outcome);
     let overlay_view = find_view(aggregate.stored.overlay, context.catalog)?;
     let erasure = context.find_erasure(view, first.key.as_bytes(), current_rows)?;
@@ -223,11 +247,11 @@ fn change_key(
         version: new_version(first, WriteOrder::WriteTime, context),
         // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
         now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
-        // The view of a stream has no deletions to forget, and its windows may reach below its watermark.
-        expiry_watermark: aggregate
-            .feed
-            .as_ref()
-            .map_or(view.expiry_watermark, |_| EventTime::default()),
+        // Only the old layout has deletions to forget. Other windows may reach below the watermark.
+        expiry_watermark: match &aggregate.feed {
+            Some(feed) if !feed.build.has_old_layout => EventTime::default(),
+            Some(_) | None => view.expiry_watermark,
+        },
         small_partial_bytes: SMALL_PARTIAL_BYTES,
     };
     // New totals must record that they began after the erasure, as they would after a tombstone.
@@ -245,8 +269,8 @@ fn change_key(
     let inherited = inherited.filter(|deletion| deletion.event_time >= view.expiry_watermark);
     if let Some((layer, mut sent)) = update.change {
         sent.deletion = inherited;
-        if view.history().is_some() {
-            let bytes = encode_events(update.added.iter().map(|index| &events[*index])).into();
+        if view.history().is_some() && !is_from_follower(aggregate, context) {
+            let bytes = encode_for_old_table(events, &update.added, aggregate).into();
             let added = Row::from_partial(PartialAggregate { bytes, ..sent.partials()[0] });
             records.push(encode_row(
                 &added,
@@ -277,7 +301,58 @@ fn change_key(
     let EventCounts { repeated, deleted, expired } = update.skipped;
     change.outcome.superseded = repeated + deleted + erased;
     change.outcome.expired = expired;
+    if deleted + erased > 0 {
+        name_deleted_events(writes, deleted + erased + expired, view, context, &mut change.outcome);
+    }
     Ok(change)
+}
+
+/// Encodes the added events without the fields that the view has got with its private stream.
+fn encode_for_old_table(
+    mut events: Vec<Event<'_>>,
+    added: &[usize],
+    aggregate: &AggregateView,
+) -> Vec<u8> {
+    let stream = aggregate.feed.as_ref().and_then(|feed| feed.stream.stream.as_ref());
+    if let Some(inherited) = stream.and_then(|stream| stream.inherited.as_ref()) {
+        for event in &mut events {
+            event.truncate_fields(inherited.field_count);
+        }
+    }
+    encode_events(added.iter().map(|index| &events[*index]))
+}
+
+/// Tells the follower of a private stream which events a deletion hides, so that their writers get
+/// them reported as superseded. The key has skipped its oldest `skipped_count` events.
+fn name_deleted_events(
+    rows: &[WriteRow],
+    skipped_count: u32,
+    view: &CatalogView,
+    context: &ValidationContext<'_>,
+    outcome: &mut RowSummary,
+) {
+    let Some(aggregate) = view.as_aggregate() else { return };
+    let writer = context.event_origin().map(EventOrigin::writer);
+    if view.definition.private_stream_id().is_none()
+        || writer != Some(EventWriter::Region(context.region))
+        || context.catalog.registry().current_generation(view.definition.id) != view.row_set
+    {
+        return;
+    }
+    let is_selected = |row: &&WriteRow| {
+        check_event(row, view, aggregate, context)
+            .is_ok_and(|event| event.is_selected(&aggregate.stored.schema))
+    };
+    let mut hidden: Vec<_> = rows.iter().filter(is_selected).collect();
+    hidden.sort_by_key(|row| row.event_time);
+    hidden.truncate(skipped_count as usize);
+    // The stream has already reported the expired events.
+    let expired_before = aggregate.expired_before(context.min_write_time.event_time());
+    hidden.retain(|row| row.event_time >= Some(expired_before));
+    let error = RequestError::new(KEY_WAS_DELETED, "the key was deleted");
+    outcome.accepted -= hidden.len() as u32;
+    outcome.superseded = outcome.superseded.saturating_sub(hidden.len() as u32);
+    outcome.rejected.extend(hidden.into_iter().map(|row| reject(row, error.clone())));
 }
 
 /// A new version of a view reads the same topics and files, which may still have the events of a deleted key.
@@ -329,7 +404,7 @@ fn check_event<'a>(
         partition: place.partition,
         offset: place.offset,
     });
-    if aggregate.feed.is_some()
+    if is_from_follower(aggregate, context)
         && let Some(time) = row.event_time
     {
         return Ok(Event::from_stream(&aggregate.stored.schema, time, &event.fields, offset));
@@ -337,9 +412,7 @@ fn check_event<'a>(
     let time = check_time(row, view, context)?;
     let is_load = matches!(context.event_origin(), Some(EventOrigin::Load { .. }));
     let since = aggregate.definition.events.since;
-    if is_load != since.is_some_and(|since| time < since.event_time())
-        && !context.injected_bug.has(InjectedBug::BackfillOverlapsSources)
-    {
+    if is_load != since.is_some_and(|since| time < since.event_time()) {
         let message = if is_load {
             "the event is not older than the view's events.since, so it is counted when it \
              arrives from a source or a write; the backfill does not need it, so keep the files \

@@ -13,6 +13,7 @@ use datapath::write::{
     writer::{EventBatch, EventOrigin, EventTopic, WriteRow},
 };
 use proto::{
+    cell_list::CellList,
     event_stream::{
         Chunk, ChunkOrigin, KafkaOffset, KafkaOffsets, KafkaPass, LogHead, LogId, StreamEvent,
         StreamRowKey, StreamRowKind, read_cell,
@@ -74,12 +75,7 @@ pub(super) fn append(
                 new_rows.extend(add_chunk(&mut head, log, cluster, origin, repeats));
             }
         }
-        if !matches!(origin, ChunkOrigin::Load(_)) {
-            // These events are stored anyway, because an undo of the load uncovers them.
-            let hidden =
-                events.iter().filter(|event| stream.stream_loads.load_at(event.time).is_some());
-            outcome.superseded += hidden.count() as u32;
-        }
+        outcome.add(count_unserved(&events, origin, stream, context));
         new_rows.extend(add_chunk(&mut head, log, cluster, origin, events));
         if head.chunk_count == chunk_count_before {
             return Ok(KeyChange::without_records(outcome));
@@ -98,6 +94,31 @@ pub(super) fn append(
         change.row.records.push(record);
     }
     Ok(change)
+}
+
+/// Counts the events that lookups will not include. They are stored anyway, because the undo of a
+/// load or a longer window uncovers them.
+fn count_unserved(
+    events: &[StreamEvent],
+    origin: ChunkOrigin,
+    stream: &CatalogView,
+    context: &ValidationContext<'_>,
+) -> RowSummary {
+    let is_live = !matches!(origin, ChunkOrigin::Load(_));
+    let owner = stream.definition.owner_id().and_then(|id| context.catalog.current_view(id));
+    let now = context.min_write_time.event_time();
+    let expired_before = owner.and_then(|owner| Some(owner.as_aggregate()?.expired_before(now)));
+    let has_keys = owner.is_some_and(|owner| !owner.entity.keys.is_empty());
+    let mut counts = RowSummary::default();
+    for event in events {
+        let is_erased = has_keys && event.fields.count() == 0;
+        if is_erased || (is_live && stream.stream_loads.load_at(event.time).is_some()) {
+            counts.superseded += 1;
+        } else if expired_before.is_some_and(|limit| event.time < limit) {
+            counts.expired += 1;
+        }
+    }
+    counts
 }
 
 /// Advances the head of a log by a chunk, and returns the chunk's row. There are no empty chunks.
@@ -126,6 +147,7 @@ pub(crate) struct StreamRow {
     pub cell: Bytes,
     /// The entry that has written the row.
     pub position: Position,
+    pub written_at_millis: u64,
 }
 
 /// Reads one of a stream's rows. Returns `None` if the row does not exist or is deleted.
@@ -143,12 +165,14 @@ pub(crate) fn read_stream_row(
     };
     let record = RecordView::parse(&bytes).map_err(damaged)?;
     let schema = stream.schema(record.schema_version()).ok_or_else(|| {
-        let message = "the newest fields of the stream have not reached this node yet; try again";
+        let message = "the newest event fields have not reached this node yet; try again";
         RequestError::new(ErrorReason::RevisionChanged, message)
     })?;
-    Ok(read_cell(&record, schema)
-        .map_err(damaged)?
-        .map(|cell| StreamRow { cell: bytes.slice_ref(cell), position: record.position() }))
+    Ok(read_cell(&record, schema).map_err(damaged)?.map(|cell| StreamRow {
+        cell: bytes.slice_ref(cell),
+        position: record.position(),
+        written_at_millis: record.version().write_time.millis(),
+    }))
 }
 
 fn find_origin(
@@ -188,7 +212,8 @@ fn admit_event(
 ) -> Result<StreamEvent, RequestError> {
     let time = check_time(row, stream, context)?;
     let event = row.content.as_event().expect("only events are appended");
-    check_event(stream, &event.fields, context.catalog)?;
+    let fields = check_event(stream, &event.fields, context.catalog)?;
+    let fields = if event.is_erased { CellList::default() } else { fields };
     let mut record = None;
     if matches!(origin, ChunkOrigin::Kafka { .. }) {
         let place = event.offset.filter(|place| (place.partition.0 as usize) < PARTITIONS);
@@ -196,7 +221,7 @@ fn admit_event(
             .ok_or_else(|| stream.definition.describe_event_error(EventError::TooManyPartitions))?;
         record = Some((place.partition, place.offset));
     }
-    Ok(StreamEvent { time, record, fields: event.fields.clone() })
+    Ok(StreamEvent { time, record, fields })
 }
 
 /// Takes out the Kafka records that the stream already has, and advances `offsets` past the others.

@@ -491,7 +491,11 @@ fn events_that_were_erased_in_a_view_do_not_count_in_its_next_version() {
     let second = id("taps", 2);
     let event = |view, minutes_ago: u64| WriteRow {
         row_set: view,
-        content: WriteContent::Event(EventWrite { fields: Default::default(), offset: None }),
+        content: WriteContent::Event(EventWrite {
+            fields: Default::default(),
+            offset: None,
+            is_erased: false,
+        }),
         ..new_write(&catalog, "taps", EVENT_MICROS - minutes_ago * 60_000_000, RowChange::Delete)
     };
     let write_time = Hlc::from_millis(NOW_MILLIS - 3_600_000);

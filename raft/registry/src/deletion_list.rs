@@ -1,0 +1,187 @@
+//! Deletion lists: the [erasure lists](crate::erasure_list) that cover only one view with inline
+//! `events`. They keep builds and replays from bringing back the events of a deleted key.
+//!
+//! A list without entries has neither rows nor a table. Like any erasure list, it is never removed,
+//! because the view's tables and its later versions outlive the view.
+
+use crate::{
+    erasure_list::ErasureList,
+    state::{Entity, Registry, View, feature_id},
+    stream::{ErasureRule, Stream},
+};
+use proto::{
+    id::{EntityId, RegionId, RowSetId, ViewId},
+    name::Name,
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Lists are stored under the ids of entities, and no real entity has such a large one.
+const FIRST_LIST_ID: u32 = 1 << 30;
+/// Each of these lists costs the view's writes a probe of the index.
+const MAX_EARLIER_VERSIONS: usize = 16;
+
+/// The view that a deletion list covers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListedView {
+    pub id: ViewId,
+    pub name: Name,
+    /// The versions whose deletions apply too, because this one may read the same topics and files.
+    pub earlier_versions: Vec<ViewId>,
+    /// While the list is inheriting: the regions that have copied the view's tombstones into it.
+    pub inherited_by: BTreeSet<RegionId>,
+}
+
+const fn list_id(view: ViewId) -> EntityId {
+    EntityId(FIRST_LIST_ID | view.0)
+}
+
+impl Registry {
+    /// The list of a view with inline `events`, given that view or its private stream.
+    pub fn deletion_list(&self, view: &View) -> Option<&Arc<ErasureList>> {
+        let list = self.erasure_lists.get(&list_id(view.owner_id().unwrap_or(view.id)))?;
+        // A related cluster may have given the same id to another view.
+        (list.entity.project == view.project && list.view.as_ref()?.name == view.name)
+            .then_some(list)
+    }
+
+    /// The view's own deletion list, followed by those of its earlier versions.
+    fn deletion_lists(&self, view: &View) -> Vec<&Arc<ErasureList>> {
+        let Some(own) = self.deletion_list(view) else { return Vec::new() };
+        let earlier = own.view.iter().flat_map(|listed| &listed.earlier_versions);
+        let earlier_lists = earlier.filter_map(|id| self.erasure_lists.get(&list_id(*id)));
+        [own].into_iter().chain(earlier_lists).collect()
+    }
+
+    /// The deletion lists that apply to the stored rows of a view.
+    pub(crate) fn deletion_row_sets(&self, view: &View) -> Vec<RowSetId> {
+        if view.aggregation.is_none() {
+            return Vec::new();
+        }
+        self.deletion_lists(view).iter().map(|list| list.row_set()).collect()
+    }
+
+    /// Whether a view must obey deletions of an earlier version that only tombstones know so far.
+    pub(crate) fn awaits_deletions_of(&self, view: &View, earlier: ViewId) -> bool {
+        let lists = self.deletion_lists(view);
+        lists.iter().any(|list| list.entity.id == list_id(earlier) && list.is_inheriting)
+    }
+
+    /// Gives each view with inline `events` a list.
+    pub(crate) fn add_deletion_lists(&mut self) {
+        if !self.has_private_streams() {
+            return;
+        }
+        let defined = self.views.values().map(|view| (view, &self.entities[&view.entity]));
+        let removed = self.removed_views.values().map(|removed| (&removed.view, &removed.entity));
+        let mut views: Vec<_> = defined
+            .chain(removed)
+            .filter(|(view, _)| view.is_unconverted() || view.private_stream_id().is_some())
+            .filter(|(view, _)| self.deletion_list(view).is_none())
+            .map(|(view, entity)| (Arc::clone(view), Arc::clone(entity)))
+            .collect();
+        views.sort_by_key(|(view, _)| view.id);
+        for (view, entity) in views {
+            let list = ErasureList {
+                entity: Arc::new(Entity { id: list_id(view.id), ..Entity::clone(&entity) }),
+                owner: None,
+                is_inheriting: view.is_unconverted(),
+                view: Some(ListedView {
+                    id: view.id,
+                    name: view.name.clone(),
+                    earlier_versions: self.find_earlier_versions(&view),
+                    inherited_by: BTreeSet::new(),
+                }),
+            };
+            self.erasure_lists.insert(list.entity.id, Arc::new(list));
+        }
+    }
+
+    fn find_earlier_versions(&self, view: &View) -> Vec<ViewId> {
+        // In release 0.2.0, a view kept what it had counted before a deletion in an earlier version.
+        if view.is_unconverted() {
+            return Vec::new();
+        }
+        let defined = self.views.range(..view.id).map(|(_, older)| older);
+        let removed = self.removed_views.range(..view.id).map(|(_, removed)| &removed.view);
+        let ids: BTreeSet<_> = defined
+            .chain(removed)
+            .filter(|older| older.aggregation.is_some())
+            .filter(|older| older.entity == view.entity && older.name == view.name)
+            .flat_map(|older| self.deletion_lists(older))
+            .filter_map(|list| Some(list.view.as_ref()?.id))
+            .collect();
+        ids.into_iter().rev().take(MAX_EARLIER_VERSIONS).collect()
+    }
+
+    /// The events of a private stream belong to their key. So only the lists that remove the key's
+    /// row apply, and they blank all fields. The rule for the `part_of` entity comes last.
+    pub(crate) fn rules_of_private_stream(
+        &self,
+        view: &View,
+        stream: &Stream,
+        entity: &Entity,
+    ) -> Vec<ErasureRule> {
+        let is_of_entity = |list: &&Arc<ErasureList>| list.entity.has_name_and_keys_of(entity);
+        // A related cluster may have given the same id to another entity.
+        let of_entity = self
+            .erasure_list(entity)
+            .filter(is_of_entity)
+            .or_else(|| self.entity_lists().rfind(is_of_entity));
+        let owner = of_entity.and_then(|list| list.owner);
+        let of_owner = self.entity_lists().find(|list| Some(list.row_set()) == owner);
+        let to_rule = |list: &Arc<ErasureList>| {
+            Some(ErasureRule {
+                list: Arc::clone(list),
+                key_fields: stream.events.find_key_fields(&list.entity)?,
+                blanked_fields: (0..stream.events.fields.len()).map(feature_id).collect(),
+            })
+        };
+        let of_views = self.deletion_lists(view).into_iter().filter(is_of_entity);
+        of_views.chain(of_entity).chain(of_owner).filter_map(to_rule).collect()
+    }
+
+    /// Whether a view's list has all deletions that release 0.2.0 recorded only as tombstones.
+    pub fn has_inherited_deletions(&self, view: &View) -> bool {
+        self.regions_with_unlisted_deletions(view).is_empty()
+    }
+
+    /// The regions that have yet to copy a view's tombstones into its list. Each one reads its own
+    /// rows, because its last deletions may not have reached the other regions.
+    pub fn regions_with_unlisted_deletions(&self, view: &View) -> BTreeSet<RegionId> {
+        let list = self.deletion_list(view).filter(|list| list.is_inheriting);
+        let Some(listed) = list.and_then(|list| list.view.as_ref()) else {
+            return BTreeSet::new();
+        };
+        let mut regions = &self.residency_regions(view.residency) - &listed.inherited_by;
+        regions.retain(|region| self.regions[region].state.accepts_writes());
+        regions
+    }
+
+    pub(crate) fn record_inherited_deletions(
+        &mut self,
+        region: RegionId,
+        views: &[ViewId],
+    ) -> Vec<String> {
+        let mut descriptions = Vec::new();
+        for id in views {
+            let Some(view) = self.stored_view(*id).cloned() else { continue };
+            let mut pending = self.regions_with_unlisted_deletions(&view);
+            if pending.remove(&region)
+                && let Some(list) = self.erasure_lists.get_mut(&list_id(*id)).map(Arc::make_mut)
+                && let Some(listed) = &mut list.view
+            {
+                listed.inherited_by.insert(region);
+                list.is_inheriting = !pending.is_empty();
+                descriptions.push(format!(
+                    "keep the earlier deletions of view {}/{} in region {}",
+                    self.projects[&view.project],
+                    view.label(),
+                    self.regions[&region].settings.name
+                ));
+            }
+        }
+        descriptions
+    }
+}
