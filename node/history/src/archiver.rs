@@ -328,7 +328,8 @@ impl Archiver {
         // have values whose erasure is complete, and which must not return to any file.
         let must_skip_log = from.is_none()
             && history.store_epoch > 0
-            && (candidate.incarnation > Incarnation(1) || collector.store.may_have_erasures(shard));
+            && (candidate.incarnation > Incarnation(1)
+                || collector.may_have_logged_erased_data()?);
         let read = if is_new_log || must_skip_log {
             Ok(LogRead::Gap)
         } else {

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
     environment::Clock,
-    event_stream::{FollowerDelay, LogHead, LogId, StreamRowKey, StreamRowKind, read_cell},
+    event_stream::{
+        FollowerDelay, LogHead, LogId, StreamPartition, StreamRowKey, StreamRowKind, read_cell,
+    },
     id::{Incarnation, LogPosition, RegionId, RowSetId, ShardId, ViewId},
     injected_bug::{BugInjection, InjectedBug},
     record::{RecordKind, RecordView},
@@ -128,7 +130,19 @@ impl Collector {
         generations
     }
 
+    /// Whether the shard's log may contain an erased key. The events of a stream are not in the shard
+    /// of their key, so a shard with a stream's partition cannot tell from its own erasure lists.
+    pub fn may_have_logged_erased_data(&self) -> anyhow::Result<bool> {
+        let sharding = self.catalog.sharding()?;
+        let has_partition = self.catalog.streams().any(|stream| {
+            StreamPartition::all()
+                .any(|partition| partition.shard(stream.row_set, sharding) == self.shard)
+        });
+        Ok(has_partition || self.store.may_have_erasures(self.shard))
+    }
+
     /// The last committed entry.
+
     pub fn committed(&self) -> anyhow::Result<LogPosition> {
         Ok(self.store.shard_state(self.shard).context("the shard has left this node")?.commit)
     }

@@ -399,7 +399,7 @@ impl AdminHandler {
 
     /// A key is off the disk if no file lists a record of it from before its erasure, and if the log up to the erasure and
     /// the other files of that time with dead rows are gone. The second condition covers its pairs, its rows in dropped
-    /// generations, and the records that are never indexed. The earlier chunks of private streams
+    /// generations, and the records that are never indexed. The earlier chunks of streams
     /// must be gone too.
     async fn check_local_files(&self, request: CheckErasedFiles) -> anyhow::Result<Vec<FileCheck>> {
         let store = Arc::clone(&self.node.store);
@@ -439,7 +439,7 @@ impl AdminHandler {
     }
 }
 
-/// The time before which neither dead rows nor chunks of the list's private streams are left in this
+/// The time before which neither dead rows nor chunks of the list's streams are left in this
 /// node's files, in microseconds since 1970. May wait for the disk.
 fn find_clean_time(
     reader: &LocalShardReader,
@@ -450,7 +450,7 @@ fn find_clean_time(
     let sharding = catalog.sharding()?;
     let mut oldest_chunk = u64::MAX;
     let mut margin = Duration::ZERO;
-    for stream in catalog.views().filter(|view| view.definition.owner_id().is_some()) {
+    for stream in catalog.streams() {
         let rules = catalog.registry().erasure_rules(&stream.definition);
         if rules.iter().all(|rule| rule.list.row_set() != list) {
             continue;
