@@ -40,7 +40,7 @@ pub enum ConversionError {
     FloatAsInteger(&'static str),
     #[error("is above 2^53, so it may change as {0}; write it as a float")]
     IntegerAsFloat(&'static str),
-    #[error("is not a {0} within its range; NaN, Infinity and -Infinity are allowed")]
+    #[error("is not a {0}, or not within its range")]
     NotFloat(&'static str),
     #[error("is outside the range of {0}")]
     FloatOutOfRange(&'static str),

@@ -38,7 +38,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 
 
 def start_regions(folder: Path, **stores: str) -> AbstractContextManager[list[Region]]:
-        # A short `erase_within` would also shorten the grace period of a move. But a node would then give up
+    # A short `erase_within` would also shorten the grace period of a move. But a node would then give up
     # its unarchived log after seconds, and a slow move would leave a gap.
     return run_regions(folder, 'compact_every = "5s"\n', stores)
 
@@ -65,7 +65,7 @@ def write_and_look_up(client: atoll.Client, lookups: Lookups, text: str) -> None
 
 def test_region_without_a_store_gets_one_while_it_runs(tmp_path: Path) -> None:
     lookups = Lookups(["profile"])
-        settings = '[store]\nerase_within = "20s"\nsegment_bytes = "4MiB"\n'
+    settings = '[store]\nerase_within = "20s"\nsegment_bytes = "4MiB"\n'
     with run_regions(tmp_path, settings, {"eu": ""}) as [region]:
         client = region.client
         define(client, VIEWS)

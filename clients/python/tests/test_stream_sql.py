@@ -18,7 +18,7 @@ from test_training_sql import REGION, REGIONS, SECOND, START, run_on_duckdb, to_
 
 from atoll import _messages as messages
 from atoll._coverage import Coverage, Reason, Shortfall
-from atoll._features import format_micros
+from atoll._features import NEVER, format_micros
 from atoll._history import Gap
 from atoll._history_access import HistoryTable
 from atoll._manifest import Manifest
@@ -31,7 +31,7 @@ from atoll._stream_timeline import (
     list_supplies,
     list_timelines,
 )
-from atoll._training_sql import NEVER, Known, ViewRead
+from atoll._training_sql import Known, ViewRead
 from atoll.errors import InvalidArgument
 
 KEY_COUNT = 12

@@ -67,7 +67,8 @@ def test_late_events_do_not_hide_the_hole_after_a_load(client: atoll.Client) -> 
     load(client, ["click"])
     # The only live event is at hour 30.
     examples = [{"user_id": 1, "event_time": START + hours * HOUR} for hours in (23, 27, 40)]
-    with pytest.warns(atoll.HistoryWarning, match="for 2 examples, .* neither a load nor live events"):
+    hole = f"missing from {START + 24 * HOUR:%Y-%m-%dT%H:%M}"
+    with pytest.warns(atoll.HistoryWarning, match=f"for 2 examples, .* a load nor live events.* {hole}"):
         client.training_set(examples, features=["recent:events"], known="event")
 
 

@@ -142,7 +142,6 @@ impl Collector {
     }
 
     /// The last committed entry.
-
     pub fn committed(&self) -> anyhow::Result<LogPosition> {
         Ok(self.store.shard_state(self.shard).context("the shard has left this node")?.commit)
     }

@@ -14,13 +14,14 @@ from typing import Any, NamedTuple
 
 from . import _messages as messages
 from ._coverage import Reason
+from ._features import NEVER
 from ._float_sum_sql import find_top_bins, write_float_sum
 from ._plan import Primitive, list_fields, list_window_steps, reach_micros
 from ._sql import Dialect, Steps, floor_to, listed, saturate, select
 from ._stream_history import StreamScan
 from ._stream_sql import add_archived_events
-from ._stream_timeline import find_incomplete_examples, list_erasure_rules, merge_periods
-from ._training_sql import NEVER, FeatureSql, Query, ViewRead, finish_query
+from ._stream_timeline import Period, find_holes, find_incomplete_examples, list_erasure_rules, merge_periods
+from ._training_sql import FeatureSql, Query, ViewRead, finish_query
 
 LIST_STRING_BYTES = 64
 
@@ -550,16 +551,15 @@ class _QueryWriter:
             first_event = first_value
         if first_value or not survey.stream:
             reasons.append((f"_time < {first_event + longest_window}", Reason.INCOMPLETE_WINDOW))
+        holes: list[Period] = []
         if scan := survey.stream:
-            incomplete = merge_periods(
-                period
-                for timeline in scan.timelines
-                for period in find_incomplete_examples(
-                    self._read.view, column, timeline, scan.first_live_event
-                )
-            )
-            for start, end in incomplete:
+            view = self._read.view
+            incomplete: list[Period] = []
+            for timeline in scan.timelines:
+                holes += find_holes(view, column, timeline, scan.first_live_event)
+                incomplete += find_incomplete_examples(view, column, timeline, scan.first_live_event)
+            for start, end in merge_periods(incomplete):
                 reasons.append((f"_time >= {start} AND _time < {end}", Reason.INCOMPLETE_WINDOW))
         if column.steps[-1].operation in (Primitive.MIN, Primitive.MAX, Primitive.DIVIDE):
             reasons.append((f"_result{position} IS NULL", Reason.EMPTY_WINDOW))
-        return FeatureSql(f"CASE WHEN _key IS NOT NULL THEN _result{position} END", reasons)
+        return FeatureSql(f"CASE WHEN _key IS NOT NULL THEN _result{position} END", reasons, holes=holes)

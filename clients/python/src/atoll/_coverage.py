@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING
 
 from . import _messages as messages
 from ._display import format_count
-from ._features import format_micros
+from ._features import NEVER, format_micros
 
 if TYPE_CHECKING:
     import pyarrow
 
-# A warning names so many problems, and so many features for each of them.
+# A warning names so many problems, and so many features and periods for each of them.
 WARNED_PROBLEMS = 5
 WARNED_FEATURES = 3
+WARNED_HOLES = 3
 
 
 class Reason(Enum):
@@ -38,12 +40,13 @@ class Reason(Enum):
 
 @dataclass(frozen=True)
 class Shortfall:
-    """How many examples lack a feature for one reason."""
+    """How many examples lack a feature for one reason. `holes` are the periods without its events."""
 
     feature: str
     view: messages.TrainingView
     reason: Reason
     count: int
+    holes: Sequence[tuple[int, int]] = ()
 
     def explain(self) -> str | None:
         """Continues the words "for N examples," with the problem and its remedy. None if nothing is wrong."""
@@ -59,10 +62,6 @@ class Shortfall:
                     f" (before its upgrade at {format_micros(stream.inherited_before_us)}, the view may not"
                     " have kept all events)"
                 )
-            elif stream.since_us:
-                add_past += f" (live events count from {format_micros(stream.since_us)})"
-            elif created_at := min(stream.fields_added_at_us.values(), default=0):
-                add_past += f" (the {kind} was created at {format_micros(created_at)})"
             lack = (
                 f"overlaps a period in which {kind} {name} may have neither a load nor live events with the"
                 " required fields"
@@ -145,5 +144,21 @@ class Coverage:
             if len(shortfalls) > WARNED_FEATURES:
                 names += f" and {len(shortfalls) - WARNED_FEATURES} more"
             fewest = f"{shortfalls[-1].count:,} to " if shortfalls[-1].count < count else ""
+            if shortfalls[0].reason == Reason.INCOMPLETE_WINDOW and (holes := _describe_holes(shortfalls)):
+                explanation += f". Events or their fields may be missing {holes}"
             lines.append(f"- {names}: for {fewest}{format_count(count, 'example')}, {explanation}.")
         return "\n".join(lines)
+
+
+def _describe_holes(shortfalls: list[Shortfall]) -> str:
+    holes = sorted({hole for shortfall in shortfalls for hole in shortfall.holes})
+    texts = [_describe_period(start, end) for start, end in holes[:WARNED_HOLES]]
+    if len(holes) > WARNED_HOLES:
+        texts.append(f"in {format_count(len(holes) - WARNED_HOLES, 'later period')}")
+    return ", and ".join(texts)
+
+
+def _describe_period(start: int, end: int) -> str:
+    if end >= NEVER:
+        return f"since {format_micros(start)}" if start else "for the whole past"
+    return f"from {format_micros(start)} to {format_micros(end)}" if start else f"before {format_micros(end)}"

@@ -22,6 +22,9 @@ from ._display import format_count
 from ._tables import Mask, TableColumn, from_objects, is_scalar, library_of, read_column, with_nan_as_null
 from .errors import InvalidArgument, describe, renumber_rows, require_type
 
+# A time after all examples.
+NEVER = 2**62
+
 # The number of each element type in the schema.
 TYPE_NUMBERS = {
     "bool": 1,

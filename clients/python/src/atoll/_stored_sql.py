@@ -15,10 +15,10 @@ from typing import Any
 
 from . import _messages as messages
 from ._coverage import Reason
-from ._features import FeatureType
+from ._features import NEVER, FeatureType
 from ._plan import Primitive
 from ._sql import INFINITY, Dialect, exceeds_float32, listed, saturate, select
-from ._training_sql import NEVER, FeatureSql, Query, ViewRead, finish_query
+from ._training_sql import FeatureSql, Query, ViewRead, finish_query
 
 # Each group needs a join, and the time to plan a query grows faster than the number of its joins.
 GROUPS_PER_QUERY = 8

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from . import _messages as messages
-from ._features import format_micros
+from ._features import NEVER, format_micros
 from ._history import Gap, merge_gaps
 from ._plan import reach_micros
 from ._stream_timeline import (
@@ -26,7 +26,7 @@ from ._stream_timeline import (
     list_timelines,
     name_event_holder,
 )
-from ._training_sql import NEVER, ViewRead
+from ._training_sql import ViewRead
 
 if TYPE_CHECKING:
     from ._history_access import HistoryTable

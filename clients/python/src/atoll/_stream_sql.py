@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from ._features import NEVER
 from ._plan import list_fields, reach_micros
 from ._sql import Steps, floor_to, listed, select
 from ._stream_history import StreamScan
 from ._stream_timeline import LIVE, Period, Supply, list_erasure_rules, list_used_fields
-from ._training_sql import EXPECTED_DELAY_MICROS, NEVER, ViewRead
+from ._training_sql import EXPECTED_DELAY_MICROS, ViewRead
 
 # An event is compared only with the delays of its own hour.
 HOUR_MICROS = 3_600_000_000

@@ -11,8 +11,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from . import _messages as messages
+from ._features import NEVER
 from ._plan import list_fields, list_window_steps, reach_micros
-from ._training_sql import NEVER, ViewRead
+from ._training_sql import ViewRead
 
 # Stands for the live events where the id of a load is expected.
 LIVE = -1
@@ -124,6 +125,21 @@ def find_incomplete_examples(
     view: messages.TrainingView, column: messages.TrainingColumn, timeline: Timeline, first_live_event: int
 ) -> list[Period]:
     """Returns the times of the examples whose windows overlap a period without the events of a column."""
+    return merge_periods(
+        examples
+        for start, end in find_holes(view, column, timeline, first_live_event)
+        for examples in timeline.find_examples((start + 1, end), _find_longest_window(column))
+    )
+
+
+def _find_longest_window(column: messages.TrainingColumn) -> int:
+    return max(step.events.window_us for step in list_window_steps([column]))
+
+
+def find_holes(
+    view: messages.TrainingView, column: messages.TrainingColumn, timeline: Timeline, first_live_event: int
+) -> list[Period]:
+    """Returns the periods for which neither a load nor the live events have what a column needs."""
     stream = view.stream
     created_at = find_creation_time(stream)
     added_at = max((stream.fields_added_at_us[name] for name in list_used_fields(view, [column])), default=0)
@@ -139,14 +155,9 @@ def find_incomplete_examples(
         for start, end, load in timeline.supplies
         if load in (LIVE, BEFORE_SINCE) or load in incomplete_loads
     )
-    window = max(step.events.window_us for step in list_window_steps([column]))
     # A load without a period ends with its last event, which leaves a short hole before the next load.
-    return merge_periods(
-        examples
-        for start, end in holes
-        if end - start >= window * TOLERATED_HOLE_SHARE
-        for examples in timeline.find_examples((start + 1, end), window)
-    )
+    tolerated = _find_longest_window(column) * TOLERATED_HOLE_SHARE
+    return [(start, end) for start, end in holes if end - start >= tolerated]
 
 
 def merge_periods(periods: Iterable[Period]) -> list[Period]:

@@ -14,7 +14,7 @@ from ._coverage import Coverage, Reason, Shortfall
 from ._display import format_count
 from ._duckdb_engine import DuckDbEngine, open_database
 from ._examples import Examples
-from ._features import format_micros
+from ._features import NEVER, format_micros
 from ._history import Gap, read_gaps, read_recorded_gaps, read_statistics, select_regions, warn
 from ._history_access import HistoryAccess
 from ._manifest import Manifest
@@ -25,7 +25,7 @@ from ._stream_history import find_stream_gaps, list_stream_files, plan_scan
 from ._stream_sql import add_archived_events
 from ._stream_timeline import INHERITED_LOAD, list_build_periods
 from ._training_set import TrainingSet
-from ._training_sql import NEVER, Known, Query, ViewRead, Visibility
+from ._training_sql import Known, Query, ViewRead, Visibility
 from .errors import IncompleteHistory, InvalidArgument, NotFound
 
 # The clock that stamped the examples may be this far ahead of the gateway's.
@@ -423,7 +423,13 @@ def _measure_coverage(engine: Engine, result: Any, queries: list[Query]) -> Cove
     names = sorted({name for query in queries for name in query.reason_columns.values()})
     counts = engine.count_values(result, names)
     shortfalls = [
-        Shortfall(query.read.columns[position].name, query.read.view, reason, counts[name][reason.value])
+        Shortfall(
+            query.read.columns[position].name,
+            query.read.view,
+            reason,
+            counts[name][reason.value],
+            query.holes[position],
+        )
         for query in queries
         for position, name in query.reason_columns.items()
         for reason in Reason

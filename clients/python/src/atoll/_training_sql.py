@@ -18,20 +18,19 @@ It returns `_row`, the Nth column of the training set as `_valueN`, and the colu
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
 from . import _messages as messages
 from ._coverage import Reason
+from ._features import NEVER
 from ._sql import Dialect, Steps, exceeds_float32, listed, select
 
 Known = Literal["available", "served", "event"]
 
 # A write of another region that took longer than this to arrive has a row in `delays`.
 EXPECTED_DELAY_MICROS = 1_000_000
-
-# A time after all examples.
-NEVER = 2**62
 
 
 @dataclass(frozen=True)
@@ -222,11 +221,13 @@ class FeatureSql:
     Attributes:
         takes_default: The condition under which the default replaces `value`. None: if that is null.
         reasons: Why the value is missing or incomplete. The first condition that holds counts.
+        holes: The periods in which the column's stream lacks events.
     """
 
     value: str
     reasons: list[tuple[str, Reason]]
     takes_default: str | None = None
+    holes: Sequence[tuple[int, int]] = ()
 
 
 @dataclass(frozen=True)
@@ -236,12 +237,14 @@ class Query:
     Attributes:
         reason_columns: For each column of the training set, the column of the result with its `Reason`.
         row_bytes: About how much memory the features of one example take.
+        holes: For each column of the training set, the periods in which its stream lacks events.
     """
 
     read: ViewRead
     sql: str
     reason_columns: dict[int, str]
     row_bytes: int
+    holes: dict[int, Sequence[tuple[int, int]]]
 
 
 def finish_query(
@@ -260,7 +263,9 @@ def finish_query(
     reasons = [f"CAST(CASE{case} END AS TINYINT) AS {name}" for case, name in names_by_case.items()]
     if any(column.HasField("default_json") for column in read.columns.values()):
         sources = [*sources, f"CROSS JOIN {read.table('defaults')}"]
-    return Query(read, steps.finish(select("_row", *values, *reasons), *sources), reason_columns, row_bytes)
+    sql = steps.finish(select("_row", *values, *reasons), *sources)
+    holes = {position: feature.holes for position, feature in features.items()}
+    return Query(read, sql, reason_columns, row_bytes, holes)
 
 
 def _with_default(feature: FeatureSql, position: int, column: messages.TrainingColumn) -> str:

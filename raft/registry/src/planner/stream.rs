@@ -280,12 +280,18 @@ impl PlanDraft {
         let Some((view, stream)) =
             found.as_ref().and_then(|view| Some((view, view.stream.as_ref()?)))
         else {
-            let views = self.registry.views.values();
-            let streams = views.filter(|view| view.project == project && view.stream.is_some());
-            let hint =
-                suggest_names(name.as_str(), streams.map(|view| view.name.as_str()), "streams");
-            let message =
-                format!("{object} names stream {name}, which does not exist; define it ({hint})");
+            let message = if found.is_some() {
+                format!(
+                    "{object} names {name} as its stream, but {name} is a view, and no view can \
+                     read another one; add the features to {name}, or declare a stream"
+                )
+            } else {
+                let views = self.registry.declared_views();
+                let streams = views.filter(|view| view.project == project && view.stream.is_some());
+                let hint =
+                    suggest_names(name.as_str(), streams.map(|view| view.name.as_str()), "streams");
+                format!("{object} names stream {name}, which does not exist; define it ({hint})")
+            };
             self.refuse(ErrorReason::InvalidDefinition, object, message);
             return None;
         };

@@ -239,7 +239,13 @@ impl PlanDraft {
             max_late.to_string(),
         );
         view.max_late = max_late;
+        let refusal_count = self.plan.refusals.len();
         self.alter_events(&mut view, definition, object);
+        // The features of a refused field would be refused too, with other advice.
+        if view.private_stream_id().is_some() && self.plan.refusals.len() > refusal_count {
+            return;
+        }
+
         self.alter_features(&mut view, definition, object);
         if view.stream_id().is_some() {
             self.plan_corrections(present, &mut view, definition, object);

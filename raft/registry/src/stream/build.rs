@@ -572,8 +572,8 @@ impl Registry {
             |message| RequestError::for_field(ErrorReason::InvalidRequest, "view", message);
         if input.before_correction.is_empty() {
             return Err(refuse(format!(
-                "view {label} has no corrected feature to undo; to change its features, edit its \
-                 definition and apply it"
+                "view {label} has no corrected feature to undo, and only the last change can be \
+                 undone; apply the earlier definition, or load the period again"
             )));
         }
         input.before_correction.clear();

@@ -151,7 +151,9 @@ impl View {
     /// A private stream accepts events of any age, because scripts of release 0.2.0 rely on that.
     pub fn check_load_period(&self, period: Period, now_millis: u64) -> Result<(), RequestError> {
         let now = EventTime::saturating((now_millis + 1) * 1_000);
-        let problem = if period.start >= period.end {
+        let problem = if period.start > period.end {
+            "ends before it starts; swap the two times".to_owned()
+        } else if period.start == period.end {
             "is empty; it includes its start but not its end, so one day ends at the next midnight"
                 .to_owned()
         } else if period.end > now {

@@ -276,7 +276,9 @@ fn newest_load_supplies_each_time_until_it_is_undone() {
 #[test]
 fn invalid_loads_and_definitions_are_refused() {
     let mut registry = registry_with(&news());
-    for (start, end, problem) in [(99, 99, "empty"), (99, 101, "future"), (7, 99, "history")] {
+    for (start, end, problem) in
+        [(99, 98, "swap"), (99, 99, "empty"), (99, 101, "future"), (7, 99, "history")]
+    {
         assert!(load(&mut registry, 1, start, end).unwrap_err().contains(problem));
     }
     for (from, to, reason, problem) in [
