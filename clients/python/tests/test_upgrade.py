@@ -52,8 +52,14 @@ class Clicks:
         return [f"clicks:count_{window}" for window in self._windows]
 
     def add_window(self, window: str) -> None:
+        self.request_window(window)
         self._windows.append(window)
-        features = [{"name": f"count_{span}", "aggregate": "count", "window": span} for span in self._windows]
+        self.check_lookups()
+
+    def request_window(self, window: str) -> None:
+        """Defines a window without expecting that lookups return it."""
+        spans = [*self._windows, window]
+        features = [{"name": f"count_{span}", "aggregate": "count", "window": span} for span in spans]
         fields = [{"name": "page", "type": "string"}]
         events = {"sources": ["feed"], "since": self._since.isoformat(), "fields": fields}
         definitions: dict[str, Any] = {
@@ -62,7 +68,6 @@ class Clicks:
             "views": [{"name": "clicks", "entity": "user", "events": events, "features": features}],
         }
         wait_for_success("the new window", lambda: self.regions[0].client.apply(definitions))
-        self.check_lookups()
 
     def load(self, file: Path) -> None:
         # The older events are outside of all windows, and make those windows complete.

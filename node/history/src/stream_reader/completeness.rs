@@ -198,7 +198,8 @@ impl<'a> Completeness<'a> {
         };
         Err(BuildBlockedError(format!(
             "the history of {object} may lack events {period}, because {}; load that period with \
-             `atoll load {option} --period`, or wait until the view's windows have passed it",
+             `atoll load {option} --period` once it has ended, or wait until the view's windows \
+             have passed it",
             last.reason
         )))
     }

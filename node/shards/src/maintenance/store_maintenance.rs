@@ -45,10 +45,17 @@ pub fn start(
             let (alive, ended) = tokio::sync::oneshot::channel::<()>();
             let run = move || {
                 let _alive = alive;
-                lower_thread_priority();
                 let is_running = |pause| {
                     stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
                 };
+                // A shard is unavailable until its index is loaded. On a busy machine, preparing
+                // segments in between at a low priority would prolong that by many seconds.
+                while maintenance.load_step() {
+                    if !is_running(Duration::ZERO) {
+                        return;
+                    }
+                }
+                lower_thread_priority();
                 while is_running(maintenance.step()) {}
             };
             let stopping = workers.wait_for_stop();
@@ -93,6 +100,14 @@ struct MaintenanceLoop {
 impl MaintenanceLoop {
     fn new(store: Arc<Store>, table: ShardStatusTable) -> Self {
         Self { store, table, maintenance: StoreMaintenance::default(), checked_bytes: 0 }
+    }
+
+    /// Loads the index of one shard, and returns whether that happened. Ordinary steps retry a failure.
+    fn load_step(&mut self) -> bool {
+        let has_loaded = self.maintenance.load_index(&self.store);
+        // The loaded shards take writes, whose hints would otherwise pile up in memory.
+        self.maintenance.write_hint_file(&self.store);
+        has_loaded
     }
 
     /// Runs one step, and returns the pause before the next one.

@@ -93,7 +93,8 @@ impl EventFeed {
         while check_builds(Host(0), revision).await.is_err() {
             sleep(PAUSE).await;
         }
-        Ok(())
+        // If the first such event was counted, the builds have taken it out again.
+        self.send_event_before_since(&workload, &mut random).await
     }
 
     /// The event is not recorded, so any lookup that counts it is a violation.
