@@ -656,7 +656,7 @@ tests:
     interval: 15s
     input_series:
       - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
-      - { series: 'atoll_worker_errors_total{cluster="c",instance="a",worker="window-fill"}', values: '0+1x120' }
+      - { series: 'atoll_worker_errors_total{cluster="c",instance="a",worker="stream-build"}', values: '0+1x120' }
       - { series: 'atoll_worker_errors_total{cluster="c",instance="a",worker="registration"}', values: '0 3x120' }
       - { series: 'atoll_worker_failed{cluster="c",instance="a",worker="gossip"}', values: '0x60 1x60' }
       - { series: 'atoll_window_build_age_seconds{cluster="c",instance="a",project="shop",view="clicks@1"}', values: '0+15x120' }
@@ -667,7 +667,7 @@ tests:
       - expr: count by (alertname, worker) (ALERTS{alertstate="firing"})
         eval_time: 17m
         exp_samples:
-          - { labels: '{alertname="AtollWorkerErrors", worker="window-fill"}', value: 1 }
+          - { labels: '{alertname="AtollWorkerErrors", worker="stream-build"}', value: 1 }
           - { labels: '{alertname="AtollWorkerFailed", worker="gossip"}', value: 1 }
           - { labels: '{alertname="AtollWindowBuildSlow"}', value: 1 }
   - name: a pod never starts, and of four backups one has failed and one has never succeeded

@@ -12,11 +12,12 @@ use proto::plural::counted;
 use serde_json::{Value as Json, json};
 use wire::v1::{RecoverRequest, RecoverResponse, RecoveredGroup, RecoveredShard};
 
-const WHAT_TO_REPEAT: &str = "Recovery can lose deletions, like any other write. Views with `events` would then count the \
-     deleted events again, because their Kafka sources are read again from the start. Erasures \
-     are restored from the history within seconds, if the region keeps a history.\nRun `atoll \
-     ingest pause` for those sources first, and repeat the deletions before you resume them. \
-     Afterwards, repeat the `atoll load` of each such view.";
+const WHAT_TO_REPEAT: &str = "Recovery can lose deletions, like any other write. Aggregate views \
+     would then count the deleted events again, because they recover their totals from the history \
+     and from Kafka. Erasures are restored from the history within seconds, if the region keeps a \
+     history.\nRun `atoll ingest pause` for the sources of those views first, and repeat the \
+     deletions before you resume them. Afterwards, `atoll view builds` shows whether you need to \
+     load any events again.";
 
 /// The arguments of `atoll recover`.
 #[derive(Debug, Args)]

@@ -74,8 +74,7 @@ class Plan:
         errors: The problems that prevent applying the definitions, if any.
         unlisted: The objects that exist in the cluster but are missing from your definitions.
         breaks_readers: Whether applying the plan requires `break_readers=True`.
-        warnings: Effects to check first, such as windows that will undercount until they fill up, or rows
-            that a shorter TTL would hide.
+        warnings: Effects to check first, such as rows that a shorter TTL would hide.
     """
 
     project: str

@@ -94,7 +94,7 @@ class EventField:
 
 @dataclass(frozen=True)
 class Events:
-    """Declares events inside one aggregate view. Prefer a `Stream`, which you can load and correct."""
+    """Declares events inside one aggregate view. Use a `Stream` to feed several views."""
 
     fields: Sequence[EventField] | None = None
     sources: Sequence[str | Source] | None = None
