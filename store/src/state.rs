@@ -121,6 +121,10 @@ impl ShardState {
         if header.sequence == Sequence(0) && header.kind != EntryKind::TransportPosition {
             return;
         }
+        let has_started = |watermark: &StoredWatermark| watermark.sequence > Sequence(0);
+        if header.sequence > Sequence(0) && !self.streams.get(&stream).is_some_and(has_started) {
+            self.start_stream(stream, header.hlc);
+        }
         let watermark = self.streams.entry(stream).or_default();
         if header.sequence > Sequence(0) {
             watermark.incarnation = header.incarnation;
@@ -135,7 +139,7 @@ impl ShardState {
 
 impl ShardState {
     /// All entries of all streams with an HLC timestamp at or below this one are applied. The value
-    /// is that of the last *watermarks* entry, which does not cover streams that started after it.
+    /// is that of the last *watermarks* entry, unless a stream has since started with an older entry.
     pub fn complete_through(&self) -> Hlc {
         self.streams
             .values()
@@ -143,6 +147,15 @@ impl ShardState {
             .map(|watermark| watermark.closed)
             .min()
             .unwrap_or(self.tombstone_watermark)
+    }
+
+    /// A stream has nothing before its first entry, so the shard stays complete up to that time.
+    /// Other regions rely on what it has reported, and refuse to copy from a shard that claims less.
+    /// While a region is down, no further *watermarks* entry could raise the claim again.
+    fn start_stream(&mut self, stream: StreamKey, first_hlc: Hlc) {
+        let complete = self.complete_through().min(Hlc(first_hlc.0.saturating_sub(1)));
+        let watermark = self.streams.entry(stream).or_default();
+        watermark.closed = watermark.closed.max(complete);
     }
 
     fn apply_watermarks(&mut self, header: &EntryHeader) {
@@ -277,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn watermarks_entry_closes_only_streams_that_already_exist() {
+    fn watermarks_entry_covers_a_later_stream_up_to_its_first_entry() {
         let mut state = ShardState::default();
         let header = |kind, origin, hlc, transport_position| EntryHeader {
             kind,
@@ -294,11 +307,9 @@ mod tests {
         state.apply_commit(&header(EntryKind::Watermarks, 1, 5, 9), None);
         assert_eq!((state.tombstone_watermark, state.complete_through()), (Hlc(5), Hlc(9)));
         state.apply_commit(&write(2), None);
-        assert_eq!(
-            state.complete_through(),
-            Hlc(0),
-            "it does not cover the stream that started later"
-        );
+        assert_eq!(state.complete_through(), Hlc(9));
+        state.apply_commit(&EntryHeader { hlc: Hlc(7), ..write(3) }, None);
+        assert_eq!(state.complete_through(), Hlc(6), "further old entries may follow");
         // A hint file does not store the transport position.
         state.apply_commit(&header(EntryKind::Watermarks, 1, 8, 0), None);
         assert_eq!((state.tombstone_watermark, state.complete_through()), (Hlc(8), Hlc(8)));
