@@ -30,7 +30,7 @@ REGRESSIONS = [
     "create plain; write plain 1 -10d v; configure plain ttl 1h; write plain 2 -10d v; rollback 1;"
     " replace plain 12 -10m; backup; write plain 1 now v; flush; recover; restore plain 5",
     "create clicks; race clicks 1; write clicks 2 -3h v; backup; write clicks 1 now v; flush; recover;"
-    " extend clicks; erase 2",
+    " load clicks 1 -10d; extend clicks; erase 2",
     "create small; create plain; rollback 1; backfill plain 1 -10m v",
 ]
 

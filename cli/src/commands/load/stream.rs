@@ -39,6 +39,7 @@ pub(super) fn parse_period(text: &str) -> anyhow::Result<EventPeriod> {
     let (start, end) =
         text.split_once('/').context("expected FROM/TO, such as 2026-11-01/2026-12-01")?;
     let period = EventPeriod { start_us: parse_time(start)?, end_us: parse_time(end)? };
+    ensure!(period.start_us <= period.end_us, "the period ends before it starts; swap FROM and TO");
     ensure!(
         period.start_us < period.end_us,
         "the period is empty; it includes FROM but not TO, so one day ends at the next midnight"

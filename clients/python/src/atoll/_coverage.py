@@ -144,7 +144,8 @@ class Coverage:
             if len(shortfalls) > WARNED_FEATURES:
                 names += f" and {len(shortfalls) - WARNED_FEATURES} more"
             fewest = f"{shortfalls[-1].count:,} to " if shortfalls[-1].count < count else ""
-            if shortfalls[0].reason == Reason.INCOMPLETE_WINDOW and (holes := _describe_holes(shortfalls)):
+            lacks_events = shortfalls[0].reason in (Reason.INCOMPLETE_WINDOW, Reason.BEFORE_FEATURE)
+            if lacks_events and (holes := _describe_holes(shortfalls)):
                 explanation += f". Events or their fields may be missing {holes}"
             lines.append(f"- {names}: for {fewest}{format_count(count, 'example')}, {explanation}.")
         return "\n".join(lines)

@@ -199,8 +199,13 @@ def _list_restored_builds(read: ViewRead, latest: int) -> list[Gap]:
 def _list_forgotten_builds(read: ViewRead) -> list[Gap]:
     stream = read.view.stream
     # Each event of an inherited load was served from its known time on, without a build.
-    if read.visibility.known != "served" or all(load.id == INHERITED_LOAD for load in stream.loads):
+    loads = [load for load in stream.loads if load.id != INHERITED_LOAD]
+    if read.visibility.known != "served" or not loads:
         return []
-    known_since = max(stream.builds[0].at_us, read.view.restore.at_us)
+    known_since = stream.builds[0].at_us
+    restored_at = read.view.restore.at_us
+    # The old cluster cannot have served a load that was made after the restore.
+    if any(load.written_before_us <= restored_at for load in loads):
+        known_since = max(known_since, restored_at)
     reason = "it is no longer known which loads were served at that time"
     return [Gap(0, known_since - 1, reason)] if known_since else []

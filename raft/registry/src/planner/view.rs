@@ -239,14 +239,14 @@ impl PlanDraft {
             max_late.to_string(),
         );
         view.max_late = max_late;
-        let refusal_count = self.plan.refusals.len();
+        let refusals_before = self.plan.refusals.len();
         self.alter_events(&mut view, definition, object);
-        // The features of a refused field would be refused too, with other advice.
-        if view.private_stream_id().is_some() && self.plan.refusals.len() > refusal_count {
-            return;
-        }
-
+        let refusals_with_events = self.plan.refusals.len();
         self.alter_features(&mut view, definition, object);
+        // The features of a refused field are refused too, but with conflicting advice.
+        if view.private_stream_id().is_some() && refusals_with_events > refusals_before {
+            self.plan.refusals.truncate(refusals_with_events);
+        }
         if view.stream_id().is_some() {
             self.plan_corrections(present, &mut view, definition, object);
             self.registry.update_private_stream(&view);

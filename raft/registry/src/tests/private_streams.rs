@@ -138,3 +138,21 @@ fn stream_is_removed_brought_back_and_dropped_with_its_view() {
     assert!(change_generation(&mut registry, GenerationChange::Purge));
     assert!(registry.removed_views.is_empty());
 }
+
+#[test]
+fn changed_type_of_a_field_gets_only_one_refusal() {
+    let with_sum = FEED.replace("fields: [", "fields: [{ name: dwell, type: float64 }, ").replace(
+        "services:",
+        "      - { name: time, aggregate: sum, of: dwell, window: 1h }\nservices:",
+    );
+    let mut registry = upgraded_registry();
+    apply(&mut registry, &with_sum).unwrap();
+    let changed = with_sum.replace("float64", "int64").replace(
+        "services: [",
+        "      - { name: all, aggregate: count, window: 1h }
+services: [{ name: newer, features: ['engagement:all'] }, ",
+    );
+    let refusals = apply(&mut registry, &changed).unwrap_err();
+    assert_eq!(refusals.len(), 1, "{refusals:?}");
+    assert!(refusals[0].message.contains("add a field with another name"), "{refusals:?}");
+}
