@@ -90,6 +90,8 @@ fn new_schema(kind: KeyKind) -> Result<Arc<AggregateSchema>> {
             filter: EventFilter::new(),
             window,
             n,
+            p: None,
+            half_life: None,
         }))?;
         Ok(())
     };

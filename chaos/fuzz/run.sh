@@ -23,6 +23,12 @@ number=0
 for name in lookup write delete feast-get feast-push feast-write; do
     { printf %d $((number++)); cat "$bodies/$name.json"; } >"corpus/json_body/$name"
 done
+cat >corpus/computed_feature/functions <<'END'
+if(a and not b in (1, -2) or f = 'x', ln(abs(c)) / exp(-d), pow(floor(e), sqrt(.5)))
+coalesce(x0, null, least(dot(q, r), cosine(q, s)), distance_km(b, c, d, e)) is not null
+seconds(h, now()) * greatest(hour(h), weekday(element(p, c))) <= median(l) - length(o)
+count_of(m, e) + position(i, g in o) + overlap(j, k) != value_at(n, k, request:f)
+END
 cp "$root"/examples/shop/*.yaml corpus/definition_file/
 cp "$root"/proto/tests/golden/link-* corpus/link_record/
 cp "$root"/proto/tests/golden/{entry,record}-* corpus/log_entry/

@@ -2,14 +2,15 @@
 //! wrote, so Python is not needed.
 
 mod convert;
+mod python;
 mod registry;
 mod repository;
+mod translate;
 
 pub use convert::{DefinitionFileBuilder, ImportResult, convert};
+use prost::Message as _;
 pub use registry::FeastRegistry;
 pub use repository::{FeastRepository, FeastRepositoryError};
-
-use prost::Message as _;
 
 /// Decodes a registry.
 pub fn decode(bytes: &[u8]) -> Result<FeastRegistry, prost::DecodeError> {

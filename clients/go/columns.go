@@ -12,6 +12,7 @@ import (
 )
 
 // Row has one value for each join key or request feature: a number, string, []byte, bool, time.Time or nil.
+// A request feature that is a vector is a []float32, []float64 or []int8.
 type Row map[string]any
 
 // Columns has a slice for each join key or feature, with one value for each row.
@@ -57,6 +58,13 @@ func convert[From, To any](values []From, to func(From) To) []To {
 // encodeKeys encodes the values of one join key or request feature.
 func encodeKeys(name string, values any) (*wire.KeyColumn, error) {
 	column := &wire.KeyColumn{Name: name}
+	var null []bool
+	if nullable, ok := values.(Nullable); ok {
+		values, null = nullable.Values, nullable.Null
+	}
+	if slices.Contains(null, true) {
+		column.Nulls = pack(null)[0]
+	}
 	switch values := values.(type) {
 	case []int64:
 		column.Ints = pack(values)
@@ -75,15 +83,12 @@ func encodeKeys(name string, values any) (*wire.KeyColumn, error) {
 		column.Floats = pack(values)
 	case []float32:
 		column.Floats = pack(convert(values, func(v float32) float64 { return float64(v) }))
-	case Nullable:
-		inner, err := encodeKeys(name, values.Values)
-		if err != nil {
-			return nil, err
-		}
-		column = inner
-		if slices.Contains(values.Null, true) {
-			column.Nulls = pack(values.Null)[0]
-		}
+	case [][]float32:
+		return encodeRequestVectors(name, values, null)
+	case [][]float64:
+		return encodeRequestVectors(name, values, null)
+	case [][]int8:
+		return encodeRequestVectors(name, values, null)
 	case []time.Time:
 		column.Ints = pack(convert(values, time.Time.UnixMicro))
 	case []string:

@@ -3,6 +3,7 @@ package atoll
 import (
 	"fmt"
 	"math"
+	"slices"
 
 	"atoll/internal/wire"
 )
@@ -65,6 +66,38 @@ func encodeVectors(name string, values any, null []bool, vector vectorType) (*wi
 			name, vector.element, values,
 		)
 	}
+	return column, nil
+}
+
+// encodeRequestVectors encodes a request feature that is a vector. The gateway converts the elements to the type of
+// the feature. Without entries in null, the nil vectors are null.
+func encodeRequestVectors[T float32 | float64 | int8](name string, vectors [][]T, null []bool) (*wire.KeyColumn, error) {
+	if len(null) == 0 {
+		null = convert(vectors, func(vector []T) bool { return vector == nil })
+	}
+	if len(null) != len(vectors) {
+		return nil, fmt.Errorf(
+			"atoll: request feature %s has %d Values and %d entries in Null; give one of each for each row",
+			name, len(vectors), len(null),
+		)
+	}
+	column := &wire.KeyColumn{Name: name}
+	if slices.Contains(null, true) {
+		column.Nulls = pack(null)[0]
+	}
+	first := slices.Index(null, false)
+	if first < 0 {
+		return column, nil
+	}
+	column.Dimension = uint32(len(vectors[first]))
+	if column.Dimension == 0 {
+		return nil, fmt.Errorf("atoll: request feature %s has no elements in row %d; give nil for null", name, first)
+	}
+	elements, err := joinVectors(vectors, null, &wire.Column{Feature: name, Dimension: column.Dimension})
+	if err != nil {
+		return nil, err
+	}
+	column.Floats = pack(convert(elements, func(element T) float64 { return float64(element) }))
 	return column, nil
 }
 

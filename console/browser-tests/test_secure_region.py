@@ -100,6 +100,34 @@ def test_other_site_can_link_to_a_page_and_cannot_send_a_form(region: Region, op
         assert page.request.post(path, headers=headers, data="{}").status == 403, path
 
 
+def test_service_shows_its_lineage_and_takes_a_vector(region: Region, open_console: OpenConsole):
+    region.apply("""project: ranker
+entities: [{ name: user, keys: [{ name: user_id, type: string }] }]
+views:
+  - name: taste
+    entity: user
+    features: [{ name: embedding, type: "vector<float32, 2>" }, { name: friend, type: string }]
+services:
+  - name: feed
+    features: ["taste:friend", { features: "taste:friend", as: other, keys: { user_id: "taste:friend" } }]
+    inputs: ["taste:embedding", "request:query"]
+    request: [{ name: query, type: "vector<float32, 2>" }]
+    computed: [{ name: score, expression: "dot(taste:embedding, query)" }]
+""")
+    region.write("ranker", "taste", {"user_id": "ann", "embedding": [1, 2], "friend": "bo"})
+    page = open_console(region, "projects/ranker/services/feed", region.admin_token)
+    expect(page.locator("#lineage .current code")).to_have_text(["user_id", "dot(taste:embedding, query)"])
+    expect(page.locator("#lineage")).to_contain_text("2 inputs that it does not return")
+    check_accessibility(page)
+
+    page.goto("lookup?project=ranker&service=feed")
+    page.get_by_label("user_id").fill("ann")
+    page.get_by_label("query").fill("[0.5, 100]")
+    click(page, "Look up")
+    expect(page.get_by_role("row", name="computed:score")).to_contain_text("200.5")
+    expect(page.get_by_label("Explain other:friend")).to_have_attribute("href", re.compile("user_id=bo"))
+
+
 def test_reader_of_one_project_sees_nothing_of_another(region: Region, open_console: OpenConsole):
     region.apply(define("mine"))
     region.apply(define("secret"))

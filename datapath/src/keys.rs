@@ -65,7 +65,11 @@ impl KeyColumnForm {
 
 /// Counts the values of a column, whatever its type is, and checks its form.
 pub fn count_values(column: &packed::KeyColumn) -> Result<usize, RequestError> {
-    let count = match find_form(column)? {
+    let form = find_form(column)?;
+    if column.dimension > 0 && !matches!(form, KeyColumnForm::Floats | KeyColumnForm::Nothing) {
+        return Err(invalid_column_error(column, "only floats can have a dimension"));
+    }
+    let count = match form {
         KeyColumnForm::Nothing if !column.nulls.contains(&0) => column.nulls.len(),
         KeyColumnForm::Nothing => 0,
         KeyColumnForm::Ints | KeyColumnForm::Floats => {
@@ -76,7 +80,14 @@ pub fn count_values(column: &packed::KeyColumn) -> Result<usize, RequestError> {
                     "the length of its ints or floats is not a multiple of 8 bytes",
                 ));
             }
-            bytes / 8
+            let dimension = column.dimension.max(1) as usize;
+            if !(bytes / 8).is_multiple_of(dimension) {
+                return Err(invalid_column_error(
+                    column,
+                    "the number of its floats is not a multiple of its dimension",
+                ));
+            }
+            bytes / 8 / dimension
         }
         KeyColumnForm::Strings => column.strings.len(),
         KeyColumnForm::Blobs => column.blobs.len(),
@@ -150,7 +161,9 @@ pub fn parse_nullable_values(
         (_, KeyColumnForm::Ints) if ty.width().is_some() => {
             KeyColumnData::Numbers(concat_pieces(&column.ints))
         }
-        (ScalarType::Float32 | ScalarType::Float64, KeyColumnForm::Floats) => {
+        (ScalarType::Float32 | ScalarType::Float64, KeyColumnForm::Floats)
+            if column.dimension == 0 =>
+        {
             KeyColumnData::Floats(concat_pieces(&column.floats))
         }
         (ScalarType::String, KeyColumnForm::Strings) => KeyColumnData::Pieces(&column.strings),
@@ -168,7 +181,7 @@ pub fn parse_nullable_values(
                 "join key {} is {}, and {} are given",
                 column.name,
                 ty.as_str(),
-                form.as_str()
+                if column.dimension > 0 { "vectors" } else { form.as_str() }
             );
             return Err(RequestError::for_field(
                 ErrorReason::WrongType,
@@ -226,6 +239,21 @@ impl KeyValues<'_> {
             ScalarType::Float32 => Ok(TypedValue::Float32(float as f32)),
             _ => Ok(TypedValue::Float64(float)),
         }
+    }
+
+    /// Returns the value of a join key in the encoding of stored values, or `None` for null.
+    /// [`Self::append_to_key`] must have accepted the value.
+    pub fn stored_value(&self, row: usize) -> Option<&[u8]> {
+        if self.is_null(row) {
+            return None;
+        }
+        Some(match &self.data {
+            KeyColumnData::Numbers(bytes) => &bytes[row * 8..][..self.ty.width()?],
+            KeyColumnData::Floats(_) => unreachable!("no join key is a float"),
+            KeyColumnData::Pieces(pieces) => &pieces[row],
+            KeyColumnData::Joined(bytes, ends) => &bytes[range_of_row(ends, row)],
+            KeyColumnData::JoinedAscii(text, ends) => &text.as_bytes()[range_of_row(ends, row)],
+        })
     }
 
     /// Appends the value of `row`, which must not be null, to `key`.
@@ -325,17 +353,18 @@ impl ShardLocator<'_> {
         for key_index in 0..self.entity.keys.len() {
             append_join_key(key_index, key)?;
         }
-        let shard_of = |shard_key: &EntityKey| {
-            self.sharding.shard_of(self.project, shard_key, self.entity.distribution)
-        };
+        Ok(self.shard_of(key))
+    }
+
+    /// Finds the shard of a complete key.
+    #[inline]
+    pub fn shard_of(&self, key: &EntityKey) -> ShardId {
+        let distribution = self.entity.distribution;
         if self.entity.is_sharded_by_whole_key() {
-            return Ok(shard_of(key));
+            return self.sharding.shard_of(self.project, key, distribution);
         }
-        let mut shard_key = EntityKey::new();
-        for key_index in &self.entity.shard_by {
-            append_join_key(usize::from(*key_index), &mut shard_key)?;
-        }
-        Ok(shard_of(&shard_key))
+        let shard_key = EntityKey::from_values_at(key.as_bytes(), &self.entity.shard_by);
+        self.sharding.shard_of(self.project, &shard_key, distribution)
     }
 }
 

@@ -1,12 +1,14 @@
 //! A lookup: admit → plan → fetch → assemble → respond. Only the fetch step waits.
 //!
-//! This file runs the steps, and has the last one.
+//! This file runs the steps, and has the last one. If keys come from features, `rounds` repeats the
+//! steps plan and fetch.
 
 pub mod assemble;
 pub mod fetch;
 pub mod log;
 pub mod plan;
 pub mod replicas;
+mod rounds;
 mod select;
 pub mod source_watermarks;
 pub mod staging;
@@ -18,20 +20,22 @@ use crate::{
     error::{ApiError, guard},
     trace::TraceContext,
 };
-use assemble::{EncodedColumns, LookupOptions, ValueCounts};
+use assemble::{EncodedColumns, ValueCounts};
 use bytes::Bytes;
-use fetch::{FetchAttemptProfile, FetchRequest, FetchResponse, ReplicaReader};
-use log::{LoggedKeys, LoggedLookup, LookupLog};
-use plan::{LookupPlan, MatrixLayout, response_too_large_error};
+use fetch::{FetchAttemptProfile, FetchResponse, ReplicaReader};
+use log::{LoggedLookup, LookupLog};
+use plan::response_too_large_error;
 use prost::Message as _;
 use proto::{environment::Clock, id::Revision, limits::MESSAGE_BYTES, time::EventTime};
 use registry::Catalog;
+use rounds::RoundReader;
 pub use select::{
     EntityGroup, FeatureSelection, LookupCounts, SelectedColumn, SelectedView, SelectionCache,
     ServedValues, check_feature_count, type_number,
 };
 use source_watermarks::SourceWatermarks;
 use std::{
+    mem,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -63,7 +67,11 @@ pub struct LookupProfile {
     pub key_count: usize,
     /// Views that were read, summed over all entities.
     pub view_count: usize,
-    /// Shards that were read.
+    /// The size of the stored values that the service reads but does not return.
+    pub input_bytes: usize,
+    /// Rounds of reads. There are several if keys come from features.
+    pub round_count: usize,
+    /// Shards that were read, summed over all rounds.
     pub shard_count: usize,
     /// The duration of the plan step, in microseconds.
     pub plan_micros: u64,
@@ -145,129 +153,85 @@ impl LookupExecutor {
         deadline: Deadline,
         trace: Option<TraceContext>,
     ) -> Result<CompletedLookup, ApiError> {
-        let before_plan = self.clock.now();
-        let started = before_plan.monotonic_micros();
-        let age_of =
-            |millis| Duration::from_millis(before_plan.wall_millis().saturating_sub(millis));
+        let start = self.clock.now();
         let keys = guard(|| plan::admit(request))?;
         let selection = self.select(catalog, &request.project, request.select.as_ref())?;
-        let mut plan = guard(|| plan::plan(&selection, request, &keys, catalog.sharding()?))?;
-        let fetch_request = Arc::new(FetchRequest {
-            project: selection.project,
-            revision: selection.revision,
-            shards: std::mem::take(&mut plan.shards),
-            groups: std::mem::take(&mut plan.groups),
-            time: EventTime::saturating(before_plan.wall_micros),
-            token: request.token.clone(),
-            max_staleness: request.max_staleness_us.map(Duration::from_micros),
-            replacement_ages: selection
-                .complete_at_millis
-                .iter()
-                .map(|(view, millis)| (*view, age_of(*millis)))
-                .collect(),
+        let mut plan = guard(|| plan::plan(&selection, request, &keys))?;
+        let request_rows = mem::take(&mut plan.request_rows);
+        let memory = LookupMemory::new(&self.pending_responses);
+        memory.add(plan.count_added_bytes(request, &selection))?;
+        let lookup_number = self.lookup_count.fetch_add(1, Ordering::Relaxed);
+        let is_sampled = selection.log.includes(lookup_number as u64);
+        let log = self.log.as_ref().filter(|log| is_sampled && log.is_enabled());
+        let age_sample = lookup_number
+            .is_multiple_of(VALUE_AGE_SAMPLE_INTERVAL)
+            .then_some(lookup_number / VALUE_AGE_SAMPLE_INTERVAL);
+
+        let mut reader = RoundReader {
+            replicas: &*self.replicas,
+            clock: &*self.clock,
+            catalog,
+            selection: &selection,
+            request,
+            plan: &plan,
+            memory: &memory,
+            time: EventTime::saturating(start.wall_micros),
             deadline,
             trace,
-            memory: LookupMemory::new(&self.pending_responses),
-        });
-        let planned_bytes =
-            fetch_request.planned_bytes() + count_added_bytes(request, &selection, &plan);
-        fetch_request.memory.add(planned_bytes)?;
-        let mut profile = LookupProfile::default();
-        let plan_ended = self.clock.now().monotonic_micros();
-        let fetch_response = self.replicas.request(Arc::clone(&fetch_request)).await;
-        fetch_request.memory.check()?;
-        let mut fetch_response = fetch_response?;
+            logged_keys: log.map(|_| Vec::new()),
+            profile: LookupProfile { row_count: plan.row_count, ..LookupProfile::default() },
+        };
+        let (mut assembler, mut fetch_response) =
+            reader.read_all(start.monotonic_micros(), age_sample).await?;
+        let RoundReader { mut profile, logged_keys, .. } = reader;
         staleness::add_lag_of_sources(&self.source_watermarks, &selection, &mut fetch_response);
-        let after_fetch = self.clock.now();
-        let fetch_ended = after_fetch.monotonic_micros();
-        profile.attempts = std::mem::take(&mut fetch_response.attempts);
-        for (shard, error) in &fetch_response.failed_shards {
-            tracing::debug!(%shard, reason = %error.reason, "the rows of a shard could not be read: {error}");
+
+        assembler.add_request_features(request_rows)?;
+        let logged_group_count = assembler.groups.len();
+        if let Some(program) = &selection.program {
+            guard(|| assembler.add_computed_features(program, &memory))?;
         }
-        let mut rows =
-            fetch::validate_rows(std::mem::take(&mut fetch_response.node_rows), &fetch_request);
-        plan.complete_rows(&selection, &mut rows);
-        let now = EventTime::saturating(after_fetch.wall_micros);
-        selection.lookup_counts.iter().for_each(|count| count.add(1, after_fetch.wall_millis()));
-        let options = LookupOptions {
-            include_defaults: !request.no_defaults,
-            include_event_times: request.event_times,
-            include_names: !request.omit_names,
-        };
-        let lookup_number = self.lookup_count.fetch_add(1, Ordering::Relaxed);
-        let ages = match lookup_number % VALUE_AGE_SAMPLE_INTERVAL {
-            0 => assemble::sample_value_ages(
-                catalog,
-                &selection,
-                &rows,
-                now,
-                lookup_number / VALUE_AGE_SAMPLE_INTERVAL,
-            ),
-            _ => Vec::new(),
-        };
-        let mut columns = assemble::assemble(catalog, &selection, &plan, &mut rows, now, options)?;
-        let value_counts = std::mem::take(&mut columns.value_counts);
-        selection.count_served_values(&value_counts, after_fetch.wall_millis());
+        profile.input_bytes = assembler.count_input_bytes();
+        let input_statuses = assembler.input_statuses();
+        let mut columns = assembler.encode(&input_statuses)?;
+        let value_counts = mem::take(&mut columns.value_counts);
+        selection.count_lookup(&value_counts, start.wall_millis());
+
         // Read this last: a replica or gateway whose process was suspended cannot detect it.
-        let assemble_ended = self.clock.now().monotonic_micros();
+        let end_micros = self.clock.now().monotonic_micros();
+        let duration_micros = end_micros.saturating_sub(start.monotonic_micros());
         let context = ResponseContext {
             region: &self.region,
             revision: selection.revision,
             row_count: plan.row_count,
-            max_staleness: fetch_request.max_staleness,
+            max_staleness: request.max_staleness_us.map(Duration::from_micros),
             has_event_sources: !selection.event_sources.is_empty(),
             awaits_recovery: staleness::awaits_recovery(&self.source_watermarks, &selection),
-            now_micros: assemble_ended,
+            now_micros: end_micros,
         };
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
-        if selection.log.includes(lookup_number as u64)
-            && let (Some(log), Some(Select::Service(service))) = (&self.log, &request.select)
-            && log.is_enabled()
+        if let Some((log, keys)) = log.zip(logged_keys)
+            && let Some(Select::Service(service)) = &request.select
         {
+            assembler.groups.truncate(logged_group_count);
             log.push(LoggedLookup {
                 service: service.clone(),
-                time: now,
+                time: assembler.now,
+                end_time: EventTime::saturating(self.clock.now().wall_micros),
                 selection: Arc::clone(&selection),
-                keys: list_logged_keys(&fetch_request, &plan),
+                keys,
                 is_shared: plan.is_shared.clone(),
-                node_rows: rows.node_rows,
+                groups: assembler.groups,
+                input_statuses,
+                includes_defaults: !request.no_defaults,
                 response: response.clone(),
             });
         }
-        profile.row_count = plan.row_count;
-        profile.shard_count = fetch_request.shards.len();
-        profile.key_count = fetch_request.groups.iter().map(|group| group.keys.len()).sum();
-        profile.view_count = fetch_request.groups.iter().map(|group| group.views.len()).sum();
-        profile.plan_micros = plan_ended.saturating_sub(started);
-        profile.fetch_micros = fetch_ended.saturating_sub(plan_ended);
-        profile.assemble_micros = assemble_ended.saturating_sub(fetch_ended);
+        profile.assemble_micros =
+            duration_micros.saturating_sub(profile.plan_micros + profile.fetch_micros);
+        let ages = assembler.ages;
         Ok(CompletedLookup { response, value_counts, selection, profile, ages })
     }
-}
-
-fn list_logged_keys(fetch: &FetchRequest, plan: &LookupPlan) -> Vec<LoggedKeys> {
-    let logged = fetch.groups.iter().enumerate().map(|(index, group)| {
-        let keys = plan.unread_keys.get(&index).unwrap_or(&group.keys);
-        let all_rows = || (0..).take(keys.len()).collect();
-        let rows = plan.rows_of_keys(index).map_or_else(all_rows, Vec::from);
-        LoggedKeys { keys: keys.clone(), rows }
-    });
-    logged.collect()
-}
-
-/// The memory that the assemble step needs besides the values: statuses, event times and the matrix.
-fn count_added_bytes(
-    request: &packed::LookupRequest,
-    selection: &FeatureSelection,
-    plan: &LookupPlan,
-) -> usize {
-    let bytes_per_value = 1 + usize::from(request.event_times) * size_of::<EventTime>();
-    let matrix_bytes = plan.matrix.as_ref().map_or(0, MatrixLayout::byte_count);
-    // Rows with unbuilt features are copied, and the fetch has not planned those columns.
-    let views = selection.views.iter();
-    let widened = views.filter(|view| view.built_column_count() < view.layout.columns().len());
-    let widened_bytes: usize = widened.map(|view| 2 * view.layout.row_bytes()).sum();
-    (selection.columns.len() * bytes_per_value + widened_bytes) * plan.row_count + matrix_bytes
 }
 
 /// The size of the flag and the length that precede a message in gRPC.
@@ -337,7 +301,8 @@ fn respond(
         fetch_response.complete_as_of.iter_mut().for_each(|(_, moment)| *moment = None);
     }
     let is_stale = staleness::check_limit(on_stale, &fetch_response, &context)?;
-    let region = fetch_response.regions.first();
+    let own_region = fetch_response.regions.iter().find(|region| *region == context.region);
+    let region = own_region.or_else(|| fetch_response.regions.first());
     let region = region.map_or(context.region, String::as_str).to_owned();
     let mut fetched_from = fetch_response.regions;
     fetched_from.retain(|region| region != context.region);

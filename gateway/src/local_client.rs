@@ -12,7 +12,7 @@ use axum::http::HeaderMap;
 use datapath::{admission::RequestClass, error::ApiError};
 use futures::TryStreamExt as _;
 use prost::Message as _;
-use proto::{reason::ErrorReason, types::ScalarType, value::TypedValue};
+use proto::{reason::ErrorReason, types::FeatureType, value::TypedValue};
 use std::{sync::Arc, time::Duration};
 use wire::{admin::AdminCall, packed, v1};
 
@@ -158,11 +158,11 @@ fn endpoint(path: &str) -> &'static Endpoint {
 }
 
 /// The column of a join key or a request feature with one value, which may be null.
-pub fn new_key_column(name: &str, ty: ScalarType, value: &TypedValue) -> packed::KeyColumn {
+pub fn new_key_column(name: &str, ty: FeatureType, value: &TypedValue) -> packed::KeyColumn {
     let mut column = packed::KeyColumn { name: name.to_owned(), ..Default::default() };
     let mut buffer = KeyValueBuffer::default();
     if *value == TypedValue::Null {
-        buffer.push_placeholder(ty);
+        buffer.push_null(ty);
         column.nulls = vec![1].into();
     } else {
         buffer.push(value);

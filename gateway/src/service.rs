@@ -555,7 +555,8 @@ impl Gateway {
         // A lookup counts even if it fails, because it costs as much.
         self.quotas.consume(project, &[(QuotaUnit::Lookups, 1)]);
         let lookup = self.lookups.lookup(catalog, request, deadline, trace).await?;
-        let bytes = lookup.response.message_bytes() as u64;
+        // Hidden inputs cost the replicas as much as returned features do.
+        let bytes = (lookup.response.message_bytes() + lookup.profile.input_bytes) as u64;
         self.quotas.consume(project, &[(QuotaUnit::Bytes, bytes)]);
         Ok(lookup)
     }

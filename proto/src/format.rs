@@ -27,6 +27,8 @@ impl ClusterFormat {
     pub const ERASURE_LISTS: Self = Self(6);
     /// Adds event streams. They are released together with erasure lists, and share their number.
     pub const EVENT_STREAMS: Self = Self::ERASURE_LISTS;
+    /// Adds computed features, keys from features and more aggregate functions, in the same release.
+    pub const COMPUTED_FEATURES: Self = Self::ERASURE_LISTS;
 
     /// For `skip_serializing_if`: such metadata is stored without the field.
     pub fn is_unnamed(&self) -> bool {

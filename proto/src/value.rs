@@ -53,6 +53,16 @@ pub struct TypeMismatchError {
 }
 
 impl TypedValue {
+    /// The elements of a vector, as a lookup's request carries them. `None` for other values.
+    pub fn to_float64_elements(&self) -> Option<Vec<f64>> {
+        match self {
+            Self::Float32Vector(items) => Some(items.iter().copied().map(f64::from).collect()),
+            Self::Float16Vector(items) => Some(items.iter().copied().map(f64::from).collect()),
+            Self::Int8Vector(items) => Some(items.iter().copied().map(f64::from).collect()),
+            _ => None,
+        }
+    }
+
     /// The kind of this value, for messages.
     pub const fn kind(&self) -> &'static str {
         match self {

@@ -13,9 +13,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("net", &[]),
     ("wire", &["proto"]),
     ("aggregate", &["proto"]),
+    ("expression", &["proto"]),
     ("store", &["proto"]),
     ("replication", &["proto"]),
-    ("registry", &["aggregate"]),
+    ("registry", &["aggregate", "expression"]),
     ("runtime", &["replication"]),
     ("raft", &["runtime", "store"]),
     ("peer", &["net", "registry"]),
@@ -39,7 +40,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates without an async runtime: production and simulation step through the same synchronous code.
-const SYNCHRONOUS: [&str; 5] = ["proto", "aggregate", "store", "replication", "registry"];
+const SYNCHRONOUS: [&str; 6] =
+    ["proto", "aggregate", "expression", "store", "replication", "registry"];
 
 pub fn check(root: &Path) -> Result<()> {
     let mut tree = cargo(

@@ -197,6 +197,10 @@ pub enum Command {
     ///
     /// Use this command to find out why a lookup returns an unexpected value. Each value is shown
     /// with its event time, write time and origin region, which together decide which write wins.
+    ///
+    /// With --service, the command looks up one row instead. It shows the rounds of reads, which
+    /// feature supplied each join key, the hidden inputs, and each computed feature with its
+    /// expression and inputs.
     Explain(ExplainArguments),
     /// Recover from permanently lost nodes (can lose data).
     ///

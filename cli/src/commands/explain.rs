@@ -1,5 +1,7 @@
 //! `atoll explain`: the values of a row on each replica of each region, with the versions that
-//! decide which write wins.
+//! decide which write wins. With `--service`, the command explains a lookup instead.
+
+mod service;
 
 use super::{
     arguments::AccessArguments,
@@ -8,7 +10,7 @@ use super::{
 };
 use crate::output::format_table;
 use anyhow::bail;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use client::{calls::COMMAND_DEADLINE, definition, value_text::format_micros};
 use serde_json::Value as Json;
 use wire::v1::{
@@ -17,16 +19,21 @@ use wire::v1::{
 
 /// The arguments of `atoll explain`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("what").required(true).args(["view", "service"]))]
 pub struct ExplainArguments {
-    /// Project that contains the view
+    /// Project that contains the view or service
     #[arg(long)]
     pub project: String,
 
     /// Name of the view. Use VIEW@VERSION to choose a version
     #[arg(long)]
-    pub view: String,
+    pub view: Option<String>,
 
-    /// A value for each of the row's join keys, such as customer_id=17850
+    /// Feature service whose lookup to explain
+    #[arg(long)]
+    pub service: Option<String>,
+
+    /// A value for each join key and request feature, such as customer_id=17850
     #[arg(value_name = "KEY=VALUE")]
     pub keys: Vec<KeyArgument>,
 
@@ -36,13 +43,15 @@ pub struct ExplainArguments {
 
 /// Prints the row as each replica has it. Fails if no replica could read it.
 pub async fn run(context: &CommandContext, arguments: ExplainArguments) -> anyhow::Result<()> {
-    let schema =
-        definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
-            .await?;
+    if let Some(service) = &arguments.service {
+        return service::run(context, &arguments.project, service, &arguments.keys).await;
+    }
+    let view = arguments.view.expect("the parser requires a view or a service");
+    let schema = definition::load_view_schema(&context.gateways, &arguments.project, &view).await?;
     let keys = arguments.keys.iter().map(|key| key_values::single_value_column(key, &schema.keys));
     let request = ExplainRequest {
         project: arguments.project,
-        view: arguments.view,
+        view,
         keys: keys.collect::<Result<_, _>>()?,
         ..Default::default()
     };

@@ -3,16 +3,17 @@
 use super::{
     context::CommandContext,
     exit_status::UsageError,
-    key_values::{self, KeyArgument},
+    key_values::{self, KeyArgument, LookupInputs},
 };
 use crate::output::lookup_output;
 use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum};
 use client::{
     calls::COMMAND_DEADLINE,
-    definition::{self, ClientJoinKey, ViewRead},
+    definition::{self, ViewRead},
     duration, table_text, value_text,
 };
+use proto::types::FeatureType;
 use std::{
     collections::BTreeMap,
     io::{self, IsTerminal as _},
@@ -37,7 +38,7 @@ pub struct GetArguments {
     pub features: Vec<String>,
 
     /// Join keys and request features that apply to every row of the lookup. These usually identify
-    /// the user, as in customer_id=17850
+    /// the user, as in customer_id=17850. Write a vector as a JSON array
     #[arg(long, value_name = "KEY=VALUE", num_args = 1..)]
     pub shared: Vec<KeyArgument>,
 
@@ -85,9 +86,9 @@ pub enum OnStale {
 /// Looks up the features and prints them.
 pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::Result<()> {
     let token = arguments.consistency_token.as_deref().map(parse_consistency_token).transpose()?;
-    let keys = load_join_keys(context, &arguments).await?;
-    let shared = build_key_columns(&arguments.shared, &keys, key_values::single_value_column)?;
-    let rows = build_key_columns(&arguments.rows, &keys, key_values::multi_value_column)?;
+    let inputs = load_inputs(context, &arguments).await?;
+    let shared = inputs.to_columns(&arguments.shared, key_values::single_value_column)?;
+    let rows = inputs.to_columns(&arguments.rows, key_values::multi_value_column)?;
     let select = match arguments.service {
         Some(service) => Select::Service(service),
         None => Select::Features(v1::Features { names: arguments.features }),
@@ -121,21 +122,13 @@ pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::R
     Ok(())
 }
 
-fn build_key_columns(
-    arguments: &[KeyArgument],
-    keys: &[ClientJoinKey],
-    build_column: impl Fn(&KeyArgument, &[ClientJoinKey]) -> Result<v1::KeyColumn, UsageError>,
-) -> Result<Vec<v1::KeyColumn>, UsageError> {
-    arguments.iter().map(|argument| build_column(argument, keys)).collect()
-}
-
 /// Loads the join keys of all views that the lookup reads, and its request features.
-async fn load_join_keys(
+async fn load_inputs(
     context: &CommandContext,
     arguments: &GetArguments,
-) -> anyhow::Result<Vec<ClientJoinKey>> {
+) -> anyhow::Result<LookupInputs> {
     let gateways = &context.gateways;
-    let (views, mut keys) = match &arguments.service {
+    let (views, request) = match &arguments.service {
         Some(service) => {
             definition::load_service_views(gateways, &arguments.project, service).await?
         }
@@ -148,16 +141,21 @@ async fn load_join_keys(
             Vec::new(),
         ),
     };
+    let mut inputs = LookupInputs::default();
+    for feature in request {
+        inputs.add(feature.name, feature.ty);
+    }
     for ViewRead { view, mut key_names } in views {
         let schema = definition::load_view_schema(gateways, &arguments.project, &view).await?;
-        for mut key in schema.keys {
-            key.name = key_names.remove(&key.name).unwrap_or(key.name);
-            if !keys.contains(&key) {
-                keys.push(key);
+        for key in schema.keys {
+            let name = key_names.remove(&key.name).unwrap_or(key.name);
+            // A name such as `article:author_id` is a feature that supplies the key.
+            if !name.contains(':') {
+                inputs.add(name, FeatureType::Scalar(key.ty));
             }
         }
     }
-    Ok(keys)
+    Ok(inputs)
 }
 
 /// Parses the base64 text of a consistency token, as the HTTP API has it.

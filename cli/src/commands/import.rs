@@ -24,12 +24,15 @@ pub enum ImportSource {
         /// Path of the repository's feature_store.yaml
         #[arg(value_name = "FEATURE_STORE_YAML")]
         file: PathBuf,
+        /// Leave out on-demand feature views, and the services that read them
+        #[arg(long)]
+        skip_on_demand: bool,
     },
 }
 
 /// Prints the definitions. Notes on what cannot be converted go to standard error.
 pub fn run(context: &CommandContext, arguments: &ImportArguments) -> anyhow::Result<()> {
-    let ImportSource::Feast { file } = &arguments.from;
+    let ImportSource::Feast { file, skip_on_demand } = &arguments.from;
     let text =
         fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
     let repository = FeastRepository::parse(&text, file);
@@ -38,8 +41,11 @@ pub fn run(context: &CommandContext, arguments: &ImportArguments) -> anyhow::Res
     let bytes = fs::read(path).with_context(|| {
         format!("cannot read the registry {} (run `feast apply` to create it)", path.display())
     })?;
-    let registry =
+    let mut registry =
         decode(&bytes).with_context(|| format!("cannot read the registry {}", path.display()))?;
+    if *skip_on_demand {
+        registry.on_demand_feature_views.clear();
+    }
     let imported = convert(registry, &repository.project);
     for note in &imported.notes {
         eprintln!("{note}");

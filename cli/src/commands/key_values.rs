@@ -3,8 +3,14 @@
 //! Their types come from the definition of the entity, not from the form of the text.
 
 use super::exit_status::UsageError;
-use client::{definition::ClientJoinKey, key_column::KeyColumnBuilder, table_text};
-use std::str::FromStr;
+use client::{
+    definition::ClientJoinKey,
+    key_column::{KeyColumnBuilder, vector_column},
+    table_text, value_json,
+};
+use proto::types::{ElementType, FeatureType};
+use serde_json::Value as Json;
+use std::{collections::BTreeMap, fmt::Display, str::FromStr};
 use wire::v1;
 
 /// The argument `k=v`.
@@ -32,6 +38,56 @@ impl FromStr for KeyArgument {
             _ => Err(InvalidKeyArgumentError(text.to_owned())),
         }
     }
+}
+
+/// The join keys and request features that the caller of a lookup gives.
+#[derive(Debug, Default)]
+pub struct LookupInputs {
+    scalars: Vec<ClientJoinKey>,
+    vectors: BTreeMap<String, (ElementType, u32)>,
+}
+
+impl LookupInputs {
+    pub fn add(&mut self, name: String, ty: FeatureType) {
+        match ty {
+            FeatureType::Scalar(ty) if self.scalars.iter().all(|key| key.name != name) => {
+                self.scalars.push(ClientJoinKey { name, ty });
+            }
+            FeatureType::Vector(element, dimension) => {
+                self.vectors.insert(name, (element, dimension));
+            }
+            FeatureType::Scalar(_) | FeatureType::List(_) => {}
+        }
+    }
+
+    /// Returns a column for each argument. `scalar_column` builds those that are not vectors.
+    pub fn to_columns(
+        &self,
+        arguments: &[KeyArgument],
+        scalar_column: impl Fn(&KeyArgument, &[ClientJoinKey]) -> Result<v1::KeyColumn, UsageError>,
+    ) -> Result<Vec<v1::KeyColumn>, UsageError> {
+        let to_column = |argument: &KeyArgument| match self.vectors.get(&argument.name) {
+            Some(&(element, dimension)) => parse_vectors(argument, element, dimension),
+            None => scalar_column(argument, &self.scalars),
+        };
+        arguments.iter().map(to_column).collect()
+    }
+}
+
+/// Parses JSON arrays or nulls that are separated by commas.
+fn parse_vectors(
+    KeyArgument { name, text }: &KeyArgument,
+    element: ElementType,
+    dimension: u32,
+) -> Result<v1::KeyColumn, UsageError> {
+    let ty = FeatureType::Vector(element, dimension);
+    let refuse =
+        |cause: &dyn Display| UsageError(format!("request feature {name} is {ty}: {cause}"));
+    let rows: Vec<Json> = serde_json::from_str(&format!("[{text}]"))
+        .map_err(|_| refuse(&"write each vector as a JSON array, such as [1,2], or as null"))?;
+    let values: Result<Vec<_>, _> = rows.iter().map(|row| value_json::convert(ty, row)).collect();
+    let values = values.map_err(|error| refuse(&error))?;
+    vector_column(name, element, dimension, &values).map_err(|error| refuse(&error))
 }
 
 /// Returns a key column with one value.
@@ -95,6 +151,23 @@ mod tests {
         assert_eq!(column_texts(&column), ["71053", "84406B"]);
         let column = single_value_column(&"stock_code=a=b,c".parse().unwrap(), &keys()).unwrap();
         assert_eq!(column_texts(&column), ["a=b,c"]);
+    }
+
+    #[test]
+    fn vectors_are_json_arrays_or_null() {
+        let mut inputs = LookupInputs::default();
+        inputs.add("query".to_owned(), FeatureType::Vector(ElementType::Float32, 2));
+        let parse = |text: &str| inputs.to_columns(&[text.parse().unwrap()], multi_value_column);
+        let column = parse("query=[1,0.5],null").unwrap().remove(0);
+        assert_eq!(column.floats, [1.0, 0.5, 0.0, 0.0]);
+        assert_eq!((column.dimension, column.nulls.to_vec()), (2, vec![0, 1]));
+        for text in ["query=1,2", "query=[1]", "query=[1,"] {
+            let message = parse(text).unwrap_err().to_string();
+            assert!(
+                message.starts_with("request feature query is vector<float32, 2>"),
+                "{message}"
+            );
+        }
     }
 
     #[test]

@@ -289,6 +289,15 @@ fn format_object(object: &RegistryObject) -> String {
     if !object.columns.is_empty() {
         heading += &format!("\n# columns: {}", object.columns.join(", "));
     }
+    if !object.inputs.is_empty() {
+        heading += &format!("\n# hidden inputs: {}", object.inputs.join(", "));
+    }
+    for column in &object.computed {
+        heading += &format!("\n# computed:{} is {}", column.name, column.r#type);
+        if !column.inputs.is_empty() {
+            heading += &format!(", from {}", column.inputs.join(", "));
+        }
+    }
     if !object.views.is_empty() {
         heading += &format!("\n# views: {}", object.views.join(", "));
     }

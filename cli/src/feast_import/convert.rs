@@ -1,5 +1,6 @@
 //! Converts Feast's objects into definitions, and notes what it could not convert.
 
+mod on_demand;
 mod order;
 mod types;
 
@@ -61,12 +62,28 @@ pub fn convert(registry: FeastRegistry, project: &str) -> ImportResult {
     for view in conversion.names.keep_distinct("feature view", views, |view| &view.name) {
         conversion.convert_view(&view, &specs);
     }
-    let services = registry
+    let on_demand_views = registry.on_demand_feature_views.into_iter().filter_map(|view| view.spec);
+    let on_demand_views = on_demand_views.filter(|view| view.project == project).collect();
+    let mut view_services: Vec<_> = conversion
+        .names
+        .keep_distinct("on-demand feature view", on_demand_views, |view| &view.name)
+        .into_iter()
+        .filter_map(|view| conversion.convert_on_demand_view(view))
+        .collect();
+    if !view_services.is_empty() {
+        conversion.names.notes.extend(on_demand::CAVEATS.map(str::to_owned));
+    }
+    let mut services: Vec<_> = registry
         .feature_services
         .into_iter()
         .filter_map(|service| service.spec)
         .filter(|service| service.project == project)
         .collect();
+    // A feature service keeps its name if an on-demand view has the same name.
+    let taken: BTreeSet<_> =
+        services.iter().map(|service| Name::from_foreign(&service.name)).collect();
+    view_services.retain(|service| !taken.contains(&Name::from_foreign(&service.name)));
+    services.extend(view_services);
     for service in
         conversion.names.keep_distinct("feature service", services, |service| &service.name)
     {
@@ -91,6 +108,8 @@ struct Conversion {
     services: BTreeMap<String, Value>,
     /// The imported features of each of Feast's views.
     imported: BTreeMap<String, BTreeSet<String>>,
+    /// The on-demand views that became computed features, by their names in Feast.
+    translated: BTreeMap<String, on_demand::TranslatedView>,
 }
 
 struct ConvertedEntity {
@@ -105,13 +124,6 @@ type EntityJoinKeys = Vec<(String, &'static str)>;
 
 impl Conversion {
     fn note_unsupported_views(&mut self, registry: &FeastRegistry, project: &str) {
-        let views = registry.on_demand_feature_views.iter().filter_map(|view| view.spec.as_ref());
-        for view in views.filter(|view| view.project == project) {
-            self.names.note(format!(
-                "on-demand feature view {:?} was not imported: clients have to compute its transformations",
-                view.name
-            ));
-        }
         let labels = registry.label_views.iter().filter_map(|view| view.spec.as_ref());
         for view in labels.filter(|view| view.project == project) {
             self.names.note(format!(
@@ -305,9 +317,17 @@ impl Conversion {
                 "{object} was not imported: it reads {missing}, which was not imported"
             ));
         }
-        let references: Vec<_> =
-            service.features.iter().flat_map(|part| self.convert_references(part)).collect();
-        if references.is_empty() {
+        let computed = match self.convert_computed_features(service) {
+            Ok(computed) => computed,
+            Err(reason) => return self.names.note(format!("{object} was not imported: {reason}")),
+        };
+        let mut references = Vec::new();
+        for part in &service.features {
+            if !self.translated.contains_key(&part.view) {
+                references.extend(self.convert_references(part));
+            }
+        }
+        if references.is_empty() && computed.is_empty() {
             return self.names.note(format!("{object} was not imported: it has no features"));
         }
         let name = self.names.convert("feature service", &service.name);
@@ -318,7 +338,11 @@ impl Conversion {
         add_metadata(&mut definition, owner, description, &service.tags);
         definition.insert("features".into(), references.into());
         // Clients ask for a service by its name in Feast, so a service that grew keeps its name.
-        definition.insert("add_columns".into(), true.into());
+        // Computed features must stay the last columns, so their services cannot grow.
+        if computed.is_empty() {
+            definition.insert("add_columns".into(), true.into());
+        }
+        definition.extend(computed);
         self.services.insert(name, definition.into());
     }
 

@@ -16,7 +16,7 @@ pub struct FeastRegistry {
     pub feature_services: Vec<FeatureService>,
     /// Views that are computed during a request.
     #[prost(message, repeated, tag = "8")]
-    pub on_demand_feature_views: Vec<UnsupportedObject>,
+    pub on_demand_feature_views: Vec<OnDemandView>,
     #[prost(message, repeated, tag = "14")]
     pub stream_feature_views: Vec<StreamFeatureView>,
     /// Views with labels that people assigned.
@@ -185,6 +185,76 @@ pub struct Projection {
     /// Other names for the join keys.
     #[prost(btree_map = "string, string", tag = "4")]
     pub join_key_map: BTreeMap<String, String>,
+}
+
+/// An on-demand feature view with the metadata that `feast apply` adds.
+#[derive(Clone, PartialEq, Message)]
+pub struct OnDemandView {
+    #[prost(message, optional, tag = "1")]
+    pub spec: Option<OnDemandSpec>,
+}
+
+/// A view whose features a Python function computes from other views and from the request.
+#[derive(Clone, PartialEq, Message)]
+pub struct OnDemandSpec {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub project: String,
+    #[prost(message, repeated, tag = "3")]
+    pub features: Vec<Field>,
+    #[prost(btree_map = "string, message", tag = "4")]
+    pub sources: BTreeMap<String, OnDemandSource>,
+    #[prost(string, tag = "6")]
+    pub description: String,
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub tags: BTreeMap<String, String>,
+    #[prost(string, tag = "8")]
+    pub owner: String,
+    #[prost(message, optional, tag = "10")]
+    pub transformation: Option<Transformation>,
+    #[prost(string, tag = "11")]
+    pub mode: String,
+    #[prost(bool, tag = "12")]
+    pub write_to_online_store: bool,
+    #[prost(bool, tag = "15")]
+    pub singleton: bool,
+    #[prost(bytes = "vec", repeated, tag = "16")]
+    pub aggregations: Vec<Vec<u8>>,
+}
+
+/// Either the request or a feature view.
+#[derive(Clone, PartialEq, Message)]
+pub struct OnDemandSource {
+    #[prost(message, optional, tag = "2")]
+    pub request: Option<RequestSource>,
+    #[prost(message, optional, tag = "3")]
+    pub projection: Option<Projection>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RequestSource {
+    #[prost(message, optional, tag = "18")]
+    pub options: Option<RequestOptions>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RequestOptions {
+    #[prost(message, repeated, tag = "3")]
+    pub schema: Vec<Field>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Transformation {
+    #[prost(message, optional, tag = "1")]
+    pub function: Option<PythonFunction>,
+}
+
+/// Feast also stores the pickled function, which the import never loads.
+#[derive(Clone, PartialEq, Message)]
+pub struct PythonFunction {
+    #[prost(string, tag = "3")]
+    pub source: String,
 }
 
 /// An object that cannot be imported. Only its name is needed, for the notes.

@@ -4,8 +4,7 @@ use client::{column, key_column, value_json, value_text};
 use proto::value::TypedValue;
 use serde::Serialize;
 use serde_json::Value as Json;
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 use wire::v1::{Column, KeyColumn, LookupResponse, ValueStatus};
 
 /// The bit of a status byte that marks a default value.
@@ -43,6 +42,15 @@ fn values_of_column<'a>(
             event_time: micros.filter(|micros| *micros != 0),
         }
     })
+}
+
+/// The first value of a column, which is null if there is none, and the name of its status.
+pub fn first_value(response: &LookupResponse, column: &Column) -> (TypedValue, &'static str) {
+    let Some(first) = values_of_column(response, column).next() else {
+        return (TypedValue::Null, ValueStatus::Unspecified.as_str_name());
+    };
+    let value = column::value_at(column, 0).filter(|_| first.has_value());
+    (value.unwrap_or(TypedValue::Null), first.status)
 }
 
 impl PrintedValue<'_> {

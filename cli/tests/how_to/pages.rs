@@ -7,7 +7,8 @@ const BLOCK_BEGIN: &str = "```sh";
 /// Pages with tests of their own. The checks of the clients, the console and the chart run those that need Python, and
 /// `cli/tests/ingest.rs` runs the one that needs Kafka. The commands of the last page are tests
 /// themselves.
-const PAGES_WITH_OWN_TESTS: [&str; 16] = [
+const PAGES_WITH_OWN_TESTS: [&str; 17] = [
+    "compute-features.md",
     "kubernetes.md",
     "single-sign-on.md",
     "use-the-console.md",

@@ -6,6 +6,7 @@ import random
 from pathlib import Path
 from typing import Any
 
+import aggregate_reference as reference
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
@@ -13,7 +14,6 @@ from test_training_sql import REGION, REGIONS, SECOND, START, is_visible, run_on
 
 from atoll import _messages as messages
 from atoll._history_access import HistoryTable
-from atoll._plan import Primitive
 from atoll._sources import ViewHistory, new_changes_schema
 from atoll._sql import DUCKDB
 from atoll._training_sql import Known, ViewRead, Visibility
@@ -45,6 +45,12 @@ def step(
     return messages.PlanStep(operation=f"PLAN_OPERATION_{operation}", events=events)
 
 
+def with_settings(step: messages.PlanStep, **settings: Any) -> messages.PlanStep:
+    step.events.MergeFrom(messages.WindowEvents(**settings))
+    return step
+
+
+DECAY = {"half_life_us": 60 * SECOND, "epoch_half_lives": 21}
 VIEWS = step("COUNT", "event_time", 125, action=["view"])
 DIVIDE = messages.PlanStep(operation="PLAN_OPERATION_DIVIDE", operands=[0, 1])
 FEATURES = {
@@ -62,6 +68,10 @@ FEATURES = {
     "items": ("list<string>", [step("LAST_N", "item", 125, ["item", "amount"])]),
     "amounts": ("list<int64>", [step("LAST_N", "amount", 125, ["item", "amount"])]),
     "times": ("list<timestamp>", [step("LAST_N", "event_time", 600, ["event_time"], action=["click"])]),
+    "kinds": ("int64", [with_settings(step("COUNT_DISTINCT", "item", 125), n=3)]),
+    "last_kinds": ("list<string>", [step("LAST_DISTINCT", "item", 600, ["item"])]),
+    "median": ("float64", [with_settings(step("PERCENTILE", "price", 125), p=0.5)]),
+    "trend": ("float64", [with_settings(step("DECAYED_SUM", "price", 125), **DECAY)]),
 }
 
 
@@ -119,14 +129,24 @@ def compute(step: messages.PlanStep, events: list[dict[str, Any]], now: int) -> 
     ]
     events.sort(key=lambda event: [event[name] for name in ["event_time", *window.list_fields]], reverse=True)
     values = [event[window.field] for event in events]
+    timed = [(event["event_time"], event[window.field]) for event in events]
+    operations: Any = step.DESCRIPTOR.fields_by_name["operation"].enum_type
+    operation = operations.values_by_number[step.operation].name
     return {
-        Primitive.COUNT: lambda: len(values),
-        Primitive.INTEGER_SUM: lambda: sum(values),
-        Primitive.FLOAT_SUM: lambda: sum(values),
-        Primitive.MIN: lambda: min(values, default=None),
-        Primitive.MAX: lambda: max(values, default=None),
-        Primitive.LAST_N: lambda: values[: window.n],
-    }[Primitive(step.operation)]()
+        "COUNT": lambda: len(values),
+        "INTEGER_SUM": lambda: sum(values),
+        "FLOAT_SUM": lambda: reference.sum_floats(values),
+        "SUM_OF_SQUARES": lambda: reference.sum_squares(values),
+        "MIN": lambda: min(values, default=None),
+        "MAX": lambda: max(values, default=None),
+        "LAST_N": lambda: values[: window.n],
+        "COUNT_DISTINCT": lambda: min(len(set(values)), window.n),
+        "LAST_DISTINCT": lambda: list(dict.fromkeys(values))[: window.n],
+        "PERCENTILE": lambda: reference.find_percentile(values, window.p),
+        "DECAYED_SUM": lambda: reference.sum_decayed(
+            timed, now, window.half_life_us, window.epoch_half_lives
+        ),
+    }[operation.removeprefix("PLAN_OPERATION_")]()
 
 
 def look_up(events: list[dict[str, Any]], known: Known, now: int) -> dict[str, Any]:

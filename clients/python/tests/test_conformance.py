@@ -43,6 +43,7 @@ def read_time(text: str, midnight: datetime) -> datetime:
 
 
 def check_rows(result: pa.Table, expected_rows: list[dict[str, Any]]) -> None:
+    result = result.rename_columns([name.replace("computed:", "case:") for name in result.column_names])
     for row, expected in zip(result.to_pylist(), expected_rows, strict=True):
         found = {name: expected[name] if name in ("id", "at") else row[f"case:{name}"] for name in expected}
         # As texts, 0.0 differs from -0.0 and from 0.
@@ -55,11 +56,16 @@ def run_case(path: Path, address: str, train: Train) -> None:
     with atoll.Client(address, project=f"case_{uuid.uuid4().hex}") as client:
         entity = {"name": "thing", "keys": [{"name": "id", "type": "int64"}]}
         client.apply({"entities": [entity], "views": [case["view"] | {"name": "case", "entity": "thing"}]})
+        selection: dict[str, Any] = {"features": ["case:*"]}
+        if "computed" in case:
+            service = {"name": "model", "inputs": ["case:*"], "computed": case["computed"]}
+            client.apply({"services": [service]})
+            selection = {"service": "model"}
         for row in case["input"]:
             send = client.delete if row.pop("delete", False) else client.write
             send("case", row, event_time=read_time(row.pop("at"), midnight))
         ids = [row["id"] for row in case["served"]]
-        served = client.lookup(features=["case:*"], rows={"id": ids}, timeout=30)
+        served = client.lookup(**selection, rows={"id": ids}, timeout=30)
         times = [datetime.now(timezone.utc)] * len(ids)
         if last_midnight() != midnight:
             # The windows have moved meanwhile.
@@ -68,9 +74,7 @@ def run_case(path: Path, address: str, train: Train) -> None:
 
         ids += [row["id"] for row in case["past"]]
         times += [read_time(row["at"], midnight) for row in case["past"]]
-        trained = train(
-            client, pa.table({"id": ids, "event_time": times}), features=["case:*"], known="event"
-        )
+        trained = train(client, pa.table({"id": ids, "event_time": times}), **selection, known="event")
         check_rows(trained, case["served"] + case["past"])
 
 
@@ -88,12 +92,14 @@ def test_sql_matches_the_golden_files(engine: str) -> None:
     numbers = dict.fromkeys(rows.columns, 1_000)
     change_survey = _stored_sql.ChangeSurvey(1_000, 1_000, numbers, numbers, [[0, 1], [2]], numbers)
     events = replace(test_aggregate_sql.new_read("available"), dialect=dialect)
+    ranked = replace(events, columns={position: events.columns[position] for position in range(11, 15)})
     events = replace(events, columns={position: events.columns[position] for position in (0, 3, 5, 7, 8)})
-    event_survey = _aggregate_sql.EventSurvey(1_000, 3_000, 2_000, {}, {"price": range(-1, 1)}, set(), set())
+    event_survey = _aggregate_sql.EventSurvey(1_000, 3_000, 2_000, {}, {"price": (0.25, 3.0)}, set(), set())
     stream = replace(test_stream_sql.new_read("served"), dialect=dialect)
     stream = replace(stream, columns={1: stream.columns[1]})
     scan = replace(plan_scan(stream, [], 0, test_stream_sql.at(900)), copied=(4_000, 5_000))
     queries = {
+        "functions": [_aggregate_sql.write_query(ranked, event_survey).sql],
         "stream": [_aggregate_sql.write_query(stream, replace(event_survey, stream=scan)).sql],
         "rows": [_stored_sql.write_survey(rows), _stored_sql.write_queries(rows, change_survey)[0].sql],
         "events": [_aggregate_sql.write_survey(events), _aggregate_sql.write_query(events, event_survey).sql],

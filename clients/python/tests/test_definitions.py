@@ -22,7 +22,7 @@ from atoll.definitions import NULL, Entity, Feature, Key, Project, Role, Service
 SCHEMA = json.loads((REPOSITORY / "docs" / "reference" / "definitions.schema.json").read_text())
 CLASSES = {name.removesuffix("Definition"): it for name, it in SCHEMA["$defs"].items() if "properties" in it}
 # The client names the project, and only exported files have the others.
-WITHOUT_FIELD = {"project", "columns", "types", "category_counts"}
+WITHOUT_FIELD = {"project", "columns", "input_columns", "types", "category_counts"}
 ITEM = Entity("item", [Key("code", "string")])
 
 

@@ -24,6 +24,7 @@ PAGES = [
     "docs/how-to/test-a-model-server.md",
     "docs/how-to/run-atoll-from-python.md",
     "docs/how-to/real-requests.md",
+    "docs/how-to/compute-features.md",
     "docs/how-to/train-a-model.md",
     "docs/how-to/backfill.md",
     "docs/how-to/detect-skew.md",

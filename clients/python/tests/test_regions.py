@@ -15,6 +15,7 @@ from pathlib import Path
 import pandas as pd
 import pyarrow as pa
 import pytest
+import yaml
 from deltalake import DeltaTable
 from server import LISTENERS, find_binary, find_port, wait_for, wait_until_ready
 from test_skew import log_all
@@ -29,14 +30,52 @@ from atoll._training_sql import ViewRead
 STORES = {"eu": "shared", "us": "shared", "ap": "own"}
 KEYS = {"user_id": [0, 1, 2, 3], "code": ["a", "b", "a", "b"]}
 
+# The service `feed` has computed features, keys from features, and the less common aggregates.
+FEED = yaml.safe_load("""
+entities:
+  - { name: article, keys: [{ name: code, type: string }] }
+  - { name: author, keys: [{ name: author_id, type: int64 }] }
+views:
+  - name: content
+    entity: article
+    features: [{ name: author, type: int64 }, { name: topics, type: "vector<float32, 2>" }]
+  - name: reads
+    entity: author
+    events:
+      fields: [{ name: device, type: string }, { name: dwell, type: float64 }, { name: liked, type: bool }]
+    features:
+      - { name: devices, aggregate: count_distinct, of: device, window: 30d, n: 100 }
+      - { name: last_devices, aggregate: last_distinct, of: device, window: 30d, n: 3 }
+      - { name: spread, aggregate: stddev, of: dwell, window: 30d }
+      - { name: p90, aggregate: percentile, of: dwell, p: 0.9, window: 30d }
+      - { name: recent_count, aggregate: count, window: 30d, half_life: 7d }
+      - { name: recent_sum, aggregate: sum, of: dwell, window: 30d, half_life: 7d }
+      - { name: recent_mean, aggregate: avg, of: dwell, window: 30d, half_life: 7d }
+      - { name: likes, aggregate: sum, of: liked, window: 30d }
+      - { name: like_share, aggregate: avg, of: liked, window: 30d }
+      - { name: long_reads, aggregate: count, window: 1825d, where: { dwell: { ">=": 30 }, device: null } }
+services:
+  - name: feed
+    features: [{ features: "reads:*", as: author, keys: { author_id: "content:author" } }]
+    inputs: ["content:*", "profile:taste", "profile:seen"]
+    request: [{ name: boost, type: float64 }]
+    computed:
+      - { name: similarity, expression: "cosine(profile:taste, content:topics)", default: 0.0 }
+      - { name: absence, expression: "seconds(profile:seen, now())" }
+      - { name: score, expression: "similarity * boost + author:likes + user_id" }
+    log: 100%
+""")
+
 
 class Region:
     """One node, and a client that writes and looks up at random until it is stopped."""
 
-    def __init__(self, name: str, folder: Path, port: int, seeds: list[str], settings: str) -> None:
+    def __init__(
+        self, name: str, folder: Path, port: int, seeds: list[str], settings: str, region: str = ""
+    ) -> None:
         self.name, self._folder, self.port = name, folder, port
         listen = "".join(f'{it} = "127.0.0.1:{port + number}"\n' for number, it in enumerate(LISTENERS))
-        node = f'name = "{name}-0"\nregion = "{name}"\ndata_dir = "{folder / name}"'
+        node = f'name = "{name}-0"\nregion = "{region or name}"\ndata_dir = "{folder / name}"'
         (folder / f"{name}.toml").write_text(
             f'[node]\n{node}\n[cluster]\nseeds = {seeds}\n[listen]\n{listen}[history]\ninterval = "2s"\n'
             + settings
@@ -67,6 +106,26 @@ class Region:
                     self.client.write("profile", [key | row], event_time=event_time, timeout=1)
                 self.client.lookup("ranking", rows=KEYS)
                 self.steps += 1
+
+    def read_articles(self, stop: threading.Event) -> None:
+        draw = random.Random(self.name)
+        while not stop.wait(0.1):
+            article = {"author": draw.choice([1, 2, 3, None]), "topics": [draw.random(), 1.0]}
+            event = {
+                "author_id": draw.randint(1, 3),
+                "device": draw.choice([None, f"phone {draw.randrange(200)}"]),
+                "dwell": draw.uniform(1, 60),
+                "liked": draw.random() < 0.5,
+                "event_time": datetime.now(timezone.utc) - draw.choice([0, 0, 1]) * DAY,
+            }
+            with suppress(atoll.Unavailable, atoll.DeadlineExceeded):
+                if draw.random() < 0.2:
+                    self.client.write("content", [{"code": draw.choice("ab")} | article], timeout=1)
+                self.client.write("reads", [event], timeout=1)
+                self.look_up_feed(user=draw.randrange(4))
+
+    def look_up_feed(self, user: int = 0) -> None:
+        self.client.lookup("feed", shared={"user_id": user}, rows={"code": ["a", "b"], "boost": [0.5, 2.0]})
 
 
 @contextmanager
@@ -129,9 +188,12 @@ def let_work(regions: list[Region], steps: int) -> None:
 def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[Region]) -> None:
     eu, us, ap = regions
     log_all(eu.client)
+    eu.client.apply(FEED)
     wait_until_fresh(regions)
+    wait_for("the service", lambda: all(succeeds(region.look_up_feed) for region in regions))
     stop = threading.Event()
-    workers = [threading.Thread(target=region.work, args=(stop,)) for region in regions]
+    tasks = [task for region in regions for task in (region.work, region.read_articles)]
+    workers = [threading.Thread(target=task, args=(stop,)) for task in tasks]
     try:
         for worker in workers:
             worker.start()
@@ -165,6 +227,7 @@ def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[
     unexpected = report.differences.to_pandas().query("cause not in ('in_flight', 'unavailable')")
     assert unexpected.empty, unexpected.to_string()
     assert set(report.differences["region"].to_pylist()) == set(STORES)
+    check_skew_of_feed(eu.client.skew_report("feed"))
 
     # Once all writes have arrived, each region serves exactly what a training set has.
     settled = datetime.now(timezone.utc) + timedelta(seconds=3)
@@ -181,6 +244,23 @@ def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[
         for name in ("us", "ap")
     ]
     assert list(map(len, origins)) == [2, 1]
+
+
+def check_skew_of_feed(report: atoll.SkewReport) -> None:
+    differences = report.differences.to_pandas()
+    unexpected = differences.query("cause not in ('in_flight', 'unavailable')")
+    assert unexpected.empty, unexpected.to_string()
+    assert not report.not_compared
+
+    # Each feature was compared in every row. It differed in some of them, so its values were not all null.
+    summary = report.to_pandas()
+    aggregates = [f"author:{feature['name']}" for feature in FEED["views"][1]["features"]]
+    of_articles = summary.loc[[*aggregates, "computed:similarity", "computed:score"]]
+    assert (of_articles["values"] == summary["values"]["content:author"]).all(), report
+    assert of_articles["in_flight"].all(), report
+    assert summary["values"]["computed:absence"] == summary["values"]["profile:seen"] > 0
+    assert set(report.other_keys) == set(aggregates)
+    assert set(differences.query("feature == 'computed:score'")["region"]) == set(STORES)
 
 
 def test_remaining_regions_archive_the_writes_of_a_lost_one(regions: list[Region], tmp_path: Path) -> None:

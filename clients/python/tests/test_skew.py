@@ -17,7 +17,8 @@ from test_training_set import JANUARY, PROFILE, define, write_randomly
 import atoll
 from atoll import _messages as messages
 from atoll.__main__ import main
-from atoll._in_flight import StepEvidence, can_explain_window
+from atoll._evidence import StepEvidence
+from atoll._in_flight import can_explain_window
 
 
 @pytest.fixture(scope="module")
@@ -142,11 +143,46 @@ def test_divisor_that_may_have_been_zero_excuses_any_ratio_only_if_it_can_cancel
     total = messages.PlanStep(operation="PLAN_OPERATION_FLOAT_SUM")
     steps = [total, total, messages.PlanStep(operation="PLAN_OPERATION_DIVIDE", operands=[0, 1])]
     evidence = {
-        0: StepEvidence(10.0, counted=[], uncounted=[], smallest=10.0),
-        1: StepEvidence(sum(costs), counted=costs, uncounted=[], rounding=1e-15, smallest=min(costs)),
+        0: StepEvidence(10.0, counted=[], uncounted=[], related={"count": 1, "min": 10.0, "max": 10.0}),
+        1: StepEvidence(
+            sum(costs),
+            counted=costs,
+            uncounted=[],
+            related={"count": len(costs), "min": min(costs), "max": max(costs)},
+        ),
     }
     served = [*explained, *unexplained]
     assert [ratio for ratio in served if can_explain_window(ratio, steps, evidence)] == explained
+
+
+def test_event_in_flight_explains_every_aggregate_function(own_address: str, tmp_path: Path) -> None:
+    store = Shop(own_address, tmp_path)
+    with store:
+        store.define("""
+views:
+  - name: sales
+    events: { fields: [{ name: amount, type: float64 }] }
+    features:
+      - { name: kinds, aggregate: count_distinct, of: amount, n: 5, window: 30d }
+      - { name: last, aggregate: last_distinct, of: amount, n: 5, window: 30d }
+      - { name: spread, aggregate: stddev, of: amount, window: 30d }
+      - { name: median, aggregate: percentile, of: amount, p: 0.5, window: 30d }
+      - { name: trend, aggregate: avg, of: amount, half_life: 1d, window: 30d }
+services: [{ name: model, features: ["sales:*"], log: 100% }]""")
+        earlier = now() - timedelta(hours=1)
+        store.write("sales", {"id": [1, 1, 1], "amount": [1.0, 2.0, None]}, event_time=earlier)
+        before_lookup = now()
+        store.lookup("model", rows={"id": [1]}, timeout=30)
+        assert len(store.skew_report("model").differences) == 0
+
+        # Now the history claims that a third amount was in flight, and then also a wrong settled amount.
+        [file] = store.history("sales").file_uris()
+        rows = pq.read_table(file)
+        known_times = pa.array([earlier, earlier, before_lookup])
+        rows = rows.set_column(rows.column_names.index("_known_time"), rows.field("_known_time"), known_times)
+        for amounts, cause in [([1.0, 2.0, 9.0], "in_flight"), ([7.0, 7.0, None], "unexplained")]:
+            rewrite(Path(file), rows.set_column(rows.column_names.index("amount"), "amount", [amounts]))
+            assert store.skew_report("model").differences["cause"].to_pylist() == [cause] * 5
 
 
 def test_extreme_in_flight_excuses_nothing_below_the_settled_one(own_address: str, tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime, timezone
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,20 +17,25 @@ import pyarrow.parquet as pq
 import pyspark
 import pytest
 import test_aggregate_sql
+import test_computed_training as computed
 import test_history_sharing as sharing
+import test_random_aggregates
 import test_requests
 import test_stream_sql
 import test_streams as streams
 from pyspark.sql import SparkSession
+from random_expressions import FEATURES, Program, new_largest_program, new_programs, new_rows
 from secure_server import run_secure_server
 from shop import Shop, now
 from test_conformance import CASES, run_case
+from test_expressions import check_random_services
 from test_gaps import check_baseline, check_corrections_of_folded_rows
 from test_training_set import JANUARY, define, write_randomly
 from test_training_sql import SECOND, Histories, new_read, run_queries, to_plan
 
 import atoll
 import atoll.spark
+from atoll._expression_sql import write_query
 from atoll._spark_engine import SparkEngine
 
 # Spark leaves its sockets to the garbage collector, and warns of pandas 3.
@@ -211,12 +217,60 @@ def test_overwrite_replaces_a_period_of_a_stream(spark: SparkSession, store: Sho
     streams.check_totals(store, events)
 
 
+def train_on(spark: SparkSession, client: atoll.Client, examples: pa.Table, **options: Any) -> pa.Table:
+    return client.training_set(spark.createDataFrame(examples), **options).to_spark().toArrow()
+
+
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+@pytest.mark.long
+def test_random_aggregates_equal_the_reference(spark: SparkSession, address: str) -> None:
+    test_random_aggregates.check_random_events(address, partial(train_on, spark), seed=1)
+
+
 @pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)
 def test_spark_conforms(spark: SparkSession, path: Path, address: str) -> None:
-    def train(client: atoll.Client, examples: pa.Table, **options: Any) -> pa.Table:
-        return client.training_set(spark.createDataFrame(examples), **options).to_spark().toArrow()
+    run_case(path, address, partial(train_on, spark))
 
-    run_case(path, address, train)
+
+def check_on_spark(spark: SparkSession, program: Program, rows: pa.Table) -> None:
+    """Evaluates the program as if earlier queries had returned these rows."""
+    times = list(range(len(rows)))
+    columns = {
+        name: rows[name].cast(pa.list_(pa.float32())) if kind.startswith("vector") else rows[name]
+        for name, kind in FEATURES.items()
+    }
+    engine = SparkEngine(spark.createDataFrame(pa.table(columns | {"at": times})), program.plan, "at:us")
+    engine.columns.values.update(zip((f"edge:{name}" for name in FEATURES), engine.own_columns))
+    frame = engine.evaluate(program.plan, write_query(program.plan, engine.dialect, {}))
+    names = (f"_result{number} AS `{column.name}`" for number, column in enumerate(program.plan.computed))
+    program.check(frame.selectExpr(*names).toArrow(), rows, times)
+
+
+def test_random_expressions_equal_lookups(spark: SparkSession, store: Shop) -> None:
+    check_random_services(store, partial(train_on, spark), new_programs(2, 2))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_ansi", [True, False])
+def test_expressions_equal_plain_python(spark: SparkSession, is_ansi: bool) -> None:
+    session = spark.newSession()
+    session.conf.set("spark.sql.ansi.enabled", is_ansi)
+    for program in [*new_programs(0, 1), *new_programs(1, 3), new_largest_program()]:
+        check_on_spark(session, program, new_rows(500))
+
+
+@pytest.mark.long
+def test_examples_use_the_keys_of_their_own_time(spark: SparkSession, store: Shop) -> None:
+    computed.check_keys_of_the_past(store, partial(train_on, spark))
+
+
+@pytest.mark.long
+def test_unavailable_values_never_become_defaults(spark: SparkSession, store: Shop) -> None:
+    computed.check_unavailable_values(store, partial(train_on, spark))
+
+
+def test_vectors_of_a_request_are_rounded_as_in_lookups(spark: SparkSession, store: Shop) -> None:
+    computed.check_request_vectors(store, partial(train_on, spark))
 
 
 def test_own_columns_are_unchanged_without_ansi_mode(spark: SparkSession, store: Shop) -> None:

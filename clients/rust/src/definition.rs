@@ -219,7 +219,7 @@ pub async fn load_service_views(
     gateways: &GatewayClient,
     project: &str,
     name: &str,
-) -> Result<(BTreeSet<ViewRead>, Vec<ClientJoinKey>), LoadDefinitionError> {
+) -> Result<(BTreeSet<ViewRead>, Vec<ClientFeature>), LoadDefinitionError> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Reference {
@@ -236,14 +236,23 @@ pub async fn load_service_views(
         /// Present if `features` would select other versions or columns by now.
         columns: Option<Vec<Reference>>,
         #[serde(default)]
-        request: Vec<ClientJoinKey>,
+        inputs: Vec<Reference>,
+        input_columns: Option<Vec<Reference>>,
+        #[serde(default)]
+        request: Vec<ClientFeature>,
     }
     let service: Service = load_definition(gateways, project, "service", name).await?;
-    let views =
-        service.columns.unwrap_or(service.features).into_iter().map(|reference| match reference {
-            Reference::Plain(features) => ViewRead::new(&features, BTreeMap::new()),
-            Reference::Role { features, keys } => ViewRead::new(&features, keys),
-        });
+    let to_read = |reference| match reference {
+        Reference::Plain(features) => ViewRead::new(&features, BTreeMap::new()),
+        Reference::Role { features, keys } => ViewRead::new(&features, keys),
+    };
+    let mut inputs = service.input_columns.unwrap_or(service.inputs);
+    if !service.request.is_empty() {
+        inputs.retain(
+            |input| !matches!(input, Reference::Plain(name) if name.starts_with("request:")),
+        );
+    }
+    let views = service.columns.unwrap_or(service.features).into_iter().chain(inputs).map(to_read);
     Ok((views.collect(), service.request))
 }
 

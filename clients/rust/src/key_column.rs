@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use proto::{
-    types::{FeatureType, ScalarType},
+    types::{ElementType, FeatureType, ScalarType},
     value::{TypeMismatchError, TypedValue},
 };
 use wire::v1;
@@ -61,10 +61,41 @@ impl KeyColumnBuilder {
     }
 }
 
+/// Returns the column of a request feature that is a vector. Each value is a vector of `dimension`
+/// elements, or null.
+pub fn vector_column(
+    name: &str,
+    element: ElementType,
+    dimension: u32,
+    values: &[TypedValue],
+) -> Result<v1::KeyColumn, TypeMismatchError> {
+    let length = dimension as usize;
+    let mut column = v1::KeyColumn { name: name.to_owned(), dimension, ..Default::default() };
+    for value in values {
+        match value.to_float64_elements() {
+            Some(elements) if elements.len() == length => column.floats.extend(elements),
+            None if *value == TypedValue::Null => {
+                column.floats.extend(std::iter::repeat_n(0.0, length));
+            }
+            Some(_) | None => {
+                let expected = FeatureType::Vector(element, dimension);
+                return Err(TypeMismatchError { expected, given: value.kind() });
+            }
+        }
+    }
+    if values.contains(&TypedValue::Null) {
+        column.nulls = values.iter().map(|value| u8::from(*value == TypedValue::Null)).collect();
+    }
+    Ok(column)
+}
+
 /// Returns the keys as text, for tables.
 pub fn column_texts(column: &v1::KeyColumn) -> Vec<String> {
     if !column.ints.is_empty() {
         return column.ints.iter().map(ToString::to_string).collect();
+    }
+    if column.dimension > 0 {
+        return vec!["[…]".to_owned(); column.floats.len() / column.dimension as usize];
     }
     if !column.floats.is_empty() {
         return column.floats.iter().map(ToString::to_string).collect();

@@ -8,7 +8,7 @@ use crate::{
 };
 use askama::Template;
 use datapath::error::ApiError;
-use proto::reason::ErrorReason;
+use proto::{reason::ErrorReason, types::FeatureType};
 use registry::definition::{EntityDefinition, ViewDefinition};
 use std::sync::Arc;
 use wire::v1;
@@ -93,7 +93,11 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     };
     let keys: Vec<_> = keys
         .iter()
-        .map(|key| LookupInput { name: key.name.to_string(), ty: key.ty, is_key: true })
+        .map(|key| LookupInput {
+            name: key.name.to_string(),
+            ty: FeatureType::Scalar(key.ty),
+            is_key: true,
+        })
         .collect();
     let to_column = |key: &LookupInput| match key.text(&request) {
         "" => Err(ApiError::new(

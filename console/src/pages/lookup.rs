@@ -11,7 +11,7 @@ use futures::future::join_all;
 use gateway::local_client::new_key_column;
 use prost::Message as _;
 use proto::{
-    conversion::{table_text::parse_argument, value_text::parse_micros},
+    conversion::{table_text, value_text::parse_micros},
     duration,
     reason::ErrorReason,
     types::{FeatureType, ScalarType},
@@ -49,6 +49,7 @@ struct LookupPage<'a> {
     kind: &'static str,
     name: &'a str,
     inputs: &'a [LookupInput],
+    has_hidden_inputs: bool,
     result: Option<Result<LookupResult, ApiError>>,
     now: Now,
 }
@@ -56,7 +57,7 @@ struct LookupPage<'a> {
 /// A join key or a request feature.
 pub struct LookupInput {
     pub name: String,
-    pub ty: ScalarType,
+    pub ty: FeatureType,
     pub is_key: bool,
 }
 
@@ -145,6 +146,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         kind,
         name,
         inputs: &inputs,
+        has_hidden_inputs: described.columns.iter().any(|column| column.is_hidden),
         result,
         now: request.now(),
     };
@@ -158,14 +160,14 @@ pub fn list_inputs(described: &v1::DescribeTrainingSetResponse) -> Vec<LookupInp
         .views
         .iter()
         .flat_map(|view| &view.keys)
+        .filter(|key| key.feature.is_empty())
         .map(|key| (&key.name, &key.r#type, true));
     let request =
         described.request.iter().map(|column| (&column.table_column, &column.r#type, false));
     let mut names = BTreeSet::new();
     let inputs = keys.chain(request).filter(|(name, ..)| names.insert(*name));
-    let inputs = inputs.filter_map(|(name, ty, is_key)| match ty.parse() {
-        Ok(FeatureType::Scalar(ty)) => Some(LookupInput { name: name.clone(), ty, is_key }),
-        _ => None,
+    let inputs = inputs.filter_map(|(name, ty, is_key)| {
+        Some(LookupInput { name: name.clone(), ty: ty.parse().ok()?, is_key })
     });
     inputs.collect()
 }
@@ -176,20 +178,33 @@ impl LookupInput {
         request.get(&format!("key.{}", self.name))
     }
 
-    /// Parses the text as `atoll get` does. An empty one is null.
-    pub fn to_column(&self, request: &PageRequest) -> Result<packed::KeyColumn, ApiError> {
-        let value = match self.text(request) {
-            "" => TypedValue::Null,
-            text => parse_argument(self.ty, text).map_err(|error| {
-                ApiError::for_field(
-                    ErrorReason::WrongType,
-                    &self.name,
-                    format!("{} is {}: {error}", self.name, self.ty.as_str()),
-                )
-            })?,
-        };
-        Ok(new_key_column(&self.name, self.ty, &value))
+    /// A hint for its empty field.
+    const fn placeholder(&self) -> Option<&'static str> {
+        match self.ty {
+            FeatureType::Scalar(ScalarType::Timestamp) => Some("2026-01-31T12:00:00Z"),
+            FeatureType::Scalar(ScalarType::Bytes) => Some("base64"),
+            FeatureType::Scalar(ScalarType::Bool) => Some("true or false"),
+            FeatureType::Vector(..) | FeatureType::List(_) => Some("[1, 0, …]"),
+            FeatureType::Scalar(_) => None,
+        }
     }
+
+    pub fn to_column(&self, request: &PageRequest) -> Result<packed::KeyColumn, ApiError> {
+        parse_column(&self.name, self.ty, self.text(request))
+    }
+}
+
+/// Parses a text as `atoll get` does. An empty one is null.
+fn parse_column(name: &str, ty: FeatureType, text: &str) -> Result<packed::KeyColumn, ApiError> {
+    let value = match ty {
+        _ if text.is_empty() => Ok(TypedValue::Null),
+        FeatureType::Scalar(scalar) => table_text::parse_argument(scalar, text),
+        FeatureType::Vector(..) | FeatureType::List(_) => table_text::parse(ty, text),
+    };
+    let value = value.map_err(|error| {
+        ApiError::for_field(ErrorReason::WrongType, name, format!("{name} is {ty}: {error}"))
+    })?;
+    Ok(new_key_column(name, ty, &value))
 }
 
 /// Both kinds of columns have the same encoding.
@@ -229,7 +244,9 @@ async fn look_up(
         .map_err(|error| ApiError::internal(format!("the response cannot be read: {error}")))?;
     let pager = Pager::new(request, response.features.len())?;
     let features = pager.select(&response.features);
-    let columns = || described.columns.iter().skip(pager.rows.start);
+    let columns =
+        || described.columns.iter().filter(|column| !column.is_hidden).skip(pager.rows.start);
+    let find_row = |view: u32| ViewRow::find(request, &described.views[view as usize], &response);
 
     // A lookup does not say which region wrote a value. The replicas that it has read do.
     let with_values =
@@ -237,12 +254,11 @@ async fn look_up(
     let views: BTreeSet<_> = with_values.map(|(_, column)| column.view).collect();
     let mut calls = Vec::new();
     for index in views {
-        let call = request.client.call(new_explain_request(
-            &lookup,
-            &described.views[index as usize],
-            &response.region,
-        ));
-        calls.push(async move { (index, call.await.unwrap_or_default()) });
+        let explain = find_row(index).and_then(|row| row.to_explain_request(&response.region));
+        if let Some(explain) = explain {
+            let call = request.client.call(explain);
+            calls.push(async move { (index, call.await.unwrap_or_default()) });
+        }
     }
     let explanations: BTreeMap<_, _> = join_all(calls).await.into_iter().collect();
 
@@ -263,9 +279,8 @@ async fn look_up(
                 is_default,
                 event_time_micros,
                 origin: origin.unwrap_or_default(),
-                explain_url: column.and_then(|column| {
-                    explain_url(request, &described.views[column.view as usize], column)
-                }),
+                explain_url: column
+                    .and_then(|column| Some(find_row(column.view)?.explain_url(&column.feature))),
             }
         },
     );
@@ -281,23 +296,6 @@ async fn look_up(
             .collect(),
         pager,
     })
-}
-
-fn new_explain_request(
-    lookup: &packed::LookupRequest,
-    view: &v1::TrainingView,
-    region: &str,
-) -> v1::ExplainRequest {
-    let keys = view.keys.iter().filter_map(|key| {
-        let column = lookup.shared.iter().find(|column| column.name == key.name)?;
-        Some(v1::KeyColumn { name: key.table_column.clone(), ..to_public_column(column) })
-    });
-    v1::ExplainRequest {
-        project: lookup.project.clone(),
-        view: view.name.clone(),
-        keys: keys.collect(),
-        region: view.regions.iter().find(|holder| *holder == region).cloned().unwrap_or_default(),
-    }
 }
 
 /// The regions whose writes make up a value. `None` if it has changed since the lookup.
@@ -319,21 +317,52 @@ fn find_origin(
     })
 }
 
-/// `None` if a key is null, and so names no row.
-fn explain_url(
-    request: &PageRequest,
-    view: &v1::TrainingView,
-    column: &v1::TrainingColumn,
-) -> Option<String> {
-    let keys = view.keys.iter().map(|key| {
-        (format!("key.{}", key.table_column), request.get(&format!("key.{}", key.name)))
-    });
-    let keys: Vec<_> = keys.into_iter().collect();
-    let row =
-        [("project", request.get("project")), ("view", &view.name), ("feature", &column.feature)];
-    let url = to_url(
-        "/console/explain",
-        row.into_iter().chain(keys.iter().map(|(name, text)| (name.as_str(), *text))),
-    );
-    keys.iter().all(|(_, text)| !text.is_empty()).then(|| format!("{url}#f-{}", column.feature))
+/// The row of a view that a lookup has read.
+struct ViewRow<'a> {
+    project: &'a str,
+    view: &'a v1::TrainingView,
+    key_texts: Vec<String>,
+}
+
+impl<'a> ViewRow<'a> {
+    /// `None` if a key is null, or comes from a feature that the service does not return.
+    fn find(
+        request: &'a PageRequest,
+        view: &'a v1::TrainingView,
+        response: &LookupJson<'_>,
+    ) -> Option<Self> {
+        let find_text = |key: &v1::TrainingKey| -> Option<String> {
+            if key.feature.is_empty() {
+                return Some(request.get(&format!("key.{}", key.name)).to_owned());
+            }
+            let supplier = response.features.iter().find(|feature| feature.name == key.feature)?;
+            let json = supplier.values[0].get();
+            serde_json::from_str(json).unwrap_or_else(|_| Some(json.to_owned()))
+        };
+        let texts = view.keys.iter().map(|key| find_text(key).filter(|text| !text.is_empty()));
+        let key_texts = texts.collect::<Option<_>>()?;
+        Some(Self { project: request.get("project"), view, key_texts })
+    }
+
+    fn to_explain_request(&self, region: &str) -> Option<v1::ExplainRequest> {
+        let keys = self.view.keys.iter().zip(&self.key_texts).map(|(key, text)| {
+            let column = parse_column(&key.table_column, key.r#type.parse().ok()?, text).ok()?;
+            Some(to_public_column(&column))
+        });
+        let holder = self.view.regions.iter().find(|holder| *holder == region);
+        Some(v1::ExplainRequest {
+            project: self.project.to_owned(),
+            view: self.view.name.clone(),
+            keys: keys.collect::<Option<_>>()?,
+            region: holder.cloned().unwrap_or_default(),
+        })
+    }
+
+    fn explain_url(&self, feature: &str) -> String {
+        let names: Vec<_> =
+            self.view.keys.iter().map(|key| format!("key.{}", key.table_column)).collect();
+        let keys = names.iter().map(String::as_str).zip(self.key_texts.iter().map(String::as_str));
+        let row = [("project", self.project), ("view", &self.view.name), ("feature", feature)];
+        format!("{}#f-{feature}", to_url("/console/explain", row.into_iter().chain(keys)))
+    }
 }

@@ -1,4 +1,5 @@
-//! The page of a service: its columns, the defaults that it serves, and code that calls it.
+//! The page of a service: its columns and their lineage, the defaults that it serves, and code
+//! that calls it.
 
 use super::{
     lookup::{LookupInput, list_inputs},
@@ -11,13 +12,14 @@ use crate::{
     request::PageRequest,
 };
 use askama::Template;
-use proto::types::ScalarType;
+use proto::types::{FeatureType, ScalarType};
 use registry::definition::ServiceDefinition;
 use std::sync::Arc;
 use wire::v1;
 
 /// A service can read hundreds of views. Those with most missing values are listed.
 const LISTED_VIEWS: usize = 20;
+const LISTED_INPUTS: usize = 100;
 
 #[derive(Template)]
 #[template(path = "service.html")]
@@ -30,6 +32,9 @@ struct ServicePage<'a> {
     views: Vec<ViewRow<'a>>,
     view_count: usize,
     columns: Vec<ColumnRow<'a>>,
+    hidden_inputs: Vec<Link<'a>>,
+    hidden_input_count: usize,
+    derivations: Vec<Derivation<'a>>,
     pager: Pager,
     /// The name of each language, and its code.
     samples: [(&'static str, String); 3],
@@ -47,9 +52,25 @@ struct ViewRow<'a> {
 struct ColumnRow<'a> {
     number: usize,
     column: &'a v1::TrainingColumn,
-    /// The address of its feature; `None` for a request feature.
+    /// The address of its feature; `None` for a request feature or a computed one.
     url: Option<String>,
+    is_computed: bool,
     default: Option<String>,
+}
+
+/// A box of the lineage diagram.
+struct Link<'a> {
+    kind: &'static str,
+    name: &'a str,
+    url: Option<String>,
+}
+
+/// A row of the lineage diagram: a view whose key is a feature, or a computed feature.
+struct Derivation<'a> {
+    inputs: Vec<Link<'a>>,
+    /// The join key, or the expression.
+    step: Link<'a>,
+    result: Link<'a>,
 }
 
 /// What a lookup of the service sends.
@@ -98,25 +119,24 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         other.missing_share.unwrap_or(0.0).total_cmp(&one.missing_share.unwrap_or(0.0))
     });
     views.truncate(LISTED_VIEWS);
-    let pager = Pager::new(&request, described.columns.len() + described.request.len())?;
-    let columns = described.columns.iter().chain(&described.request).enumerate();
-    let columns =
-        columns.skip(pager.rows.start).take(pager.rows.len()).map(|(index, column)| ColumnRow {
-            number: index,
-            column,
-            url: object
-                .columns
-                .get(index)
-                .filter(|_| index < described.columns.len())
-                .map(|feature| object_url(project, "feature", feature)),
-            default: column.default_json.as_ref().map(|json| format_value(json, 40)),
-        });
+    let columns = described.columns.iter().chain(&described.request).chain(&described.computed);
+    let (hidden, columns): (Vec<_>, Vec<_>) = columns.partition(|column| column.is_hidden);
+    let pager = Pager::new(&request, columns.len())?;
+    let columns = pager.rows.clone().map(|number| ColumnRow {
+        number,
+        column: columns[number],
+        url: link_to_column(project, &described, columns[number]).url,
+        is_computed: number + described.computed.len() >= columns.len(),
+        default: columns[number].default_json.as_ref().map(|json| format_value(json, 40)),
+    });
+    let listed_inputs = hidden.iter().take(LISTED_INPUTS);
     let inputs = list_inputs(&described);
     // As in most models, the first view is about the user, and those with other keys are about the candidates.
     let is_of_first_view = |input: &LookupInput| {
         described
             .views
-            .first()
+            .iter()
+            .find(|view| view.keys.iter().all(|key| key.feature.is_empty()))
             .is_some_and(|view| view.keys.iter().any(|key| key.name == input.name))
     };
     let has_candidates = inputs.iter().any(|input| input.is_key && !is_of_first_view(input));
@@ -143,6 +163,11 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         views,
         view_count: described.views.len(),
         columns: columns.collect(),
+        hidden_inputs: listed_inputs
+            .map(|input| link_to_column(project, &described, input))
+            .collect(),
+        hidden_input_count: hidden.len(),
+        derivations: list_derivations(&object, &described),
         samples: [
             ("Python", sample.in_python()),
             ("Go", sample.in_go()),
@@ -155,6 +180,51 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     Ok(Page::new(name, &page))
 }
 
+fn link_to_column<'a>(
+    project: &str,
+    described: &v1::DescribeTrainingSetResponse,
+    column: &'a v1::TrainingColumn,
+) -> Link<'a> {
+    // Only stored features have steps.
+    let url = (!column.steps.is_empty()).then(|| {
+        let view = &described.views[column.view as usize].name;
+        object_url(project, "feature", &format!("{view}:{}", column.feature))
+    });
+    Link { kind: if column.is_hidden { "hidden input" } else { "column" }, name: &column.name, url }
+}
+
+fn list_derivations<'a>(
+    object: &'a v1::RegistryObject,
+    described: &'a v1::DescribeTrainingSetResponse,
+) -> Vec<Derivation<'a>> {
+    let link_to_input = |name: &'a str| {
+        let mut columns = described.columns.iter().chain(&described.request);
+        match columns.find(|column| column.name == name) {
+            Some(column) => link_to_column(&object.project, described, column),
+            None => Link { kind: "join key", name, url: None },
+        }
+    };
+    let mut derivations = Vec::new();
+    for view in &described.views {
+        let keys = view.keys.iter().filter(|key| !key.feature.is_empty());
+        derivations.extend(keys.map(|key| Derivation {
+            inputs: vec![link_to_input(&key.feature)],
+            step: Link { kind: "join key", name: &key.table_column, url: None },
+            result: Link {
+                kind: "view",
+                name: &view.name,
+                url: Some(object_url(&object.project, "view", &view.name)),
+            },
+        }));
+    }
+    derivations.extend(object.computed.iter().map(|column| Derivation {
+        inputs: column.inputs.iter().map(String::as_str).map(link_to_input).collect(),
+        step: Link { kind: "expression", name: &column.expression, url: None },
+        result: Link { kind: "computed feature", name: &column.name, url: None },
+    }));
+    derivations
+}
+
 impl CodeSample<'_> {
     fn in_python(&self) -> String {
         let Self { project, service, .. } = self;
@@ -164,8 +234,14 @@ impl CodeSample<'_> {
             ScalarType::Timestamp => "datetime.now(timezone.utc)",
             _ => json_example(ty),
         };
+        let vector = |length| format!("[1] * {length}");
         let mut code = String::new();
-        if self.shared.iter().chain(&self.rows).any(|input| input.ty == ScalarType::Timestamp) {
+        if self
+            .shared
+            .iter()
+            .chain(&self.rows)
+            .any(|input| input.ty == FeatureType::Scalar(ScalarType::Timestamp))
+        {
             code += "from datetime import datetime, timezone\n\n";
         }
         let address =
@@ -175,8 +251,11 @@ impl CodeSample<'_> {
             "import atoll\n\nclient = atoll.Client(\"{address}\", project=\"{project}\"){comment}\n"
         );
         code += &format!("features = client.lookup(\n    \"{service}\",\n");
-        code += &format_inputs("    shared={", &self.shared, "},\n", |ty| example(ty).into());
-        code += &format_inputs("    rows={", &self.rows, "},\n", |ty| format!("[{}]", example(ty)));
+        code +=
+            &format_inputs("    shared={", &self.shared, "},\n", vector, |ty| example(ty).into());
+        code += &format_inputs("    rows={", &self.rows, "},\n", vector, |ty| {
+            format!("[{}]", example(ty))
+        });
         code + ")\nprint(features.to_dict())"
     }
 
@@ -187,6 +266,7 @@ impl CodeSample<'_> {
             ScalarType::Timestamp => "time.Now()",
             _ => json_example(ty),
         };
+        let vector = |length| format!("make([]float32, {length})");
         let type_name = |ty: ScalarType| match ty {
             ScalarType::Bytes => "[]byte",
             ScalarType::Timestamp => "time.Time",
@@ -206,9 +286,10 @@ impl CodeSample<'_> {
         code += &format!(
             "result, err := client.Lookup(ctx, atoll.LookupRequest{{\n\tService: \"{service}\",\n"
         );
-        code +=
-            &format_inputs("\tShared:  atoll.Row{", &self.shared, "},\n", |ty| example(ty).into());
-        code += &format_inputs("\tRows:    atoll.Columns{", &self.rows, "},\n", |ty| {
+        code += &format_inputs("\tShared:  atoll.Row{", &self.shared, "},\n", vector, |ty| {
+            example(ty).into()
+        });
+        code += &format_inputs("\tRows:    atoll.Columns{", &self.rows, "},\n", vector, |ty| {
             format!("[]{}{{{}}}", type_name(ty), example(ty))
         });
         code + "})"
@@ -224,10 +305,12 @@ impl CodeSample<'_> {
         if self.has_token {
             code += " -H \"authorization: Bearer $ATOLL_TOKEN\"";
         }
+        let vector = |length| format!("[{}]", vec!["1"; length].join(","));
         code += &format!(" -d '{{\n  \"project\": \"{project}\",\n  \"service\": \"{service}\"");
-        code +=
-            &format_inputs(",\n  \"shared\": {", &self.shared, "}", |ty| json_example(ty).into());
-        code += &format_inputs(",\n  \"rows\": {", &self.rows, "}", |ty| {
+        code += &format_inputs(",\n  \"shared\": {", &self.shared, "}", vector, |ty| {
+            json_example(ty).into()
+        });
+        code += &format_inputs(",\n  \"rows\": {", &self.rows, "}", vector, |ty| {
             format!("[{}]", json_example(ty))
         });
         code + "\n}'"
@@ -250,8 +333,13 @@ fn format_inputs(
     start: &str,
     inputs: &[&LookupInput],
     end: &str,
-    example: impl Fn(ScalarType) -> String,
+    vector_example: impl Fn(usize) -> String,
+    scalar_example: impl Fn(ScalarType) -> String,
 ) -> String {
+    let example = |ty| match ty {
+        FeatureType::Scalar(scalar) | FeatureType::List(scalar) => scalar_example(scalar),
+        FeatureType::Vector(_, dimension) => vector_example(dimension as usize),
+    };
     let pairs: Vec<_> =
         inputs.iter().map(|input| format!("\"{}\": {}", input.name, example(input.ty))).collect();
     if pairs.is_empty() { String::new() } else { format!("{start}{}{end}", pairs.join(", ")) }

@@ -3,8 +3,10 @@
 //!
 //! Two passes do this. The first changes only exceptional rows (missing rows, nulls, expired values,
 //! regional values, failed shards), in their staged form. The second writes all rows to their place
-//! in the response, several at a time.
+//! in the response, several at a time. Between the passes, the final values supply the keys of later
+//! rounds and the inputs of computed features.
 
+mod computed;
 mod encode;
 mod exceptional_cell;
 mod matrix;
@@ -12,12 +14,14 @@ mod statuses;
 
 use super::{
     EncodedResponse,
-    fetch::{self, ValidatedRows},
+    fetch::EntityRows,
     plan::{LookupPlan, response_too_large_error},
-    select::{FeatureSelection, SelectedView},
+    select::{FeatureSelection, SelectedColumn, SelectedView},
     staging::{ExceptionalRow, StagedCell, StagedColumn, StagedRows},
 };
 use crate::error::ApiError;
+use bytes::Bytes;
+pub(super) use computed::ServedColumn;
 pub(super) use encode::EncodedColumns;
 use exceptional_cell::CellResult;
 use proto::time::EventTime;
@@ -27,7 +31,7 @@ use registry::{
 };
 use statuses::{ArrayIndexes, ResponseArrays, SharedArrayTable};
 pub use statuses::{DEFAULTED, StatusCounts, ValueCounts, ValueStatus, has_value};
-use std::time::Duration;
+use std::{mem, time::Duration};
 use wire::packed;
 
 /// What a response contains in addition to the values.
@@ -54,7 +58,7 @@ impl EventTimeLimits {
     fn for_source(catalog: &Catalog, source: &FeatureSource, now: EventTime) -> Self {
         match source {
             FeatureSource::View { view, .. } => Self::for_view(catalog, view, now),
-            FeatureSource::Request(_) => {
+            FeatureSource::Request(_) | FeatureSource::Computed(_) => {
                 Self { expiry_watermark: EventTime::default(), cutoff: EventTime::default() }
             }
         }
@@ -89,73 +93,172 @@ struct NodeViewRows<'a> {
     staging: &'a mut StagedRows,
 }
 
-/// Samples the age of one value in each view. `sample_number` selects the row, modulo the number of rows.
-/// Views in which this row is exceptional or has expired are left out.
-pub fn sample_value_ages(
-    catalog: &Catalog,
-    selection: &FeatureSelection,
-    rows: &ValidatedRows,
-    now: EventTime,
-    sample_number: usize,
-) -> Vec<(usize, Duration)> {
-    let age = |(index, selected): (usize, &SelectedView)| {
-        let times = rows.node_rows.iter().flat_map(|node_rows| {
-            node_rows.groups[selected.group].views[selected.index_in_group].times()
-        });
-        let count = times.clone().count();
-        let time = *times.cycle().nth(sample_number.checked_rem(count)?)?;
-        let is_served = time > EventTime::default()
-            && time
-                >= EventTimeLimits::for_source(catalog, &selected.source, now)
-                    .earliest_served_time();
-        let age = now.micros().saturating_sub(time.micros());
-        is_served.then(|| (index, Duration::from_micros(age)))
-    };
-    selection.views.iter().enumerate().filter_map(age).collect()
+/// The rows of one entity group, numbered as the response numbers them.
+pub(super) struct GroupRows {
+    /// What each node returned. No row is in more than one part.
+    pub parts: Vec<EntityRows>,
+    /// The rows that are in no part.
+    pub unavailable_rows: Vec<u32>,
 }
 
-/// Creates the columns of the response.
-pub fn assemble(
-    catalog: &Catalog,
-    selection: &FeatureSelection,
-    plan: &LookupPlan,
-    rows: &mut ValidatedRows,
-    now: EventTime,
+/// Collects the entity groups of one lookup in their order, and then encodes the columns.
+pub(super) struct Assembler<'a> {
+    catalog: &'a Catalog,
+    selection: &'a FeatureSelection,
+    plan: &'a LookupPlan<'a>,
     options: LookupOptions,
-) -> Result<EncodedColumns, ApiError> {
-    let row_count =
-        |selected: &SelectedView| if plan.is_shared[selected.group] { 1 } else { plan.row_count };
-    let mut arrays = ResponseArrays::default();
-    let mut array_indexes = Vec::with_capacity(selection.views.len());
-    for selected in &selection.views {
-        let resolver = ViewResolver {
-            view: selected,
-            row_count: row_count(selected),
-            limits: EventTimeLimits::for_source(catalog, &selected.source, now),
-            options,
-            rows_by_node: &mut view_rows_by_node(selected, &mut rows.node_rows),
-        };
-        let missing = &rows.missing_keys[selected.group];
-        array_indexes.push(resolver.resolve(missing, &mut arrays)?);
+    pub now: EventTime,
+    /// The parts of each group so far, with their final values.
+    pub groups: Vec<Vec<EntityRows>>,
+    arrays: ResponseArrays,
+    /// The [`ResolvedView::array_indexes`] of each view.
+    array_indexes: Vec<Vec<ArrayIndexes>>,
+    /// If the lookup records ages: selects the row, modulo the number of rows.
+    age_sample: Option<usize>,
+    /// The age of the sampled row of each view, unless that row is exceptional or has expired.
+    pub ages: Vec<(usize, Duration)>,
+}
+
+impl<'a> Assembler<'a> {
+    pub fn new(
+        catalog: &'a Catalog,
+        selection: &'a FeatureSelection,
+        plan: &'a LookupPlan<'a>,
+        request: &packed::LookupRequest,
+        now: EventTime,
+        age_sample: Option<usize>,
+    ) -> Self {
+        Self {
+            catalog,
+            selection,
+            plan,
+            options: LookupOptions {
+                include_defaults: !request.no_defaults,
+                include_event_times: request.event_times,
+                include_names: !request.omit_names,
+            },
+            now,
+            groups: Vec::with_capacity(selection.groups.len()),
+            arrays: ResponseArrays::default(),
+            array_indexes: vec![Vec::new(); selection.views.len()],
+            age_sample,
+            ages: Vec::new(),
+        }
     }
-    let node_rows = &rows.node_rows;
-    let views =
-        selection.views.iter().zip(array_indexes).map(|(selected, array_indexes)| ResolvedView {
-            is_shared: plan.is_shared[selected.group],
-            row_count: row_count(selected),
-            rows_by_node: node_rows
-                .iter()
-                .map(|node_rows| {
-                    let rows = &node_rows.groups[selected.group];
-                    (&*rows.keys, &rows.views[selected.index_in_group])
-                })
-                .collect(),
-            array_indexes,
+
+    /// Adds the next groups of the selection, and determines their final values and statuses.
+    pub fn add_groups(
+        &mut self,
+        groups: impl IntoIterator<Item = GroupRows>,
+    ) -> Result<(), ApiError> {
+        for GroupRows { mut parts, unavailable_rows } in groups {
+            let group = self.groups.len();
+            for index in &self.selection.groups[group].views {
+                let selected = &self.selection.views[*index];
+                let limits = EventTimeLimits::for_source(self.catalog, &selected.source, self.now);
+                if let Some(age) = self.sample_age(selected, &parts, limits) {
+                    self.ages.push((*index, age));
+                }
+                let resolver = ViewResolver {
+                    view: selected,
+                    row_count: self.plan.row_count_of(group),
+                    limits,
+                    options: self.options,
+                    rows_by_node: &mut view_rows_by_node(selected, &mut parts),
+                };
+                self.array_indexes[*index] =
+                    resolver.resolve(&unavailable_rows, &mut self.arrays)?;
+            }
+            self.groups.push(parts);
+        }
+        Ok(())
+    }
+
+    /// Adds the groups of request features, which follow those of the views.
+    pub fn add_request_features(&mut self, groups: Vec<StagedRows>) -> Result<(), ApiError> {
+        self.add_groups(groups.into_iter().map(|rows| GroupRows {
+            parts: vec![EntityRows::in_order(rows)],
+            unavailable_rows: Vec::new(),
+        }))
+    }
+
+    fn sample_age(
+        &self,
+        selected: &SelectedView,
+        parts: &[EntityRows],
+        limits: EventTimeLimits,
+    ) -> Option<Duration> {
+        let mut times = parts.iter().flat_map(|part| part.views[selected.index_in_group].times());
+        let row = self.age_sample?.checked_rem(times.clone().count())?;
+        let time = *times.nth(row)?;
+        let is_served = time > EventTime::default() && time >= limits.earliest_served_time();
+        is_served.then(|| Duration::from_micros(self.now.micros().saturating_sub(time.micros())))
+    }
+
+    /// The statuses of each hidden input. They are empty if all of its values are present.
+    pub fn input_statuses(&self) -> Vec<Bytes> {
+        let statuses_of = |input: &SelectedColumn| {
+            let staged = &self.selection.views[input.view].layout.columns()[input.column];
+            // Only the values show which of them do not fit a narrower type.
+            if input.ty == staged.ty {
+                self.statuses_of(input)
+            } else {
+                self.read_column(input).statuses
+            }
+        };
+        self.selection.inputs.iter().map(statuses_of).collect()
+    }
+
+    fn statuses_of(&self, column: &SelectedColumn) -> Bytes {
+        let index = (self.array_indexes_of(column).statuses as usize).checked_sub(1);
+        index.map_or_else(Bytes::new, |index| self.arrays.statuses[index].clone())
+    }
+
+    fn array_indexes_of(&self, column: &SelectedColumn) -> ArrayIndexes {
+        self.array_indexes[column.view].get(column.column).copied().unwrap_or_default()
+    }
+
+    /// Creates the columns of the response. Afterwards, only the rows and their ages are left.
+    pub fn encode(&mut self, input_statuses: &[Bytes]) -> Result<EncodedColumns, ApiError> {
+        let selection = self.selection;
+        if !selection.inputs.is_empty() {
+            self.drop_arrays_of_inputs();
+        }
+        let array_indexes = mem::take(&mut self.array_indexes);
+        let arrays = mem::take(&mut self.arrays);
+        let views = selection.views.iter().zip(array_indexes).map(|(selected, array_indexes)| {
+            let parts = self.groups[selected.group].iter();
+            ResolvedView {
+                is_shared: self.plan.is_shared[selected.group],
+                row_count: self.plan.row_count_of(selected.group),
+                rows_by_node: parts
+                    .map(|part| (&*part.keys, &part.views[selected.index_in_group]))
+                    .collect(),
+                array_indexes,
+            }
         });
-    let views: Vec<_> = views.collect();
-    match &plan.matrix {
-        None => encode::encode_columns(selection, &views, arrays, options),
-        Some(layout) => encode::encode_matrix(selection, &views, layout, arrays, options),
+        let views: Vec<_> = views.collect();
+        let mut columns = match &self.plan.matrix {
+            None => encode::encode_columns(selection, &views, arrays, self.options),
+            Some(layout) => encode::encode_matrix(selection, &views, layout, arrays, self.options),
+        }?;
+        for (input, statuses) in selection.inputs.iter().zip(input_statuses) {
+            columns.value_counts.add_input(input.view, views[input.view].row_count, statuses);
+        }
+        Ok(columns)
+    }
+
+    /// Leaves the statuses and event times of hidden inputs out of the response.
+    fn drop_arrays_of_inputs(&mut self) {
+        let columns = &self.selection.columns;
+        let mut indexes: Vec<_> =
+            columns.iter().map(|column| self.array_indexes_of(column)).collect();
+        self.arrays.retain_arrays_of(&mut indexes);
+        for (column, new_indexes) in columns.iter().zip(indexes) {
+            if let Some(indexes) = self.array_indexes[column.view].get_mut(column.column) {
+                *indexes = new_indexes;
+            }
+        }
     }
 }
 
@@ -194,11 +297,10 @@ pub fn assemble_rows(
 /// Returns the rows of one view from each node.
 fn view_rows_by_node<'a>(
     selected: &SelectedView,
-    node_rows: &'a mut [fetch::NodeRows],
+    parts: &'a mut [EntityRows],
 ) -> Vec<NodeViewRows<'a>> {
-    node_rows
+    parts
         .iter_mut()
-        .map(|part| &mut part.groups[selected.group])
         .map(|rows| NodeViewRows {
             row_indexes: &rows.keys,
             staging: &mut rows.views[selected.index_in_group],

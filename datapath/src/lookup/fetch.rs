@@ -78,7 +78,7 @@ impl FetchRequest {
 #[derive(Debug, Clone, PartialEq)]
 pub struct EntityRead {
     pub entity: EntityId,
-    /// The keys. The key with index *n* fills row *n* of the response.
+    /// The keys. Replicas refer to them by their indexes.
     pub keys: KeyBatch,
     /// The hashes of the keys. [`KeyHash::with_row_set`] derives the hash for a view.
     pub hashes: Vec<KeyHash>,
@@ -274,6 +274,11 @@ impl NodeRows {
 }
 
 impl EntityRows {
+    /// Wraps the rows of a single view, of which row *n* belongs to key *n*.
+    pub(super) fn in_order(rows: StagedRows) -> Self {
+        Self { keys: (0..).take(rows.row_count()).collect(), views: vec![rows] }
+    }
+
     fn matches_group(&self, group: &EntityRead) -> bool {
         let is_in_group = |key: &u32| (*key as usize) < group.keys.len();
         self.keys.is_sorted_by(|a, b| a < b)

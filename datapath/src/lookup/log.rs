@@ -4,9 +4,10 @@
 
 use super::{
     EncodedResponse, FeatureSelection,
-    fetch::{KeyBatch, NodeRows},
+    fetch::{EntityRows, KeyBatch},
     staging::StagedRows,
 };
+use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::time::EventTime;
 use std::{
@@ -22,15 +23,22 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub struct LoggedLookup {
     pub service: String,
-    /// The time to which the TTLs were applied.
+    /// When the lookup began. Windows, TTLs and expressions used this time.
     pub time: EventTime,
+    /// When the lookup ended. It may have read writes that were made after `time`.
+    pub end_time: EventTime,
     pub selection: Arc<FeatureSelection>,
-    /// For each group of the selection, except that of the request features.
+    /// For each group of views in the selection.
     pub keys: Vec<LoggedKeys>,
     /// For each group, whether all rows of the response share its one row.
     pub is_shared: Vec<bool>,
-    /// The values as they were served, with their defaults. A matrix has rounded them afterwards.
-    pub node_rows: Vec<NodeRows>,
+    /// For each group except that of the computed features, the values as they were served, in
+    /// parts. They include defaults. A matrix has rounded them afterwards.
+    pub groups: Vec<Vec<EntityRows>>,
+    /// For each hidden input, the status of each row. Empty if all values are present.
+    pub input_statuses: Vec<Bytes>,
+    /// Whether defaults replaced missing values.
+    pub includes_defaults: bool,
     /// Has the statuses and the staleness.
     pub response: EncodedResponse,
 }
@@ -44,11 +52,13 @@ pub struct LoggedKeys {
 
 impl LoggedLookup {
     fn estimate_bytes(&self) -> usize {
-        let views =
-            self.node_rows.iter().flat_map(|rows| &rows.groups).flat_map(|group| &group.views);
+        let views = self.groups.iter().flatten().flat_map(|part| &part.views);
         let keys = self.keys.iter().map(|group| group.keys.total_bytes() + 12 * group.keys.len());
         let rows = views.map(|rows| size_of::<StagedRows>() + rows.estimate_encoded_bytes());
-        size_of::<Self>() + self.response.message_bytes() + keys.chain(rows).sum::<usize>()
+        let statuses = self.input_statuses.iter().map(Bytes::len);
+        size_of::<Self>()
+            + self.response.message_bytes()
+            + keys.chain(rows).chain(statuses).sum::<usize>()
     }
 }
 

@@ -1,35 +1,36 @@
 //! Steps 1 and 2 of a lookup, which turn a request into reads without IO. [`admit`] checks that the
-//! request is well-formed and within its limits, without the registry. [`plan`] determines which
-//! rows to read in which shards.
+//! request is well-formed and within its limits, without the registry. [`plan`] matches the request
+//! with the selected features, and `round` determines which rows to read in which shards.
 //!
 //! The join keys of a view may come from the request's `shared` keys, which have one value for all
-//! rows (for example the user), and from its rows, by name. If all of them are shared, the entity
-//! is read once for the whole request. Rows with a null key are not read, and request features are not read at all:
-//! the plan has these rows itself. Features that are not built yet are not read either, so a lookup
-//! neither waits for them nor asks other replicas.
+//! rows (for example the user), from its rows, or from features. If all of them are shared, the
+//! entity is read once for the whole request. Rows with a null key are not read. Features that are
+//! not built yet are not read either, so a lookup neither waits for them nor asks other replicas.
 
 mod request_features;
+mod round;
 
 use super::{
-    fetch::{EntityRead, EntityRows, KeyBatch, NodeRows, ValidatedRows},
-    select::{CategoryCodes, EntityGroup, FeatureSelection, SelectedColumn},
+    select::{CategoryCodes, FeatureSelection, SelectedColumn},
     staging::{StagedColumn, StagedRows},
 };
 use crate::{
     error::ApiError,
-    keys::{self, KeyValues, ShardLocator},
+    keys::{self, KeyValues},
 };
 use proto::{
-    id::ShardId,
     key::EntityKey,
     limits::{MESSAGE_BYTES, ROWS_PER_LOOKUP, TOKEN_BYTES, VALUES_PER_LOOKUP},
+    name::Name,
     plural::counted,
     reason::ErrorReason,
-    shard::Sharding,
+    time::EventTime,
     types::{ElementType, FeatureType, ScalarType},
 };
-use registry::{catalog::FeatureSource, state::Entity};
+use registry::{catalog::FeatureSource, state::JoinKey};
+use request_features::RequestFeatures;
 pub use request_features::as_request_feature_error;
+pub(super) use round::RoundPlan;
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use wire::packed;
 
@@ -48,6 +49,13 @@ impl KeySource {
         match self {
             Self::Shared => 0,
             Self::Rows => row,
+        }
+    }
+
+    const fn value_count(self, row_count: usize) -> usize {
+        match self {
+            Self::Shared => 1,
+            Self::Rows => row_count,
         }
     }
 }
@@ -162,20 +170,16 @@ pub fn check_row_count(row_count: usize) -> Result<(), ApiError> {
     Err(ApiError::for_field(ErrorReason::TooManyRows, "rows", message))
 }
 
-/// The rows to read, and how they fill the response.
+/// What is known of a lookup before any row is read.
 #[derive(Debug)]
-pub struct LookupPlan {
-    /// The shards to read, in the order in which the keys first need them.
-    pub shards: Vec<ShardId>,
-    /// The keys and views to read, by entity group of the selection. Request features, which come last, have none.
-    pub groups: Vec<EntityRead>,
-    /// The groups with null keys, each with the rows of the response that have a key, and those that have none.
-    null_keys: BTreeMap<usize, NullKeys>,
-    /// The keys of the groups in which no selected feature is built.
-    pub(super) unread_keys: BTreeMap<usize, KeyBatch>,
-    /// The values of the request features.
-    request_rows: Option<StagedRows>,
-    /// For each entity group, whether it is read once for all rows.
+pub struct LookupPlan<'a> {
+    /// For each entity group that is stored, the join keys that the caller gave.
+    given_keys: Vec<RequestColumns<'a>>,
+    /// The join keys that expressions read.
+    expression_keys: RequestColumns<'a>,
+    /// The values of each group of request features.
+    pub request_rows: Vec<StagedRows>,
+    /// For each entity group, whether all rows of the response share its one row.
     pub is_shared: Vec<bool>,
     /// The number of rows in the response.
     pub row_count: usize,
@@ -183,161 +187,135 @@ pub struct LookupPlan {
     pub matrix: Option<MatrixLayout>,
 }
 
-#[derive(Debug, Default)]
-struct NullKeys {
-    rows_with_key: Vec<u32>,
-    null_rows: Vec<u32>,
-}
+/// The size of an expression's input or intermediate result, at most.
+const EXPRESSION_VALUE_BYTES: usize = 16;
 
-impl LookupPlan {
-    /// The row of the response that each key of a group fills; `None` if key *n* fills row *n*.
-    pub(super) fn rows_of_keys(&self, group: usize) -> Option<&[u32]> {
-        self.null_keys.get(&group).map(|nulls| &nulls.rows_with_key[..])
+impl LookupPlan<'_> {
+    /// The number of values that each feature of a group has.
+    pub(super) fn row_count_of(&self, group: usize) -> usize {
+        if self.is_shared[group] { 1 } else { self.row_count }
     }
 
-    /// Gives the fetched rows empty columns for the features that are not built.
-    fn add_unbuilt_columns(&self, selection: &FeatureSelection, rows: &mut ValidatedRows) {
-        for node_rows in &mut rows.node_rows {
-            for (entity_rows, group) in node_rows.groups.iter_mut().zip(&selection.groups) {
-                for (index, view) in group.views.iter().enumerate() {
-                    let selected = &selection.views[*view];
-                    let layout = Arc::clone(&selected.layout);
-                    if selected.built_layout.is_none() {
-                        let mut unread = StagedRows::with_capacity(layout, entity_rows.keys.len());
-                        entity_rows.keys.iter().for_each(|_| unread.push_unavailable());
-                        entity_rows.views.insert(index, unread);
-                    } else if selected.built_column_count() < layout.columns().len() {
-                        entity_rows.views[index].append_empty_columns(layout);
-                    }
-                }
-            }
-        }
-        for (group, keys) in &self.unread_keys {
-            rows.missing_keys[*group] = (0..).take(keys.len()).collect();
-        }
+    /// The values of a join key that expressions read, encoded as stored values are.
+    pub(super) fn expression_key_values(&self, key: usize) -> impl Iterator<Item = Option<&[u8]>> {
+        let (values, source) = &self.expression_keys.columns[key];
+        (0..source.value_count(self.row_count)).map(|row| values.stored_value(row))
     }
 
-    /// Numbers the fetched rows as the response does, and adds those that were not read, as if a node had returned them.
-    pub(super) fn complete_rows(&mut self, selection: &FeatureSelection, rows: &mut ValidatedRows) {
-        if selection.has_unbuilt_features {
-            self.add_unbuilt_columns(selection, rows);
-        }
-        if self.null_keys.is_empty() && self.request_rows.is_none() {
-            return;
-        }
-        let no_rows = |group: &EntityGroup| {
-            let views = group.views.iter().map(|view| {
-                StagedRows::with_capacity(Arc::clone(&selection.views[*view].layout), 0)
-            });
-            EntityRows { keys: Vec::new(), views: views.collect() }
-        };
-        let mut own = NodeRows { groups: selection.groups.iter().map(no_rows).collect() };
-        for (group, NullKeys { rows_with_key, null_rows }) in &self.null_keys {
-            let fetched =
-                rows.node_rows.iter_mut().flat_map(|node_rows| &mut node_rows.groups[*group].keys);
-            fetched
-                .chain(&mut rows.missing_keys[*group])
-                .for_each(|key| *key = rows_with_key[*key as usize]);
-            let absent = &mut own.groups[*group];
-            absent.keys.clone_from(null_rows);
-            absent
-                .views
-                .iter_mut()
-                .for_each(|view| null_rows.iter().for_each(|_| view.push_absent()));
-        }
-        if let Some((values, group)) = self.request_rows.take().zip(own.groups.last_mut()) {
-            rows.node_rows.iter_mut().for_each(|node_rows| node_rows.groups.push(group.clone()));
-            rows.missing_keys.push(Vec::new());
-            *group =
-                EntityRows { keys: (0..).take(values.row_count()).collect(), views: vec![values] };
-        }
-        rows.node_rows.push(own);
+    /// The memory that the assemble step needs besides the rows that are read.
+    pub(super) fn count_added_bytes(
+        &self,
+        request: &packed::LookupRequest,
+        selection: &FeatureSelection,
+    ) -> usize {
+        let status_and_time = 1 + usize::from(request.event_times) * size_of::<EventTime>();
+        let step_count = selection.program().map_or(0, |program| program.steps().len());
+        let bytes_per_row = (selection.columns.len() + selection.inputs.len()) * status_and_time
+            + step_count * EXPRESSION_VALUE_BYTES;
+        // No fetch plans for request features and computed features, or for the copies of rows
+        // with unbuilt features.
+        let unplanned_views = selection.views.iter().filter(|view| {
+            view.source.view().is_none() || view.built_column_count() < view.layout.columns().len()
+        });
+        let row_bytes: usize = unplanned_views
+            .map(|view| 2 * view.layout.row_bytes() * self.row_count_of(view.group))
+            .sum();
+        let matrix_bytes = self.matrix.as_ref().map_or(0, MatrixLayout::byte_count);
+        bytes_per_row * self.row_count + row_bytes + matrix_bytes
+    }
+
+    /// Whether all of these [read columns](FeatureSelection::read_column) are shared.
+    fn are_shared(
+        &self,
+        selection: &FeatureSelection,
+        mut columns: impl Iterator<Item = usize>,
+    ) -> bool {
+        columns
+            .all(|index| self.is_shared[selection.views[selection.read_column(index).view].group])
     }
 }
 
-/// Plans the reads of `selection` for the join keys of the request.
-pub fn plan(
+/// Finds the join keys and request features of `selection` in the request, and checks its size.
+pub fn plan<'a>(
     selection: &FeatureSelection,
     request: &packed::LookupRequest,
-    request_keys: &RequestKeys<'_>,
-    sharding: &Sharding,
-) -> Result<LookupPlan, ApiError> {
-    let values = selection.columns.len() * request_keys.row_count;
-    if values > VALUES_PER_LOOKUP {
-        let message = format!(
-            "a lookup can have at most {VALUES_PER_LOOKUP} values, but {} features × {} rows are \
-             {values}; split it",
-            selection.columns.len(),
-            request_keys.row_count
-        );
-        return Err(ApiError::for_field(ErrorReason::TooManyRows, "rows", message));
-    }
-    let matrix = MatrixLayout::for_request(request, selection, request_keys.row_count)?;
-    let mut shards = ShardNumbering::new(sharding);
-    let mut key = EntityKey::new();
-    let mut groups = Vec::with_capacity(selection.groups.len());
-    let mut response_bytes = 0;
-    let mut is_shared = Vec::with_capacity(selection.groups.len());
-    let mut null_keys = BTreeMap::new();
-    let mut unread_keys = BTreeMap::new();
-    let mut request_rows = None;
-    for (index, group) in selection.groups.iter().enumerate() {
-        let first_view = &selection.views[group.views[0]];
-        let keys = match &first_view.source {
-            FeatureSource::View { entity, .. } => RequestColumns::find(entity, request_keys)?,
+    request_keys: &RequestKeys<'a>,
+) -> Result<LookupPlan<'a>, ApiError> {
+    let row_count = request_keys.row_count;
+    check_value_count(selection, row_count)?;
+    let mut plan = LookupPlan {
+        given_keys: Vec::with_capacity(selection.groups.len()),
+        expression_keys: RequestColumns::default(),
+        request_rows: Vec::new(),
+        is_shared: Vec::with_capacity(selection.groups.len()),
+        row_count,
+        matrix: MatrixLayout::for_request(request, selection, row_count)?,
+    };
+    let mut request_features = Vec::new();
+    for group in &selection.groups {
+        let selected = &selection.views[group.views[0]];
+        let is_shared = match &selected.source {
+            FeatureSource::View { entity, .. } => {
+                let keys =
+                    RequestColumns::find(&entity.name, selected.source.keys(), request_keys)?;
+                // Whether a request is valid must not depend on what the first round finds.
+                if group.key_features().next().is_some() {
+                    keys.check_values(row_count)?;
+                }
+                let is_shared =
+                    keys.is_shared() && plan.are_shared(selection, group.key_features());
+                plan.given_keys.push(keys);
+                is_shared
+            }
             FeatureSource::Request(_) => {
-                RequestColumns::find_request_features(first_view, request_keys)?
+                let features = RequestFeatures::find(selected, request_keys)?;
+                let is_shared = features.is_shared();
+                request_features.push((features, selected));
+                is_shared
+            }
+            FeatureSource::Computed(table) => {
+                let program = selection.program.as_ref().expect("computed features have a program");
+                plan.expression_keys =
+                    RequestColumns::find(&table.owner, &program.join_keys, request_keys)?;
+                plan.expression_keys.check_values(row_count)?;
+                plan.expression_keys.is_shared() && plan.are_shared(selection, program.features())
             }
         };
-        let row_count = if keys.is_shared { 1 } else { request_keys.row_count };
-        is_shared.push(keys.is_shared);
-        let row_bytes = group.views.iter().map(|view| selection.views[*view].layout.row_bytes());
-        response_bytes += row_count * row_bytes.sum::<usize>();
-        if response_bytes > MESSAGE_BYTES {
-            return Err(response_too_large_error());
-        }
-        let FeatureSource::View { entity, .. } = &first_view.source else {
-            request_rows = Some(keys.stage_values(first_view, row_count)?);
-            continue;
-        };
-        let locator = ShardLocator { project: selection.project, entity, sharding };
-        let mut entity_read = new_entity_read(selection, group, entity, row_count);
-        let is_read = !entity_read.views.is_empty();
-        let nulls = keys.find_nulls(row_count);
-        for key_number in 0..nulls.as_ref().map_or(row_count, |nulls| nulls.rows_with_key.len()) {
-            let row =
-                nulls.as_ref().map_or(key_number, |nulls| nulls.rows_with_key[key_number] as usize);
-            let shard = locator.replace_and_locate(&mut key, |key_index, key| {
-                keys.append_to_key(key_index, row, key)
-            })?;
-            entity_read.keys.push(&key);
-            if is_read {
-                entity_read.hashes.push(key.hash());
-                entity_read.shard_indexes.push(shards.index_of(shard));
-            }
-        }
-        if !is_read {
-            unread_keys.insert(index, std::mem::take(&mut entity_read.keys));
-        }
-        groups.push(entity_read);
-        null_keys.extend(nulls.map(|nulls| (index, nulls)));
+        plan.is_shared.push(is_shared);
+    }
+    let view_bytes =
+        selection.views.iter().map(|view| view.layout.row_bytes() * plan.row_count_of(view.group));
+    if view_bytes.sum::<usize>() > MESSAGE_BYTES {
+        return Err(response_too_large_error());
+    }
+    for (features, selected) in request_features {
+        plan.request_rows.push(features.stage(selected, plan.row_count_of(selected.group))?);
     }
     if let Some(column) = request.rows.first()
-        && !is_shared.contains(&false)
+        && !plan.is_shared.contains(&false)
         && selection.views.iter().any(|selected| !selected.source.keys().is_empty())
     {
         return Err(unused_rows_error(&column.name));
     }
-    Ok(LookupPlan {
-        shards: shards.shards,
-        groups,
-        null_keys,
-        unread_keys,
-        request_rows,
-        is_shared,
-        row_count: request_keys.row_count,
-        matrix,
-    })
+    Ok(plan)
+}
+
+fn check_value_count(selection: &FeatureSelection, row_count: usize) -> Result<(), ApiError> {
+    let feature_count = selection.columns.len() + selection.inputs.len();
+    let element_count = selection.program().map_or(0, expression::Program::work_per_row);
+    let values = (feature_count + element_count) * row_count;
+    if values <= VALUES_PER_LOOKUP {
+        return Ok(());
+    }
+    let values_per_row = match element_count {
+        0 => format!("{feature_count} features"),
+        _ => format!("({feature_count} features + {element_count} vector elements in expressions)"),
+    };
+    let message = format!(
+        "a lookup can have at most {VALUES_PER_LOOKUP} values, but {values_per_row} × {row_count} \
+         rows are {values}; split it"
+    );
+    Err(ApiError::for_field(ErrorReason::TooManyRows, "rows", message))
 }
 
 /// Creates the error for a response that exceeds the message limit. The plan step returns it if the
@@ -349,39 +327,50 @@ pub fn response_too_large_error() -> ApiError {
     ApiError::new(ErrorReason::TooLarge, message)
 }
 
-/// The values of an entity's join keys, or of the request features, in their order.
+/// The values that a request gives for some join keys, in their order.
+#[derive(Debug, Default)]
 struct RequestColumns<'a> {
     columns: Vec<(KeyValues<'a>, KeySource)>,
-    is_shared: bool,
 }
 
 impl<'a> RequestColumns<'a> {
-    fn find(entity: &Entity, keys: &RequestKeys<'a>) -> Result<Self, ApiError> {
-        let mut columns = Vec::with_capacity(entity.keys.len());
-        for join_key in &entity.keys {
+    fn find(
+        entity: &Name,
+        join_keys: &[JoinKey],
+        keys: &RequestKeys<'a>,
+    ) -> Result<Self, ApiError> {
+        let mut columns = Vec::with_capacity(join_keys.len());
+        for join_key in join_keys {
             let Some((column, source)) = keys.get(join_key.name.as_str()) else {
                 return Err(missing_key_error(entity, join_key.name.as_str(), keys));
             };
             columns.push((keys::parse_nullable_values(column, join_key.ty)?, source));
         }
-        Ok(Self::new(columns))
+        Ok(Self { columns })
     }
 
-    fn new(columns: Vec<(KeyValues<'a>, KeySource)>) -> Self {
-        let is_shared = columns.iter().all(|(_, source)| *source == KeySource::Shared);
-        Self { columns, is_shared }
+    fn is_shared(&self) -> bool {
+        self.columns.iter().all(|(_, source)| *source == KeySource::Shared)
     }
 
-    fn find_nulls(&self, row_count: usize) -> Option<NullKeys> {
-        self.columns.iter().any(|(values, _)| values.has_nulls()).then(|| {
-            let is_null = |row: &u32| {
-                self.columns
-                    .iter()
-                    .any(|(values, source)| values.is_null(source.index_of(*row as usize)))
-            };
-            let (null_rows, rows_with_key) = (0..).take(row_count).partition(is_null);
-            NullKeys { rows_with_key, null_rows }
-        })
+    fn has_nulls(&self) -> bool {
+        self.columns.iter().any(|(values, _)| values.has_nulls())
+    }
+
+    fn has_null_in(&self, row: usize) -> bool {
+        self.columns.iter().any(|(values, source)| values.is_null(source.index_of(row)))
+    }
+
+    /// Fails if a value is not valid for its join key.
+    fn check_values(&self, row_count: usize) -> Result<(), ApiError> {
+        let mut key = EntityKey::new();
+        for (key_index, (values, source)) in self.columns.iter().enumerate() {
+            for row in (0..source.value_count(row_count)).filter(|row| !values.is_null(*row)) {
+                key.clear();
+                self.append_to_key(key_index, row, &mut key)?;
+            }
+        }
+        Ok(())
     }
 
     fn append_to_key(
@@ -410,7 +399,7 @@ fn unused_rows_error(name: &str) -> ApiError {
     ApiError::for_field(ErrorReason::InvalidRequest, format!("rows.{name}"), message)
 }
 
-fn missing_key_error(entity: &Entity, name: &str, keys: &RequestKeys<'_>) -> ApiError {
+fn missing_key_error(entity: &Name, name: &str, keys: &RequestKeys<'_>) -> ApiError {
     let names: Vec<&str> = keys.names().collect();
     let given_keys = if names.is_empty() {
         "the request has none".to_owned()
@@ -418,48 +407,8 @@ fn missing_key_error(entity: &Entity, name: &str, keys: &RequestKeys<'_>) -> Api
         format!("the request has {}", names.join(", "))
     };
     let message =
-        format!("entity {} needs the join key {name} in shared or rows; {given_keys}", entity.name);
+        format!("entity {entity} needs the join key {name} in shared or rows; {given_keys}");
     ApiError::for_field(ErrorReason::MissingKey, name, message)
-}
-
-fn new_entity_read(
-    selection: &FeatureSelection,
-    group: &EntityGroup,
-    entity: &Entity,
-    row_count: usize,
-) -> EntityRead {
-    let layout = |view: &usize| selection.views[*view].built_layout.clone();
-    EntityRead {
-        entity: entity.id,
-        keys: KeyBatch::with_capacity(row_count),
-        hashes: Vec::with_capacity(row_count),
-        shard_indexes: Vec::with_capacity(row_count),
-        views: group.views.iter().filter_map(layout).collect(),
-    }
-}
-
-/// Numbers the shards that a lookup reads.
-struct ShardNumbering {
-    shards: Vec<ShardId>,
-    /// For each shard of the cluster, its number from 1; 0 if the lookup does not read it.
-    numbers: Vec<u16>,
-}
-
-impl ShardNumbering {
-    fn new(sharding: &Sharding) -> Self {
-        let shard_count = sharding.shard_ids().count();
-        Self { shards: Vec::with_capacity(shard_count), numbers: vec![0; shard_count] }
-    }
-
-    /// Returns the index of `shard` in the list of shards, to which it is added if necessary.
-    fn index_of(&mut self, shard: ShardId) -> u16 {
-        let number = &mut self.numbers[usize::from(shard.0)];
-        if *number == 0 {
-            self.shards.push(shard);
-            *number = u16::try_from(self.shards.len()).expect("shards are counted in 16 bits");
-        }
-        *number - 1
-    }
 }
 
 /// The maximum number of features that an error names.

@@ -18,12 +18,6 @@ mod responses;
 mod routing_history;
 mod rpc;
 
-pub use cross_region::CrossRegionFetchHandler;
-
-pub use remote_row_cache::{RemoteRowCache, RemoteRowCacheCapacity};
-pub use routing_history::HedgeMetrics;
-pub use rpc::{FetchClient, FetchHandler};
-
 use crate::{
     lookup::{
         fetch::{FetchRequest, FetchResponse, NodeRows, ReplicaReader},
@@ -35,6 +29,7 @@ use crate::{
     routing::{other_regions::OtherRegions, region_view::RegionView},
 };
 use async_trait::async_trait;
+pub use cross_region::CrossRegionFetchHandler;
 use fetch_driver::FetchDriver;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -45,9 +40,13 @@ use proto::{
     token::ConsistencyToken,
 };
 use regions::{EligibleRegions, OriginRegions};
+pub use remote_row_cache::{RemoteRowCache, RemoteRowCacheCapacity};
 use replication::{MonotonicMicros, ReplicaRole, failover::LookupTarget};
-use responses::{AttemptResponse, ResponseMerger, merge_fetch_responses};
+pub(super) use responses::merge_fetch_responses;
+use responses::{AttemptResponse, ResponseMerger};
+pub use routing_history::HedgeMetrics;
 use routing_history::RoutingHistory;
+pub use rpc::{FetchClient, FetchHandler};
 use std::{sync::Arc, time::Duration};
 
 /// The maximum staleness at which the read replica in this process is preferred over other

@@ -3,13 +3,18 @@
 //! A selection does not depend on the keys. So one selection serves all requests for the same
 //! feature service or the same features, until the definitions change.
 
-use super::{assemble::ValueCounts, staging::RowLayout, staleness::may_lack_events};
+mod counts;
+
+use super::{staging::RowLayout, staleness::may_lack_events};
 use crate::error::ApiError;
+use counts::ServedCounts;
+pub use counts::{LookupCounts, ServedValues};
+use expression::Program;
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::{
     hourly_count::HourlyCount,
-    id::{FeatureId, ProjectId, Revision, RowSetId, SourceId, ViewId},
+    id::{FeatureId, ProjectId, Revision, RowSetId, SourceId},
     limits::FEATURES_PER_LOOKUP,
     name::Name,
     reason::ErrorReason,
@@ -19,13 +24,15 @@ use registry::{
     Catalog,
     aggregation::ViewAggregates,
     catalog::{
-        CatalogColumn, CatalogFeature, CatalogProject, CatalogView, FeatureSource, ViewKind,
+        CatalogColumn, CatalogFeature, CatalogProject, CatalogService, CatalogView, FeatureSource,
+        ViewKind,
     },
     percentage::Percentage,
+    state::JoinKey,
 };
-use serde::{Deserialize, Serialize};
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
+    ops::Range,
     sync::Arc,
 };
 use wire::packed::{self, lookup_request::Select};
@@ -38,8 +45,14 @@ pub struct FeatureSelection {
     pub project: ProjectId,
     /// The views to read, each with its columns.
     pub views: Vec<SelectedView>,
-    /// The views, grouped by entity and residency.
+    /// The views, grouped by entity and residency. Stored views come first, in the order of their
+    /// rounds. Then come the request features, and the computed features.
     pub groups: Vec<EntityGroup>,
+    /// The groups that each round reads. There is always a first round.
+    pub(super) rounds: Vec<Range<usize>>,
+    /// The columns that a service reads, but does not return.
+    pub inputs: Vec<SelectedColumn>,
+    pub(super) program: Option<SelectedProgram>,
     /// The columns of the response in order.
     pub columns: Vec<SelectedColumn>,
     /// The share of its lookups that the history keeps. Zero unless it is a service with `log`.
@@ -55,7 +68,7 @@ pub struct FeatureSelection {
     /// Whether a selected feature is unavailable until a build.
     pub(super) has_unbuilt_features: bool,
     /// Count the lookups of its views, each view once.
-    pub(super) lookup_counts: Vec<Arc<HourlyCount>>,
+    lookup_counts: Vec<Arc<HourlyCount>>,
     /// For a service: count what it serves of each of `views`.
     served_counts: Vec<Arc<ServedCounts>>,
 }
@@ -63,102 +76,7 @@ pub struct FeatureSelection {
 /// The index of each category of a feature.
 pub(super) type CategoryCodes = BTreeMap<Vec<u8>, i64>;
 
-/// The recent lookups of views and services.
-#[derive(Debug, Default)]
-pub struct LookupCounts {
-    /// By the id of the view's definition.
-    views: Mutex<BTreeMap<ViewId, Arc<HourlyCount>>>,
-    services: Mutex<BTreeMap<(ProjectId, String), ServiceCounts>>,
-}
-
-/// By the label of the view, or the name of its role.
-type ServiceCounts = BTreeMap<String, Arc<ServedCounts>>;
-
-#[derive(Debug, Default)]
-struct ServedCounts {
-    lookups: HourlyCount,
-    values: HourlyCount,
-    missing: HourlyCount,
-    defaults: HourlyCount,
-}
-
-/// What a service has served of one view in the last hour.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub struct ServedValues {
-    pub lookups: u64,
-    pub values: u64,
-    pub missing: u64,
-    pub defaults: u64,
-}
-
-impl LookupCounts {
-    pub fn last_hour(&self, view: ViewId, now_millis: u64) -> u64 {
-        self.views.lock().get(&view).map_or(0, |count| count.sum(now_millis))
-    }
-
-    /// What a service has served, by the label of each view or the name of its role.
-    pub fn served_last_hour(
-        &self,
-        project: ProjectId,
-        service: &str,
-        now_millis: u64,
-    ) -> BTreeMap<String, ServedValues> {
-        let sum = |counts: &ServedCounts| ServedValues {
-            lookups: counts.lookups.sum(now_millis),
-            values: counts.values.sum(now_millis),
-            missing: counts.missing.sum(now_millis),
-            defaults: counts.defaults.sum(now_millis),
-        };
-        let services = self.services.lock();
-        let views = services.get(&(project, service.to_owned())).into_iter().flatten();
-        views.map(|(view, counts)| (view.clone(), sum(counts))).collect()
-    }
-
-    fn find_or_create_served(
-        &self,
-        project: &CatalogProject,
-        service: &str,
-        selection: &FeatureSelection,
-    ) -> Vec<Arc<ServedCounts>> {
-        let mut services = self.services.lock();
-        let key = (project.id, service.to_owned());
-        if !services.contains_key(&key) {
-            services.retain(|(id, name), _| {
-                *id != project.id || project.services.contains_key(name.as_str())
-            });
-        }
-        let counts = services.entry(key).or_default();
-        let find = |selected: &SelectedView| {
-            let name = match &selected.source {
-                FeatureSource::View { role: Some(role), .. } => role.to_string(),
-                FeatureSource::View { view, .. } => view.definition.label(),
-                FeatureSource::Request(_) => return Arc::default(),
-            };
-            Arc::clone(counts.entry(name).or_default())
-        };
-        selection.views.iter().map(find).collect()
-    }
-
-    fn find_or_create(
-        &self,
-        catalog: &Catalog,
-        selection: &FeatureSelection,
-    ) -> Vec<Arc<HourlyCount>> {
-        let mut counts = self.views.lock();
-        let existing = &catalog.registry().views;
-        if counts.len() > 2 * existing.len() {
-            counts.retain(|view, _| existing.contains_key(view));
-        }
-        let views: BTreeSet<ViewId> = selection
-            .views
-            .iter()
-            .filter_map(|selected| Some(selected.source.view()?.definition.id))
-            .collect();
-        views.into_iter().map(|view| Arc::clone(counts.entry(view).or_default())).collect()
-    }
-}
-
-/// A view, or the request features, and the columns to read from there.
+/// A view, request features or computed features, and the columns to read from there.
 #[derive(Debug)]
 pub struct SelectedView {
     pub source: FeatureSource,
@@ -187,14 +105,58 @@ pub(super) struct CopiedColumn {
 }
 
 /// Views with the same entity, names of join keys, and residency. They are read with the same keys, in the same region.
-/// The request features form a group of their own.
+/// Each table of request features or computed features forms a group of its own.
 #[derive(Debug)]
 pub struct EntityGroup {
     /// Indexes into [`FeatureSelection::views`].
     pub views: Vec<usize>,
+    /// For a group with keys from features: where each of the entity's join keys comes from.
+    pub(super) key_origins: Vec<ValueOrigin>,
 }
 
-/// A column of the response.
+/// Where a lookup gets the values of a join key, or of an expression's input.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ValueOrigin {
+    /// The index among the join keys that the caller gives, for the group or for the expressions.
+    Request(usize),
+    /// The index for [`FeatureSelection::read_column`].
+    Feature(usize),
+}
+
+/// The expressions of a service, and where their inputs come from.
+#[derive(Debug)]
+pub(super) struct SelectedProgram {
+    pub program: Arc<Program>,
+    pub inputs: Vec<ValueOrigin>,
+    pub join_keys: Vec<JoinKey>,
+    /// The index of the computed features in [`FeatureSelection::views`].
+    pub view: usize,
+}
+
+impl ValueOrigin {
+    pub const fn feature(self) -> Option<usize> {
+        match self {
+            Self::Request(_) => None,
+            Self::Feature(index) => Some(index),
+        }
+    }
+}
+
+impl EntityGroup {
+    /// The [read columns](FeatureSelection::read_column) that supply keys.
+    pub(super) fn key_features(&self) -> impl Iterator<Item = usize> {
+        self.key_origins.iter().copied().filter_map(ValueOrigin::feature)
+    }
+}
+
+impl SelectedProgram {
+    /// The [read columns](FeatureSelection::read_column) that the expressions name.
+    pub fn features(&self) -> impl Iterator<Item = usize> {
+        self.inputs.iter().copied().filter_map(ValueOrigin::feature)
+    }
+}
+
+/// A column of the response, or a hidden input.
 #[derive(Debug)]
 pub struct SelectedColumn {
     /// Index into [`FeatureSelection::views`].
@@ -221,14 +183,10 @@ impl SelectedView {
     }
 
     /// The names and types of its features, if they are request features.
-    pub fn request_features(&self) -> impl Iterator<Item = (&str, ScalarType)> {
+    pub fn request_features(&self) -> impl Iterator<Item = (&str, FeatureType)> {
         let features = self.source.features();
-        features.iter().take_while(|_| self.source.is_request()).filter_map(|(id, feature)| {
-            match features.type_of(id) {
-                FeatureType::Scalar(ty) => Some((feature.name.as_str(), ty)),
-                FeatureType::List(_) | FeatureType::Vector(..) => None,
-            }
-        })
+        let request_features = features.iter().take_while(|_| self.source.is_request());
+        request_features.map(|(id, feature)| (feature.name.as_str(), features.type_of(id)))
     }
 
     /// Returns the feature of the layout's column with this index.
@@ -238,6 +196,27 @@ impl SelectedView {
 }
 
 impl FeatureSelection {
+    /// Selects what a feature service reads, computes and returns.
+    pub fn for_service(
+        catalog: &Catalog,
+        project: &CatalogProject,
+        service: &CatalogService,
+    ) -> Result<Self, ApiError> {
+        let read_columns = [&service.columns[..], &service.inputs].concat();
+        let mut selection = Self::new(catalog, project, &read_columns)?;
+        selection.log = service.log;
+        if let Some(program) = &service.program {
+            selection.program = Some(selection.select_program(program)?);
+        }
+        let returned_count = service.columns.len();
+        selection.inputs = selection.columns.split_off(returned_count);
+        for view in &mut selection.views {
+            view.copied_columns.retain(|column| column.index < returned_count);
+        }
+        Ok(selection)
+    }
+
+    /// Selects columns that are all returned, and of which none is computed.
     pub fn new(
         catalog: &Catalog,
         project: &CatalogProject,
@@ -266,7 +245,10 @@ impl FeatureSelection {
             project: project.id,
             views: vec![],
             groups: vec![],
+            rounds: vec![],
             columns: vec![],
+            inputs: vec![],
+            program: None,
             log: Percentage::default(),
             lookup_counts: vec![],
             served_counts: vec![],
@@ -284,26 +266,82 @@ impl FeatureSelection {
             stream_views,
             has_unbuilt_features: !columns.iter().all(is_available),
         };
-        for column in columns {
-            if !selection.views.iter().any(|known| known.source.is_same_read(&column.source)) {
-                selection.add_view(&column.source, columns);
+        let mut sources: Vec<_> = columns.iter().map(|column| &column.source).collect();
+        sources.sort_by_key(|source| (source.is_computed(), source.is_request(), round_of(source)));
+        for source in sources {
+            if !selection.views.iter().any(|known| known.source.is_same_read(source)) {
+                selection.add_view(source, columns);
             }
         }
         for column in columns {
             selection.add_column(column);
         }
+        selection.add_rounds()?;
         Ok(selection)
     }
 
-    pub(super) fn count_served_values(&self, values: &ValueCounts, now_millis: u64) {
-        for (index, counts) in self.served_counts.iter().enumerate() {
-            counts.lookups.add(1, now_millis);
-            counts.values.add(values.values_by_view[index], now_millis);
-            if let missing @ 1.. = values.missing_by_view[index] {
-                counts.missing.add(missing, now_millis);
-                counts.defaults.add(values.defaults_by_view[index], now_millis);
+    /// The expressions of the computed features.
+    pub fn program(&self) -> Option<&Program> {
+        self.program.as_ref().map(|selected| &*selected.program)
+    }
+
+    /// Returns a column by its index among the returned columns, which the hidden inputs follow.
+    pub(super) fn read_column(&self, index: usize) -> &SelectedColumn {
+        self.columns.get(index).unwrap_or_else(|| &self.inputs[index - self.columns.len()])
+    }
+
+    /// The source of a group's first view. The other views have the same keys.
+    pub(super) fn source_of(&self, group: &EntityGroup) -> &FeatureSource {
+        &self.views[group.views[0]].source
+    }
+
+    fn find_feature(&self, label: &str) -> Result<ValueOrigin, ApiError> {
+        let index = self.columns.iter().position(|column| &*column.label == label);
+        let not_read =
+            || ApiError::internal(format!("the service needs {label}, but does not read it"));
+        index.map(ValueOrigin::Feature).ok_or_else(not_read)
+    }
+
+    /// Divides the stored groups into rounds, and finds the features that supply their keys.
+    fn add_rounds(&mut self) -> Result<(), ApiError> {
+        self.rounds.push(0..0);
+        for index in 0..self.groups.len() {
+            let source = self.source_of(&self.groups[index]);
+            if source.view().is_none() {
+                break;
+            }
+            let round = round_of(source);
+            let mut key_origins = Vec::new();
+            let mut given_count = 0;
+            for label in source.feature_keys().iter().flat_map(|keys| &keys.labels) {
+                if let Some(label) = label {
+                    key_origins.push(self.find_feature(label)?);
+                } else {
+                    key_origins.push(ValueOrigin::Request(given_count));
+                    given_count += 1;
+                }
+            }
+            self.groups[index].key_origins = key_origins;
+            self.rounds.resize(round + 1, index..index);
+            self.rounds[round].end = index + 1;
+        }
+        Ok(())
+    }
+
+    fn select_program(&self, program: &Arc<Program>) -> Result<SelectedProgram, ApiError> {
+        let mut inputs = Vec::new();
+        let mut join_keys = Vec::new();
+        for input in program.inputs() {
+            let mut given_keys = self.views.iter().flat_map(|view| view.source.keys());
+            if let Some(key) = given_keys.find(|key| key.name.as_str() == input.name) {
+                inputs.push(ValueOrigin::Request(join_keys.len()));
+                join_keys.push(key.clone());
+            } else {
+                inputs.push(self.find_feature(&input.name)?);
             }
         }
+        let view = self.views.len() - 1;
+        Ok(SelectedProgram { program: Arc::clone(program), inputs, join_keys, view })
     }
 
     fn add_view(&mut self, source: &FeatureSource, columns: &[CatalogColumn]) {
@@ -324,10 +362,9 @@ impl FeatureSelection {
                 Arc::new(RowLayout::in_order(Arc::clone(schema), available_first))
             });
         let index = self.views.len();
-        let has_view =
-            |group: &EntityGroup| is_same_group(&self.views[group.views[0]].source, source);
+        let has_view = |group: &EntityGroup| is_same_group(self.source_of(group), source);
         let group = self.groups.iter().position(has_view).unwrap_or_else(|| {
-            self.groups.push(EntityGroup { views: vec![] });
+            self.groups.push(EntityGroup { views: vec![], key_origins: vec![] });
             self.groups.len() - 1
         });
         let views_of_group = &mut self.groups[group].views;
@@ -392,7 +429,14 @@ fn is_same_group(one: &FeatureSource, other: &FeatureSource) -> bool {
     let location = |source: &FeatureSource| {
         source.view().map(|view| (view.entity.id, view.definition.residency))
     };
-    location(one) == location(other) && one.keys() == other.keys()
+    one.view().is_some()
+        && location(one) == location(other)
+        && one.keys() == other.keys()
+        && one.feature_keys() == other.feature_keys()
+}
+
+fn round_of(source: &FeatureSource) -> usize {
+    source.feature_keys().map_or(0, |keys| keys.round)
 }
 
 /// A cache of recent selections. It has two generations: when the new one is full, it replaces the
@@ -435,11 +479,7 @@ impl SelectionCache {
         let project = catalog.project(project)?;
         let mut selection = match select {
             Select::Service(name) => {
-                let service = project.service(name)?;
-                FeatureSelection {
-                    log: service.log,
-                    ..FeatureSelection::new(catalog, project, &service.columns)?
-                }
+                FeatureSelection::for_service(catalog, project, project.service(name)?)?
             }
             Select::Features(features) => {
                 FeatureSelection::new(catalog, project, &project.features(&features.names)?)?

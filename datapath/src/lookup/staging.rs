@@ -240,6 +240,15 @@ pub enum ExceptionalRow {
     Cells(Vec<StagedCell>),
 }
 
+impl ExceptionalRow {
+    fn cell_bytes(&self) -> usize {
+        match self {
+            Self::Cells(cells) => size_of_val(cells.as_slice()),
+            Self::Absent | Self::Unavailable => 0,
+        }
+    }
+}
+
 /// The state of one column in an exceptional row. The bytes of a value are in the row.
 #[derive(Debug, Clone, PartialEq)]
 pub enum StagedCell {
@@ -320,10 +329,7 @@ impl StagedRows {
     /// The memory that depends on the content of the rows: values of variable length, once staged and
     /// once encoded, and the cells of exceptional rows.
     pub fn unplanned_bytes(&self) -> usize {
-        let cells = self.exceptional_rows.iter().map(|(_, row)| match row {
-            ExceptionalRow::Cells(cells) => size_of_val(cells.as_slice()),
-            ExceptionalRow::Absent | ExceptionalRow::Unavailable => 0,
-        });
+        let cells = self.exceptional_rows.iter().map(|(_, row)| row.cell_bytes());
         2 * self.variable_bytes.len() + cells.sum::<usize>()
     }
 
@@ -335,6 +341,38 @@ impl StagedRows {
         }
         let start = row * self.layout.row_bytes() + column.offset;
         self.fixed_bytes.get(start..start + column.width)
+    }
+
+    /// Puts the value that each row has in a column into `values`, at the row's index in `indexes`.
+    pub(super) fn scatter_values<'a>(
+        &'a self,
+        column: &StagedColumn,
+        indexes: &[u32],
+        values: &mut [Option<&'a [u8]>],
+    ) {
+        if column.is_variable() {
+            for (row, index) in indexes.iter().enumerate() {
+                values[*index as usize] = self.variable_bytes.get(self.variable_range(row, column));
+            }
+            return;
+        }
+        let range = column.offset..column.offset + column.width;
+        for (row, index) in self.fixed_bytes.chunks_exact(self.layout.row_bytes()).zip(indexes) {
+            values[*index as usize] = Some(&row[range.clone()]);
+        }
+    }
+
+    /// Sets a column of fixed width in all rows.
+    pub(super) fn fill_column<const WIDTH: usize>(
+        &mut self,
+        column: &StagedColumn,
+        values: impl Iterator<Item = [u8; WIDTH]>,
+    ) {
+        assert_eq!(column.ty.width(), Some(WIDTH), "the values have the type of their column");
+        let offset = column.offset;
+        for (row, value) in self.fixed_bytes.chunks_exact_mut(self.layout.row_bytes()).zip(values) {
+            row[offset..offset + WIDTH].copy_from_slice(&value);
+        }
     }
 
     /// Returns where the value of a variable-length column is in [`Self::variable_bytes`].

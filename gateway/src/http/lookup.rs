@@ -27,7 +27,7 @@ use datapath::{
 };
 use proto::{
     conversion::{InvalidValueError, value_json},
-    limits::{FEATURES_PER_LOOKUP, ROWS_PER_LOOKUP},
+    limits::{FEATURES_PER_LOOKUP, ROWS_PER_LOOKUP, VALUES_PER_LOOKUP},
     reason::{ErrorReason, RequestError},
     types::{FeatureType, ScalarType},
     value::TypedValue,
@@ -53,7 +53,8 @@ pub struct LookupBody<'a> {
     /// Features as "view:feature", "view@version:feature" or "view:*".
     #[schemars(with = "Option<Vec<String>>")]
     features: Option<ShortList<String, FEATURES_PER_LOOKUP>>,
-    /// Join keys and request features with one value for all rows, such as the user. A null key finds no row.
+    /// Join keys and request features with one value for all rows, such as the user. A null key
+    /// finds no row. A vector is an array of numbers.
     #[serde(borrow, default)]
     #[schemars(with = "BTreeMap<String, Json>")]
     shared: JsonObject<&'a RawValue>,
@@ -172,8 +173,13 @@ fn parse_lookup(
     }
     let selection = gateway.select(&body.project, Some(&select))?;
     let types = key_types(&selection);
-    let new_column = |name: &str, values: &[&RawValue], location| {
-        new_key_column(name, values, &types, location).map_err(|error| {
+    let mut new_column = |name: &str, values: &[&RawValue], location| {
+        let ty = types.get(name).copied();
+        pending.add_bytes(size_of::<Bytes>() * values.len())?;
+        if let Some(ty) = ty {
+            reserve_vectors(name, ty, values.len(), pending)?;
+        }
+        new_key_column(name, values, ty, location).map_err(|error| {
             let mut features = selection.views.iter().flat_map(SelectedView::request_features);
             if features.any(|(other, _)| other == name) {
                 as_request_feature_error(error)
@@ -183,16 +189,14 @@ fn parse_lookup(
         })
     };
     let shared = body.shared.0.iter().map(|(name, value)| new_column(name, &[*value], "shared"));
-    let rows = body.rows.0.iter().map(|(name, values)| {
-        let values = parse_row_keys(name, values)?;
-        pending.add_bytes(values.len() * size_of::<Bytes>())?;
-        new_column(name, &values, "rows")
-    });
+    let shared = shared.collect::<Result<_, ApiError>>()?;
+    let rows = body.rows.0.iter();
+    let rows = rows.map(|(name, values)| new_column(name, &parse_row_keys(name, values)?, "rows"));
     let max_staleness = parse_optional_duration("max_staleness", body.max_staleness.as_deref())?;
     let request = packed::LookupRequest {
         project: body.project,
         select: Some(select),
-        shared: shared.collect::<Result<_, _>>()?,
+        shared,
         rows: rows.collect::<Result<_, _>>()?,
         token: parse_optional_bytes("token", body.token.as_deref())?.into(),
         max_staleness_us: max_staleness
@@ -223,14 +227,34 @@ fn parse_lookup(
     Ok((request, deadline, style))
 }
 
-fn key_types(selection: &FeatureSelection) -> BTreeMap<&str, ScalarType> {
+fn key_types(selection: &FeatureSelection) -> BTreeMap<&str, FeatureType> {
     selection
         .views
         .iter()
         .flat_map(|selected| selected.source.keys())
-        .map(|key| (key.name.as_str(), key.ty))
+        .map(|key| (key.name.as_str(), FeatureType::Scalar(key.ty)))
         .chain(selection.views.iter().flat_map(SelectedView::request_features))
         .collect()
+}
+
+/// Accounts for the memory of a column of vectors before it is built. The size of the body does not
+/// limit that memory, because a `null` takes as many floats as a vector.
+pub(super) fn reserve_vectors(
+    name: &str,
+    ty: FeatureType,
+    row_count: usize,
+    pending: &mut PendingRequest,
+) -> Result<(), ApiError> {
+    let FeatureType::Vector(_, dimension) = ty else { return Ok(()) };
+    let element_count = row_count.saturating_mul(dimension as usize);
+    if element_count > VALUES_PER_LOOKUP {
+        let message = format!(
+            "a lookup can have at most {VALUES_PER_LOOKUP} values, but request feature {name} has \
+             {row_count} rows × {dimension} elements; split the lookup"
+        );
+        return Err(ApiError::for_field(ErrorReason::TooManyRows, "rows", message));
+    }
+    pending.add_bytes(element_count * size_of::<f64>())
 }
 
 /// Splits the list of a join key's values. A list that is too long is refused at once.
@@ -258,19 +282,20 @@ fn parse_row_keys<'a>(name: &str, values: &'a RawValue) -> Result<Vec<&'a RawVal
 fn new_key_column(
     name: &str,
     values: &[&RawValue],
-    types: &BTreeMap<&str, ScalarType>,
+    ty: Option<FeatureType>,
     location: &str,
 ) -> Result<packed::KeyColumn, RequestError> {
-    let Some(ty) = types.get(name).copied() else {
+    let string_type = FeatureType::Scalar(ScalarType::String);
+    let Some(ty) = ty else {
         let placeholders = values.iter().map(|_| Ok(Cow::Owned(Json::String(String::new()))));
-        return new_typed_key_column(name, placeholders, ScalarType::String, location);
+        return new_typed_key_column(name, placeholders, string_type, location);
     };
-    if ty == ScalarType::String
+    if ty == string_type
         && let Some(column) = join_plain_strings(name, values)
     {
         return Ok(column);
     }
-    let values = values.iter().map(|value| parse_key_json(value));
+    let values = values.iter().map(|value| parse_key_json(value, ty));
     new_typed_key_column(name, values, ty, location)
 }
 
@@ -299,6 +324,8 @@ fn join_plain_strings(name: &str, values: &[&RawValue]) -> Option<packed::KeyCol
 pub(super) enum KeyValueError {
     #[error("one value is expected, but an array or object is given")]
     NotScalar,
+    #[error("an array of {0} numbers is expected")]
+    NotVector(u32),
     #[error("a key cannot be null")]
     Null,
     #[error(transparent)]
@@ -307,11 +334,16 @@ pub(super) enum KeyValueError {
     Value(#[from] InvalidValueError),
 }
 
-/// Parses the JSON of a join key. An array or object is never valid, and could need much memory.
-fn parse_key_json(value: &RawValue) -> Result<Cow<'static, Json>, KeyValueError> {
+/// Parses the JSON of a join key or request feature, unless it is a long array or object that
+/// cannot be valid and could need much memory.
+fn parse_key_json(value: &RawValue, ty: FeatureType) -> Result<Cow<'static, Json>, KeyValueError> {
     let text = value.get();
     if text.len() > MAX_PARSED_BYTES && text.starts_with(['[', '{']) {
-        return Err(KeyValueError::NotScalar);
+        let FeatureType::Vector(_, dimension) = ty else { return Err(KeyValueError::NotScalar) };
+        // One of these characters precedes each nested value.
+        if text.matches([',', '[', '{']).count() > dimension as usize {
+            return Err(KeyValueError::NotVector(dimension));
+        }
     }
     Ok(Cow::Owned(serde_json::from_str(text)?))
 }
@@ -319,7 +351,7 @@ fn parse_key_json(value: &RawValue) -> Result<Cow<'static, Json>, KeyValueError>
 pub(super) fn new_typed_key_column<'a>(
     name: &str,
     values: impl Iterator<Item = Result<Cow<'a, Json>, KeyValueError>>,
-    ty: ScalarType,
+    ty: FeatureType,
     location: &str,
 ) -> Result<packed::KeyColumn, RequestError> {
     let mut column = packed::KeyColumn { name: name.to_owned(), ..Default::default() };
@@ -329,10 +361,10 @@ pub(super) fn new_typed_key_column<'a>(
         let is_null = value.as_ref().is_ok_and(|value| value.is_null());
         nulls.push(u8::from(is_null));
         if is_null {
-            keys.push_placeholder(ty);
+            keys.push_null(ty);
             continue;
         }
-        let value = value.and_then(|value| parse_key_value(&value, ty));
+        let value = value.and_then(|value| Ok(value_json::convert(ty, &value)?));
         let value = value.map_err(|error| {
             let field = if location == "rows" {
                 format!("rows.{name}[{row}]")
@@ -342,7 +374,7 @@ pub(super) fn new_typed_key_column<'a>(
             RequestError::for_field(
                 ErrorReason::WrongType,
                 field,
-                format!("join key {name} is {}: {error}", ty.as_str()),
+                format!("join key {name} is {ty}: {error}"),
             )
         })?;
         keys.push(&value);
@@ -370,6 +402,7 @@ pub struct KeyValueBuffer {
     floats: Vec<u8>,
     texts: Vec<Bytes>,
     blobs: Vec<Bytes>,
+    dimension: u32,
 }
 
 impl KeyValueBuffer {
@@ -385,7 +418,25 @@ impl KeyValueBuffer {
             TypedValue::Float64(number) => self.floats.extend(number.to_le_bytes()),
             TypedValue::String(text) => self.texts.push(Bytes::copy_from_slice(text.as_bytes())),
             TypedValue::Bytes(bytes) => self.blobs.push(Bytes::copy_from_slice(bytes)),
-            _ => {}
+            TypedValue::Float32Vector(_)
+            | TypedValue::Float16Vector(_)
+            | TypedValue::Int8Vector(_) => {
+                self.push_vector(&value.to_float64_elements().unwrap_or_default());
+            }
+            TypedValue::Null | TypedValue::List(_) => {}
+        }
+    }
+
+    fn push_vector(&mut self, elements: &[f64]) {
+        self.dimension = elements.len() as u32;
+        self.floats.extend(elements.iter().flat_map(|element| element.to_le_bytes()));
+    }
+
+    /// Adds the placeholder for a null in a lookup.
+    pub fn push_null(&mut self, ty: FeatureType) {
+        match ty {
+            FeatureType::Scalar(ty) | FeatureType::List(ty) => self.push_placeholder(ty),
+            FeatureType::Vector(_, dimension) => self.push_vector(&vec![0.0; dimension as usize]),
         }
     }
 
@@ -404,5 +455,6 @@ impl KeyValueBuffer {
         column.floats = if self.floats.is_empty() { Vec::new() } else { vec![self.floats.into()] };
         column.strings = self.texts;
         column.blobs = self.blobs;
+        column.dimension = self.dimension;
     }
 }

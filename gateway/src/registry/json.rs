@@ -61,6 +61,23 @@ impl CompletedLoadJson {
     }
 }
 
+/// A feature that a service computes, with the columns and join keys that it depends on.
+#[derive(Debug, Serialize, JsonSchema)]
+struct ComputedColumnJson {
+    name: String,
+    #[serde(rename = "type")]
+    ty: String,
+    expression: String,
+    inputs: Vec<String>,
+}
+
+impl ComputedColumnJson {
+    fn new(column: &v1::ComputedColumn) -> Self {
+        let v1::ComputedColumn { name, r#type: ty, expression, inputs } = column.clone();
+        Self { name, ty, expression, inputs }
+    }
+}
+
 /// One object of the registry.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RegistryObjectJson {
@@ -73,6 +90,8 @@ pub struct RegistryObjectJson {
     summary: String,
     read_by: Vec<String>,
     columns: Vec<String>,
+    inputs: Vec<String>,
+    computed: Vec<ComputedColumnJson>,
     views: Vec<String>,
     loads: Vec<CompletedLoadJson>,
     definition: Option<Map<String, Value>>,
@@ -127,6 +146,8 @@ pub fn object(object: &v1::RegistryObject) -> RegistryObjectJson {
         summary: object.summary.clone(),
         read_by: object.read_by.clone(),
         columns: object.columns.clone(),
+        inputs: object.inputs.clone(),
+        computed: object.computed.iter().map(ComputedColumnJson::new).collect(),
         views: object.views.clone(),
         loads: object.loads.iter().map(CompletedLoadJson::new).collect(),
         definition: serde_json::from_str(&object.definition).ok(),

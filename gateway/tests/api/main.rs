@@ -6,8 +6,10 @@ mod support;
 
 mod admission;
 mod assemble_oracle;
+mod computed;
 mod damaged_bodies;
 mod feast;
+mod feature_keys;
 mod grpc_lookup;
 mod grpc_services;
 mod grpc_write;

@@ -1,5 +1,8 @@
 //! Archives the logged lookups of this node. Each view has a table with a row for each key that a lookup read,
 //! so erasures and residency apply to it as to the view's changes.
+//!
+//! Computed features are not logged, because a result would put a user's data into the row of an
+//! item. Their inputs are logged, so a reader can join the tables and compute them again.
 
 use crate::{
     History,
@@ -24,7 +27,6 @@ use proto::{
 use raft::placement::Placement;
 use registry::{Catalog, catalog::CatalogView};
 use std::{
-    borrow::Cow,
     collections::{BTreeMap, btree_map::Entry},
     sync::{Arc, atomic::Ordering},
 };
@@ -90,10 +92,11 @@ pub(crate) fn encode(
             id,
             region: name.region.0.into(),
         };
-        let request =
-            lookup.selection.views.iter().position(|selected| selected.source.is_request());
-        let request =
-            request.map(|index| part(index).render_request()).transpose()?.unwrap_or_default();
+        let request = (0..lookup.selection.views.len())
+            .filter(|index| lookup.selection.views[*index].source.is_request())
+            .map(|index| part(index).render_request())
+            .collect::<anyhow::Result<_>>()
+            .map(RequestJson)?;
         for (index, selected) in lookup.selection.views.iter().enumerate() {
             let is_archived = |view: &&Arc<CatalogView>| {
                 view.definition.history().is_some() && view.regions.contains(&name.region)
@@ -118,7 +121,40 @@ pub(crate) fn encode(
     Ok(files)
 }
 
-/// What one lookup returned from one view.
+/// The request features of one lookup.
+struct RequestJson(Vec<RequestTable>);
+
+/// All scalar request features, or one vector.
+struct RequestTable {
+    /// The members of a JSON object, without its braces, for each row or once for all rows.
+    members: Vec<String>,
+    is_shared: bool,
+    is_vector: bool,
+}
+
+impl RequestJson {
+    /// A vector that all rows share is large, so only the first logged row of a view contains it.
+    fn render_row(&self, row: usize, first_row: usize) -> String {
+        let members: Vec<&str> = self
+            .0
+            .iter()
+            .filter(|table| row == first_row || !(table.is_shared && table.is_vector))
+            .map(|table| table.members[if table.is_shared { 0 } else { row }].as_str())
+            .collect();
+        format!("{{{}}}", members.join(","))
+    }
+
+    /// Returns an array with all rows, or a single object if they share all request features.
+    fn render_all_rows(&self) -> String {
+        let Some(table) = self.0.iter().find(|table| !table.is_shared) else {
+            return self.render_row(0, 0);
+        };
+        let rows: Vec<_> = (0..table.members.len()).map(|row| self.render_row(row, 0)).collect();
+        format!("[{}]", rows.join(","))
+    }
+}
+
+/// What one lookup read from one view.
 struct ViewLookup<'a> {
     lookup: &'a LoggedLookup,
     response: &'a LookupResponse,
@@ -135,20 +171,39 @@ impl ViewLookup<'_> {
 
     /// The features that the lookup read, each with its statuses unless all are present.
     fn columns(&self) -> impl Iterator<Item = (&StagedColumn, Option<&[u8]>)> {
-        let columns = self.lookup.selection.columns.iter().zip(&self.response.columns);
-        columns.filter(|(column, _)| column.view == self.index).map(|(column, served)| {
-            let statuses = served
-                .statuses
-                .checked_sub(1)
-                .map(|index| &*self.response.statuses[index as usize]);
-            (&self.lookup.selection.views[self.index].layout.columns()[column.column], statuses)
+        let selection = &self.lookup.selection;
+        let returned = self.response.columns.iter().map(|served| {
+            served.statuses.checked_sub(1).map(|index| &*self.response.statuses[index as usize])
+        });
+        let hidden = self
+            .lookup
+            .input_statuses
+            .iter()
+            .map(|statuses| (!statuses.is_empty()).then_some(&statuses[..]));
+        let staged = selection.views[self.index].layout.columns();
+        selection
+            .columns
+            .iter()
+            .zip(returned)
+            .chain(selection.inputs.iter().zip(hidden))
+            .filter(|(column, _)| column.view == self.index)
+            .map(move |(column, statuses)| (&staged[column.column], statuses))
+    }
+
+    /// Whether one of the view's features is the key with which the lookup read another view.
+    fn supplies_key(&self) -> bool {
+        let selection = &self.lookup.selection;
+        let keys = selection.views.iter().filter_map(|selected| selected.source.feature_keys());
+        keys.flat_map(|keys| keys.labels.iter().flatten()).any(|label| {
+            let mut columns = selection.columns.iter().chain(&selection.inputs);
+            columns.any(|column| column.view == self.index && column.label == *label)
         })
     }
 
-    /// For the request features: a JSON object for each row, or one for all.
-    fn render_request(&self) -> anyhow::Result<Vec<String>> {
+    /// Converts a table of request features to JSON.
+    fn render_request(&self) -> anyhow::Result<RequestTable> {
         let features = self.lookup.selection.views[self.index].source.features();
-        let mut objects = Vec::new();
+        let mut members = Vec::new();
         for (row, place) in self.locate_rows().into_iter().enumerate() {
             let mut object = serde_json::Map::new();
             for (staged, statuses) in self.columns() {
@@ -160,9 +215,12 @@ impl ViewLookup<'_> {
                 object
                     .insert(features[staged.feature].name.to_string(), value_json::render(&value));
             }
-            objects.push(serde_json::to_string(&object)?);
+            let json = serde_json::to_string(&object)?;
+            members.push(json[1..json.len() - 1].to_owned());
         }
-        Ok(objects)
+        let is_vector =
+            self.columns().any(|(staged, _)| matches!(staged.ty, FeatureType::Vector(..)));
+        Ok(RequestTable { members, is_shared: self.is_shared(), is_vector })
     }
 
     /// For each row of the response, where its values are. An unavailable row may have no place.
@@ -170,8 +228,7 @@ impl ViewLookup<'_> {
         let selected = &self.lookup.selection.views[self.index];
         let mut places =
             vec![None; if self.is_shared() { 1 } else { self.response.row_count as usize }];
-        for rows in self.lookup.node_rows.iter().map(|node_rows| &node_rows.groups[selected.group])
-        {
+        for rows in &self.lookup.groups[selected.group] {
             for (place, key) in rows.keys.iter().enumerate() {
                 places[*key as usize] = Some((&rows.views[selected.index_in_group], place));
             }
@@ -192,8 +249,8 @@ struct TableWriter {
     definition: TableDefinition,
     file: DataFileWriter,
     keys: KeyColumns,
-    /// From `_lookup_time` to `_request`.
-    own: [ColumnBuilder; 10],
+    /// From `_lookup_time` to `_has_defaults`.
+    own: [ColumnBuilder; 14],
     statuses: ColumnBuilder,
     features: Vec<ColumnBuilder>,
     /// The approximate size of the rows in the builders, and that of a row's fixed part.
@@ -203,15 +260,18 @@ struct TableWriter {
 
 impl TableWriter {
     fn new(view: &CatalogView, catalog: &Catalog) -> anyhow::Result<Self> {
-        use ScalarType::{Int32, Int64, String, Timestamp};
+        use ScalarType::{Bool, Int32, Int64, String, Timestamp};
         let definition = TableDefinition::for_lookups(view, catalog);
         let schema = &view.features.schema;
         Ok(Self {
             file: DataFileWriter::new(&definition),
             definition,
             keys: KeyColumns::new(view),
-            own: [Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64, String]
-                .map(|ty| ColumnBuilder::new(FeatureType::Scalar(ty))),
+            own: [
+                Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64, String,
+                Timestamp, Int32, Int32, Bool,
+            ]
+            .map(|ty| ColumnBuilder::new(FeatureType::Scalar(ty))),
             statuses: ColumnBuilder::new(FeatureType::Vector(ElementType::Int8, 1)),
             features: schema.columns().iter().map(|column| ColumnBuilder::new(column.ty)).collect(),
             bytes: 0,
@@ -219,7 +279,7 @@ impl TableWriter {
         })
     }
 
-    fn add(&mut self, part: &ViewLookup<'_>, request: &[String]) -> anyhow::Result<()> {
+    fn add(&mut self, part: &ViewLookup<'_>, request: &RequestJson) -> anyhow::Result<()> {
         let ViewLookup { lookup, response, .. } = part;
         let selected = &lookup.selection.views[part.index];
         let mut sources = vec![None; self.features.len()];
@@ -231,21 +291,22 @@ impl TableWriter {
         let logged = &lookup.keys[selected.group];
         let is_shared = part.is_shared();
         let places = part.locate_rows();
-        let is_request_shared = lookup.is_shared.last() == Some(&true);
-        let request_of = |row: usize| match request.first() {
-            Some(_) if !is_request_shared && is_shared => {
-                Some(Cow::Owned(format!("[{}]", request.join(","))))
-            }
-            Some(_) if !is_request_shared => Some(Cow::Borrowed(request[row].as_str())),
-            only => only.map(Cow::from),
-        };
+        // Erasing a row with a request removes the whole lookup. A row that supplies a key needs
+        // that too, because the row of the other view repeats its value. So it has at least `{}`.
+        let has_request = !request.0.is_empty() || part.supplies_key();
         let staleness = part.staleness_micros();
         let ttl =
             selected.source.view().and_then(|view| view.ttl()).map(|ttl| ttl.as_micros() as u64);
         let mut row_statuses = vec![0; sources.len()];
         for (key, row) in logged.rows.iter().map(|row| *row as usize).enumerate() {
             let place = places[row];
-            let request = request_of(row);
+            let request = has_request.then(|| {
+                if is_shared {
+                    request.render_all_rows()
+                } else {
+                    request.render_row(row, logged.rows[0] as usize)
+                }
+            });
             self.keys.push(logged.keys.get(key))?;
             let [
                 times,
@@ -258,6 +319,10 @@ impl TableWriter {
                 stalenesses,
                 ttls,
                 requests,
+                end_times,
+                row_counts,
+                column_counts,
+                has_defaults,
             ] = &mut self.own;
             times.push(&lookup.time.micros().to_le_bytes())?;
             ids.push(&part.id.to_le_bytes())?;
@@ -269,6 +334,10 @@ impl TableWriter {
             stalenesses.push_optional(staleness.map(u64::to_le_bytes))?;
             ttls.push_optional(ttl.map(u64::to_le_bytes))?;
             requests.push_optional(request.as_deref())?;
+            end_times.push(&lookup.end_time.micros().to_le_bytes())?;
+            row_counts.push(&response.row_count.to_le_bytes())?;
+            column_counts.push(&(lookup.selection.columns.len() as u32).to_le_bytes())?;
+            has_defaults.push(&[u8::from(lookup.includes_defaults)])?;
             for ((column, source), status) in
                 self.features.iter_mut().zip(&sources).zip(&mut row_statuses)
             {

@@ -229,6 +229,10 @@ impl TableDefinition {
             ("_staleness_us", DataType::Int64),
             ("_ttl_us", DataType::Int64),
             (REQUEST, DataType::Utf8),
+            ("_end_time", time_type()),
+            ("_row_count", DataType::Int32),
+            ("_column_count", DataType::Int32),
+            ("_has_defaults", DataType::Boolean),
             ("_statuses", list_type(DataType::Int8)),
         ];
         let path = lookups_path(view, catalog);

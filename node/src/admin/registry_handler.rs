@@ -281,6 +281,13 @@ impl RegistryBackend for RegistryHandler {
             let names: Vec<_> = names.into_iter().chain(streams).collect();
             return Err(unknown_object(&request, &names));
         };
+        // `atoll get` of release 0.2.0 derives the keys of a lookup from this definition.
+        if let RegistryItem::Service(service) = objects[index]
+            && request.object == "service"
+            && !request.include_streams
+        {
+            service.check_readable_by_old_clients()?;
+        }
         Ok(objects::describe(registry, objects[index]))
     }
 

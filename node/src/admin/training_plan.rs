@@ -1,27 +1,19 @@
 //! The plan of a training set: the tables of its views, and the steps that compute each column. Clients
 //! translate the steps to SQL, so they need to know nothing about definitions.
 
+mod computed;
+mod steps;
 mod stream;
 mod trial;
 
 use super::AdminHandler;
-use aggregate::{AggregateFunction, Operand, Window};
 use datapath::error::ApiError;
 use futures::future::join_all;
 use history::table::{column_name, owner_columns, view_path};
-use proto::{
-    conversion::value_json,
-    id::FeatureId,
-    name::{EVENT_TIME, Name},
-    reason::ErrorReason,
-    schema::Combine,
-    source::{FieldFilter, FilterValue},
-    types::ScalarType,
-};
+use proto::{conversion::value_json, reason::ErrorReason};
 use registry::{
     Catalog,
-    aggregation::WindowComputation,
-    catalog::{AggregateView, CatalogColumn, CatalogView, FeatureSource},
+    catalog::{CatalogColumn, CatalogView, FeatureSource},
     earlier_history::{EarlierView, HistoryFolder},
     expiry::EarlierSettings,
     generation::{Generations, Switch},
@@ -29,10 +21,7 @@ use registry::{
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
-use wire::{
-    TRAINING_PLAN_VERSION,
-    v1::{self, PlanOperation},
-};
+use wire::{TRAINING_PLAN_VERSION, v1};
 
 const GAPS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -49,9 +38,25 @@ impl AdminHandler {
             return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
         }
 
-        let columns = match (request.service.as_str(), &request.features[..]) {
-            ("", features @ [_, ..]) => project.features(features)?,
-            (service, []) if !service.is_empty() => project.service(service)?.columns.clone(),
+        let mut response = v1::DescribeTrainingSetResponse {
+            plan_version: TRAINING_PLAN_VERSION,
+            ..Default::default()
+        };
+        let (columns, inputs) = match (request.service.as_str(), &request.features[..]) {
+            ("", features @ [_, ..]) => (project.features(features)?, Vec::new()),
+            (name, []) if !name.is_empty() => {
+                let service = project.service(name)?;
+                let definition = catalog.registry().service(project.id, name);
+                let definition = definition.expect("a catalog has the services of its registry");
+                if request.plan_version == 0 {
+                    definition.check_readable_by_old_clients()?;
+                }
+                if let Some(program) = &service.program {
+                    response.computed = computed::describe_columns(&definition.computed, program);
+                    response.expression_steps = computed::describe_steps(program);
+                }
+                (service.columns.clone(), service.inputs.clone())
+            }
             _ => {
                 return Err(ApiError::new(
                     ErrorReason::InvalidRequest,
@@ -59,14 +64,12 @@ impl AdminHandler {
                 ));
             }
         };
-        let mut response = v1::DescribeTrainingSetResponse {
-            plan_version: TRAINING_PLAN_VERSION,
-            ..Default::default()
-        };
         let mut reads = Vec::<&FeatureSource>::new();
-        for column in &columns {
+        for (position, column) in columns.iter().chain(&inputs).enumerate() {
+            let is_hidden = position >= columns.len();
             let view = match &column.source {
                 FeatureSource::View { view, .. } => view,
+                FeatureSource::Computed(_) => continue,
                 FeatureSource::Request(features) => {
                     let feature = &features[column.feature];
                     response.request.push(v1::TrainingColumn {
@@ -74,6 +77,7 @@ impl AdminHandler {
                         table_column: feature.name.to_string(),
                         r#type: column.ty.to_string(),
                         categories: column.categories().to_vec(),
+                        is_hidden,
                         ..Default::default()
                     });
                     continue;
@@ -81,6 +85,9 @@ impl AdminHandler {
             };
             if drafted.is_some() {
                 trial::check_has_history(view, column.feature, &applied)?;
+            }
+            if request.plan_version == 0 {
+                steps::describe_for_old_clients(view, column.feature)?;
             }
             let known = reads.iter().position(|read| read.is_same_read(&column.source));
             let index = known.unwrap_or(reads.len());
@@ -95,6 +102,7 @@ impl AdminHandler {
             }
             response.columns.push(v1::TrainingColumn {
                 view: index as u32,
+                is_hidden,
                 ..describe_column(column, view, catalog)
             });
         }
@@ -234,8 +242,22 @@ fn describe_restore(view: &CatalogView, catalog: &Catalog) -> Option<v1::Trainin
     (!restore.transactions.is_empty()).then_some(restore)
 }
 
+fn describe_keys(read: &FeatureSource) -> Vec<v1::TrainingKey> {
+    let FeatureSource::View { view, entity, .. } = read else { return Vec::new() };
+    let keys = view.entity.keys.iter().zip(&entity.keys).enumerate();
+    keys.map(|(index, (key, in_lookups))| {
+        let feature = read.feature_keys().and_then(|keys| keys.labels[index].as_deref());
+        v1::TrainingKey {
+            name: in_lookups.name.to_string(),
+            table_column: key.name.to_string(),
+            r#type: key.ty.as_str().into(),
+            feature: feature.unwrap_or_default().to_owned(),
+        }
+    })
+    .collect()
+}
+
 fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) -> v1::TrainingView {
-    let keys = view.entity.keys.iter().zip(read.keys());
     let regions = list_archiving_regions(view, catalog);
     let archived = stream::find_stream(view, catalog).unwrap_or(view);
     let switches = archived.generations.as_deref().into_iter().flat_map(Generations::switches);
@@ -253,13 +275,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
         name: view.definition.label(),
         id: archived.definition.id.0,
         path: history.map(|_| view_path(archived, catalog)).unwrap_or_default(),
-        keys: keys
-            .map(|(key, in_lookups)| v1::TrainingKey {
-                name: in_lookups.name.to_string(),
-                table_column: key.name.to_string(),
-                r#type: key.ty.as_str().into(),
-            })
-            .collect(),
+        keys: describe_keys(read),
         ttl_us: view.definition.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
         regions: regions.iter().map(|region| region.settings.name.to_string()).collect(),
         residency: view.definition.residency.0.into(),
@@ -302,8 +318,6 @@ fn describe_column(
     let feature = &view.definition.features[usize::from(column.feature.0)];
     let default = feature.default.as_ref().and_then(|default| default.value(feature.ty()).ok());
     let windows = view.definition.window_computations(&feature.name);
-    let describe =
-        |window| describe_for_old_clients(window, select_events(view, column.feature, window));
     v1::TrainingColumn {
         other_defaults: list_periods(view, |earlier| {
             view.definition.had_other_default_at(column.feature, earlier.since_millis)
@@ -315,6 +329,8 @@ fn describe_column(
         .collect(),
         name: column.label.to_string(),
         view: 0,
+        is_hidden: false,
+        expression_step: 0,
         table_column: column_name(feature).to_string(),
         r#type: column.ty.to_string(),
         stored_type: feature.ty().to_string(),
@@ -326,139 +342,8 @@ fn describe_column(
         default_for_null: feature.default_for_null,
         categories: column.categories().to_vec(),
         feature: feature.name.to_string(),
-        aggregates: windows.iter().map(describe).collect(),
-        steps: plan_steps(view, column.feature, &windows),
+        aggregates: steps::describe_for_old_clients(view, column.feature).unwrap_or_default(),
+        steps: steps::plan_steps(view, column.feature),
         lacks_inherited_events: stream::lacks_inherited_events(view, &windows, catalog),
-    }
-}
-
-/// `windows` is empty for a stored feature, and has the dividend and the divisor for a ratio.
-fn plan_steps(
-    view: &CatalogView,
-    feature: FeatureId,
-    windows: &[WindowComputation],
-) -> Vec<v1::PlanStep> {
-    let mut steps = Steps::default();
-    let results: Vec<_> =
-        windows.iter().map(|window| steps.add_window(view, feature, window)).collect();
-    if let [dividend, divisor] = results[..] {
-        steps.divide(dividend, divisor);
-    }
-    if windows.is_empty() {
-        let operation = match view.definition.features[usize::from(feature.0)].combine {
-            Combine::Latest => PlanOperation::Latest,
-            Combine::Sum => PlanOperation::SumOfRegions,
-            Combine::Min => PlanOperation::MinOfRegions,
-            Combine::Max => PlanOperation::MaxOfRegions,
-        };
-        steps.add(operation, Vec::new(), None);
-    }
-    steps.0
-}
-
-/// The steps of one column. Each method returns the index of the step that has its result.
-#[derive(Default)]
-struct Steps(Vec<v1::PlanStep>);
-
-impl Steps {
-    fn add(
-        &mut self,
-        operation: PlanOperation,
-        operands: Vec<u32>,
-        events: Option<v1::WindowEvents>,
-    ) -> u32 {
-        self.0.push(v1::PlanStep { operation: operation.into(), operands, events });
-        self.0.len() as u32 - 1
-    }
-
-    fn divide(&mut self, dividend: u32, divisor: u32) -> u32 {
-        self.add(PlanOperation::Divide, vec![dividend, divisor], None)
-    }
-
-    fn add_window(
-        &mut self,
-        view: &CatalogView,
-        feature: FeatureId,
-        window: &WindowComputation,
-    ) -> u32 {
-        let events = select_events(view, feature, window);
-        let mut fields =
-            view.definition.aggregation.iter().flat_map(|aggregation| &aggregation.events.fields);
-        let is_float = fields.any(|field| {
-            field.name.as_str() == events.field
-                && matches!(field.ty, ScalarType::Float32 | ScalarType::Float64)
-        });
-        let sum = if is_float { PlanOperation::FloatSum } else { PlanOperation::IntegerSum };
-        let mut read = |operation| self.add(operation, Vec::new(), Some(events.clone()));
-        match window.function {
-            AggregateFunction::Count => read(PlanOperation::Count),
-            AggregateFunction::Sum => read(sum),
-            AggregateFunction::Min => read(PlanOperation::Min),
-            AggregateFunction::Max => read(PlanOperation::Max),
-            AggregateFunction::LastN => read(PlanOperation::LastN),
-            AggregateFunction::Avg => {
-                let total = read(sum);
-                let count = read(PlanOperation::Count);
-                self.divide(total, count)
-            }
-        }
-    }
-}
-
-fn select_events(
-    view: &CatalogView,
-    feature: FeatureId,
-    computation: &WindowComputation,
-) -> v1::WindowEvents {
-    let AggregateView { defined_schema, definition: aggregation, .. } =
-        view.as_aggregate().expect("only an aggregate view has windows");
-    let name_of = |operand| match operand {
-        Operand::EventTime => EVENT_TIME.to_owned(),
-        Operand::Field(id) => aggregation.events.fields[usize::from(id.0)].name.to_string(),
-    };
-    let window = Window::new(computation.window.duration()).expect("the planner has checked it");
-    v1::WindowEvents {
-        field: computation.of.clone().unwrap_or_else(|| EVENT_TIME.into()),
-        window_us: window.length().as_micros() as u64,
-        hop_us: window.hop().as_micros() as u64,
-        conditions: computation.filters.iter().map(to_condition).collect(),
-        n: computation.n.unwrap_or(0) as u32,
-        list_fields: defined_schema.list_columns(feature).into_iter().map(name_of).collect(),
-    }
-}
-
-fn to_condition((field, filter): (&Name, &FieldFilter)) -> v1::EventCondition {
-    let mut condition = v1::EventCondition { field: field.to_string(), ..Default::default() };
-    for value in filter.values() {
-        match value {
-            FilterValue::Bool(flag) => condition.integers.push((*flag).into()),
-            FilterValue::Integer(number) => condition.integers.push(*number),
-            FilterValue::Text(text) => condition.strings.push(text.clone()),
-        }
-    }
-    condition
-}
-
-fn describe_for_old_clients(
-    computation: &WindowComputation,
-    events: v1::WindowEvents,
-) -> v1::TrainingAggregate {
-    use AggregateFunction::{Avg, Count, LastN, Max, Min, Sum};
-    // A new function stops the build here, because requests without a `plan_version` must be refused for it.
-    let function @ (Count | Sum | Avg | Min | Max | LastN) = computation.function;
-    let v1::WindowEvents { field, window_us, hop_us, n, list_fields, conditions: _ } = events;
-    let filters = computation.filters.iter();
-    v1::TrainingAggregate {
-        function: function.as_str().into(),
-        field,
-        window_us,
-        hop_us,
-        filters: filters
-            .map(|(name, filter)| {
-                (name.to_string(), serde_json::json!(filter.values()).to_string())
-            })
-            .collect(),
-        n,
-        list_fields,
     }
 }

@@ -1,9 +1,12 @@
 //! An event whose fields were checked.
 
 use crate::{
+    filter::EventFilter,
+    function::Operand,
     limits::{LIST_STRING_BYTES, PARTITIONS},
-    number::{to_float, to_ordered},
-    schema::{AggregateSchema, EventFilter, Operand},
+    list::List,
+    number::{is_float, to_float, to_ordered},
+    schema::AggregateSchema,
 };
 use proto::{
     cell_list::CellList,
@@ -96,12 +99,12 @@ impl<'a> Event<'a> {
         let Some(value) = self.field(field) else {
             return Ok(());
         };
-        if value.len() > LIST_STRING_BYTES && self.is_read_by_list(schema, field) {
+        let mut lists = schema.lists.iter().filter(|list| self.is_read_by_list(list, field));
+        if value.len() > LIST_STRING_BYTES && lists.any(|list| !list.kind.is_sketch()) {
             return Err(EventError::TooLong(field));
         }
-        let is_float = matches!(ty, ScalarType::Float32 | ScalarType::Float64);
-        if is_float && !to_float(ty, to_ordered(ty, value)).is_finite() {
-            if self.is_read_by_total(schema, field) || self.is_read_by_list(schema, field) {
+        if is_float(ty) && !to_float(ty, to_ordered(ty, value)).is_finite() {
+            if self.is_read_by_total(schema, field) || lists.next().is_some() {
                 return Err(EventError::NotFinite(field));
             }
             // A feature that is added later will read this field from the history.
@@ -115,16 +118,10 @@ impl<'a> Event<'a> {
         totals.any(|total| total.operand == Operand::Field(field) && self.matches(&total.filter))
     }
 
-    fn is_read_by_list(&self, schema: &AggregateSchema, field: FeatureId) -> bool {
-        let has_value = |operand: &Operand| match operand {
-            Operand::EventTime => true,
-            Operand::Field(other) => self.field(*other).is_some(),
-        };
-        schema.lists.iter().any(|list| {
-            list.columns.iter().any(|(operand, _)| *operand == Operand::Field(field))
-                && list.columns.iter().all(|(operand, _)| has_value(operand))
-                && self.matches(&list.filter)
-        })
+    fn is_read_by_list(&self, list: &List, field: FeatureId) -> bool {
+        list.columns.iter().any(|(operand, _)| *operand == Operand::Field(field))
+            && list.columns.iter().all(|(operand, _)| self.has_value(*operand))
+            && self.matches(&list.filter)
     }
 
     /// An event that an earlier version of the view has added, with the stored bytes of each field.
@@ -184,9 +181,14 @@ impl<'a> Event<'a> {
         }
     }
 
+    pub(crate) fn has_value(&self, operand: Operand) -> bool {
+        match operand {
+            Operand::EventTime => true,
+            Operand::Field(field) => self.field(field).is_some(),
+        }
+    }
+
     pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
-        filter
-            .iter()
-            .all(|(field, values)| self.field(*field).is_some_and(|value| values.contains(value)))
+        filter.iter().all(|(field, condition)| condition.accepts(self.field(*field)))
     }
 }

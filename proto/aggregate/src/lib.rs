@@ -7,9 +7,14 @@
 //! A key has up to two rows. Its *base* has the complete partial aggregates. Its *overlay* has what
 //! was added since, so that most writes are small. `docs/explanation/aggregates.md` has the design.
 
+mod decay;
 mod event;
 mod event_log;
+mod filter;
 mod float_sum;
+mod formula;
+mod function;
+mod histogram;
 mod list;
 mod number;
 mod offsets;
@@ -21,13 +26,15 @@ mod update;
 mod window;
 mod window_build;
 
+pub use decay::Decay;
 pub use event::{Event, EventError, TopicOffset};
 pub use event_log::{decode_events, encode_events};
-pub use read::{AggregateQuery, AggregateReader, ReadError};
-pub use schema::{
-    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, FloatSums, Operand,
-    WindowAggregate, WindowBuildError,
+pub use filter::{Comparison, Condition, EventFilter};
+pub use function::{
+    Aggregate, AggregateError, AggregateFunction, Operand, Operation, Term, WindowAggregate,
 };
+pub use read::{AggregateQuery, AggregateReader, ReadError};
+pub use schema::{AggregateSchema, FloatSums, WindowBuildError};
 pub use update::{EventCounts, KeyRows, Layer, Update, UpdateContext, add_events};
 pub use window::{InvalidWindowError, Window};
 pub use window_build::{BuiltKey, WindowBuild};
@@ -38,8 +45,21 @@ pub mod limits {
 
     /// The shortest window. It has 12 of the shortest hops.
     pub const MIN_WINDOW: Duration = Duration::from_mins(2);
-    /// The longest window. Tombstones stay that long.
-    pub const MAX_WINDOW: Duration = Duration::from_hours(366 * 24);
+    /// The longest window: five years with their leap days. Tombstones stay that long.
+    pub const MAX_WINDOW: Duration = Duration::from_hours(1_827 * 24);
+    /// The longest window of release 0.2.0, and the longest one whose tiles last at most a day.
+    pub const MAX_DAILY_WINDOW: Duration = Duration::from_hours(366 * 24);
+    /// The shortest half-life. Clocks may disagree by about as much.
+    pub const MIN_HALF_LIFE: Duration = CLOCK_MARGIN;
+    /// Half-lives in a window. With more of them, weighted values could overflow.
+    pub const HALF_LIVES_PER_WINDOW: u32 = 400;
+    /// By how many half-lives an event may be dated ahead.
+    pub const HALF_LIVES_AHEAD: u32 = 16;
+    /// Values of this size could overflow when they are squared or weighted. A window with such a
+    /// value has no standard deviation and no decayed sum.
+    pub const HUGE_VALUE: f64 = 1e140;
+    /// The largest result of a distinct count, which stores an entry for each value.
+    pub const DISTINCT_VALUES: usize = 1_000;
     /// Elements of a list.
     pub const LIST_LENGTH: usize = 256;
     /// Bytes of a string in a list.
@@ -52,6 +72,9 @@ pub mod limits {
     pub const PARTITIONS: usize = 256;
     /// Bytes of a partial aggregate, if each sum of floats counts as 8 bytes. A lookup reads them all.
     pub const PARTIAL_BYTES: usize = 32 << 10;
+    /// Further bytes of a partial aggregate, for percentiles and distinct counts. Only keys with
+    /// tens of thousands of events come near this.
+    pub const SKETCH_BYTES: usize = 96 << 10;
     /// How far the clock of a lookup may be behind that of a primary.
     pub const CLOCK_MARGIN: Duration = Duration::from_mins(1);
     /// The size up to which a partial aggregate gets no overlay, which would need a second record

@@ -1,4 +1,5 @@
-//! The lists of a partial aggregate: its newest events.
+//! The lists of a partial aggregate: its newest events, its newest distinct values, or a histogram
+//! for each hop.
 //!
 //! ```text
 //! entries, a varint | each, the newest first: event time, as a difference from the previous one |
@@ -7,9 +8,11 @@
 
 use crate::{
     event::Event,
-    limits::{LIST_LENGTH, LIST_STRING_BYTES},
-    number::from_ordered,
-    schema::{EventFilter, Operand},
+    filter::EventFilter,
+    function::Operand,
+    histogram::{self, Histogram},
+    limits::{CLOCK_MARGIN, LIST_LENGTH, LIST_STRING_BYTES},
+    number::{from_ordered, is_float, to_float},
     window::Window,
 };
 use proto::{
@@ -18,14 +21,41 @@ use proto::{
     time::EventTime,
     types::ScalarType,
 };
-use smallvec::SmallVec;
+use ring::digest::{SHA256, digest};
+use smallvec::{SmallVec, smallvec};
+use std::{cmp::Reverse, time::Duration};
 
 /// The size of the longest varint.
 const NUMBER_BYTES: usize = 10;
+/// A distinct count replaces strings of at least this length with so many bytes of their SHA-256.
+const HASH_BYTES: usize = 16;
 
-/// The newest `n` events that a filter selects in a window, of those with a value in all columns.
+/// What the entries of a list are. Only a list of events can have several columns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListKind {
+    /// The newest `n` events.
+    Events,
+    /// The newest event with each value, for the newest `n` values. A value that is dropped would
+    /// leave the window before the others do, so no later lookup misses it.
+    DistinctValues,
+    /// The same, but long strings are hashed, because only the number of entries is read.
+    DistinctHashes,
+    /// One entry for each hop that has events, with their encoded [`Histogram`]. Here `n` only says
+    /// how many events a build collects before it merges them.
+    Histograms,
+}
+
+impl ListKind {
+    /// Whether lookups return a summary of the entries, instead of their values.
+    pub(crate) const fn is_sketch(self) -> bool {
+        matches!(self, Self::DistinctHashes | Self::Histograms)
+    }
+}
+
+/// Keeps the events that a filter selects in a window, of those with a value in all columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct List {
+    pub(crate) kind: ListKind,
     pub(crate) filter: EventFilter,
     pub(crate) window: Window,
     pub(crate) n: usize,
@@ -48,7 +78,19 @@ enum ListValue {
     Bytes(Box<[u8]>),
 }
 
+/// Adds up entries of a list of histograms.
+pub(crate) fn merge_histograms(entries: &[ListEntry]) -> Histogram {
+    Histogram::merge(entries.iter().map(|entry| match &entry.values[0] {
+        ListValue::Bytes(bytes) => &bytes[..],
+        ListValue::Number(_) => unreachable!("a histogram is stored as bytes"),
+    }))
+}
+
 impl ListEntry {
+    fn from_histogram(time: EventTime, histogram: &Histogram) -> Self {
+        Self { time, values: smallvec![ListValue::Bytes(histogram.encode())] }
+    }
+
     /// The memory that it takes.
     pub(crate) fn bytes(&self) -> usize {
         let value_bytes = |value: &ListValue| match value {
@@ -61,38 +103,99 @@ impl ListEntry {
 }
 
 impl List {
-    pub(crate) fn max_bytes(&self) -> usize {
+    /// The size of a full list, if events may be `max_future` ahead.
+    pub(crate) fn max_bytes(&self, max_future: Duration) -> usize {
+        let string_bytes = match self.kind {
+            ListKind::Events | ListKind::DistinctValues => LIST_STRING_BYTES,
+            ListKind::DistinctHashes => HASH_BYTES,
+            ListKind::Histograms => {
+                let reach = self.window.length() + max_future + CLOCK_MARGIN;
+                let hop_count = reach.div_duration_f64(self.window.hop()) as usize + 2;
+                return 2 + hop_count * (NUMBER_BYTES + histogram::FULL_BYTES);
+            }
+        };
         let value_bytes = |(operand, ty): &(Operand, ScalarType)| match (operand, ty.width()) {
             (Operand::EventTime, _) => 0,
             (Operand::Field(_), Some(_)) => NUMBER_BYTES,
-            (Operand::Field(_), None) => 1 + LIST_STRING_BYTES,
+            (Operand::Field(_), None) => 1 + string_bytes,
         };
         2 + self.n * (NUMBER_BYTES + self.columns.iter().map(value_bytes).sum::<usize>())
     }
 
     /// The entry of an event, if the list takes it.
     pub(crate) fn entry_of(&self, event: &Event<'_>) -> Option<ListEntry> {
-        let value = |(operand, ty): &(Operand, ScalarType)| match (operand, ty.width()) {
-            (Operand::Field(field), None) => {
-                // Only an event that precedes the list can have a longer one.
-                let bytes = event.field(*field).filter(|bytes| bytes.len() <= LIST_STRING_BYTES);
-                bytes.map(|bytes| ListValue::Bytes(bytes.into()))
-            }
-            _ => event.number(*operand, *ty).map(ListValue::Number),
-        };
         event.matches(&self.filter).then_some(())?;
-        Some(ListEntry {
-            time: event.time,
-            values: self.columns.iter().map(value).collect::<Option<_>>()?,
-        })
+        if self.kind == ListKind::Histograms {
+            let (operand, ty) = self.columns[0];
+            let histogram = Histogram::of(to_float(ty, event.number(operand, ty)?));
+            return Some(ListEntry::from_histogram(self.window.round(event.time), &histogram));
+        }
+        let values = self.columns.iter().map(|(operand, ty)| self.value_of(event, *operand, *ty));
+        Some(ListEntry { time: event.time, values: values.collect::<Option<_>>()? })
     }
 
-    /// Sorts entries, and drops those that the list does not have at `time` or later.
+    fn value_of(&self, event: &Event<'_>, operand: Operand, ty: ScalarType) -> Option<ListValue> {
+        let (Operand::Field(field), None) = (operand, ty.width()) else {
+            let number = event.number(operand, ty)?;
+            // As in SQL, -0.0 is not distinct from 0.0.
+            let is_zero =
+                self.kind != ListKind::Events && is_float(ty) && to_float(ty, number) == 0.0;
+            return Some(ListValue::Number(if is_zero { 0 } else { number }));
+        };
+        let bytes = event.field(field)?;
+        if self.kind == ListKind::DistinctHashes && bytes.len() >= HASH_BYTES {
+            return Some(ListValue::Bytes(digest(&SHA256, bytes).as_ref()[..HASH_BYTES].into()));
+        }
+        // Only an event that precedes the list can have a longer string.
+        (bytes.len() <= LIST_STRING_BYTES).then(|| ListValue::Bytes(bytes.into()))
+    }
+
+    /// Sorts and merges entries, and drops those that the list does not have at `time` or later.
     pub(crate) fn keep_newest(&self, entries: &mut Vec<ListEntry>, time: EventTime) {
-        let start = self.window.start(time);
-        entries.retain(|entry| entry.time >= start);
+        self.drop_expired(entries, time);
+        match self.kind {
+            ListKind::Events => {}
+            ListKind::DistinctValues | ListKind::DistinctHashes => {
+                entries.sort_unstable_by(|one, other| {
+                    one.values.cmp(&other.values).then(other.time.cmp(&one.time))
+                });
+                entries.dedup_by(|older, newest| older.values == newest.values);
+            }
+            ListKind::Histograms => {
+                entries.sort_by_key(|entry| Reverse(entry.time));
+                let hops = entries.chunk_by_mut(|one, other| one.time == other.time);
+                for hop in hops.filter(|hop| hop.len() > 1) {
+                    hop[0] = ListEntry::from_histogram(hop[0].time, &merge_histograms(hop));
+                }
+                entries.dedup_by_key(|entry| entry.time);
+                return;
+            }
+        }
         entries.sort_by(|one, other| other.cmp(one));
         entries.truncate(self.n);
+    }
+
+    /// Reduces the entries of all writers to what a lookup at `now` reads.
+    pub(crate) fn finish(&self, entries: &mut Vec<ListEntry>, now: EventTime) {
+        if self.kind != ListKind::Histograms {
+            return self.keep_newest(entries, now);
+        }
+        self.drop_expired(entries, now);
+        // Several percentiles may read the list, so the hops are added up only once.
+        if entries.len() > 1 {
+            entries[0] = ListEntry::from_histogram(now, &merge_histograms(entries));
+            entries.truncate(1);
+        }
+    }
+
+    fn drop_expired(&self, entries: &mut Vec<ListEntry>, time: EventTime) {
+        let start = self.window.start(time);
+        entries.retain(|entry| entry.time >= start);
+    }
+
+    /// Whether a field of this type is stored as a length and bytes.
+    fn stores_bytes(&self, ty: ScalarType) -> bool {
+        ty.width().is_none() || self.kind == ListKind::Histograms
     }
 
     pub(crate) fn encode(&self, entries: &[ListEntry], out: &mut Vec<u8>) {
@@ -126,19 +229,33 @@ impl List {
         for _ in 0..count {
             micros = reader.difference(micros)?;
             let values = self.columns.iter().map(|(operand, ty)| {
-                Ok(match (operand, ty.width()) {
-                    (Operand::EventTime, _) => ListValue::Number(micros.cast_signed()),
-                    (Operand::Field(_), Some(_)) => {
-                        ListValue::Number(reader.difference(0)?.cast_signed())
-                    }
-                    (Operand::Field(_), None) => {
+                Ok(match operand {
+                    Operand::EventTime => ListValue::Number(micros.cast_signed()),
+                    Operand::Field(_) if self.stores_bytes(*ty) => {
                         let length = reader.varint_as()?;
                         ListValue::Bytes(reader.take(length)?.into())
                     }
+                    Operand::Field(_) => ListValue::Number(reader.difference(0)?.cast_signed()),
                 })
             });
             let values = values.collect::<Result<_, DecodeError>>()?;
             entries.push(ListEntry { time: EventTime::saturating(micros), values });
+        }
+        Ok(())
+    }
+
+    /// Moves the reader past an encoded list.
+    pub(crate) fn skip(&self, reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
+        for _ in 0..reader.varint()? {
+            reader.varint()?;
+            for (operand, ty) in &self.columns {
+                if self.stores_bytes(*ty) {
+                    let length = reader.varint_as()?;
+                    reader.take(length)?;
+                } else if *operand != Operand::EventTime {
+                    reader.varint()?;
+                }
+            }
         }
         Ok(())
     }

@@ -2,6 +2,14 @@
 
 use proto::{codec::array_at, types::ScalarType};
 
+pub(crate) const fn is_float(ty: ScalarType) -> bool {
+    matches!(ty, ScalarType::Float32 | ScalarType::Float64)
+}
+
+pub(crate) const fn is_number(ty: ScalarType) -> bool {
+    is_float(ty) || matches!(ty, ScalarType::Int32 | ScalarType::Int64)
+}
+
 /// Converts the stored bytes of a value of fixed width to an integer with the same order.
 pub(crate) fn to_ordered(ty: ScalarType, bytes: &[u8]) -> i64 {
     match ty {

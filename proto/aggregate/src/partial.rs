@@ -64,7 +64,7 @@ impl Partial {
         self.tiles = earlier.tiles.merge(&self.tiles, grid)?;
         let later_offsets = std::mem::replace(&mut self.offsets, earlier.offsets()?.decode()?);
         self.offsets.set_all(&later_offsets);
-        earlier.append_lists(schema, &mut self.lists)?;
+        earlier.append_lists(schema, &mut self.lists, |_| true)?;
         for (list, entries) in schema.lists.iter().zip(&mut self.lists) {
             list.keep_newest(entries, grid.time);
         }
@@ -120,17 +120,30 @@ impl<'a> PartialView<'a> {
         Ok(OffsetsView(self.split_rest()?.0))
     }
 
-    /// Appends the entries of each list of the schema to the list with the same index.
+    /// Appends the entries of each needed list of the schema to the list with the same index, and
+    /// returns their encoded size.
     pub(crate) fn append_lists(
         &self,
         schema: &AggregateSchema,
         lists: &mut [Vec<ListEntry>],
-    ) -> Result<(), DecodeError> {
+        is_needed: impl Fn(usize) -> bool,
+    ) -> Result<usize, DecodeError> {
         let (_, mut reader) = self.split_rest()?;
         let count = reader.varint_as()?;
-        let mut stored = schema.lists.iter().zip(lists).take(count);
-        stored.try_for_each(|(list, entries)| list.decode(&mut reader, entries))?;
+        let mut bytes = 0;
+        for (index, (list, entries)) in schema.lists.iter().zip(lists).take(count).enumerate() {
+            if is_needed(index) {
+                let remaining = reader.rest().len();
+                list.decode(&mut reader, entries)?;
+                bytes += remaining - reader.rest().len();
+            } else {
+                list.skip(&mut reader)?;
+            }
+        }
         // A later version of the view may have added lists.
-        if count > schema.lists.len() { Ok(()) } else { reader.finish() }
+        if count <= schema.lists.len() {
+            reader.finish()?;
+        }
+        Ok(bytes)
     }
 }

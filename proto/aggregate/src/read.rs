@@ -1,18 +1,16 @@
 //! Computes features from the rows of keys, at a replica.
 
 use crate::{
-    float_sum,
+    formula::{Dependencies, Formula, KeyValues},
     list::ListEntry,
-    number::{from_ordered, to_float},
     partial::{BaseId, PartialView},
-    schema::{AggregateSchema, Formula, Number},
-    tiles::{Total, TotalKind, TotalPlace, to_extreme, to_float_sum},
+    schema::AggregateSchema,
+    tiles::{TotalKind, TotalPlace},
     update::Layer,
     window::{Window, to_ticks},
 };
 use proto::{
     codec::DecodeError, id::FeatureId, record::RecordView, row::EventWriter, time::EventTime,
-    types::ScalarType,
 };
 use smallvec::SmallVec;
 use std::{ops::Range, sync::Arc};
@@ -30,6 +28,9 @@ pub struct AggregateQuery {
     read_indexes: Vec<usize>,
     /// The number of the schema's lists, or 0 if none is read.
     list_count: usize,
+    /// The indexes of the lists that are read.
+    read_lists: Vec<usize>,
+    has_decay: bool,
 }
 
 impl AggregateQuery {
@@ -40,10 +41,10 @@ impl AggregateQuery {
         features: impl IntoIterator<Item = FeatureId>,
     ) -> Self {
         let formulas: Vec<_> =
-            features.into_iter().map(|id| schema.features[usize::from(id.0)].0).collect();
-        let mut needed: Vec<_> = formulas.iter().flat_map(Formula::window_totals).collect();
+            features.into_iter().map(|id| schema.features[usize::from(id.0)].0.clone()).collect();
+        let Dependencies { window_totals, lists, has_decay } = Dependencies::of(&formulas);
+        let mut needed: Vec<_> = window_totals.into_iter().collect();
         needed.sort_unstable_by_key(|index| (schema.window_totals[*index].window, *index));
-        needed.dedup();
         let mut windows = Vec::<(Window, Range<usize>)>::new();
         let mut reads = Vec::new();
         let mut read_indexes = vec![usize::MAX; schema.window_totals.len()];
@@ -56,9 +57,9 @@ impl AggregateQuery {
             reads.push((read.total, schema.totals[read.total].kind));
             read_indexes[index] = position;
         }
-        let has_lists = formulas.iter().any(|formula| matches!(formula, Formula::List { .. }));
-        let list_count = if has_lists { schema.lists.len() } else { 0 };
-        Self { schema, formulas, windows, reads, read_indexes, list_count }
+        let list_count = if lists.is_empty() { 0 } else { schema.lists.len() };
+        let read_lists = lists.into_iter().collect();
+        Self { schema, formulas, windows, reads, read_indexes, list_count, read_lists, has_decay }
     }
 
     /// Selects all features of a schema.
@@ -83,9 +84,13 @@ impl AggregateQuery {
         Ok(values)
     }
 
-    /// A number that changes whenever the start of a window moves. Until then, equal rows have equal totals.
-    pub fn period(&self, now: EventTime) -> u64 {
-        self.windows.iter().map(|(window, _)| u64::from(to_ticks(window.start(now)))).sum()
+    /// A number that changes whenever the start of a window moves. Until then, equal rows have
+    /// equal features. `None` if a feature decays, and so changes all the time.
+    pub fn period(&self, now: EventTime) -> Option<u64> {
+        let of_lists = self.read_lists.iter().map(|list| self.schema.lists[*list].window);
+        let windows = self.windows.iter().map(|(window, _)| *window).chain(of_lists);
+        let starts = windows.map(|window| u64::from(to_ticks(window.start(now))));
+        (!self.has_decay).then(|| starts.sum())
     }
 
     /// About how much memory a reader needs for each key, without its lists and its overlay.
@@ -128,6 +133,8 @@ pub struct AggregateReader<'a> {
     totals: Vec<i128>,
     /// The lists of one key after the other.
     lists: Vec<Vec<ListEntry>>,
+    /// The encoded size of these lists, which covers their strings and histograms.
+    list_bytes: usize,
     /// Overlays are small. They are copied, and wait here until it is known which of them count.
     overlays: Vec<u8>,
 }
@@ -144,6 +151,7 @@ impl<'a> AggregateReader<'a> {
             keys: vec![KeyState::default(); key_count],
             totals: vec![0; key_count * query.reads.len()],
             lists: vec![Vec::new(); key_count * query.list_count],
+            list_bytes: 0,
             overlays: Vec::new(),
         }
     }
@@ -156,7 +164,7 @@ impl<'a> AggregateReader<'a> {
     /// The memory of the records and lists that wait for [`Self::finish_key`].
     pub fn buffered_bytes(&self) -> usize {
         let entries: usize = self.lists.iter().map(Vec::capacity).sum();
-        self.overlays.len() + entries * size_of::<ListEntry>()
+        self.overlays.len() + self.list_bytes + entries * size_of::<ListEntry>()
     }
 
     /// Adds one of the two records of a key. After an error, the key's features are unknown.
@@ -187,7 +195,7 @@ impl<'a> AggregateReader<'a> {
         key: usize,
         partials: &[PartialView<'_>],
     ) -> Result<(), DecodeError> {
-        let AggregateQuery { schema, windows, reads, list_count, .. } = self.query;
+        let AggregateQuery { schema, windows, reads, list_count, read_lists, .. } = self.query;
         // Each tile is a cache miss. If all are found first, they are loaded at the same time.
         let mut tiles = SmallVec::<[&[u8]; 24]>::new();
         for partial in partials {
@@ -207,7 +215,9 @@ impl<'a> AggregateReader<'a> {
                 }
             }
             if *list_count > 0 {
-                partial.append_lists(schema, &mut self.lists[key * list_count..][..*list_count])?;
+                let lists = &mut self.lists[key * list_count..][..*list_count];
+                self.list_bytes +=
+                    partial.append_lists(schema, lists, |list| read_lists.contains(&list))?;
             }
         }
         Ok(())
@@ -255,104 +265,28 @@ impl<'a> AggregateReader<'a> {
         }
         let query = self.query;
         let lists = &mut self.lists[key * query.list_count..][..query.list_count];
-        for (list, entries) in query.schema.lists.iter().zip(&mut *lists) {
-            list.keep_newest(entries, self.now);
+        for list in &query.read_lists {
+            query.schema.lists[*list].finish(&mut lists[*list], self.now);
         }
-        let totals = KeyTotals { query, totals: &self.totals[key * query.reads.len()..] };
+        let values = KeyValues {
+            schema: &query.schema,
+            now: self.now,
+            read_indexes: &query.read_indexes,
+            totals: &self.totals[key * query.reads.len()..],
+            lists,
+        };
         let mut list_bytes = Vec::new();
         for (index, formula) in query.formulas.iter().enumerate() {
-            match *formula {
-                Formula::Number(number) => match totals.evaluate(number) {
-                    Some((bytes, width)) => emit(index, Some(&bytes[..width])),
-                    None => emit(index, None),
-                },
-                Formula::Ratio([dividend, divisor]) => {
-                    let ratio = divide(totals.to_float(dividend), totals.to_float(divisor));
-                    emit(index, ratio.map(f64::to_le_bytes).as_ref().map(|bytes| &bytes[..]));
-                }
-                Formula::List { list, column } => {
-                    list_bytes.clear();
-                    query.schema.lists[list].write_column(&lists[list], column, &mut list_bytes);
-                    emit(index, Some(&list_bytes));
-                }
+            if let Formula::List { list, column } = *formula {
+                list_bytes.clear();
+                query.schema.lists[list].write_column(&lists[list], column, &mut list_bytes);
+                emit(index, Some(&list_bytes));
+            } else if let Some((bytes, width)) = values.evaluate(formula) {
+                emit(index, Some(&bytes[..width]));
+            } else {
+                emit(index, None);
             }
         }
         Ok(())
     }
-}
-
-/// The totals that a query has read for one key.
-struct KeyTotals<'a> {
-    query: &'a AggregateQuery,
-    totals: &'a [i128],
-}
-
-impl KeyTotals<'_> {
-    /// A total over a window, and its definition.
-    #[inline]
-    fn get(&self, index: usize) -> (i128, &Total) {
-        let schema = &self.query.schema;
-        (
-            self.totals[self.query.read_indexes[index]],
-            &schema.totals[schema.window_totals[index].total],
-        )
-    }
-
-    /// The stored bytes of a number, and how many of them count.
-    #[inline]
-    fn evaluate(&self, number: Number) -> Option<([u8; 8], usize)> {
-        let Number::Total(index) = number else {
-            return self.to_float(number).map(|float| (float.to_le_bytes(), 8));
-        };
-        let (total, Total { kind, ty, .. }) = self.get(index);
-        Some(match kind {
-            TotalKind::Count | TotalKind::IntegerSum => (saturate(total).to_le_bytes(), 8),
-            TotalKind::FloatSum => (to_float_sum(total).to_le_bytes(), 8),
-            TotalKind::FloatBin(_) => unreachable!("the bins of a sum are read together"),
-            TotalKind::Min | TotalKind::Max => (from_ordered(*ty, to_extreme(total)?), ty.width()?),
-        })
-    }
-
-    /// The value of a number. A sum does not saturate here.
-    fn to_float(&self, number: Number) -> Option<f64> {
-        let total_to_float = |index| {
-            let (total, Total { kind, ty, .. }) = self.get(index);
-            match kind {
-                TotalKind::Count | TotalKind::IntegerSum => Some(integer_to_float(total)),
-                TotalKind::FloatSum => Some(to_float_sum(total)),
-                TotalKind::FloatBin(_) => unreachable!("the bins of a sum are read together"),
-                TotalKind::Min | TotalKind::Max => {
-                    to_extreme(total).map(|extreme| to_float(*ty, extreme))
-                }
-            }
-        };
-        let add_bins = |bins: [usize; 2]| Some(float_sum::to_sum(bins.map(|bin| self.get(bin).0)));
-        match number {
-            Number::BinnedSum(bins) => add_bins(bins),
-            Number::BinnedMean { bins, count } => divide(add_bins(bins), total_to_float(count)),
-            Number::Total(index) => total_to_float(index),
-            Number::Mean { sum, count } => divide(total_to_float(sum), total_to_float(count)),
-        }
-    }
-}
-
-fn saturate(total: i128) -> i64 {
-    total.clamp(i64::MIN.into(), i64::MAX.into()) as i64
-}
-
-/// Processors convert only 64 bits in one instruction.
-fn integer_to_float(total: i128) -> f64 {
-    // Inline, the slow conversion would be computed in both cases.
-    #[cold]
-    #[inline(never)]
-    const fn large_to_float(total: i128) -> f64 {
-        total as f64
-    }
-    i64::try_from(total)
-        .map_or_else(|_| large_to_float(total), |small| to_float(ScalarType::Int64, small))
-}
-
-#[inline]
-fn divide(dividend: Option<f64>, divisor: Option<f64>) -> Option<f64> {
-    Some(dividend? / divisor.filter(|divisor| *divisor != 0.0)?)
 }

@@ -7,11 +7,17 @@
 //! get the earlier ones from a [`WindowBuild`](crate::WindowBuild).
 
 use crate::{
+    decay::Decay,
+    filter::{EventFilter, is_covered},
     float_sum::BinParity,
-    limits::{CLOCK_MARGIN, LIST_LENGTH},
-    list::List,
+    formula::{DecayedSum, Dependencies, Formula},
+    function::{Aggregate, AggregateError, Operand, Operation, Term, WindowAggregate},
+    histogram::MAX_BUCKETS,
+    limits::CLOCK_MARGIN,
+    list::{List, ListKind},
+    number::is_number,
     offsets,
-    tiles::{Total, TotalKind},
+    tiles::{Summand, Total, TotalKind},
     window::Window,
 };
 use proto::{
@@ -23,34 +29,9 @@ use proto::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
-
-/// What is computed from the events in a window.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum AggregateFunction {
-    Count,
-    Sum,
-    Avg,
-    Min,
-    Max,
-    LastN,
-}
-
-impl AggregateFunction {
-    /// The name in definition files.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Count => "count",
-            Self::Sum => "sum",
-            Self::Avg => "avg",
-            Self::Min => "min",
-            Self::Max => "max",
-            Self::LastN => "last_n",
-        }
-    }
-}
 
 /// How a view adds floats. This decides the layout of its tiles, so it never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -67,52 +48,6 @@ impl FloatSums {
     pub fn is_plain(&self) -> bool {
         *self == Self::Plain
     }
-}
-
-/// A value of an event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operand {
-    EventTime,
-    /// The field with this index.
-    Field(FeatureId),
-}
-
-/// Selects the events in which each of these fields has one of these values, as stored bytes.
-pub type EventFilter = BTreeMap<FeatureId, BTreeSet<Vec<u8>>>;
-
-/// A function over the events in a window.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WindowAggregate {
-    pub function: AggregateFunction,
-    /// Events without this value do not count. Only `count` needs none.
-    pub operand: Option<Operand>,
-    pub filter: EventFilter,
-    pub window: Window,
-    /// The largest length of the list of `last_n`.
-    pub n: Option<usize>,
-}
-
-/// The definition of a feature of an aggregate view.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Aggregate {
-    Window(WindowAggregate),
-    /// The dividend and the divisor.
-    Ratio([WindowAggregate; 2]),
-}
-
-/// Why a feature cannot be computed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum AggregateError {
-    #[error("{} needs `of`: the name of a field", .0.as_str())]
-    MissingOperand(AggregateFunction),
-    #[error("{} takes numbers, and this field has the type {}", .0.as_str(), .1.as_str())]
-    WrongType(AggregateFunction, ScalarType),
-    #[error("last_n needs `n`, from 1 to {LIST_LENGTH}")]
-    InvalidLength,
-    #[error("only last_n takes `n`; remove it")]
-    UnusedLength,
-    #[error("a ratio divides numbers, and one of its features has the type {0}")]
-    RatioOfOtherType(FeatureType),
 }
 
 /// Why the history of a view cannot fill a new feature.
@@ -133,40 +68,6 @@ pub(crate) struct WindowTotal {
     pub(crate) window: Window,
     /// The index in [`AggregateSchema::totals`].
     pub(crate) total: usize,
-}
-
-/// A number that follows from [`AggregateSchema::window_totals`] with these indexes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Number {
-    Total(usize),
-    Mean { sum: usize, count: usize },
-    BinnedSum([usize; 2]),
-    BinnedMean { bins: [usize; 2], count: usize },
-}
-
-/// How a feature follows from the partial aggregates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Formula {
-    Number(Number),
-    Ratio([Number; 2]),
-    List { list: usize, column: usize },
-}
-
-impl Formula {
-    /// The indexes in [`AggregateSchema::window_totals`] that it reads.
-    pub(crate) fn window_totals(&self) -> impl Iterator<Item = usize> {
-        let numbers = match self {
-            Self::Number(number) => std::slice::from_ref(number),
-            Self::Ratio(numbers) => numbers,
-            Self::List { .. } => &[],
-        };
-        numbers.iter().flat_map(|number| match *number {
-            Number::Total(total) => vec![total],
-            Number::Mean { sum, count } => vec![sum, count],
-            Number::BinnedSum([even, odd]) => vec![even, odd],
-            Number::BinnedMean { bins: [even, odd], count } => vec![even, odd, count],
-        })
-    }
 }
 
 /// The features of an aggregate view, and the content of its partial aggregates.
@@ -223,16 +124,16 @@ impl AggregateSchema {
             Aggregate::Window(aggregate) => self.add_aggregate(aggregate)?,
             Aggregate::Ratio([dividend, divisor]) => {
                 let numbers = [self.add_number(dividend)?, self.add_number(divisor)?];
-                (Formula::Ratio(numbers), FeatureType::Scalar(ScalarType::Float64))
+                (Formula::Divide(numbers.into()), FeatureType::Scalar(ScalarType::Float64))
             }
         };
         self.features.push((formula, ty));
         Ok(ty)
     }
 
-    fn add_number(&mut self, aggregate: &WindowAggregate) -> Result<Number, AggregateError> {
+    fn add_number(&mut self, aggregate: &WindowAggregate) -> Result<Formula, AggregateError> {
         match self.add_aggregate(aggregate)? {
-            (Formula::Number(number), FeatureType::Scalar(ty)) if is_number(ty) => Ok(number),
+            (formula, FeatureType::Scalar(ty)) if is_number(ty) => Ok(formula),
             (_, ty) => Err(AggregateError::RatioOfOtherType(ty)),
         }
     }
@@ -241,87 +142,120 @@ impl AggregateSchema {
         &mut self,
         aggregate: &WindowAggregate,
     ) -> Result<(Formula, FeatureType), AggregateError> {
-        use AggregateFunction::{Avg, Count, LastN, Max, Min, Sum};
-        let function = aggregate.function;
-        if aggregate.n.is_some() && function != LastN {
-            return Err(AggregateError::UnusedLength);
-        }
-        let Some(operand) = aggregate.operand.or((function == Count).then_some(Operand::EventTime))
-        else {
-            return Err(AggregateError::MissingOperand(function));
-        };
-        let ty = self.type_of(operand);
-        let is_ordered = is_number(ty) || ty == ScalarType::Timestamp;
-        let (sum, sum_type) = match ty {
-            ScalarType::Float32 | ScalarType::Float64 => (TotalKind::FloatSum, ScalarType::Float64),
-            _ => (TotalKind::IntegerSum, ScalarType::Int64),
-        };
-        let is_binned = sum == TotalKind::FloatSum && self.float_sums == FloatSums::Reproducible;
-        let bins = [BinParity::Even, BinParity::Odd].map(TotalKind::FloatBin);
-        let since = self.version;
-        let mut add = |kind| {
-            self.add_total(
-                Total { kind, operand, ty, filter: aggregate.filter.clone(), since },
-                aggregate.window,
-            )
-        };
-        let (number, result_type) = match function {
-            Count => (Number::Total(add(TotalKind::Count)), ScalarType::Int64),
-            Sum if is_binned => (Number::BinnedSum(bins.map(add)), sum_type),
-            Avg if is_binned => {
-                let bins = bins.map(&mut add);
-                (Number::BinnedMean { bins, count: add(TotalKind::Count) }, sum_type)
-            }
-            Sum if is_number(ty) => (Number::Total(add(sum)), sum_type),
-            Avg if is_number(ty) => {
-                (Number::Mean { sum: add(sum), count: add(TotalKind::Count) }, ScalarType::Float64)
-            }
-            Min if is_ordered => (Number::Total(add(TotalKind::Min)), ty),
-            Max if is_ordered => (Number::Total(add(TotalKind::Max)), ty),
-            Sum | Avg | Min | Max => return Err(AggregateError::WrongType(function, ty)),
-            LastN => return Ok((self.add_list(aggregate, operand)?, FeatureType::List(ty))),
-        };
-        Ok((Formula::Number(number), FeatureType::Scalar(result_type)))
+        let (_, ty) = self.column_of(aggregate);
+        let term = aggregate.to_term(ty)?;
+        Ok((self.add_term(&term, aggregate), term.operation.result_type(ty)))
     }
 
-    fn add_total(&mut self, total: Total, window: Window) -> usize {
+    /// The operations that compute an aggregate of this schema's fields.
+    pub fn term_of(&self, aggregate: &WindowAggregate) -> Result<Term, AggregateError> {
+        let (_, ty) = self.column_of(aggregate);
+        aggregate.to_term(ty)
+    }
+
+    /// Adds the state that a term reads. The order of the additions decides the stored layout.
+    fn add_term(&mut self, term: &Term, aggregate: &WindowAggregate) -> Formula {
+        let operands = term.operands.iter().map(|term| self.add_term(term, aggregate)).collect();
+        let is_plain = self.float_sums.is_plain() && aggregate.function.is_known_to_old_release();
+        let mut total = |kind| Formula::Total(self.add_total(kind, Summand::Value, aggregate));
+        match term.operation {
+            Operation::Count => total(TotalKind::Count),
+            Operation::IntegerSum => total(TotalKind::IntegerSum),
+            Operation::Min => total(TotalKind::Min),
+            Operation::Max => total(TotalKind::Max),
+            Operation::FloatSum if is_plain => total(TotalKind::FloatSum),
+            Operation::FloatSum => Formula::BinnedSum(self.add_bins(Summand::Value, aggregate)),
+            Operation::SumOfSquares => {
+                Formula::BinnedSum(self.add_bins(Summand::Square, aggregate))
+            }
+            Operation::DecayedCount => self.add_decayed_sum(Summand::Weight, None, aggregate),
+            Operation::DecayedSum => {
+                let huge_count = self.add_total(TotalKind::HugeCount, Summand::Value, aggregate);
+                self.add_decayed_sum(Summand::WeightedValue, Some(huge_count), aggregate)
+            }
+            Operation::LastN => {
+                let (list, column) = self.add_list(ListKind::Events, aggregate);
+                Formula::List { list, column }
+            }
+            Operation::LastDistinct => {
+                let (list, column) = self.add_list(ListKind::DistinctValues, aggregate);
+                Formula::List { list, column }
+            }
+            Operation::CountDistinct => {
+                let (list, _) = self.add_list(ListKind::DistinctHashes, aggregate);
+                Formula::Length { list }
+            }
+            Operation::Percentile => {
+                let (list, _) = self.add_list(ListKind::Histograms, aggregate);
+                let fraction = aggregate.p.expect("the function requires `p`");
+                Formula::Percentile { list, fraction_bits: fraction.to_bits() }
+            }
+            Operation::Divide => Formula::Divide(operands),
+            Operation::StandardDeviation => Formula::StandardDeviation(operands),
+        }
+    }
+
+    fn add_decayed_sum(
+        &mut self,
+        summand: fn(Decay, u64) -> Summand,
+        huge_count: Option<usize>,
+        aggregate: &WindowAggregate,
+    ) -> Formula {
+        let decay = aggregate.decay().expect("the half-life was checked");
+        let bins = [0, 1].map(|parity| self.add_bins(summand(decay, parity), aggregate));
+        Formula::Decayed(Arc::new(DecayedSum { decay, window: aggregate.window, bins, huge_count }))
+    }
+
+    fn add_bins(&mut self, summand: Summand, aggregate: &WindowAggregate) -> [usize; 2] {
+        [BinParity::Even, BinParity::Odd]
+            .map(|parity| self.add_total(TotalKind::FloatBin(parity), summand, aggregate))
+    }
+
+    fn add_total(
+        &mut self,
+        kind: TotalKind,
+        summand: Summand,
+        aggregate: &WindowAggregate,
+    ) -> usize {
+        let (operand, ty) = self.column_of(aggregate);
+        let filter = aggregate.filter.clone();
+        let total = Total { kind, summand, operand, ty, filter, since: self.version };
+        let window = aggregate.window;
         let window_since = *self.windows.entry(window).or_insert(self.version);
         // A total that is older than the window has tiles that are too coarse or too few for it.
         let serves = |old: &Total, new: &Total| {
             old.since >= window_since
-                && (old.kind, old.operand, &old.filter) == (new.kind, new.operand, &new.filter)
+                && (old.kind, old.summand, old.operand) == (new.kind, new.summand, new.operand)
+                && old.filter == new.filter
         };
         let total = find_or_push(&mut self.totals, total, serves);
         find_or_push(&mut self.window_totals, WindowTotal { window, total }, PartialEq::eq)
     }
 
-    fn add_list(
-        &mut self,
-        aggregate: &WindowAggregate,
-        operand: Operand,
-    ) -> Result<Formula, AggregateError> {
-        let n = aggregate.n.filter(|n| (1..=LIST_LENGTH).contains(n));
-        let n = n.ok_or(AggregateError::InvalidLength)?;
-        let ty = self.type_of(operand);
+    /// Returns the index of the list, and that of the aggregate's column in it.
+    fn add_list(&mut self, kind: ListKind, aggregate: &WindowAggregate) -> (usize, usize) {
+        let column = self.column_of(aggregate);
         let new = List {
+            kind,
             filter: aggregate.filter.clone(),
             window: aggregate.window,
-            n,
-            columns: Vec::new(),
+            n: aggregate.n.unwrap_or(MAX_BUCKETS),
+            columns: vec![column],
             since: self.version,
         };
-        let has_same_events = |one: &List, other: &List| {
-            (&one.filter, one.window, one.n) == (&other.filter, other.window, other.n)
+        let has_same_entries = |old: &List, new: &List| {
+            (old.kind, &old.filter, old.window, old.n) == (kind, &new.filter, new.window, new.n)
+                && (kind == ListKind::Events || old.columns == new.columns)
         };
-        let list = find_or_push(&mut self.lists, new, has_same_events);
-        let column = find_or_push(&mut self.lists[list].columns, (operand, ty), PartialEq::eq);
-        Ok(Formula::List { list, column })
+        let list = find_or_push(&mut self.lists, new, has_same_entries);
+        (list, find_or_push(&mut self.lists[list].columns, column, PartialEq::eq))
     }
 
-    fn type_of(&self, operand: Operand) -> ScalarType {
-        match operand {
-            Operand::EventTime => ScalarType::Timestamp,
-            Operand::Field(field) => self.fields[usize::from(field.0)],
+    /// The value that an aggregate reads, and its type.
+    fn column_of(&self, aggregate: &WindowAggregate) -> (Operand, ScalarType) {
+        match aggregate.operand {
+            None | Some(Operand::EventTime) => (Operand::EventTime, ScalarType::Timestamp),
+            Some(operand @ Operand::Field(field)) => (operand, self.fields[usize::from(field.0)]),
         }
     }
 
@@ -338,23 +272,23 @@ impl AggregateSchema {
         self.features.len()
     }
 
-    /// The `n` of a `last_n` feature.
+    /// The `n` of a feature that is a list.
     pub fn list_length(&self, feature: FeatureId) -> Option<usize> {
-        match self.features[usize::from(feature.0)].0 {
-            Formula::List { list, .. } => Some(self.lists[list].n),
-            Formula::Number(_) | Formula::Ratio(_) => None,
-        }
+        self.list_of(feature).map(|list| list.n)
     }
 
-    /// For a `last_n` feature: the columns of its list. An event must have them all, and they order events
-    /// with equal times.
+    /// For a feature that is a list: the columns of the stored list. An event must have them all,
+    /// and they order events with equal times.
     pub fn list_columns(&self, feature: FeatureId) -> Vec<Operand> {
-        match self.features[usize::from(feature.0)].0 {
-            Formula::List { list, .. } => {
-                self.lists[list].columns.iter().map(|column| column.0).collect()
-            }
-            Formula::Number(_) | Formula::Ratio(_) => Vec::new(),
-        }
+        let columns = self.list_of(feature).into_iter().flat_map(|list| &list.columns);
+        columns.map(|(operand, _)| *operand).collect()
+    }
+
+    fn list_of(&self, feature: FeatureId) -> Option<&List> {
+        let (Formula::List { list, .. }, _) = self.features[usize::from(feature.0)] else {
+            return None;
+        };
+        Some(&self.lists[list])
     }
 
     /// Whether both schemas store the same, so that the rows of one have all features of the other.
@@ -367,24 +301,8 @@ impl AggregateSchema {
         if !later.lists.starts_with(&self.lists) {
             return Err(WindowBuildError::NewListColumn);
         }
-        let is_covered = |new: &EventFilter| {
-            self.filters().any(|old| {
-                old.iter().all(|(field, values)| {
-                    new.get(field).is_some_and(|new_values| new_values.is_subset(values))
-                })
-            })
-        };
-        let is_covered_by_values = |new: &EventFilter| {
-            new.iter().any(|(field, values)| {
-                values.iter().all(|value| {
-                    let mut narrower = new.clone();
-                    narrower.insert(*field, [value.clone()].into());
-                    is_covered(&narrower)
-                })
-            })
-        };
-        let has_events =
-            later.filters().all(|filter| is_covered(filter) || is_covered_by_values(filter));
+        let own_filters: Vec<_> = self.filters().collect();
+        let has_events = later.filters().all(|filter| is_covered(filter, &own_filters));
         has_events.then_some(()).ok_or(WindowBuildError::OtherEvents)
     }
 
@@ -407,23 +325,21 @@ impl AggregateSchema {
     /// The versions that have added the totals or the list of a feature.
     pub fn versions_of(&self, feature: FeatureId) -> BTreeSet<SchemaVersion> {
         let formula = &self.features[usize::from(feature.0)].0;
-        let of_list = match formula {
-            Formula::List { list, .. } => Some(self.lists[*list].since),
-            Formula::Number(_) | Formula::Ratio(_) => None,
-        };
-        let totals = formula.window_totals().map(|index| self.window_totals[index].total);
-        totals.map(|total| self.totals[total].since).chain(of_list).collect()
+        let read = Dependencies::of(std::slice::from_ref(formula));
+        let of_lists = read.lists.iter().map(|list| self.lists[*list].since);
+        let totals = read.window_totals.iter().map(|index| self.window_totals[*index].total);
+        totals.map(|total| self.totals[total].since).chain(of_lists).collect()
     }
 
-    /// The longest window of the versions up to this one.
+    /// The longest window of the versions up to this one, with their longest hop.
     ///
     /// # Panics
     /// If they have no feature.
     pub fn longest_window_of(&self, version: SchemaVersion) -> Window {
         let of_totals = self.windows.iter().map(|(window, since)| (*window, *since));
         let windows = self.lists.iter().map(|list| (list.window, list.since)).chain(of_totals);
-        let longest = windows.filter(|(_, since)| *since <= version).max();
-        longest.expect("an aggregate view has a feature").0
+        let windows = windows.filter(|(_, since)| *since <= version).map(|(window, _)| window);
+        windows.reduce(Window::enclose).expect("an aggregate view has a feature")
     }
 
     pub fn longest_window(&self) -> Window {
@@ -447,8 +363,27 @@ impl AggregateSchema {
         longest.length() + longest.hop() + self.max_base_age() + max_future + 2 * CLOCK_MARGIN
     }
 
-    /// An upper bound for the size of a partial aggregate, if events may be `max_future` ahead.
+    /// The size of a full partial aggregate, if events may be `max_future` ahead.
     pub fn max_partial_bytes(&self, max_future: Duration) -> usize {
+        self.bytes_without_sketches(max_future, TotalKind::max_width)
+            + self.max_sketch_bytes(max_future)
+    }
+
+    /// What counts toward [`SKETCH_BYTES`](crate::limits::SKETCH_BYTES).
+    pub fn max_sketch_bytes(&self, max_future: Duration) -> usize {
+        let sketches = self.lists.iter().filter(|list| list.kind.is_sketch());
+        sketches.map(|list| list.max_bytes(max_future)).sum()
+    }
+
+    /// What counts toward [`PARTIAL_BYTES`](crate::limits::PARTIAL_BYTES).
+    pub fn nominal_partial_bytes(&self, max_future: Duration) -> usize {
+        self.bytes_without_sketches(max_future, |kind| {
+            let is_bin = matches!(kind, TotalKind::FloatBin(_));
+            if is_bin { TotalKind::FloatSum.max_width() / 2 } else { kind.max_width() }
+        })
+    }
+
+    fn bytes_without_sketches(&self, max_future: Duration, width: fn(TotalKind) -> usize) -> usize {
         const HEADER_BYTES: usize = 40;
         const START_BYTES: usize = 4;
         let mut tile_count = 0;
@@ -458,18 +393,15 @@ impl AggregateSchema {
             tile_count += (reach - covered).div_duration_f64(window.hop()) as usize + 2;
             covered = reach;
         }
-        let totals: usize = self.totals.iter().map(|total| total.kind.max_width()).sum();
-        let lists: usize = self.lists.iter().map(List::max_bytes).sum();
+        let totals: usize = self.totals.iter().map(|total| width(total.kind)).sum();
+        let lists = self.lists.iter().filter(|list| !list.kind.is_sketch());
+        let lists: usize = lists.map(|list| list.max_bytes(max_future)).sum();
         HEADER_BYTES
             + self.totals.len()
             + tile_count * (START_BYTES + totals)
             + offsets::MAX_BYTES
             + lists
     }
-}
-
-const fn is_number(ty: ScalarType) -> bool {
-    matches!(ty, ScalarType::Int32 | ScalarType::Int64 | ScalarType::Float32 | ScalarType::Float64)
 }
 
 /// Returns the index of the item that is the same as `new`, and adds `new` if there is none.

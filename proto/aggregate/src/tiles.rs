@@ -11,10 +11,15 @@
 //! only the totals that it needs. Tiles may have fewer or more totals than the schema of their reader.
 
 use crate::{
+    decay::Decay,
     event::Event,
+    filter::EventFilter,
     float_sum::{self, BinParity},
+    formula::square,
+    function::Operand,
+    limits::HUGE_VALUE,
     number::{read_signed, signed_width, to_float},
-    schema::{AggregateSchema, EventFilter, Operand},
+    schema::AggregateSchema,
     window::to_ticks,
 };
 use prefetch_index::prefetch_index;
@@ -30,6 +35,8 @@ use smallvec::{SmallVec, smallvec};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TotalKind {
     Count,
+    /// The number of values whose size is at least [`HUGE_VALUE`].
+    HugeCount,
     /// Exact, so that it saturates at the same value in whatever order events arrive.
     IntegerSum,
     /// The bits of a float64, in views of release 0.2.0.
@@ -47,7 +54,7 @@ impl TotalKind {
     pub(crate) fn combine(self, one: i128, other: i128) -> i128 {
         match self {
             // It would take 2^64 events to overflow.
-            Self::Count | Self::IntegerSum => one.wrapping_add(other),
+            Self::Count | Self::HugeCount | Self::IntegerSum => one.wrapping_add(other),
             Self::FloatSum => from_float_sum(to_float_sum(one) + to_float_sum(other)),
             Self::FloatBin(_) => float_sum::combine(one, other),
             Self::Min | Self::Max if one == 0 || other == 0 => one | other,
@@ -58,7 +65,7 @@ impl TotalKind {
 
     pub(crate) const fn max_width(self) -> usize {
         match self {
-            Self::Count | Self::FloatSum => 8,
+            Self::Count | Self::HugeCount | Self::FloatSum => 8,
             Self::Min | Self::Max => 9,
             Self::IntegerSum | Self::FloatBin(_) => 16,
         }
@@ -78,10 +85,22 @@ pub(crate) fn to_extreme(total: i128) -> Option<i64> {
     (total != 0).then_some((total - i128::from(total > 0)) as i64)
 }
 
+/// What an event adds to a reproducible sum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Summand {
+    Value,
+    Square,
+    /// The event's [weight](Decay::weight) in the epochs of this parity.
+    Weight(Decay, u64),
+    /// The product of that weight and the value.
+    WeightedValue(Decay, u64),
+}
+
 /// A number that each tile has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Total {
     pub(crate) kind: TotalKind,
+    pub(crate) summand: Summand,
     pub(crate) operand: Operand,
     /// The type of the operand.
     pub(crate) ty: ScalarType,
@@ -100,18 +119,36 @@ impl Total {
         let total = match (self.kind, self.operand) {
             (TotalKind::Count, Operand::EventTime) => Some(1),
             (TotalKind::Count, Operand::Field(field)) => event.field(field).map(|_| 1),
+            (TotalKind::HugeCount, _) => {
+                number().map(|value| (to_float(self.ty, value).abs() >= HUGE_VALUE).into())
+            }
             (TotalKind::IntegerSum, _) => number().map(i128::from),
             (TotalKind::FloatSum, _) => {
                 number().map(|value| from_float_sum(to_float(self.ty, value)))
             }
             (TotalKind::FloatBin(parity), _) => {
-                number().map(|number| float_sum::to_total(to_float(self.ty, number), parity))
+                self.summand_of(event).map(|summand| float_sum::to_total(summand, parity))
             }
             (TotalKind::Min | TotalKind::Max, _) => {
                 number().map(|value| i128::from(value) + i128::from(value >= 0))
             }
         };
         total.unwrap_or(0)
+    }
+
+    fn summand_of(&self, event: &Event<'_>) -> Option<f64> {
+        let value = || event.number(self.operand, self.ty).map(|number| to_float(self.ty, number));
+        match self.summand {
+            Summand::Value => value(),
+            Summand::Square => value().map(square),
+            Summand::Weight(decay, parity) => {
+                event.has_value(self.operand).then(|| decay.weight(event.time, parity))
+            }
+            Summand::WeightedValue(decay, parity) => {
+                let value = value().filter(|value| value.abs() < HUGE_VALUE)?;
+                Some(value * decay.weight(event.time, parity))
+            }
+        }
     }
 }
 

@@ -1,11 +1,12 @@
 //! Sawtooth windows: the head is current, and the tail moves in hops.
 
-use crate::limits::{MAX_WINDOW, MIN_WINDOW};
+use crate::limits::{MAX_DAILY_WINDOW, MAX_WINDOW, MIN_WINDOW};
 use proto::time::EventTime;
 use std::time::Duration;
 
 /// Each hop divides the next one, so a tile of a short window is part of one tile of a longer window.
-const HOP_SECONDS: [u64; 7] = [10, 60, 300, 900, 3_600, 21_600, 86_400];
+const HOP_SECONDS: [u64; 10] = [10, 60, 300, 900, 3_600, 21_600, DAY, 5 * DAY, 15 * DAY, 30 * DAY];
+const DAY: u64 = 86_400;
 /// The unit in which tiles start: the shortest hop.
 const TICK_MICROS: u64 = HOP_SECONDS[0] * 1_000_000;
 /// A window has at least this many hops, so it is at most a tenth too long.
@@ -20,11 +21,20 @@ pub struct Window {
 
 /// A window is too short or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a window must be 2m to 366d long")]
+#[error("a window must be 2m to 5y long")]
 pub struct InvalidWindowError;
 
 impl Window {
     pub fn new(length: Duration) -> Result<Self, InvalidWindowError> {
+        let mut window = Self::with_long_hops(length)?;
+        if length <= MAX_DAILY_WINDOW {
+            window.hop_micros = window.hop_micros.min(DAY * 1_000_000);
+        }
+        Ok(window)
+    }
+
+    /// A window with as few hops as possible, for a function that stores much for each hop.
+    pub(crate) fn with_long_hops(length: Duration) -> Result<Self, InvalidWindowError> {
         let fits = |hop: &u64| hop * MIN_HOPS <= length.as_secs();
         let hop = HOP_SECONDS.into_iter().rfind(fits);
         let hop = hop.filter(|_| (MIN_WINDOW..=MAX_WINDOW).contains(&length));
@@ -42,8 +52,20 @@ impl Window {
 
     /// The earliest event time that the window contains at `now`.
     pub fn start(self, now: EventTime) -> EventTime {
-        let micros = now.minus(self.length).micros();
-        EventTime::saturating(micros - micros % self.hop_micros)
+        self.round(now.minus(self.length))
+    }
+
+    /// The start of the hop that contains `time`.
+    pub(crate) fn round(self, time: EventTime) -> EventTime {
+        EventTime::saturating(time.micros() - time.micros() % self.hop_micros)
+    }
+
+    /// A window that contains both at all times. The shorter one may have the longer hop.
+    pub(crate) fn enclose(self, other: Self) -> Self {
+        Self {
+            length: self.length.max(other.length),
+            hop_micros: self.hop_micros.max(other.hop_micros),
+        }
     }
 
     pub(crate) const fn hop_ticks(self) -> u32 {
@@ -68,7 +90,8 @@ mod tests {
         };
         let minutes = [2, 9, 10, 60, 24 * 60, 7 * 24 * 60, 30 * 24 * 60, 366 * 24 * 60];
         assert_eq!(minutes.map(hop), [10, 10, 60, 300, 3_600, 21_600, 86_400, 86_400].map(Ok));
-        assert_eq!([0, 1, 366 * 24 * 60 + 1].map(hop), [Err(InvalidWindowError); 3]);
+        assert_eq!([366 * 24 * 60 + 1, 1_827 * 24 * 60].map(hop), [Ok(30 * DAY); 2]);
+        assert_eq!([0, 1, 1_827 * 24 * 60 + 1].map(hop), [Err(InvalidWindowError); 3]);
     }
 
     #[test]

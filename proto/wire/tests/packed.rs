@@ -33,6 +33,7 @@ fn key_columns() -> impl Strategy<Value = Vec<v1::KeyColumn>> {
         column.prop_map(|(name, ints, strings, blobs, ends)| v1::KeyColumn {
             floats: ints.iter().map(|number| *number as f64).collect(),
             nulls: name.clone().into(),
+            dimension: ends.first().copied().unwrap_or_default(),
             name,
             ints,
             strings,

@@ -6,6 +6,7 @@
 use super::{
     definition::{FeatureDefinition, ViewDefinition},
     duration::HumanDuration,
+    event_condition::{FieldCondition, is_float},
     event_load::EventLoad,
     schema,
     source::{EventTimeDefinition, ViewSourceDefinition},
@@ -15,21 +16,23 @@ use super::{
 };
 use aggregate::{
     Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventError, EventFilter,
-    FloatSums, InvalidWindowError, Operand, Window, WindowAggregate,
-    limits::{FIELDS, PARTIAL_BYTES, SOURCES},
+    FloatSums, InvalidWindowError, Operand, WindowAggregate,
+    limits::{FIELDS, HALF_LIVES_AHEAD, MAX_DAILY_WINDOW, PARTIAL_BYTES, SKETCH_BYTES, SOURCES},
 };
 use jiff::Timestamp;
 use proto::{
     id::{FeatureId, RowSetId, SchemaVersion, SourceId},
+    limits::ROW_BYTES,
     name::{EVENT_TIME, Name},
     reason::{ErrorReason, RequestError},
-    source::{FieldFilter, FilterValue, MissingHandling, NullHandling, TombstoneHandling},
+    source::{MissingHandling, NullHandling, TombstoneHandling},
     suggestion::suggest_names,
     time::EventTime,
     types::{FeatureType, ScalarType},
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
+use serde_json::Number;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -180,8 +183,12 @@ pub struct WindowComputation {
     pub function: AggregateFunction,
     pub of: Option<String>,
     pub window: HumanDuration,
-    pub filters: BTreeMap<Name, FieldFilter>,
+    pub filters: BTreeMap<Name, FieldCondition>,
     pub n: Option<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub p: Option<Number>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub half_life: Option<HumanDuration>,
 }
 
 /// Why the type of a feature is unknown, or the feature cannot be computed.
@@ -198,7 +205,8 @@ pub enum ComputationError {
     )]
     NotComputed,
     #[error(
-        "a feature must set either `ratio`, or `aggregate` with `window`, `of`, `where` and `n`"
+        "a feature must set either `ratio`, or `aggregate` with `window`, `of`, `where`, `n`, \
+         `p` and `half_life`"
     )]
     MixedSettings,
     #[error("an aggregate needs a `window`, such as 1h")]
@@ -208,8 +216,8 @@ pub enum ComputationError {
     #[error("the events have no field {name:?}; {suggestion}")]
     UnknownField { name: String, suggestion: String },
     #[error("`where` must list one or more valid values for the field {name}, whose type is {}; \
-         filters test only equality, and only of string, integer and boolean fields, so for a \
-         condition such as \"> 0\", add a boolean field to the events", .ty.as_str())]
+         `<`, `<=`, `>` and `>=` take one number, and times and bytes can only be compared with \
+         null", .ty.as_str())]
     InvalidFilter { name: Name, ty: ScalarType },
     #[error(
         "a ratio must divide two `aggregate` features of the same view, but {0} is not such a feature"
@@ -223,17 +231,19 @@ pub enum ComputationError {
 
 impl fmt::Display for Computation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let WindowComputation { function, of, window, filters, n } = match self {
+        let WindowComputation { function, of, window, filters, n, p, half_life } = match self {
             Self::Window(computation) => computation,
             Self::Ratio([dividend, divisor]) => return write!(f, "{dividend} / {divisor}"),
         };
         f.write_str(function.as_str())?;
         n.iter().try_for_each(|n| write!(f, " ({n})"))?;
+        p.iter().try_for_each(|p| write!(f, " ({p})"))?;
         of.iter().try_for_each(|of| write!(f, " of {of}"))?;
         write!(f, " in {window}")?;
-        for (index, (name, filter)) in filters.iter().enumerate() {
-            let values = serde_json::to_string(filter).expect("a filter is valid JSON");
-            write!(f, " {} {name} is {values}", if index == 0 { "where" } else { "and" })?;
+        half_life.iter().try_for_each(|half_life| write!(f, " with a half-life of {half_life}"))?;
+        for (index, (name, condition)) in filters.iter().enumerate() {
+            let word = if index == 0 { "where" } else { "and" };
+            write!(f, " {word} {}", condition.describe(name.as_str()))?;
         }
         Ok(())
     }
@@ -245,7 +255,9 @@ impl FeatureDefinition {
         let has_window_settings = self.window.is_some()
             || self.of.is_some()
             || !self.filters.is_empty()
-            || self.n.is_some();
+            || self.n.is_some()
+            || self.p.is_some()
+            || self.half_life.is_some();
         match (self.aggregate, &self.ratio) {
             (Some(function), None) => Ok(Some(Computation::Window(WindowComputation {
                 function,
@@ -253,6 +265,8 @@ impl FeatureDefinition {
                 window: self.window.ok_or(ComputationError::MissingWindow)?,
                 filters: self.filters.clone(),
                 n: self.n,
+                p: self.p.clone(),
+                half_life: self.half_life,
             }))),
             (None, ratio) if !has_window_settings => Ok(ratio.clone().map(Computation::Ratio)),
             _ => Err(ComputationError::MixedSettings),
@@ -264,14 +278,23 @@ impl FeatureDefinition {
         match computation {
             None => self,
             Some(Computation::Ratio(ratio)) => Self { ratio: Some(ratio), ..self },
-            Some(Computation::Window(WindowComputation { function, of, window, filters, n })) => {
-                Self { aggregate: Some(function), of, window: Some(window), filters, n, ..self }
+            Some(Computation::Window(computation)) => {
+                let WindowComputation { function, of, window, filters, n, p, half_life } =
+                    computation;
+                let aggregate = Some(function);
+                Self { aggregate, of, window: Some(window), filters, n, p, half_life, ..self }
             }
         }
     }
 }
 
 impl ViewDefinition {
+    /// Whether a feature of its inline `events` needs more than release 0.2.0 can compute.
+    pub(super) fn has_new_aggregates(&self) -> bool {
+        let computations = self.features.iter().filter_map(|feature| feature.computation().ok()?);
+        self.events.as_ref().is_some_and(|events| events.has_new_aggregates(computations))
+    }
+
     /// The type of one of its features: the one in the file, or the result of its computation.
     pub(super) fn type_of(
         &self,
@@ -337,12 +360,63 @@ impl View {
             .ok()
     }
 
-    /// Says that the rows of this aggregate view could grow too large, if they could.
-    pub(super) fn describe_oversized_rows(&self, max_future: Duration) -> Option<String> {
+    /// Whether a feature needs more than release 0.2.0 can compute.
+    pub(super) fn has_new_aggregates(&self) -> bool {
+        let computations = self.features.iter().filter_map(|feature| feature.computation.clone());
+        self.events().is_some_and(|events| events.has_new_aggregates(computations))
+    }
+
+    /// Says why this view cannot store events that are up to `max_future` ahead, if it cannot.
+    pub(super) fn describe_exceeded_limit(&self, max_future: Duration) -> Option<String> {
+        let short_half_life = self.features.iter().find_map(|feature| {
+            let Some(Computation::Window(computation)) = &feature.computation else { return None };
+            (computation.half_life?.duration() * HALF_LIVES_AHEAD < max_future).then(|| {
+                format!(
+                    "the cluster's `max_future` lets events be more than {HALF_LIVES_AHEAD} \
+                     half-lives of {} ahead; raise its `half_life`",
+                    feature.name
+                )
+            })
+        });
+        short_half_life.or_else(|| self.describe_oversized_rows(max_future))
+    }
+
+    /// Says that a row cannot hold the view's sketches for so many regions and sources, if so.
+    pub(super) fn describe_too_many_sketches(
+        &self,
+        region_count: usize,
+        source_count: usize,
+        max_future: Duration,
+    ) -> Option<String> {
+        let schema = self.aggregate_schema().ok()??;
+        // A build leaves a partial aggregate for each region, beside the one that takes new events.
+        // The log entry of an update has the whole row, and the changed partial aggregate again.
+        let partial_count = 2 * region_count + source_count + 1;
+        let bytes = partial_count * schema.max_partial_bytes(max_future);
+        (schema.max_sketch_bytes(max_future) > 0 && bytes > ROW_BYTES).then(|| {
+            format!(
+                "its regions and sources could together need {bytes} bytes for one key, but the \
+                 limit is {ROW_BYTES}; move some percentiles or distinct counts to a view of \
+                 their own"
+            )
+        })
+    }
+
+    fn describe_oversized_rows(&self, max_future: Duration) -> Option<String> {
         // Reproducible sums need more space, but every view that release 0.2.0 accepted must still fit.
         let mut plain_view = self.clone();
         plain_view.aggregation.as_mut()?.float_sums = FloatSums::Plain;
-        let bytes = plain_view.aggregate_schema().ok()??.max_partial_bytes(max_future);
+        let schema = plain_view.aggregate_schema().ok()??;
+        let sketch_bytes = schema.max_sketch_bytes(max_future);
+        if sketch_bytes > SKETCH_BYTES {
+            return Some(format!(
+                "the percentiles and distinct counts that one region stores for each key could \
+                 grow to {sketch_bytes} bytes, but the limit is {SKETCH_BYTES}; move some of them \
+                 to a view of their own, or lower the `n` of distinct counts. A view has space for \
+                 about four percentiles, and those that differ only in `p` count as one"
+            ));
+        }
+        let bytes = schema.nominal_partial_bytes(max_future);
         (bytes > PARTIAL_BYTES).then(|| {
             format!(
                 "the window data that one region stores for each key could grow to {bytes} bytes, \
@@ -401,6 +475,30 @@ impl EventsDefinition {
         self.since == other.since && fields(self) == fields(other)
     }
 
+    /// Whether the nodes and clients of release 0.2.0 can compute this from these events.
+    pub fn is_known_to_old_release(&self, computation: &WindowComputation) -> bool {
+        let WindowComputation { function, of, window, filters, n: _, p, half_life } = computation;
+        let type_of = |name: &str| self.find_field(name).ok().map(|(_, ty)| ty);
+        let adds_booleans = matches!(function, AggregateFunction::Sum | AggregateFunction::Avg)
+            && of.as_deref().and_then(type_of) == Some(ScalarType::Bool);
+        let has_plain_filters = filters.iter().all(|(name, condition)| {
+            condition.plain_values().is_some() && !type_of(name.as_str()).is_some_and(is_float)
+        });
+        function.is_known_to_old_release()
+            && window.duration() <= MAX_DAILY_WINDOW
+            && p.is_none()
+            && half_life.is_none()
+            && has_plain_filters
+            && !adds_booleans
+    }
+
+    fn has_new_aggregates(&self, mut computations: impl Iterator<Item = Computation>) -> bool {
+        computations.any(|computation| match computation {
+            Computation::Window(window) => !self.is_known_to_old_release(&window),
+            Computation::Ratio(_) => false,
+        })
+    }
+
     pub(super) fn empty_schema(&self) -> AggregateSchema {
         AggregateSchema::new(self.fields.iter().map(|field| field.ty).collect())
     }
@@ -427,11 +525,12 @@ impl EventsDefinition {
         })
     }
 
-    fn resolve_window(
+    /// Replaces the names of fields with their indexes.
+    pub fn resolve_window(
         &self,
         computation: &WindowComputation,
     ) -> Result<WindowAggregate, ComputationError> {
-        let WindowComputation { function, of, window, filters, n } = computation;
+        let WindowComputation { function, of, window, filters, n, p, half_life } = computation;
         let operand = of.as_deref().map(|name| match name {
             EVENT_TIME => Ok(Operand::EventTime),
             _ => self.find_field(name).map(|(id, _)| Operand::Field(id)),
@@ -440,29 +539,29 @@ impl EventsDefinition {
             function: *function,
             operand: operand.transpose()?,
             filter: self.resolve_filters(filters)?,
-            window: Window::new(window.duration())
+            window: function
+                .window(window.duration())
                 .map_err(|error| ComputationError::Window { window: *window, error })?,
             n: *n,
+            p: p.as_ref().and_then(Number::as_f64),
+            half_life: half_life.map(HumanDuration::duration),
         })
     }
 
     fn resolve_filters(
         &self,
-        filters: &BTreeMap<Name, FieldFilter>,
+        filters: &BTreeMap<Name, FieldCondition>,
     ) -> Result<EventFilter, ComputationError> {
-        let resolve = |(name, filter): (&Name, &FieldFilter)| {
+        let resolve = |(name, condition): (&Name, &FieldCondition)| {
             let (id, ty) = self.find_field(name.as_str())?;
-            let values = filter.values().iter().map(|value| encode_filter_value(value, ty));
-            let values = values.collect::<Option<_>>().filter(|_| !filter.values().is_empty());
-            Ok((
-                id,
-                values.ok_or_else(|| ComputationError::InvalidFilter { name: name.clone(), ty })?,
-            ))
+            let invalid = || ComputationError::InvalidFilter { name: name.clone(), ty };
+            Ok((id, condition.resolve(ty).ok_or_else(invalid)?))
         };
         filters.iter().map(resolve).collect()
     }
 
-    fn find_field(&self, name: &str) -> Result<(FeatureId, ScalarType), ComputationError> {
+    /// The index and the type of a field.
+    pub fn find_field(&self, name: &str) -> Result<(FeatureId, ScalarType), ComputationError> {
         let found = (0..=u16::MAX).zip(&self.fields).find(|(_, field)| field.name.as_str() == name);
         found.map(|(index, field)| (FeatureId(index), field.ty)).ok_or_else(|| {
             let names = self.fields.iter().map(|field| field.name.as_str());
@@ -472,17 +571,4 @@ impl EventsDefinition {
             }
         })
     }
-}
-
-/// The stored bytes of a value, if a field of this type can have it.
-fn encode_filter_value(value: &FilterValue, ty: ScalarType) -> Option<Vec<u8>> {
-    Some(match (value, ty) {
-        (FilterValue::Bool(value), ScalarType::Bool) => vec![u8::from(*value)],
-        (FilterValue::Integer(value), ScalarType::Int32) => {
-            i32::try_from(*value).ok()?.to_le_bytes().into()
-        }
-        (FilterValue::Integer(value), ScalarType::Int64) => value.to_le_bytes().into(),
-        (FilterValue::Text(value), ScalarType::String) => value.clone().into_bytes(),
-        _ => return None,
-    })
 }

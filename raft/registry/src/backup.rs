@@ -155,9 +155,10 @@ impl Registry {
                 && self.regions.contains_key(&source.value_region)
         });
         let services = self.services.values().all(|service| {
-            let mut columns = service.columns.iter();
+            let mut columns = service.read_columns();
             self.projects.contains_key(&service.project)
                 && service.types.len() == service.columns.len()
+                && service.input_types.len() == service.inputs.len()
                 && columns.all(|column| {
                     let view = self.views.get(&column.view);
                     view.is_some_and(|view| usize::from(column.feature.0) < view.features.len())
@@ -177,6 +178,7 @@ impl Registry {
             && views
             && generations
             && services
+            && self.services.values().all(|service| self.check_service(service).is_ok())
             && last.is_none_or(|last| *last < self.next_ids.project)
     }
 

@@ -6,14 +6,15 @@
 
 mod features;
 mod project;
+mod service;
 mod view;
 
 use super::{
     region::ClusterSettings,
     state::{ALL_REGIONS, Entity, Registry, View},
 };
-pub use features::{CatalogColumn, CatalogFeature, FeatureSource, FeatureTable};
-pub use project::{CatalogProject, CatalogService};
+pub use features::{CatalogColumn, CatalogFeature, FeatureKeys, FeatureSource, FeatureTable};
+pub use project::CatalogProject;
 use proto::{
     erasure::Erasure,
     id::{FeatureId, RegionId, Revision, RowSetId, SchemaVersion, ViewId},
@@ -25,6 +26,7 @@ use proto::{
     suggestion::suggest_names,
     time::EventTime,
 };
+pub use service::CatalogService;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -73,7 +75,9 @@ impl Catalog {
         let projects = registry
             .projects
             .iter()
-            .map(|(id, name)| (name.clone(), Arc::new(CatalogProject::new(registry, *id, &views))))
+            .map(|(id, name)| {
+                (name.clone(), Arc::new(CatalogProject::new(registry, *id, &views, previous)))
+            })
             .collect();
         // No name leads to an erasure list, so the projects do not know of them.
         for list in registry.erasure_lists.values() {

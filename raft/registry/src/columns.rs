@@ -2,6 +2,8 @@
 //! that read them.
 
 use super::{
+    computed::ComputedFeature,
+    definition::{RequestFeature, find_extension},
     plan::{DefinitionAction, RegistryChange},
     reference::{FeatureReference, Role, ViewReference},
     state::{Feature, Registry, Service, ServiceColumn, View, feature_id},
@@ -17,6 +19,48 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+impl Service {
+    /// All stored features that the service reads: those that it returns, followed by its inputs.
+    pub fn read_columns(&self) -> impl Iterator<Item = &ServiceColumn> {
+        self.columns.iter().chain(&self.inputs)
+    }
+
+    /// Like [`Self::read_columns`], with the types in which the service reads them.
+    pub(super) fn typed_columns(&self) -> impl Iterator<Item = (&ServiceColumn, FeatureType)> {
+        self.read_columns().zip(self.types.iter().chain(&self.input_types).copied())
+    }
+
+    /// The names of the request features and computed features that follow `columns` in a response.
+    pub fn trailing_labels(&self) -> impl Iterator<Item = String> {
+        let request = self.request.iter();
+        let returned = request.filter(|feature| !feature.is_among(&self.input_references));
+        returned.map(RequestFeature::label).chain(self.computed.iter().map(ComputedFeature::label))
+    }
+
+    /// The names of the request features that the service does not return.
+    pub fn hidden_request_labels(&self) -> impl Iterator<Item = String> {
+        let hidden = self.request.iter().filter(|feature| feature.is_among(&self.input_references));
+        hidden.map(RequestFeature::label)
+    }
+
+    /// Names a part of the service that release 0.2.0 does not know, such as "computed features".
+    pub fn extension(&self) -> Option<&'static str> {
+        let features = self.references.iter();
+        find_extension(features, &self.input_references, &self.request, &self.computed)
+    }
+
+    /// Fails if a client of release 0.2.0 would get the columns or the keys of the service wrong.
+    pub fn check_readable_by_old_clients(&self) -> Result<(), RequestError> {
+        let Some(extension) = self.extension() else { return Ok(()) };
+        let message = format!(
+            "service {} has {extension}, which this client does not understand; upgrade the client \
+             to a release after 0.2.0",
+            self.name
+        );
+        Err(RequestError::for_field(ErrorReason::InvalidRequest, "service", message))
+    }
+}
 
 impl Registry {
     /// Returns the columns that a reference selects now. `*` selects all features that are not
@@ -56,7 +100,8 @@ impl Registry {
     fn check_role(&self, role: &Role, view: &View) -> Result<(), RequestError> {
         let entity = &self.entities[&view.entity];
         let keys: Vec<_> = entity.keys.iter().map(|key| &key.name).collect();
-        let names: BTreeSet<_> = keys.iter().map(|key| role.key_name(key)).collect();
+        let given: Vec<_> = keys.iter().filter_map(|key| role.given_name(key)).collect();
+        let names: BTreeSet<_> = given.iter().collect();
         let problem = match role.keys.keys().find(|name| !keys.contains(name)) {
             Some(name) => {
                 let hint = suggestion::suggest_names(
@@ -66,7 +111,7 @@ impl Registry {
                 );
                 format!("entity {} has no join key {name}; {hint}", entity.name)
             }
-            None if names.len() < keys.len() => {
+            None if names.len() < given.len() => {
                 "two join keys have the same name; give each key a different name".to_owned()
             }
             None => return Ok(()),
@@ -107,21 +152,6 @@ impl Registry {
         })
     }
 
-    /// Sets the type of each column that was added to a service. Columns are only added at the end, and
-    /// keep their type when their feature is widened.
-    pub(super) fn add_column_types(&mut self) {
-        for service in self.services.values_mut() {
-            let known_count = service.types.len();
-            if known_count < service.columns.len() {
-                let service = Arc::make_mut(service);
-                let added = service.columns[known_count..].iter().map(|column| {
-                    self.views[&column.view].features[usize::from(column.feature.0)].ty()
-                });
-                service.types.extend(added);
-            }
-        }
-    }
-
     /// How many of its feature's categories a column of a service has. They are always the first ones.
     pub(super) fn count_categories(&self, service: &Service, column: &ServiceColumn) -> usize {
         let declared = self.feature_of(column).categories.len();
@@ -137,7 +167,9 @@ impl Registry {
             return;
         };
         let mut category_counts = BTreeMap::new();
-        for (column, earlier_column) in service.columns.iter().zip(&earlier_service.columns) {
+        let columns = service.columns.iter().zip(&earlier_service.columns);
+        let inputs = service.inputs.iter().zip(&earlier_service.inputs);
+        for (column, earlier_column) in columns.chain(inputs) {
             let count = earlier.count_categories(earlier_service, earlier_column);
             if count < self.feature_of(column).categories.len() {
                 category_counts.insert(self.column_name(column), count);
@@ -172,7 +204,18 @@ impl Registry {
                 Err(_) => return false,
             }
         }
-        columns == service.columns
+        if columns != service.columns {
+            return false;
+        }
+        let inputs = service.input_references.iter();
+        for reference in inputs.filter(|input| !input.is_of_request(&service.request)) {
+            let Ok(mut selected) = self.select_columns(service.project, reference) else {
+                return false;
+            };
+            selected.retain(|column| !columns.contains(column));
+            columns.extend(selected);
+        }
+        columns.iter().eq(service.read_columns())
     }
 
     /// The services that a plan changes, and those that read a view or a feature that it changes.
@@ -186,8 +229,9 @@ impl Registry {
         let projects: BTreeSet<_> = changed.iter().map(|(project, _)| *project).collect();
         let is_affected = |service: &&Arc<Service>| {
             let is_changed = |object: String| changed.contains(&(service.project, object.as_str()));
+            let read: Vec<_> = service.read_columns().collect();
             is_changed(format!("service {}", service.name))
-                || service.columns.chunk_by(|one, next| one.view == next.view).any(|columns| {
+                || read.chunk_by(|one, next| one.view == next.view).any(|columns| {
                     let view = self.views[&columns[0].view].label();
                     let mut names = columns.iter().map(|column| &self.feature_of(column).name);
                     is_changed(format!("view {view}"))
@@ -211,7 +255,7 @@ impl Registry {
     fn services_reading(&self, reads: impl Fn(&ServiceColumn) -> bool) -> Vec<String> {
         self.services
             .values()
-            .filter(|service| service.columns.iter().any(&reads))
+            .filter(|service| service.read_columns().any(&reads))
             .map(|service| service.name.to_string())
             .collect()
     }
@@ -228,25 +272,31 @@ impl Registry {
     /// The types of a service's columns whose features were widened since, by the names of the columns.
     pub(super) fn narrower_column_types(&self, service: &Service) -> BTreeMap<String, FeatureType> {
         service
-            .columns
-            .iter()
-            .zip(&service.types)
-            .filter(|(column, ty)| self.type_of_column(column) != **ty)
-            .map(|(column, ty)| (self.column_name(column), *ty))
+            .typed_columns()
+            .filter(|(column, ty)| self.type_of_column(column) != *ty)
+            .map(|(column, ty)| (self.column_name(column), ty))
             .collect()
     }
 
     /// The name of a service's column in responses: `view:feature`, or `role:feature`.
     pub fn column_name(&self, column: &ServiceColumn) -> String {
-        let prefix = column.role.as_ref().map_or(&self.views[&column.view].name, |role| &role.name);
-        format!("{prefix}:{}", self.feature_name(column))
+        format!("{}:{}", self.column_prefix(column), self.feature_name(column))
+    }
+
+    /// The name of a column's role, or else that of its view.
+    pub(super) fn column_prefix<'a>(&'a self, column: &'a ServiceColumn) -> &'a Name {
+        column.role.as_ref().map_or(&self.views[&column.view].name, |role| &role.name)
     }
 
     /// Which rows a column has, whichever version of its view it reads: the view, and the join keys that lookups give.
     pub(super) fn describe_rows_of(&self, column: &ServiceColumn) -> String {
         let view = &self.views[&column.view];
-        let renamed =
-            column.role.iter().flat_map(|role| &role.keys).filter(|(key, name)| key != name);
+        let renamed = column
+            .role
+            .iter()
+            .flat_map(|role| &role.keys)
+            .map(|(key, source)| (key.as_str(), source.as_str()))
+            .filter(|(key, name)| key != name);
         let keys: String = renamed.map(|(key, name)| format!(" with {name} as {key}")).collect();
         format!("view {}{keys}", view.name)
     }

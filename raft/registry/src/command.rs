@@ -5,7 +5,7 @@
 
 use super::{
     access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange},
-    definition::DefinitionFile,
+    definition::{DefinitionFile, ServiceDefinition, ViewDefinition},
     generation::GenerationChange,
     plan::RegistryPlan,
     proposal::{Person, ProposedChange, ReviewDecision},
@@ -359,6 +359,11 @@ impl state_machine::VersionedCommand for RegistryCommand {
 }
 
 fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
+    if file.services.iter().any(ServiceDefinition::has_extension)
+        || file.views.iter().any(ViewDefinition::has_new_aggregates)
+    {
+        return ClusterFormat::COMPUTED_FEATURES;
+    }
     let mut fields =
         file.views.iter().flat_map(|view| &view.events).flat_map(|events| &events.fields);
     if !file.streams.is_empty()
@@ -379,6 +384,11 @@ fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
 
 /// The format that a cluster needs to restore the definitions of a backup.
 pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
+    if registry.services.values().any(|service| service.extension().is_some())
+        || registry.views.values().any(|view| view.has_new_aggregates())
+    {
+        return ClusterFormat::COMPUTED_FEATURES;
+    }
     let aggregations = || registry.views.values().filter_map(|view| view.aggregation.as_ref());
     let mut loads = aggregations().filter_map(|aggregation| aggregation.load.as_ref());
     let has_changed =

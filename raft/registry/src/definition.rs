@@ -6,10 +6,12 @@
 
 use super::{
     aggregation::EventsDefinition,
+    computed::ComputedFeature,
     duration::{DurationLimit, HumanDuration},
+    event_condition::FieldCondition,
     literal::Literal,
     percentage::Percentage,
-    reference::FeatureReference,
+    reference::{FeatureReference, Role},
     schema,
     source::{SourceDefinition, ViewSourceDefinition},
     stream::StreamDefinition,
@@ -20,7 +22,6 @@ use proto::{
     name::{InvalidNameError, Name, one_or_many},
     schema::Combine,
     shard::EntityDistribution,
-    source::FieldFilter,
     types::{FeatureType, ScalarType},
     version::OrderBy,
 };
@@ -192,16 +193,23 @@ pub struct FeatureDefinition {
     /// The field that is aggregated, or `event_time`. Events in which it is null do not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub of: Option<String>,
-    /// The length of the window, from `2m` to `366d`.
+    /// The length of the window, from `2m` to `5y`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<HumanDuration>,
-    /// Only the events count in which each of these fields has the value, or one of the listed values.
+    /// Selects events. For each field: a value, a list of values, null, or comparisons.
     #[serde(default, rename = "where", skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(schema_with = "schema::filters")]
-    pub filters: BTreeMap<Name, FieldFilter>,
-    /// The largest length of the list of `last_n`, up to 256.
+    #[schemars(schema_with = "schema::conditions")]
+    pub filters: BTreeMap<Name, FieldCondition>,
+    /// The largest length of a list, up to 256, or the cap of `count_distinct`, up to 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub n: Option<usize>,
+    /// For `percentile`: a number from 0 to 1, such as 0.5 for the median.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::fraction")]
+    pub p: Option<serde_json::Number>,
+    /// For `count`, `sum` and `avg`: the age at which an event counts half.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub half_life: Option<HumanDuration>,
     /// In an aggregate view: two of its features, of which the first is divided by the second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::ratio")]
@@ -237,24 +245,42 @@ pub struct FeatureDefinition {
 /// A feature service: the features that one model version reads.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("anyOf" = [
+    { "required": ["features"], "properties": { "features": { "minItems": 1 } } },
+    { "required": ["computed"], "properties": { "computed": { "minItems": 1 } } }
+]))]
 pub struct ServiceDefinition {
     /// The name of the service.
     #[schemars(schema_with = "schema::name")]
     pub name: Name,
     /// The features, in order: `view:feature`, `view@2:feature` or `view:*`. To read a view under another name
     /// and with other join keys, write `{ features: "view:*", as: seller, keys: { customer_id: seller_id } }`.
+    /// A key can also come from a feature, as in `keys: { customer_id: "item:seller_id" }`.
+    #[serde(default)]
     #[schemars(schema_with = "schema::references")]
     pub features: Vec<FeatureReference>,
+    /// Features that expressions and keys can read, but that the service does not return. They are
+    /// written like `features`. `request:NAME` hides a request feature.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "schema::references")]
+    pub inputs: Vec<FeatureReference>,
     /// Values that the caller gives with each lookup, such as the hour. Their columns are `request:NAME`, and follow
     /// the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub request: Vec<RequestFeature>,
+    /// Features that are computed in each lookup. Their columns are `computed:NAME`, and come last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub computed: Vec<ComputedFeature>,
     /// The columns that `features` selected when the service was created, each as
     /// `view@version:feature`. Omit it in files that you write by hand; `atoll registry export`
     /// adds it if `features` would select other columns by now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::columns")]
     pub columns: Option<Vec<FeatureReference>>,
+    /// Like `columns`, for the stored features that `inputs` selected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::columns")]
+    pub input_columns: Option<Vec<FeatureReference>>,
     /// The types of the columns whose features were widened after the service was created. Only
     /// `atoll registry export` writes it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -284,6 +310,35 @@ pub struct ServiceDefinition {
     pub tags: Option<Vec<String>>,
 }
 
+impl ServiceDefinition {
+    /// Whether it uses anything that the nodes of release 0.2.0 cannot read.
+    pub(super) fn has_extension(&self) -> bool {
+        let references = self.features.iter().chain(self.columns.iter().flatten());
+        self.input_columns.is_some()
+            || find_extension(references, &self.inputs, &self.request, &self.computed).is_some()
+    }
+}
+
+/// Names a part of a service that release 0.2.0 does not know, if there is one.
+pub(super) fn find_extension<'a>(
+    features: impl Iterator<Item = &'a FeatureReference>,
+    inputs: &[FeatureReference],
+    request: &[RequestFeature],
+    computed: &[ComputedFeature],
+) -> Option<&'static str> {
+    if !computed.is_empty() {
+        Some("computed features")
+    } else if features.filter_map(|feature| feature.role.as_ref()).any(Role::has_feature_keys) {
+        Some("keys from features")
+    } else if !inputs.is_empty() {
+        Some("inputs")
+    } else if !request.iter().all(RequestFeature::is_scalar) {
+        Some("request features that are vectors")
+    } else {
+        None
+    }
+}
+
 /// A feature whose value comes with the lookup, and from the examples of a training set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -291,10 +346,10 @@ pub struct RequestFeature {
     /// Its name in lookups and examples.
     #[schemars(schema_with = "schema::name")]
     pub name: Name,
-    /// The type, such as `int64` or `string`. Lists and vectors are not possible.
+    /// The type, such as `int64`, `string` or `vector<float32, 64>`. Lists are not possible.
     #[serde(rename = "type")]
-    #[schemars(schema_with = "schema::scalar_type")]
-    pub ty: ScalarType,
+    #[schemars(schema_with = "schema::request_type")]
+    pub ty: FeatureType,
     /// The expected values of a string, as for the feature of a view.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::categories")]
@@ -304,6 +359,23 @@ pub struct RequestFeature {
 impl RequestFeature {
     /// What precedes the colon in the names of their columns.
     pub const PREFIX: &str = "request";
+
+    /// The name of its column.
+    pub fn label(&self) -> String {
+        format!("{}:{}", Self::PREFIX, self.name)
+    }
+
+    pub const fn is_scalar(&self) -> bool {
+        matches!(self.ty, FeatureType::Scalar(_))
+    }
+
+    /// Whether the inputs of its service list the feature, so that the service does not return it.
+    pub(super) fn is_among(&self, inputs: &[FeatureReference]) -> bool {
+        inputs.iter().any(|input| {
+            input.is_of_request(std::slice::from_ref(self))
+                && input.feature.as_ref().is_none_or(|name| *name == self.name)
+        })
+    }
 
     pub fn categories(&self) -> &[String] {
         self.categories.as_deref().unwrap_or_default()

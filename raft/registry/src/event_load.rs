@@ -131,7 +131,7 @@ impl Registry {
     pub fn warn_of_partial_windows(&self, service: &Service, now_millis: u64) -> Vec<String> {
         // For each view: when its last window is full, that window, and whether its history is the cause.
         let mut latest = BTreeMap::<ViewId, (u64, HumanDuration, bool)>::new();
-        for column in &service.columns {
+        for column in service.read_columns() {
             let view = &self.views[&column.view];
             let build = view
                 .private_stream_id()

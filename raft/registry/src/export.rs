@@ -10,6 +10,7 @@ use super::{
     },
     duration::DurationLimit,
     object::ObjectInfo,
+    reference::FeatureReference,
     source::{Source, SourceDefinition, SourceOptions},
     state::{Entity, Feature, Registry, Service, View, ViewOptions},
     stream::StreamDefinition,
@@ -48,6 +49,7 @@ impl Registry {
             for service in &mut file.services {
                 let stored = self.service(project, service.name.as_str())?;
                 service.columns = Some(self.column_references(&stored.columns));
+                service.input_columns = self.input_columns(stored);
             }
             Some(file)
         };
@@ -132,12 +134,15 @@ impl Registry {
 
     pub fn service_definition(&self, service: &Service) -> ServiceDefinition {
         let (owner, description, tags) = object_info_definition(&service.info);
+        let is_outdated = !self.is_expansion_current(service);
         ServiceDefinition {
             name: service.name.clone(),
             features: service.references.clone(),
+            inputs: service.input_references.clone(),
             request: service.request.clone(),
-            columns: (!self.is_expansion_current(service))
-                .then(|| self.column_references(&service.columns)),
+            computed: service.computed.clone(),
+            columns: is_outdated.then(|| self.column_references(&service.columns)),
+            input_columns: self.input_columns(service).filter(|_| is_outdated),
             types: self.narrower_column_types(service),
             category_counts: service.category_counts.clone(),
             add_columns: false,
@@ -146,6 +151,10 @@ impl Registry {
             description,
             tags,
         }
+    }
+
+    fn input_columns(&self, service: &Service) -> Option<Vec<FeatureReference>> {
+        (!service.input_references.is_empty()).then(|| self.column_references(&service.inputs))
     }
 
     /// Returns `None` if all regions hold the view.
@@ -205,6 +214,8 @@ fn feature_definition(feature: &Feature) -> FeatureDefinition {
         window: None,
         filters: BTreeMap::new(),
         n: None,
+        p: None,
+        half_life: None,
         ratio: None,
         default: feature.default.clone(),
         default_for_null: feature.default_for_null.then_some(true),

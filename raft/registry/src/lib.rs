@@ -12,8 +12,10 @@ pub mod reference;
 pub mod regions;
 
 pub mod aggregation;
+pub mod computed;
 pub mod definition;
 pub mod deletion_list;
+pub mod event_condition;
 mod schema;
 pub mod validate;
 pub mod yaml;
@@ -39,6 +41,7 @@ pub mod stream;
 pub mod window_build;
 
 mod columns;
+mod service_keys;
 
 mod apply;
 mod backup;

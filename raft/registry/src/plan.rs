@@ -1,6 +1,7 @@
 //! A plan: the difference between definition files and the registry. It has the changes, the
 //! readers that they break, and the refusals with what to do instead. `planner` makes it.
 
+use super::computed::ComputedFeature;
 use proto::{id::Revision, name::Name, reason::RequestError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -137,9 +138,11 @@ impl fmt::Display for RegistryChange {
         if !self.field.is_empty() {
             write!(f, ": {}", self.field)?;
         }
-        // A service can have thousands of columns.
+        // A service can have thousands of columns. The commas of an expression do not make a list.
+        let is_list =
+            self.object.starts_with("service ") && !self.field.starts_with(ComputedFeature::PREFIX);
         let shorten = |text: &String| {
-            if self.object.starts_with("service ") { shorten_list(text) } else { text.clone() }
+            if is_list { shorten_list(text) } else { text.clone() }
         };
         match (self.from.as_ref().map(shorten), self.to.as_ref().map(shorten)) {
             (Some(from), Some(to)) => {

@@ -4,11 +4,13 @@
 //! that copy, so a plan shows exactly what will happen. Nothing here writes to the registry itself.
 
 mod aggregation;
+mod computed;
 mod draft;
 mod entity;
 mod feature;
 mod omitted;
 mod service;
+mod service_columns;
 mod source;
 mod stream;
 mod view;
@@ -44,7 +46,6 @@ impl Registry {
             files.iter().for_each(|file| draft.plan_streams(file));
             files.iter().for_each(|file| draft.plan_views(file));
             files.iter().for_each(|file| draft.plan_services(file));
-            draft.registry.add_column_types();
             for service in self.services.values() {
                 draft.registry.keep_categories(self, service);
             }

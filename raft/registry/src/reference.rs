@@ -1,7 +1,8 @@
 //! References to features, as services, lookups and people write them: `view:feature`,
 //! `view@2:feature`, `view:*`.
 
-use proto::name::Name;
+use super::definition::RequestFeature;
+use proto::name::{InvalidNameError, Name};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, value::MapAccessDeserializer},
@@ -32,18 +33,91 @@ pub struct FeatureReference {
 pub struct Role {
     /// It replaces the name of the view in the names of columns.
     pub name: Name,
-    /// The name in lookups of each join key that has another one there.
-    pub keys: BTreeMap<Name, Name>,
+    /// The join keys that lookups give under another name, or that come from features.
+    pub keys: BTreeMap<Name, KeySource>,
+}
+
+/// Where a role gets the value of one join key.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum KeySource {
+    /// The caller gives it under this name.
+    Given(Name),
+    /// It is the value of this column of the service: `view:feature` or `role:feature`.
+    Feature(String),
+}
+
+/// Why a text does not say where a join key comes from.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidKeySourceError {
+    #[error(transparent)]
+    Name(#[from] InvalidNameError),
+    #[error("write a key from a feature as view:feature or role:feature, without a version or *")]
+    Feature,
+}
+
+impl KeySource {
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::Given(name) => name.as_str(),
+            Self::Feature(label) => label,
+        }
+    }
+}
+
+impl TryFrom<String> for KeySource {
+    type Error = InvalidKeySourceError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let Some((prefix, feature)) = text.split_once(':') else {
+            return Ok(Self::Given(Name::new(&text)?));
+        };
+        if Name::new(prefix).is_err() || Name::new(feature).is_err() {
+            return Err(InvalidKeySourceError::Feature);
+        }
+        Ok(Self::Feature(text))
+    }
+}
+
+impl From<KeySource> for String {
+    fn from(source: KeySource) -> Self {
+        source.as_str().to_owned()
+    }
 }
 
 impl Role {
-    /// The name of a join key in lookups.
-    pub fn key_name<'a>(&'a self, key: &'a Name) -> &'a Name {
-        self.keys.get(key).unwrap_or(key)
+    /// The name under which lookups give a join key, or `None` if the key comes from a feature.
+    pub fn given_name<'a>(&'a self, key: &'a Name) -> Option<&'a Name> {
+        match self.keys.get(key) {
+            None => Some(key),
+            Some(KeySource::Given(name)) => Some(name),
+            Some(KeySource::Feature(_)) => None,
+        }
+    }
+
+    /// The name of the column that supplies a join key, or `None` if lookups give the key.
+    pub fn key_feature(&self, key: &Name) -> Option<&str> {
+        match self.keys.get(key)? {
+            KeySource::Given(_) => None,
+            KeySource::Feature(label) => Some(label),
+        }
+    }
+
+    pub fn has_feature_keys(&self) -> bool {
+        self.keys.values().any(|source| matches!(source, KeySource::Feature(_)))
     }
 }
 
 impl FeatureReference {
+    /// Whether this input of a service means its request features. In a service without request
+    /// features, `request` is the name of an ordinary view.
+    pub(super) fn is_of_request(&self, request: &[RequestFeature]) -> bool {
+        !request.is_empty()
+            && self.view.name.as_str() == RequestFeature::PREFIX
+            && self.view.version.is_none()
+            && self.role.is_none()
+    }
+
     /// The text without the role.
     pub fn without_role(&self) -> String {
         format!("{}:{}", self.view, self.feature.as_ref().map_or("*", Name::as_str))
@@ -125,7 +199,7 @@ struct RoleReference {
     #[serde(rename = "as")]
     name: Name,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    keys: BTreeMap<Name, Name>,
+    keys: BTreeMap<Name, KeySource>,
 }
 
 impl Serialize for FeatureReference {

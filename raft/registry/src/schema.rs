@@ -3,6 +3,7 @@
 //! `validate` and `planner` check the others: duplicate names, defaults that do not fit their types,
 //! references to missing objects. Tests compare the schema with the parser.
 
+use aggregate::AggregateFunction;
 use proto::limits::{FEATURES_PER_LOOKUP, KEYS_PER_ENTITY, NAME_BYTES, REGIONS};
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde_json::json;
@@ -15,6 +16,7 @@ pub(super) const MAX_TAGS: usize = 32;
 /// The limit of Kafka for the name of a topic.
 pub(super) const TOPIC_BYTES: usize = 249;
 const SCALARS: &str = "bool|int32|int64|float32|float64|string|bytes|timestamp";
+const VECTORS: &str = "vector< *(float32|float16|int8) *, *[1-9][0-9]{0,4} *>";
 
 fn name_pattern() -> String {
     format!("[a-z][a-z0-9_]{{0,{}}}", NAME_BYTES - 1)
@@ -76,7 +78,25 @@ pub(super) fn combine(_: &mut SchemaGenerator) -> Schema {
 }
 
 pub(super) fn aggregate_function(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({ "enum": ["count", "sum", "avg", "min", "max", "last_n", null] })
+    let functions: Vec<_> = AggregateFunction::all().map(Some).chain([None]).collect();
+    json_schema!({ "enum": functions })
+}
+
+pub(super) fn fraction(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "type": ["number", "null"], "minimum": 0, "maximum": 1 })
+}
+
+pub(super) fn conditions(_: &mut SchemaGenerator) -> Schema {
+    let values = json!({
+        "type": ["string", "number", "boolean", "array", "null"],
+        "items": { "type": ["string", "number", "boolean"] },
+    });
+    let comparisons = json!({
+        "type": "object",
+        "propertyNames": { "enum": ["=", "!=", "<", "<=", ">", ">="] },
+        "additionalProperties": values,
+    });
+    json_schema!({ "type": "object", "additionalProperties": { "anyOf": [values, comparisons] } })
 }
 
 pub(super) fn ratio(generator: &mut SchemaGenerator) -> Schema {
@@ -84,9 +104,12 @@ pub(super) fn ratio(generator: &mut SchemaGenerator) -> Schema {
 }
 
 pub(super) fn feature_type(_: &mut SchemaGenerator) -> Schema {
-    let pattern = format!(
-        "^({SCALARS}|list< *({SCALARS}) *>|vector< *(float32|float16|int8) *, *[1-9][0-9]{{0,4}} *>)$"
-    );
+    let pattern = format!("^({SCALARS}|list< *({SCALARS}) *>|{VECTORS})$");
+    json_schema!({ "type": "string", "pattern": pattern })
+}
+
+pub(super) fn request_type(_: &mut SchemaGenerator) -> Schema {
+    let pattern = format!("^({SCALARS}|{VECTORS})$");
     json_schema!({ "type": "string", "pattern": pattern })
 }
 
@@ -98,8 +121,10 @@ pub(super) fn version(_: &mut SchemaGenerator) -> Schema {
 fn reference(pattern: &str, generator: &mut SchemaGenerator) -> Schema {
     let text = json_schema!({ "type": "string", "pattern": pattern });
     let name = name(generator);
+    let column_pattern = format!("^{0}:{0}$", name_pattern());
+    let source = json_schema!({ "anyOf": [name, { "type": "string", "pattern": column_pattern }] });
     let keys =
-        json_schema!({ "type": "object", "propertyNames": name, "additionalProperties": name });
+        json_schema!({ "type": "object", "propertyNames": name, "additionalProperties": source });
     json_schema!({ "anyOf": [text, {
         "type": "object",
         "properties": { "features": text, "as": name, "keys": keys },
@@ -111,7 +136,7 @@ fn reference(pattern: &str, generator: &mut SchemaGenerator) -> Schema {
 pub(super) fn references(generator: &mut SchemaGenerator) -> Schema {
     let name = name_pattern();
     let pattern = format!("^{name}(@[1-9][0-9]{{0,4}})?:(\\*|{name})$");
-    let mut references = list(&reference(&pattern, generator), 1, FEATURES_PER_LOOKUP);
+    let mut references = list(&reference(&pattern, generator), 0, FEATURES_PER_LOOKUP);
     references.insert("uniqueItems".into(), json!(true));
     references
 }

@@ -113,8 +113,12 @@ impl<'a> RegistryItem<'a> {
             Self::View(View { settings, .. }) => {
                 in_info(&settings.description, &settings.owner, &settings.tags)
             }
-            Self::Service(Service { info, .. }) => {
+            Self::Service(Service { info, computed, .. }) => {
                 in_info(&info.description, &info.owner, &info.tags)
+                    || computed.iter().any(|feature| {
+                        contains(feature.name.as_str(), word)
+                            || contains(feature.description.as_deref().unwrap_or_default(), word)
+                    })
             }
             Self::Entity(Entity { info, keys, .. }) => {
                 in_info(&info.description, &info.owner, &info.tags)

@@ -8,6 +8,7 @@
 use super::{
     access::AccessControl,
     aggregation::{Aggregation, Computation},
+    computed::ComputedFeature,
     definition::{RemoteReads, RequestFeature},
     duration::{DurationLimit, HumanDuration},
     earlier_history::EarlierHistory,
@@ -356,7 +357,7 @@ pub struct Feature {
 }
 
 /// A feature service: the ordered list of features that one model version reads.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Service {
     pub id: ServiceId,
     pub project: ProjectId,
@@ -374,6 +375,18 @@ pub struct Service {
     /// The columns that follow, whose values the caller gives.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub request: Vec<RequestFeature>,
+    /// The inputs as the definition file lists them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub input_references: Vec<FeatureReference>,
+    /// The stored features that are read but not returned. None of them is in `columns`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inputs: Vec<ServiceColumn>,
+    /// Like `types`, for `inputs`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub input_types: Vec<FeatureType>,
+    /// The last columns, which each lookup computes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub computed: Vec<ComputedFeature>,
     /// The share of its lookups that the history keeps.
     #[serde(default, skip_serializing_if = "is_default")]
     pub log: Percentage,

@@ -2,7 +2,9 @@
 //! catalogs the output.
 
 mod access;
+mod aggregate_functions;
 mod aggregates;
+mod computed;
 mod conversions;
 mod definitions;
 mod erasure_lists;

@@ -2,15 +2,16 @@
 //!
 //! It does not know the registry. `planner` checks everything that depends on existing objects.
 
+mod service;
+
 use super::{
     aggregation::EventField,
     definition::{
-        DefinitionFile, EntityDefinition, FeatureDefinition, RemoteReads, ServiceDefinition,
-        ViewDefinition, ViewResidency,
+        DefinitionFile, EntityDefinition, FeatureDefinition, RemoteReads, ViewDefinition,
+        ViewResidency,
     },
     duration::DurationLimit,
     literal::Literal,
-    reference::FeatureReference,
     schema::{MAX_CATEGORIES, MAX_FORMER_NAMES, MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
     source::SourceDefinition,
     state::NO_ENTITY,
@@ -18,7 +19,7 @@ use super::{
 };
 use aggregate::limits::{FIELDS, SOURCES};
 use proto::{
-    limits::{FEATURES_PER_LOOKUP, FEATURES_PER_VIEW, KEYS_PER_ENTITY, REGIONS, ROW_BYTES},
+    limits::{FEATURES_PER_VIEW, KEYS_PER_ENTITY, REGIONS, ROW_BYTES},
     name::Name,
     reason::{ErrorReason, RequestError},
     schema::{Column, Combine},
@@ -512,54 +513,6 @@ impl DefinitionValidator {
         }
         self.check_unique("categories", "category", categories.iter().cloned());
     }
-
-    fn validate_service(&mut self, service: &ServiceDefinition) {
-        self.validate_list("request", &service.request, FEATURES_PER_VIEW, |validator, feature| {
-            validator.validate_categories(
-                feature.categories.as_deref(),
-                FeatureType::Scalar(feature.ty),
-            );
-        });
-        self.check_unique(
-            "request",
-            "request feature",
-            service.request.iter().map(|feature| feature.name.to_string()),
-        );
-        if service.features.is_empty() {
-            self.add_error_at("features", "a service must read at least one feature");
-        }
-        if service.features.len() > FEATURES_PER_LOOKUP {
-            self.add_error_at(
-                "features",
-                format!("a lookup returns at most {FEATURES_PER_LOOKUP} features"),
-            );
-        }
-        self.check_unique("features", "feature", service.features.iter().map(ToString::to_string));
-        self.validate_object_info(&service.owner, &service.description, &service.tags);
-        let columns = service.columns.as_deref().unwrap_or_default();
-        self.validate_list("columns", columns, FEATURES_PER_LOOKUP, |validator, column| {
-            if column.view.version.is_none() || column.feature.is_none() {
-                validator.add_error(format!(
-                    "{column} is not a column; write view@version:feature, or omit columns"
-                ));
-            }
-        });
-        if columns.iter().any(|column| !can_select(service, column)) {
-            let message = "a column matches no reference in features; remove it, or omit columns";
-            self.add_error_at("columns", message);
-        }
-    }
-}
-
-/// Whether one of the service's references can select a column.
-fn can_select(service: &ServiceDefinition, column: &FeatureReference) -> bool {
-    service.features.iter().any(|reference| {
-        let view = &reference.view;
-        let column_view = &column.view;
-        (&view.name, &reference.role) == (&column_view.name, &column.role)
-            && (view.version.is_none() || view.version == column_view.version)
-            && (reference.feature.is_none() || reference.feature == column.feature)
-    })
 }
 
 fn can_combine(combine: Combine, ty: FeatureType) -> bool {

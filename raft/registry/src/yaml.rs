@@ -252,8 +252,8 @@ fn describe_foreign_file(text: &str) -> Option<String> {
 
 /// The error message for a name in a list of objects, as in `keys: [user_id]`.
 fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) -> Option<String> {
-    const LISTS: [&str; 7] =
-        ["entities", "keys", "sources", "streams", "views", "features", "services"];
+    const LISTS: [&str; 8] =
+        ["entities", "keys", "sources", "streams", "views", "features", "services", "computed"];
     if !message.contains("mapping start") && !message.contains("sequence start") {
         return None;
     }
@@ -265,7 +265,11 @@ fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) ->
     let name = after.split([',', ']', '}', '#', '\n']).next()?.trim();
     let position = |list: &&str| before.rfind(&format!("{list}:"));
     let list = LISTS.into_iter().max_by_key(position)?;
-    let more = if ["keys", "features"].contains(&list) { "type: int64" } else { "…" };
+    let more = match list {
+        "keys" | "features" => "type: int64",
+        "computed" => "expression: …",
+        _ => "…",
+    };
     if message.contains("sequence start") {
         // Other fields are lists too.
         let is_value_of_list = before.trim_end().ends_with(&format!("{list}:"));
@@ -281,6 +285,9 @@ pub fn locate_object(text: &str, object: &str) -> Option<(u64, u64)> {
     let files: Vec<PortableFile> =
         serde_saphyr::from_multiple_with_options(text, options()).ok()?;
     for (document, file) in files.iter().enumerate() {
+        if let Some(path) = find_computed_feature(file, object) {
+            return Some(locate(text, document, &path));
+        }
         let path_of = |list: &'static str, index: Option<usize>| {
             index.map(|index| [PathSegment::Field(list), PathSegment::Index(index)])
         };
@@ -304,6 +311,19 @@ pub fn locate_object(text: &str, object: &str) -> Option<(u64, u64)> {
         }
     }
     None
+}
+
+fn find_computed_feature(file: &PortableFile, object: &str) -> Option<[PathSegment; 4]> {
+    file.services.iter().enumerate().find_map(|(service_index, service)| {
+        let mut features = service.computed.iter();
+        let index = features.position(|feature| feature.object_name(&service.name) == object)?;
+        Some([
+            PathSegment::Field("services"),
+            PathSegment::Index(service_index),
+            PathSegment::Field("computed"),
+            PathSegment::Index(index),
+        ])
+    })
 }
 
 /// Whether an object is this version of a view, or one of its features.

@@ -23,7 +23,7 @@ use crate::{
 };
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::future::{join_all, join3};
-use ledger::{EventNumber, Feature, Ledger, Lookup, Sender};
+use ledger::{EventNumber, Feature, Ledger, Lookup, SKETCHES, Sender, check_sketches};
 pub(super) use operations::check_builds;
 use parking_lot::Mutex;
 use std::{cell::Cell, ops::Range, rc::Rc, time::Duration};
@@ -373,7 +373,10 @@ impl StreamClients {
 
     async fn look_up(&self, host: Host, features: &[Feature], token: &[u8]) -> Result<Lookup> {
         let key_count = self.ledger.lock().key_count();
-        let names = features.iter().map(|feature| feature.name().to_owned()).collect();
+        let mut names: Vec<_> = features.iter().map(|feature| feature.name().to_owned()).collect();
+        if features.contains(&Feature::Added) {
+            names.extend(SKETCHES.map(str::to_owned));
+        }
         let request = v1::LookupRequest {
             project: PROJECT.into(),
             select: Some(Select::Features(v1::Features { names })),
@@ -388,6 +391,11 @@ impl StreamClients {
         for (column, feature) in features.iter().enumerate() {
             let read_sum = |row| Some(calls::decode_value(&response, column, row)?.unwrap_or(0));
             columns.push((*feature, (0..key_count).map(read_sum).collect()));
+            if *feature == Feature::Added
+                && let Err(error) = Self::compare_sketches_with_sums(&response, column)
+            {
+                self.report_violation(format!("host {host}: {error:#}"));
+            }
         }
         Ok(Lookup {
             region: region_of_host(host),
@@ -398,6 +406,18 @@ impl StreamClients {
             has_unknown_staleness: response.staleness.iter().any(|claim| claim.micros.is_none()),
             ..Lookup::default()
         })
+    }
+
+    /// The [`SKETCHES`] are the last columns of the response.
+    fn compare_sketches_with_sums(response: &v1::LookupResponse, sum_column: usize) -> Result<()> {
+        let count_column = response.columns.len() - SKETCHES.len();
+        for row in 0..response.row_count as usize {
+            let Some(Some(sum)) = calls::decode_value(response, sum_column, row) else { continue };
+            let distinct_count = calls::decode_value(response, count_column, row).flatten();
+            let median = response.columns[count_column + 1].f64.get(row).copied();
+            check_sketches(sum, distinct_count, median).with_context(|| format!("user {row}"))?;
+        }
+        Ok(())
     }
 
     /// Checks that all remaining gateways serve the final totals, and know their staleness again.

@@ -4,8 +4,20 @@
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::Value;
 
-const ORDER: [&str; 9] =
-    ["name", "type", "keys", "entity", "ttl", "owner", "description", "tags", "features"];
+const ORDER: [&str; 12] = [
+    "name",
+    "type",
+    "expression",
+    "keys",
+    "entity",
+    "ttl",
+    "owner",
+    "description",
+    "tags",
+    "features",
+    "request",
+    "inputs",
+];
 
 /// Serializes definitions with their fields in that order.
 pub fn serialize<S: Serializer>(definitions: &[Value], serializer: S) -> Result<S::Ok, S::Error> {

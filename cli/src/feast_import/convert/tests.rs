@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::feast_import::registry::{
-    FeastEntity, FeatureService, FeatureView, Field, UnsupportedObject, UnsupportedObjectSpec,
+    FeastEntity, FeatureService, FeatureView, Field, OnDemandSpec, OnDemandView,
 };
 use prost::Message as _;
 
@@ -144,7 +144,7 @@ fn unsupported_objects() -> FeastRegistry {
         ],
         ..Default::default()
     };
-    let name = UnsupportedObjectSpec { name: "ratio".into(), project: "shop".into() };
+    let ratio = OnDemandSpec { name: "ratio".into(), project: "shop".into(), ..Default::default() };
     FeastRegistry {
         entities: vec![FeastEntity { spec: Some(user) }],
         feature_views: vec![
@@ -152,7 +152,7 @@ fn unsupported_objects() -> FeastRegistry {
             view("global", &["__dummy"], vec![field("a", 4)]),
         ],
         feature_services: vec![FeatureService { spec: Some(service) }],
-        on_demand_feature_views: vec![UnsupportedObject { spec: Some(name) }],
+        on_demand_feature_views: vec![OnDemandView { spec: Some(ratio) }],
         ..Default::default()
     }
 }
@@ -161,11 +161,11 @@ fn unsupported_objects() -> FeastRegistry {
 fn notes_list_everything_that_was_not_imported() {
     let imported = convert(unsupported_objects(), "shop");
     let expected = [
-        "on-demand feature view \"ratio\" was not imported: clients have to compute its transformations",
         "feature view \"Clicks\": feature \"map\" was not imported: its type, map, is not supported",
         "join key \"User-Id\" has the name \"user_id\" in Atoll; Feast's clients can use both",
         "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
         "feature view \"global\": push to \"global\" instead of its push source \"clicks\"",
+        "on-demand feature view \"ratio\" was not imported: Feast's registry does not contain its source code",
         "feature service \"model\" was not imported: it reads \"map\" of \"Clicks\", which was not imported",
     ];
     assert_eq!(imported.notes, expected);
@@ -189,6 +189,7 @@ fn views_with_one_name_in_atoll_are_both_left_out() {
 
 /// In alphabetical order, because the order in which `feast apply` writes views is arbitrary.
 const NOTES: &[&str] = &[
+    on_demand::CAVEATS[0],
     "entities User and item of feature view \"both\" became one entity \"user_item\" with several keys",
     "entity \"User\" has the name \"user\" in Atoll; Feast's clients can use both",
     "entity \"User_item\" has the name \"user_item\" in Atoll; Feast's clients can use both",
@@ -207,8 +208,9 @@ const NOTES: &[&str] = &[
     "feature view \"scores\" was not imported: its join key \"score\" has type double, which keys cannot have",
     "join key \"UserId\" has the name \"userid\" in Atoll; Feast's clients can use both",
     "label view \"labels\" was not imported: labels serve training, not lookups",
-    "on-demand feature view \"more\" was not imported: clients have to compute its transformations",
+    "on-demand feature view \"more\" was converted to computed features",
     "project \"OddShapes\" has the name \"oddshapes\" in Atoll; Feast's clients can use both",
+    on_demand::CAVEATS[1],
     "the entity of feature view \"pairs\" was named \"user_item_2\", because \"user_item\" has other keys or types",
 ];
 
@@ -242,7 +244,14 @@ fn registry_with_unusual_objects_is_converted() {
         ],
     });
     assert_eq!(*clicks, expected);
-    assert!(imported.definitions.services.is_empty());
+    let expected = json!([{
+        "name": "more",
+        "features": [],
+        "request": [{ "name": "extra", "type": "int64" }],
+        "inputs": ["request:extra"],
+        "computed": [{ "name": "more", "expression": "request:extra + 1" }],
+    }]);
+    assert_eq!(json["services"], expected);
 }
 
 #[test]

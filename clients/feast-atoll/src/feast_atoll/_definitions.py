@@ -262,8 +262,9 @@ def plan_removal(project: Project, views: Iterable[FeatureView], known: dict[str
             )
             continue
         for service in known["services"]:
+            parts = service.get("features", []) + service.get("inputs", [])
             # A role is a mapping.
-            references = (it if isinstance(it, str) else it["features"] for it in service["features"])
+            references = (part if isinstance(part, str) else part["features"] for part in parts)
             if any(re.match(f"{present['name']}(@1)?:", reference) for reference in references):
                 raise ValueError(
                     f"feature view {view.name} cannot be deleted, because feature service {service['name']}"

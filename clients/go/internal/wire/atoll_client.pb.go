@@ -346,7 +346,10 @@ type KeyColumn struct {
 	// value above; if all rows are null, the values may be left out. A null join key finds no row.
 	Nulls []byte `protobuf:"bytes,7,opt,name=nulls,proto3" json:"nulls,omitempty"`
 	// Only for request features of floats, which take `ints` too. NaN is null. Has a packed form.
-	Floats        [][]byte `protobuf:"bytes,8,rep,name=floats,proto3" json:"floats,omitempty"`
+	Floats [][]byte `protobuf:"bytes,8,rep,name=floats,proto3" json:"floats,omitempty"`
+	// Only for request features that are vectors: how many of `floats` each row takes. A row that is
+	// null takes as many. In a vector, NaN is an ordinary element.
+	Dimension     uint32 `protobuf:"varint,9,opt,name=dimension,proto3" json:"dimension,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -435,6 +438,13 @@ func (x *KeyColumn) GetFloats() [][]byte {
 		return x.Floats
 	}
 	return nil
+}
+
+func (x *KeyColumn) GetDimension() uint32 {
+	if x != nil {
+		return x.Dimension
+	}
+	return 0
 }
 
 // The values of one feature for all rows, dense: a value that is not PRESENT is zero, or empty if
@@ -2471,7 +2481,7 @@ var File_atoll_client_proto protoreflect.FileDescriptor
 
 const file_atoll_client_proto_rawDesc = "" +
 	"\n" +
-	"\x12atoll_client.proto\x12\x0fatoll.client.v1\"\xbd\x01\n" +
+	"\x12atoll_client.proto\x12\x0fatoll.client.v1\"\xdb\x01\n" +
 	"\tKeyColumn\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04ints\x18\x02 \x03(\fR\x04ints\x12\x18\n" +
@@ -2480,7 +2490,8 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x06joined\x18\x05 \x01(\fR\x06joined\x12\x12\n" +
 	"\x04ends\x18\x06 \x03(\rR\x04ends\x12\x14\n" +
 	"\x05nulls\x18\a \x01(\fR\x05nulls\x12\x16\n" +
-	"\x06floats\x18\b \x03(\fR\x06floats\"\xd2\x03\n" +
+	"\x06floats\x18\b \x03(\fR\x06floats\x12\x1c\n" +
+	"\tdimension\x18\t \x01(\rR\tdimension\"\xd2\x03\n" +
 	"\x06Column\x12\x18\n" +
 	"\afeature\x18\x01 \x01(\tR\afeature\x12\x16\n" +
 	"\x06shared\x18\x11 \x01(\bR\x06shared\x12)\n" +

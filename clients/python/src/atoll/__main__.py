@@ -62,6 +62,9 @@ def main(arguments: list[str] | None = None) -> int:
     problems = [f"found {format_count(report.unexplained, 'unexplained difference')}"] * (
         report.unexplained > options.max_unexplained
     )
+    for name, count in report.not_compared.items():
+        skipped = f"{format_count(count, 'value')} of {name}"
+        print(f"warning: could not compare {skipped}, because the log lacks an input", file=sys.stderr)
     if options.max_drift is not None:
         if None in report.drift.values():
             print(

@@ -126,9 +126,11 @@ class Client:
             features: The features to read, each as "view:feature" or "view@version:feature". "view:*" selects
                 all features of a view.
             shared: The join keys and request features that are the same for all rows, such as
-                `{"customer_id": 17850}`. A key that is None matches no stored row.
+                `{"customer_id": 17850}`. A key that is None matches no stored row. Pass a vector as a list or
+                a numpy array.
             rows: The join keys and request features that differ between rows, for up to 10,000 rows. Pass a
-                dict of equally long lists or arrays, or a DataFrame. Other columns are ignored.
+                dict of equally long lists or arrays, or a DataFrame. Other columns are ignored. Pass vectors
+                as an array of shape (rows, elements), or as a column of lists.
             max_staleness: The largest replication lag that you accept, such as "5s", "200ms" or a number of
                 seconds. With "5s", the result includes every write that was acknowledged more than 5 seconds
                 ago. To limit the age of the values themselves, set the view's `ttl` instead.
@@ -931,9 +933,9 @@ class Client:
                 raise InvalidArgument(message, argument="manifest")
             service, known, time = pinned.service, pinned.known, time or pinned.time
             files = pinned.definitions
-            plan = pinned.pin(
-                self._run(self._core.describe_training_set(None, pinned.list_features(), timeout, files))
-            )
+            plan = pinned.plan
+            if stored := pinned.list_features():
+                plan = pinned.pin(self._run(self._core.describe_training_set(None, stored, timeout, files)))
         elif definitions is not None:
             plan, files = self._run(self._core.describe_trial(service, features, definitions, timeout))
         else:
@@ -1016,7 +1018,7 @@ class Client:
                 service,
                 described,
                 status,
-                self.definitions(timeout=timeout).revision,
+                *self._run(self._core.read_revisions(service, timeout)),
                 start=max(status.now_us - period, 0),
                 baseline_start=max(status.now_us - period - earlier, 0),
                 flush=self._new_flush(list_paths(described.views, with_lookups=True), timeout),

@@ -205,8 +205,12 @@ class Core:
         self._revision = 0
         # For each service, the names of the times in its last lookup that was checked.
         self._request_times: dict[str | None, set[str]] = {}
+        # The types of the request features, for the services whose lookups have needed them.
+        self._request_types: dict[str, dict[str, FeatureType]] = {}
 
     def lookup(self, request: LookupRequest, timeout: float) -> Operation[LookupResult]:
+        if request.unencoded:
+            return (yield from self._look_up_with_vectors(request, timeout))
         try:
             response = yield from self._caller.call(LOOKUP, request.encoded, timeout)
         except InvalidArgument as error:
@@ -216,10 +220,38 @@ class Core:
             raise
         given = self._request_times.get(request.service)
         if request.service is not None and given != request.time_keys:
-            self._check_request_times(request, response)
+            yield from self._check_request_times(request, response, timeout)
         return LookupResult(response, request)
 
-    def _check_request_times(self, request: LookupRequest, response: bytes) -> None:
+    def _look_up_with_vectors(self, request: LookupRequest, timeout: float) -> Operation[LookupResult]:
+        types = self._request_types.get(request.service or "")
+        if types is None:
+            types = yield from self._read_request_types(request.service, timeout)
+        try:
+            return (yield from self.lookup(request.with_vectors(types), timeout))
+        except InvalidArgument:
+            # The service may have been defined anew since its types were read.
+            new_types = yield from self._read_request_types(request.service, timeout)
+            if new_types == types:
+                raise
+        return (yield from self.lookup(request.with_vectors(new_types), timeout))
+
+    def _read_request_types(self, service: str | None, timeout: float) -> Operation[dict[str, FeatureType]]:
+        if service is None:
+            return {}
+        request = messages.GetRequest(
+            project=self.project, object="service", name=service, include_streams=True
+        )
+        definition = json.loads((yield from self._caller.call(GET, request, timeout)).definition)
+        types = {
+            feature["name"]: FeatureType.parse(feature["type"]) for feature in definition.get("request", [])
+        }
+        self._request_types[service] = types
+        return types
+
+    def _check_request_times(
+        self, request: LookupRequest, response: bytes, timeout: float
+    ) -> Operation[None]:
         """A gateway gets times as integers, so it notices neither seconds for a time nor the reverse."""
         columns = messages.LookupResponse.FromString(response).columns
         types = {
@@ -227,6 +259,12 @@ class Core:
             for it in columns
             if it.feature.startswith("request:")
         }
+        # Expressions can read request features that the response does not contain.
+        if any(column.feature.startswith("computed:") for column in columns):
+            declared = self._request_types.get(request.service or "")
+            if declared is None:
+                declared = yield from self._read_request_types(request.service, timeout)
+            types = {name: str(kind) for name, kind in declared.items()} | types
         times = {name for name, kind in types.items() if kind == "timestamp"}
         sent = messages.LookupRequest.FromString(request.encoded)
         for column in [*sent.shared, *sent.rows]:
@@ -240,6 +278,7 @@ class Core:
                     if column.name in times
                     else "the value is a datetime; give a value of the feature's type"
                 )
+                self._request_types.pop(request.service or "", None)
                 raise wrong_type(f"request:{column.name}", types[column.name], found)
         if times == request.time_keys & types.keys():
             self._request_times[request.service] = request.time_keys
@@ -520,6 +559,14 @@ class Core:
             LIST, messages.ListRequest(project=self.project, include_streams=True), timeout
         )
         return new_definitions(self.project, response)
+
+    def read_revisions(self, service: str, timeout: float) -> Operation[tuple[int, int]]:
+        """Returns the revision of the definitions, and the one that created a service."""
+        response = yield from self._caller.call(
+            LIST, messages.ListRequest(project=self.project, include_streams=True), timeout
+        )
+        created = {item.name: item.revision for item in response.objects if item.object == "service"}
+        return response.revision, created.get(service, 0)
 
     def plan(self, paths: Paths, prune: bool, timeout: float) -> Operation[Plan]:
         request = messages.PlanRequest(files=read_definitions(paths), project=self.project, prune=prune)

@@ -36,6 +36,8 @@ class Reason(Enum):
     NOT_FOUND_OR_EXPIRED = 9
     NULL_VALUE = 10
     EMPTY_WINDOW = 11
+    NO_KEY_FROM_FEATURE = 12
+    UNAVAILABLE = 13
 
 
 @dataclass(frozen=True)
@@ -68,7 +70,7 @@ class Shortfall:
             )
         elif self.view.HasField("events"):
             add_past = "After `atoll upgrade finalize`, add past events with client.load"
-        keys = " or ".join(key.name for key in self.view.keys)
+        keys = " or ".join(key.name for key in self.view.keys if not key.feature)
         explanations = {
             Reason.NO_KEY: (
                 f"the join key {keys} is null, so defaults were used. Fill in the key if your model server"

@@ -92,9 +92,35 @@ def describe_service(service: dict[str, Any], views: list[dict[str, Any]]) -> De
         description = feature.get("description") or view.get("description")
         return {"features": reference, "as": role, "owner": view.get("owner"), "description": description}
 
-    request = [f"request:{it['name']}" for it in service.get("request", [])]
-    parts = [*service.get("columns", service["features"]), *request]
-    return Description(_to_title("service", service, "log"), list(map(describe, parts)))
+    def describe_keys(part: str | dict[str, Any]) -> str | None:
+        keys = {} if isinstance(part, str) else part.get("keys", {})
+        return ", ".join(f"{key} = {origin}" for key, origin in keys.items() if ":" in origin) or None
+
+    inputs = service.get("inputs", [])
+    request = [f"request:{feature['name']}" for feature in service.get("request", [])]
+    hidden_request = [name for name in request if name in inputs or "request:*" in inputs]
+    returned = [
+        *service.get("columns", service["features"]),
+        *(name for name in request if name not in hidden_request),
+    ]
+    hidden = [*service["input_columns"], *hidden_request] if "input_columns" in service else inputs
+    rows = [describe(part) | {"from": describe_keys(part), "hidden": None} for part in returned]
+    rows += [
+        describe(f"computed:{feature['name']}")
+        | {"description": feature.get("description"), "from": feature["expression"], "hidden": None}
+        for feature in service.get("computed", [])
+    ]
+    rows += [
+        describe(part) | {"from": describe_keys(part), "hidden": "yes"}
+        for part in hidden
+        if part not in returned
+    ]
+    return Description(_to_title("service", service, "log"), _drop_empty_columns(rows, "from", "hidden"))
+
+
+def _drop_empty_columns(rows: list[dict[str, Any]], *names: str) -> list[dict[str, Any]]:
+    empty = {name for name in names if all(row[name] is None for row in rows)}
+    return [{name: value for name, value in row.items() if name not in empty} for row in rows]
 
 
 def find_version(items: list[dict[str, Any]], name: str) -> dict[str, Any] | None:

@@ -5,18 +5,21 @@ from __future__ import annotations
 import glob
 import mmap
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from ._examples import Examples
+from . import _messages as messages
+from ._examples import Examples, name_inputs
+from ._expression_sql import ExpressionQuery, list_inputs, write_query
+from ._features import FeatureType
 from ._frames import require_package, to_arrow_type
 from ._plan import type_of
 from ._sources import Source, new_defaults
 from ._sql import DUCKDB, listed
-from ._training_sql import Query, ViewRead
+from ._training_sql import Query, ResultColumns, ViewRead
 from .errors import Error, InvalidArgument
 
 if TYPE_CHECKING:
@@ -106,13 +109,19 @@ def _to_sql_type(kind: pyarrow.DataType) -> str:
 
 
 class DuckDbEngine:
-    """Only the keys and times of the examples enter DuckDB, so their other columns keep their types."""
+    """The examples' own columns do not pass through DuckDB, so they keep their types.
+
+    Attributes:
+        columns: Where the features that `compute` has added so far are in its result.
+    """
 
     dialect = DUCKDB
 
     def __init__(self, database: DuckDBPyConnection, examples: Examples, *, progress: bool = False) -> None:
         self._database = database
         self._progress = progress
+        self._results: dict[str, pyarrow.ChunkedArray] = {}
+        self.columns = ResultColumns()
         self.examples = examples
         self.example_count = len(examples)
         times = examples.times
@@ -129,7 +138,7 @@ class DuckDbEngine:
         return {column[0]: value for column, value in zip(result.description, result.fetchall()[0])}
 
     def compute(self, queries: list[tuple[Query, dict[str, Source]]]) -> pyarrow.Table:
-        """Returns the results of all queries side by side, in the order of the examples.
+        """Returns the results of these and all earlier queries side by side, in the order of the examples.
 
         The table is mapped from a temporary file, so it may be larger than the memory.
         """
@@ -138,18 +147,23 @@ class DuckDbEngine:
         from tqdm import tqdm
 
         options: dict[str, Any] = {"unit": " queries", "delay": PROGRESS_DELAY_SECONDS, "leave": False}
-        starts = []
-        with tempfile.TemporaryFile(prefix="atoll-") as file:
-            for query, sources in tqdm(queries, "training set", disable=not self._progress, **options):
-                starts.append(file.tell())
-                schema = _new_result_schema(query)
-                with pa.ipc.new_stream(file, schema) as writer:
-                    for batch in self._read_batches(query, sources):
-                        writer.write_batch(batch.select(schema.names).cast(schema))
-            file.flush()
-            results = pa.py_buffer(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
-        tables = [pa.ipc.open_stream(results[start:]).read_all() for start in starts]
-        return pa.table({name: table[name] for table in tables for name in table.column_names})
+        self._results |= _map_from_file(
+            (_new_result_schema(query), self._read_batches(query, sources))
+            for query, sources in tqdm(queries, "training set", disable=not self._progress, **options)
+        )
+        for query, _ in queries:
+            self.columns.add(query)
+        return pa.table(self._results)
+
+    def evaluate(self, plan: messages.DescribeTrainingSetResponse, query: ExpressionQuery) -> pyarrow.Table:
+        """Returns the result of `compute` together with the computed features."""
+        import pyarrow as pa
+
+        inputs: dict[str, Any] = {name: self._results[column] for name, column in self.columns.values.items()}
+        inputs |= {name: self.examples.inputs[item] for name, item in name_inputs(plan).items()}
+        others: dict[str, Any] = {column: self._results[column] for column in self.columns.reasons.values()}
+        others["_time"] = self.examples.times
+        return pa.table(self._results | _evaluate(self._database, plan, query, inputs, others))
 
     def count_values(self, result: pyarrow.Table, names: list[str]) -> dict[str, dict[int, int]]:
         """Returns how often each value occurs in these columns of the result of `compute`."""
@@ -173,9 +187,15 @@ class DuckDbEngine:
     def _select_examples(self, read: ViewRead) -> pyarrow.Table:
         import pyarrow as pa
 
-        inputs = self.examples.inputs
-        keys = {f"_k{index}": inputs[key.name, key.type] for index, key in enumerate(read.view.keys)}
-        return pa.table({"_row": np.arange(self.example_count), "_time": self.examples.times} | keys)
+        columns: dict[str, Any] = {"_row": np.arange(self.example_count), "_time": self.examples.times}
+        for index, key in enumerate(read.view.keys):
+            if key.feature:
+                values = self._results[self.columns.values[key.feature]]
+                columns[f"_k{index}"] = values.cast(to_arrow_type(FeatureType(key.type)))
+                columns[f"_key_reason{index}"] = self._results[self.columns.reasons[key.feature]]
+            else:
+                columns[f"_k{index}"] = self.examples.inputs[key.name, key.type]
+        return pa.table(columns)
 
     def _add_inputs(self, sql: str, examples: pyarrow.Table, sources: Mapping[str, Source]) -> str:
         self._database.register("examples", examples)
@@ -184,6 +204,77 @@ class DuckDbEngine:
             for name, source in sources.items()
         )
         return f"WITH {listed(inputs)}\nFROM ({sql})"
+
+
+def evaluate_expressions(
+    database: DuckDBPyConnection,
+    plan: messages.DescribeTrainingSetResponse,
+    inputs: Mapping[str, Any],
+    times: Any,
+    *,
+    include_defaults: bool = True,
+) -> pyarrow.Table:
+    """Returns the computed features by their names, from an Arrow array for each of `list_inputs`."""
+    import pyarrow as pa
+
+    query = write_query(plan, DUCKDB, {}, include_defaults=include_defaults)
+    results = _evaluate(database, plan, query, inputs, {"_time": times})
+    return pa.table(list(results.values()), names=[column.name for column in plan.computed])
+
+
+def _evaluate(
+    database: DuckDBPyConnection,
+    plan: messages.DescribeTrainingSetResponse,
+    query: ExpressionQuery,
+    inputs: Mapping[str, Any],
+    other_columns: dict[str, Any],
+) -> dict[str, pyarrow.ChunkedArray]:
+    import pyarrow as pa
+
+    columns = {f"_input{number}": inputs[name] for number, name in enumerate(list_inputs(plan))}
+    rows = pa.table(columns | other_columns | {"_row": np.arange(len(other_columns["_time"]))})
+    operands = pa.schema({field.name: _to_operand_type(field.type) for field in rows.schema})
+    types = [to_arrow_type(type_of(column)) for column in plan.computed]
+    schema = pa.schema({f"_result{number}": kind for number, kind in enumerate(types)})
+    row_bytes = rows.nbytes // max(len(rows), 1) + 16 * len(types)
+    pass_rows = max(RESULT_BATCH_BYTES // max(row_bytes, 1), 1)
+
+    def read_batches() -> Iterator[pyarrow.RecordBatch]:
+        for start in range(0, len(rows), pass_rows):
+            database.register("inputs", rows.slice(start, pass_rows).cast(operands))
+            yield from database.sql(f"{query.sql} ORDER BY _row").to_arrow_reader(pass_rows)
+
+    return _map_from_file([(schema, read_batches())])
+
+
+def _to_operand_type(kind: Any) -> pyarrow.DataType:
+    """DuckDB has no float16, and takes the largest and the smallest timestamps for infinite."""
+    import pyarrow as pa
+
+    if pa.types.is_nested(kind):
+        return pa.list_(_to_operand_type(kind.value_type))
+    return pa.int64() if pa.types.is_timestamp(kind) else pa.float32() if kind == pa.float16() else kind
+
+
+def _map_from_file(
+    results: Iterable[tuple[pyarrow.Schema, Iterator[pyarrow.RecordBatch]]],
+) -> dict[str, pyarrow.ChunkedArray]:
+    """Writes results to a temporary file, and returns their columns without reading them into memory."""
+    import pyarrow as pa
+
+    starts = []
+    with tempfile.TemporaryFile(prefix="atoll-") as file:
+        for schema, batches in results:
+            starts.append(file.tell())
+            with pa.ipc.new_stream(file, schema) as writer:
+                for batch in batches:
+                    writer.write_batch(batch.select(schema.names).cast(schema))
+        if not starts:
+            return {}
+        file.flush()
+        content = pa.py_buffer(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+    tables = [pa.ipc.open_stream(content[start:]).read_all() for start in starts]
+    return {name: table[name] for table in tables for name in table.column_names}
 
 
 def _new_result_schema(query: Query) -> pyarrow.Schema:

@@ -9,7 +9,15 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from . import _messages as messages
-from ._features import FeatureType, read_times, split_time_unit, to_fixed_width, to_text
+from ._features import (
+    PACKED_FIELDS,
+    FeatureType,
+    encode_column,
+    read_times,
+    split_time_unit,
+    to_fixed_width,
+    to_text,
+)
 from ._frames import to_arrow_type, without_views
 from ._tables import library_of, read_column, with_nan_as_null
 from .errors import InvalidArgument
@@ -25,11 +33,23 @@ Input = tuple[str, str]
 
 
 def list_keys(plan: messages.DescribeTrainingSetResponse) -> list[Input]:
-    return list(dict.fromkeys((key.name, key.type) for view in plan.views for key in view.keys))
+    """Returns the join keys that the examples contain. Features supply the others."""
+    keys = (key for view in plan.views for key in view.keys if not key.feature)
+    return list(dict.fromkeys((key.name, key.type) for key in keys))
 
 
 def list_request_features(plan: messages.DescribeTrainingSetResponse) -> list[Input]:
     return [(column.table_column, column.type) for column in plan.request]
+
+
+def name_inputs(plan: messages.DescribeTrainingSetResponse) -> dict[str, Input]:
+    """Returns the join keys and request features by the names that expressions have for them."""
+    keys = {name: (name, kind) for name, kind in list_keys(plan)}
+    return keys | {column.name: (column.table_column, column.type) for column in plan.request}
+
+
+def list_returned_columns(plan: messages.DescribeTrainingSetResponse) -> list[messages.TrainingColumn]:
+    return [column for column in [*plan.columns, *plan.request, *plan.computed] if not column.is_hidden]
 
 
 def check_names(
@@ -50,7 +70,7 @@ def check_names(
                 reason=None if name == time_column else "MISSING_KEY",
                 argument="time" if name == time_column else name,
             )
-    for column in [*plan.columns, *plan.request]:
+    for column in list_returned_columns(plan):
         if column.name in names:
             raise InvalidArgument(
                 f"the examples have a column {column.name!r} already; drop it", argument="examples"
@@ -88,7 +108,7 @@ class Examples:
         time_column, unit = split_time_unit(time, "time")
         check_names(plan, self.names, time_column)
         self.inputs = {
-            (name, kind): _read_input(name, data[name], FeatureType(kind))
+            (name, kind): _read_input(name, data[name], FeatureType.parse(kind))
             for name, kind in [*list_keys(plan), *list_request_features(plan)]
         }
         times = read_column(data[time_column], time_column)
@@ -172,6 +192,11 @@ def _read_input(name: str, data: object, kind: FeatureType) -> pyarrow.Array:
 
     column = read_column(data, name)
     nulls = with_nan_as_null(column).nulls
+    if kind.dimension:
+        encoded = encode_column(name, column, kind)
+        elements = np.frombuffer(encoded.raw or b"".join(encoded.f32), PACKED_FIELDS[kind.element][1])
+        mask = None if nulls is None else pa.array(nulls)
+        return pa.FixedSizeListArray.from_arrays(pa.array(elements), kind.dimension, mask=mask)
     convert = to_text if kind.element in ("string", "bytes") else to_fixed_width
     values: Any = convert(name, column.values, nulls, kind)
     if kind.element.startswith("float"):

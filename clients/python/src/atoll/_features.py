@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import itertools
 import json
 import math
@@ -464,6 +465,17 @@ def _to_micros(
     return result
 
 
+def parse_json_value(value: Any, element: str) -> object:
+    """Converts a value from its form in HTTP responses. Timestamps become microseconds."""
+    if isinstance(value, list):
+        return [parse_json_value(item, element) for item in value]
+    if element == "timestamp":
+        return parse_micros(value)
+    if element == "bytes":
+        return base64.b64decode(value)
+    return float(value) if element.startswith("float") else value
+
+
 def datetime_to_micros(value: date | np.datetime64) -> int:
     """Returns microseconds since 1970. A time without a zone is in UTC, and a date is its first moment."""
     # pandas.NaT is a datetime.
@@ -617,6 +629,25 @@ def encode_key(
         field, dtype = (encoded.floats, "<f8") if key_type.element == "float64" else (encoded.ints, "<i8")
         field.append(numbers.astype(dtype, copy=False).tobytes())
     return encoded
+
+
+def encode_vectors(name: str, column: TableColumn, argument: str, feature: FeatureType) -> messages.KeyColumn:
+    """Encodes a request feature that is a vector. The gateway rounds the elements to the feature's type."""
+    if column.absent is not None:
+        message = f"{argument} has no value in row {np.argmax(column.absent)}; give None if it is not known"
+        raise InvalidArgument(message, reason="MISSING_KEY", argument=name)
+    values = column.values
+    nulls = find_nulls(column, feature)
+    if values.dtype.kind != "f" or values.shape[1:] != (feature.dimension,):
+        elements, _ = _flatten(argument, values, nulls, feature)
+        with renumber_rows(lambda element: element // feature.dimension):
+            values = to_fixed_width(argument, elements, None, feature)
+    return messages.KeyColumn(
+        name=name,
+        floats=[values.astype("<f8", copy=False).tobytes()],
+        dimension=feature.dimension,
+        nulls=None if nulls is None else nulls.tobytes(),
+    )
 
 
 def infer_key_type(column: TableColumn) -> str:

@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple
 import numpy as np
 
 from . import _messages as messages
-from ._features import FeatureColumn, FeatureType, encode_key, infer_key_type
+from ._features import FeatureColumn, FeatureType, encode_key, encode_vectors, infer_key_type
 from ._tables import TableColumn, from_objects, is_scalar, read_table
 from .errors import InvalidArgument, require_type
 
@@ -33,6 +33,14 @@ MATRIX_TYPES = {None: 0, "float32": 1, "float64": 2}
 CACHED_FIELDS = 512
 
 
+class UnencodedValues(NamedTuple):
+    """An entry of `shared` or a column of `rows` that is sent only if the service takes it as a vector."""
+
+    name: str
+    column: TableColumn
+    is_shared: bool
+
+
 class LookupRequest(NamedTuple):
     """An encoded request, and what is needed to read its response.
 
@@ -40,6 +48,8 @@ class LookupRequest(NamedTuple):
         time_keys: The keys that are times, which the encoded request has as integers.
         omitted: The columns that cannot be join keys, each with the error to raise if the lookup needs it
             as one. Of these only floats are sent, because they may be request features.
+        unencoded: The values that `with_vectors` has yet to encode or to leave out.
+        lacks_rows: Whether all columns of `rows` are in `unencoded`.
     """
 
     encoded: bytes
@@ -48,6 +58,26 @@ class LookupRequest(NamedTuple):
     time_keys: set[str]
     omitted: dict[str, InvalidArgument]
     service: str | None = None
+    unencoded: Sequence[UnencodedValues] = ()
+    lacks_rows: bool = False
+
+    def with_vectors(self, request_types: Mapping[str, FeatureType]) -> LookupRequest:
+        """Adds the vectors that the service takes. Other embeddings in a frame of candidates are not sent."""
+        added = messages.LookupRequest()
+        for name, column, is_shared in self.unencoded:
+            if name in request_types and request_types[name].dimension:
+                field = "shared" if is_shared else "rows"
+                getattr(added, field).append(
+                    encode_vectors(name, column, f"{field}[{name!r}]", request_types[name])
+                )
+            elif is_shared:
+                raise InvalidArgument(
+                    f"shared[{name!r}] has several values; give one, or use rows={{{name!r}: […]}}",
+                    argument=name,
+                )
+        if self.lacks_rows and not added.rows:
+            raise next(self.omitted[values.name] for values in self.unencoded if not values.is_shared)
+        return self._replace(encoded=self.encoded + added.SerializeToString(), unencoded=(), lacks_rows=False)
 
     def decode_keys(self) -> dict[str, FeatureColumn]:
         """Returns each key that was sent, with one value for each row."""
@@ -105,13 +135,17 @@ def new_lookup_request(
         require_type("shared", shared, Mapping, 'give a dict, such as {"customer_id": 17850}')
     time_keys: set[str] = set()
     omitted: dict[str, InvalidArgument] = {}
+    unencoded: list[UnencodedValues] = []
     if shared:
         for name, value in shared.items():
-            encoded += _encode_shared(name, value, time_keys, omitted)
+            encoded += _encode_shared(name, value, time_keys, omitted, unencoded)
     # Without rows there is still the shared entity, whose features are one row for a model.
     plain = (b"", 1) if rows is None else _encode_plain_rows(rows)
-    keys, row_count = plain or _encode_table(rows, shared or (), time_keys, omitted)
-    return LookupRequest(encoded + keys, row_count, matrix, time_keys, omitted, service)
+    keys, row_count = plain or _encode_table(rows, shared or (), time_keys, omitted, unencoded)
+    lacks_rows = not keys and any(not values.is_shared for values in unencoded)
+    return LookupRequest(
+        encoded + keys, row_count, matrix, time_keys, omitted, service, unencoded, lacks_rows
+    )
 
 
 def _encode_options(
@@ -166,7 +200,11 @@ def _encode_column_prefix(field: str, name: str, count: int) -> bytes:
 
 
 def _encode_shared(
-    name: str, value: object, time_keys: set[str], omitted: dict[str, InvalidArgument]
+    name: str,
+    value: object,
+    time_keys: set[str],
+    omitted: dict[str, InvalidArgument],
+    unencoded: list[UnencodedValues],
 ) -> bytes:
     if type(value) is int and type(name) is str and -(2**63) <= value < 2**63:
         return _encode_column_prefix("shared", name, 1) + value.to_bytes(8, "little", signed=True)
@@ -176,10 +214,10 @@ def _encode_shared(
     elif is_scalar(value):
         column = _encode_key(name, from_objects([value]), f"shared[{name!r}]", time_keys, omitted)
     else:
-        raise InvalidArgument(
-            f"shared[{name!r}] has several values; give one, or use rows={{{name!r}: […]}}",
-            argument=name,
-        )
+        is_floats = type(value) is np.ndarray and value.dtype.kind == "f"
+        vector = TableColumn(np.asarray(value)[np.newaxis]) if is_floats else from_objects([value])
+        unencoded.append(UnencodedValues(name, vector, is_shared=True))
+        return b""
     return messages.LookupRequest(shared=[column]).SerializeToString()
 
 
@@ -209,7 +247,11 @@ def _encode_plain_rows(rows: object) -> tuple[bytes, int] | None:
 
 
 def _encode_table(
-    rows: object, shared: Collection[str], time_keys: set[str], omitted: dict[str, InvalidArgument]
+    rows: object,
+    shared: Collection[str],
+    time_keys: set[str],
+    omitted: dict[str, InvalidArgument],
+    unencoded: list[UnencodedValues],
 ) -> tuple[bytes, int]:
     """Encodes the columns that can be join keys or request features, and adds the others to `omitted`.
 
@@ -225,9 +267,8 @@ def _encode_table(
             if name in shared:
                 raise
             omitted[name] = error
-    if omitted and not columns:
-        raise next(iter(omitted.values()))
-    return messages.LookupRequest(rows=columns).SerializeToString(), table.row_count if columns else 1
+            unencoded.append(UnencodedValues(name, column, is_shared=False))
+    return messages.LookupRequest(rows=columns).SerializeToString(), table.row_count if table.columns else 1
 
 
 def _encode_key(

@@ -247,6 +247,9 @@ class LookupResult(Features):
     def with_features(self, **functions: FeatureFunction) -> LookupResult:
         """Adds on-demand features, which your Python functions compute from the looked-up values.
 
+        If an expression can compute the feature, prefer a `definitions.ComputedFeature` in the service, which
+        all clients and training sets share. Python functions cannot read a service's hidden inputs.
+
         To avoid training-serving skew, pass the same functions to `TrainingSet.with_features`. A function
         must compute each row's value from that row alone, because training groups the rows differently than
         serving does.

@@ -69,6 +69,24 @@ class PlanOperation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     PLAN_OPERATION_MAX: _ClassVar[PlanOperation]
     PLAN_OPERATION_LAST_N: _ClassVar[PlanOperation]
     PLAN_OPERATION_DIVIDE: _ClassVar[PlanOperation]
+    PLAN_OPERATION_COUNT_DISTINCT: _ClassVar[PlanOperation]
+    PLAN_OPERATION_LAST_DISTINCT: _ClassVar[PlanOperation]
+    PLAN_OPERATION_PERCENTILE: _ClassVar[PlanOperation]
+    PLAN_OPERATION_SUM_OF_SQUARES: _ClassVar[PlanOperation]
+    PLAN_OPERATION_STANDARD_DEVIATION: _ClassVar[PlanOperation]
+    PLAN_OPERATION_DECAYED_COUNT: _ClassVar[PlanOperation]
+    PLAN_OPERATION_DECAYED_SUM: _ClassVar[PlanOperation]
+
+class EventComparison(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    EVENT_COMPARISON_UNSPECIFIED: _ClassVar[EventComparison]
+    EVENT_COMPARISON_NONE_OF: _ClassVar[EventComparison]
+    EVENT_COMPARISON_LESS: _ClassVar[EventComparison]
+    EVENT_COMPARISON_LESS_OR_EQUAL: _ClassVar[EventComparison]
+    EVENT_COMPARISON_GREATER: _ClassVar[EventComparison]
+    EVENT_COMPARISON_GREATER_OR_EQUAL: _ClassVar[EventComparison]
+    EVENT_COMPARISON_IS_NULL: _ClassVar[EventComparison]
+    EVENT_COMPARISON_IS_NOT_NULL: _ClassVar[EventComparison]
 
 class VerifyResult(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -118,13 +136,28 @@ PLAN_OPERATION_MIN: PlanOperation
 PLAN_OPERATION_MAX: PlanOperation
 PLAN_OPERATION_LAST_N: PlanOperation
 PLAN_OPERATION_DIVIDE: PlanOperation
+PLAN_OPERATION_COUNT_DISTINCT: PlanOperation
+PLAN_OPERATION_LAST_DISTINCT: PlanOperation
+PLAN_OPERATION_PERCENTILE: PlanOperation
+PLAN_OPERATION_SUM_OF_SQUARES: PlanOperation
+PLAN_OPERATION_STANDARD_DEVIATION: PlanOperation
+PLAN_OPERATION_DECAYED_COUNT: PlanOperation
+PLAN_OPERATION_DECAYED_SUM: PlanOperation
+EVENT_COMPARISON_UNSPECIFIED: EventComparison
+EVENT_COMPARISON_NONE_OF: EventComparison
+EVENT_COMPARISON_LESS: EventComparison
+EVENT_COMPARISON_LESS_OR_EQUAL: EventComparison
+EVENT_COMPARISON_GREATER: EventComparison
+EVENT_COMPARISON_GREATER_OR_EQUAL: EventComparison
+EVENT_COMPARISON_IS_NULL: EventComparison
+EVENT_COMPARISON_IS_NOT_NULL: EventComparison
 VERIFY_RESULT_UNSPECIFIED: VerifyResult
 VERIFY_RESULT_EQUAL: VerifyResult
 VERIFY_RESULT_DIFFERENT: VerifyResult
 VERIFY_RESULT_INCOMPLETE: VerifyResult
 
 class KeyColumn(_message.Message):
-    __slots__ = ("name", "ints", "strings", "blobs", "joined", "ends", "nulls", "floats")
+    __slots__ = ("name", "ints", "strings", "blobs", "joined", "ends", "nulls", "floats", "dimension")
     NAME_FIELD_NUMBER: _ClassVar[int]
     INTS_FIELD_NUMBER: _ClassVar[int]
     STRINGS_FIELD_NUMBER: _ClassVar[int]
@@ -133,6 +166,7 @@ class KeyColumn(_message.Message):
     ENDS_FIELD_NUMBER: _ClassVar[int]
     NULLS_FIELD_NUMBER: _ClassVar[int]
     FLOATS_FIELD_NUMBER: _ClassVar[int]
+    DIMENSION_FIELD_NUMBER: _ClassVar[int]
     name: str
     ints: _containers.RepeatedScalarFieldContainer[bytes]
     strings: _containers.RepeatedScalarFieldContainer[str]
@@ -141,7 +175,8 @@ class KeyColumn(_message.Message):
     ends: _containers.RepeatedScalarFieldContainer[int]
     nulls: bytes
     floats: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, name: _Optional[str] = ..., ints: _Optional[_Iterable[bytes]] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., joined: _Optional[bytes] = ..., ends: _Optional[_Iterable[int]] = ..., nulls: _Optional[bytes] = ..., floats: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    dimension: int
+    def __init__(self, name: _Optional[str] = ..., ints: _Optional[_Iterable[bytes]] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., joined: _Optional[bytes] = ..., ends: _Optional[_Iterable[int]] = ..., nulls: _Optional[bytes] = ..., floats: _Optional[_Iterable[bytes]] = ..., dimension: _Optional[int] = ...) -> None: ...
 
 class Column(_message.Message):
     __slots__ = ("feature", "shared", "type", "list", "dimension", "statuses", "times", "f64", "f32", "i64", "i32", "bools", "raw", "strings", "blobs", "ends", "cells", "categories", "max_length")
@@ -647,7 +682,7 @@ class GetRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., name: _Optional[str] = ..., include_streams: _Optional[bool] = ...) -> None: ...
 
 class RegistryObject(_message.Message):
-    __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views", "loads")
+    __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views", "loads", "inputs", "computed")
     OBJECT_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -659,6 +694,8 @@ class RegistryObject(_message.Message):
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
     VIEWS_FIELD_NUMBER: _ClassVar[int]
     LOADS_FIELD_NUMBER: _ClassVar[int]
+    INPUTS_FIELD_NUMBER: _ClassVar[int]
+    COMPUTED_FIELD_NUMBER: _ClassVar[int]
     object: str
     project: str
     name: str
@@ -670,7 +707,21 @@ class RegistryObject(_message.Message):
     columns: _containers.RepeatedScalarFieldContainer[str]
     views: _containers.RepeatedScalarFieldContainer[str]
     loads: _containers.RepeatedCompositeFieldContainer[CompletedLoad]
-    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., revision: _Optional[int] = ..., definition: _Optional[str] = ..., summary: _Optional[str] = ..., changed_revision: _Optional[int] = ..., read_by: _Optional[_Iterable[str]] = ..., columns: _Optional[_Iterable[str]] = ..., views: _Optional[_Iterable[str]] = ..., loads: _Optional[_Iterable[_Union[CompletedLoad, _Mapping]]] = ...) -> None: ...
+    inputs: _containers.RepeatedScalarFieldContainer[str]
+    computed: _containers.RepeatedCompositeFieldContainer[ComputedColumn]
+    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., revision: _Optional[int] = ..., definition: _Optional[str] = ..., summary: _Optional[str] = ..., changed_revision: _Optional[int] = ..., read_by: _Optional[_Iterable[str]] = ..., columns: _Optional[_Iterable[str]] = ..., views: _Optional[_Iterable[str]] = ..., loads: _Optional[_Iterable[_Union[CompletedLoad, _Mapping]]] = ..., inputs: _Optional[_Iterable[str]] = ..., computed: _Optional[_Iterable[_Union[ComputedColumn, _Mapping]]] = ...) -> None: ...
+
+class ComputedColumn(_message.Message):
+    __slots__ = ("name", "type", "expression", "inputs")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    EXPRESSION_FIELD_NUMBER: _ClassVar[int]
+    INPUTS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    type: str
+    expression: str
+    inputs: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., expression: _Optional[str] = ..., inputs: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CompletedLoad(_message.Message):
     __slots__ = ("revision", "start_us", "end_us", "events", "known_after_us", "state")
@@ -1427,16 +1478,44 @@ class DescribeTrainingSetRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., plan_version: _Optional[int] = ..., definitions: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ...) -> None: ...
 
 class DescribeTrainingSetResponse(_message.Message):
-    __slots__ = ("views", "columns", "request", "plan_version")
+    __slots__ = ("views", "columns", "request", "plan_version", "computed", "expression_steps")
     VIEWS_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     PLAN_VERSION_FIELD_NUMBER: _ClassVar[int]
+    COMPUTED_FIELD_NUMBER: _ClassVar[int]
+    EXPRESSION_STEPS_FIELD_NUMBER: _ClassVar[int]
     views: _containers.RepeatedCompositeFieldContainer[TrainingView]
     columns: _containers.RepeatedCompositeFieldContainer[TrainingColumn]
     request: _containers.RepeatedCompositeFieldContainer[TrainingColumn]
     plan_version: int
-    def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., plan_version: _Optional[int] = ...) -> None: ...
+    computed: _containers.RepeatedCompositeFieldContainer[TrainingColumn]
+    expression_steps: _containers.RepeatedCompositeFieldContainer[ExpressionStep]
+    def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., plan_version: _Optional[int] = ..., computed: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., expression_steps: _Optional[_Iterable[_Union[ExpressionStep, _Mapping]]] = ...) -> None: ...
+
+class ExpressionStep(_message.Message):
+    __slots__ = ("operator", "type", "operands", "input", "bool_value", "integer_value", "float_value", "string_value", "bytes_value", "timestamp_us")
+    OPERATOR_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    OPERANDS_FIELD_NUMBER: _ClassVar[int]
+    INPUT_FIELD_NUMBER: _ClassVar[int]
+    BOOL_VALUE_FIELD_NUMBER: _ClassVar[int]
+    INTEGER_VALUE_FIELD_NUMBER: _ClassVar[int]
+    FLOAT_VALUE_FIELD_NUMBER: _ClassVar[int]
+    STRING_VALUE_FIELD_NUMBER: _ClassVar[int]
+    BYTES_VALUE_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_US_FIELD_NUMBER: _ClassVar[int]
+    operator: str
+    type: str
+    operands: _containers.RepeatedScalarFieldContainer[int]
+    input: str
+    bool_value: bool
+    integer_value: int
+    float_value: float
+    string_value: str
+    bytes_value: bytes
+    timestamp_us: int
+    def __init__(self, operator: _Optional[str] = ..., type: _Optional[str] = ..., operands: _Optional[_Iterable[int]] = ..., input: _Optional[str] = ..., bool_value: _Optional[bool] = ..., integer_value: _Optional[int] = ..., float_value: _Optional[float] = ..., string_value: _Optional[str] = ..., bytes_value: _Optional[bytes] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
 
 class TrainingView(_message.Message):
     __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls", "restore", "stream")
@@ -1603,30 +1682,40 @@ class PlanStep(_message.Message):
     def __init__(self, operation: _Optional[_Union[PlanOperation, str]] = ..., operands: _Optional[_Iterable[int]] = ..., events: _Optional[_Union[WindowEvents, _Mapping]] = ...) -> None: ...
 
 class WindowEvents(_message.Message):
-    __slots__ = ("field", "window_us", "hop_us", "conditions", "n", "list_fields")
+    __slots__ = ("field", "window_us", "hop_us", "conditions", "n", "list_fields", "p", "half_life_us", "epoch_half_lives")
     FIELD_FIELD_NUMBER: _ClassVar[int]
     WINDOW_US_FIELD_NUMBER: _ClassVar[int]
     HOP_US_FIELD_NUMBER: _ClassVar[int]
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     N_FIELD_NUMBER: _ClassVar[int]
     LIST_FIELDS_FIELD_NUMBER: _ClassVar[int]
+    P_FIELD_NUMBER: _ClassVar[int]
+    HALF_LIFE_US_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_HALF_LIVES_FIELD_NUMBER: _ClassVar[int]
     field: str
     window_us: int
     hop_us: int
     conditions: _containers.RepeatedCompositeFieldContainer[EventCondition]
     n: int
     list_fields: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, field: _Optional[str] = ..., window_us: _Optional[int] = ..., hop_us: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[EventCondition, _Mapping]]] = ..., n: _Optional[int] = ..., list_fields: _Optional[_Iterable[str]] = ...) -> None: ...
+    p: float
+    half_life_us: int
+    epoch_half_lives: int
+    def __init__(self, field: _Optional[str] = ..., window_us: _Optional[int] = ..., hop_us: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[EventCondition, _Mapping]]] = ..., n: _Optional[int] = ..., list_fields: _Optional[_Iterable[str]] = ..., p: _Optional[float] = ..., half_life_us: _Optional[int] = ..., epoch_half_lives: _Optional[int] = ...) -> None: ...
 
 class EventCondition(_message.Message):
-    __slots__ = ("field", "strings", "integers")
+    __slots__ = ("field", "strings", "integers", "floats", "comparison")
     FIELD_FIELD_NUMBER: _ClassVar[int]
     STRINGS_FIELD_NUMBER: _ClassVar[int]
     INTEGERS_FIELD_NUMBER: _ClassVar[int]
+    FLOATS_FIELD_NUMBER: _ClassVar[int]
+    COMPARISON_FIELD_NUMBER: _ClassVar[int]
     field: str
     strings: _containers.RepeatedScalarFieldContainer[str]
     integers: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, field: _Optional[str] = ..., strings: _Optional[_Iterable[str]] = ..., integers: _Optional[_Iterable[int]] = ...) -> None: ...
+    floats: _containers.RepeatedScalarFieldContainer[bytes]
+    comparison: EventComparison
+    def __init__(self, field: _Optional[str] = ..., strings: _Optional[_Iterable[str]] = ..., integers: _Optional[_Iterable[int]] = ..., floats: _Optional[_Iterable[bytes]] = ..., comparison: _Optional[_Union[EventComparison, str]] = ...) -> None: ...
 
 class TrainingAggregate(_message.Message):
     __slots__ = ("function", "field", "window_us", "hop_us", "filters", "n", "list_fields")
@@ -1756,17 +1845,19 @@ class ReplacementResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ...) -> None: ...
 
 class TrainingKey(_message.Message):
-    __slots__ = ("name", "type", "table_column")
+    __slots__ = ("name", "type", "table_column", "feature")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: str
     table_column: str
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ...) -> None: ...
+    feature: str
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ..., feature: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
-    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates", "steps", "other_defaults", "lacks_inherited_events")
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates", "steps", "other_defaults", "lacks_inherited_events", "is_hidden", "expression_step")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -1781,6 +1872,8 @@ class TrainingColumn(_message.Message):
     STEPS_FIELD_NUMBER: _ClassVar[int]
     OTHER_DEFAULTS_FIELD_NUMBER: _ClassVar[int]
     LACKS_INHERITED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    IS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    EXPRESSION_STEP_FIELD_NUMBER: _ClassVar[int]
     name: str
     view: int
     table_column: str
@@ -1795,7 +1888,9 @@ class TrainingColumn(_message.Message):
     steps: _containers.RepeatedCompositeFieldContainer[PlanStep]
     other_defaults: _containers.RepeatedCompositeFieldContainer[TrainingPeriod]
     lacks_inherited_events: bool
-    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., other_defaults: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., lacks_inherited_events: _Optional[bool] = ...) -> None: ...
+    is_hidden: bool
+    expression_step: int
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., other_defaults: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., lacks_inherited_events: _Optional[bool] = ..., is_hidden: _Optional[bool] = ..., expression_step: _Optional[int] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ()

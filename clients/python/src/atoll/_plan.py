@@ -10,6 +10,8 @@ from copy import deepcopy
 from enum import IntEnum
 
 from . import _messages as messages
+from ._aggregate_functions import FORMULAS, WINDOW_FUNCTIONS
+from ._expression_sql import check_expressions, list_inputs
 from ._features import FeatureType
 from .errors import Error, InvalidArgument
 
@@ -17,18 +19,13 @@ PLAN_VERSION = 1
 
 
 class Primitive(IntEnum):
-    """The values of `PlanOperation` that this client can translate to SQL."""
+    """The values of `PlanOperation` that have a meaning outside of `_aggregate_functions`."""
 
     LATEST = 1
     SUM_OF_REGIONS = 2
     MIN_OF_REGIONS = 3
     MAX_OF_REGIONS = 4
-    COUNT = 5
-    INTEGER_SUM = 6
     FLOAT_SUM = 7
-    MIN = 8
-    MAX = 9
-    LAST_N = 10
     DIVIDE = 11
 
 
@@ -38,6 +35,11 @@ STORED_PRIMITIVES = {
     Primitive.MIN_OF_REGIONS,
     Primitive.MAX_OF_REGIONS,
 }
+
+# The SQL of each `EventComparison`. It follows the field, and is given the values.
+COMPARISONS = dict(
+    enumerate(["IN ({})", "NOT IN ({})", "< {}", "<= {}", "> {}", ">= {}", "IS NULL", "IS NOT NULL"])
+)
 
 
 def check_plan(plan: messages.DescribeTrainingSetResponse) -> None:
@@ -56,16 +58,44 @@ def check_plan(plan: messages.DescribeTrainingSetResponse) -> None:
             message = f"`features` lists {column.name} twice, perhaps once through `*`; remove the duplicate"
             raise InvalidArgument(message, argument="features")
         names.add(column.name)
+    check_expressions(plan)
+
+
+def list_rounds(plan: messages.DescribeTrainingSetResponse) -> list[list[int]]:
+    """Groups the numbers of the views, so that each view comes after those that supply its keys."""
+    rounds = []
+    waiting = {number: list_key_features(view) for number, view in enumerate(plan.views)}
+    while waiting:
+        known = {column.name for column in plan.columns if column.view not in waiting}
+        ready = [number for number, features in waiting.items() if features <= known]
+        if not ready:
+            raise Error("this client cannot find the features that supply the join keys; upgrade the client")
+        rounds.append(ready)
+        waiting = {number: features for number, features in waiting.items() if number not in ready}
+    return rounds
+
+
+def list_key_features(view: messages.TrainingView) -> set[str]:
+    return {key.feature for key in view.keys if key.feature}
+
+
+def list_used_columns(plan: messages.DescribeTrainingSetResponse) -> dict[int, messages.TrainingColumn]:
+    """Returns the stored columns by their positions, without the hidden ones that nothing reads."""
+    read = set(list_inputs(plan)).union(*map(list_key_features, plan.views))
+    columns = enumerate(plan.columns)
+    return {position: column for position, column in columns if not column.is_hidden or column.name in read}
 
 
 def _can_compute(column: messages.TrainingColumn, view: messages.TrainingView) -> bool:
     if not view.HasField("events"):
         return len(column.steps) == 1 and column.steps[0].operation in STORED_PRIMITIVES
     for index, step in enumerate(column.steps):
-        if step.operation == Primitive.DIVIDE:
-            if len(step.operands) != 2 or max(step.operands) >= index:
+        if formula := FORMULAS.get(step.operation):
+            if len(step.operands) != formula.operand_count or max(step.operands) >= index:
                 return False
-        elif step.operation not in set(Primitive) - STORED_PRIMITIVES or not step.events.hop_us:
+        elif step.operation not in WINDOW_FUNCTIONS or not step.events.hop_us:
+            return False
+        if any(condition.comparison not in COMPARISONS for condition in step.events.conditions):
             return False
     return bool(column.steps)
 

@@ -170,7 +170,7 @@ class Definitions:
                 "name": f"{item['name']}@{item['version']}" if "version" in item else item["name"],
                 "owner": item.get("owner"),
                 "description": item.get("description"),
-                "columns": shorten(", ".join(map(name_of, item[columns])), 100),
+                "columns": shorten(", ".join(map(name_of, item[columns] + item.get("computed", []))), 100),
             }
             for kind, key, columns in [
                 ("entity", "entities", "keys"),

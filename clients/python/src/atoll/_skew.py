@@ -7,18 +7,20 @@ from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
-
 from . import _messages as messages
+from ._aggregate_functions import WINDOW_FUNCTIONS
 from ._aggregate_sql import is_selected
 from ._duckdb_engine import DuckDbEngine, open_database, select_source
+from ._evidence import StepEvidence
 from ._examples import Examples
 from ._features import FeatureType, format_micros
 from ._frames import require_package
 from ._history import Gap, select_regions, to_lookups_path
-from ._in_flight import StepEvidence, can_explain_combination, can_explain_window
+from ._in_flight import can_explain_combination, can_explain_window
 from ._plan import Primitive, check_plan, list_fields
-from ._skew_report import FeatureSkew, Histogram, SkewReport
+from ._skew_derived import DerivedCheck, has_derived_features
+from ._skew_report import FeatureSkew, SkewReport, new_histogram, select_measure
+from ._skew_rows import LoggedView, find_indexes
 from ._sources import Source, ViewHistory, new_changes_schema, to_stored_type
 from ._sql import DUCKDB, floor_to
 from ._stream_history import plan_scan
@@ -43,8 +45,6 @@ GRACE_MICROS = 86_400_000_000
 # The writes in flight are collected for so many lookups at a time, because a hot key has thousands for each.
 LOOKUPS_PER_BATCH = 256
 
-HISTOGRAM_BINS = 10
-
 
 @dataclass(frozen=True)
 class SkewCheck:
@@ -52,6 +52,7 @@ class SkewCheck:
 
     Attributes:
         revision: The revision of today's definitions.
+        service_revision: The revision that created the service. An earlier one may have had its name.
         start, baseline_start: The report is about the time from `start` on. The time between these two
             is the baseline of the drift.
     """
@@ -60,6 +61,7 @@ class SkewCheck:
     described: messages.DescribeTrainingSetResponse
     status: messages.HistoryStatusResponse
     revision: int
+    service_revision: int
     start: int
     baseline_start: int
     flush: Flush
@@ -69,8 +71,13 @@ class SkewCheck:
         for package in ("duckdb", "pyarrow"):
             require_package(package, extra="history")
         import pyarrow as pa
+        import pyarrow.compute as pc
 
         check_plan(self.described)
+        if not self.described.views:
+            raise NotFound(
+                f"service {self.service} reads no view, so its lookups are not logged and cannot be compared"
+            )
         views = [_ViewCheck(self, number) for number in range(len(self.described.views))]
         regions = [region for view in views for region in view.regions]
         # This lets the gateways write their lookups, and has the changes that any of those can have seen.
@@ -83,17 +90,28 @@ class SkewCheck:
                 " check that the service turns on lookup logging, such as `log: 1%`, and that it was"
                 " called in this period"
             )
-        features = [by_name[column.name] for column in self.described.columns]
-        differences = pa.concat_tables(table for _, tables in results for table in tables)
+        tables = [table.drop_columns("_entry") for _, tables in results for table in tables]
+        differences = pa.concat_tables(tables)
+        if has_derived_features(self.described):
+            logs = [view.to_logged_view(tables) for view, (_, tables) in zip(views, results)]
+            derived, derived_tables = DerivedCheck(self, logs).run()
+            by_name |= {feature.name: feature for feature in derived}
+            names = pa.array([feature.name for feature in derived])
+            direct = differences.filter(~pc.field("feature").isin(names))
+            differences = pa.concat_tables([direct, *derived_tables], promote_options="default")
+        features = [by_name[column.name] for column in [*self.described.columns, *self.described.computed]]
         return SkewReport(self.service, self.start, self.status.now_us, features, differences)
 
 
 class _ViewCheck:
     def __init__(self, check: SkewCheck, number: int) -> None:
         self._check, self._view = check, deepcopy(check.described.views[number])
+        # The logged rows with their trained values, if other features are derived from them.
+        self._kept: list[pyarrow.Table] | None = [] if has_derived_features(check.described) else None
         # The log has the join keys under their own names, also those of a role.
         for key in self._view.keys:
             key.name = key.table_column
+            key.feature = ""
         self.regions = select_regions(check.status, self._view, check.access, allow_gaps=True)
         # The log has the values as they were before a service narrowed them.
         self._columns = [
@@ -123,6 +141,43 @@ class _ViewCheck:
             differences = [table for region in self.regions for table in self._compare(region, gaps)]
             return [self._summarize(number, differences) for number in range(len(self._columns))], differences
 
+    def to_logged_view(self, differences: list[pyarrow.Table]) -> LoggedView:
+        """Returns all logged rows with the results of `run`."""
+        import pyarrow as pa
+        import pyarrow.compute as pc
+
+        rows = pa.concat_tables(self._kept, promote_options="default")
+        # Release 0.2.0 logged no `_row_count`, and it had no derived features.
+        is_current = pc.field("_revision") >= self._check.service_revision
+        rows = rows.filter(is_current & pc.field("_row_count").is_valid())
+        for number in range(len(self._columns)):
+            explained = pa.concat_tables(differences[number :: len(self._columns)])
+            causes = explained["cause"].take(find_indexes(rows["_entry"], explained["_entry"]))
+            rows = rows.append_column(f"_cause{number}", causes)
+        return LoggedView(rows, [region.id for region in self.regions], self._train)
+
+    def _train(self, examples: pyarrow.Table) -> pyarrow.Table:
+        import pyarrow as pa
+        import pyarrow.compute as pc
+
+        with open_database() as self._database:
+            return pa.concat_tables(
+                self._add_features(
+                    examples.filter(pc.field("_region") == region.id),
+                    "_trained",
+                    self._columns,
+                    self._enter_region(region),
+                )
+                for region in self.regions
+            )
+
+    def _enter_region(self, region: messages.HistoryRegion) -> Visibility:
+        """Lets the following queries see the history as the lookups of this region did."""
+        visibility = replace(self._visibility, region=region.id)
+        delays = self._open("delays", [region]) if visibility.needs_delays or self._read.has_stream else []
+        self._history = replace(self._history, delays=delays)
+        return visibility
+
     def _open(self, path: str, regions: list[messages.HistoryRegion] | None = None) -> list[HistoryTable]:
         return self._check.access.open_tables(regions or self.regions, path)
 
@@ -133,15 +188,18 @@ class _ViewCheck:
         # A table begins with its first lookup.
         path = to_lookups_path(self._view)
         tables = self._check.access.open_tables(self.regions, path, may_be_missing=True)
-        names = max(
-            ([column.name for column in table.delta.schema().fields] for table in tables), key=len, default=[]
-        )
-        features = names[names.index("_statuses") + 1 :] if names else []
+        schemas = ([column.name for column in table.delta.schema().fields] for table in tables)
+        features = max((names[names.index("_statuses") + 1 :] for names in schemas), key=len, default=[])
 
         stored = new_changes_schema(self._read)
         own = dict.fromkeys(["_region", "_revision", "_staleness_us", "_ttl_us"], pa.int64())
         own |= {"_lookup_time": pa.timestamp("us", tz="UTC"), "_statuses": pa.list_(pa.int8())}
-        own["_role"] = pa.string()
+        own |= {"_role": pa.string(), "_end_time": own["_lookup_time"]}
+        joined = {}
+        if self._kept is not None:
+            joined = dict.fromkeys(["_lookup_id", "_row", "_row_count", "_column_count"], pa.int64())
+            joined |= {"_has_defaults": pa.bool_(), "_request": pa.string()}
+        own |= joined
         keys = {key.name: stored.field(key.name).type for key in self._view.keys}
         values = {column.table_column: to_stored_type(column) for column in self._columns}
         since = format_micros(self._check.baseline_start)
@@ -152,23 +210,28 @@ class _ViewCheck:
             name = column.table_column
             status = f"coalesce(_statuses[{features.index(name) + 1}], 0)" if name in features else "0"
             served.append(f'"{name}" AS _served{number}, {status} AS _status{number}')
+        # Release 0.2.0 logged no end, but its time was taken after all reads.
+        end = "epoch_us(coalesce(_end_time, _lookup_time))"
         self._database.execute(f"""
             CREATE TABLE logged AS
-            SELECT {"".join(f"{key}, " for key in self._keys)}
+            SELECT {"".join(f"{name}, " for name in [*self._keys, *joined])} row_number() OVER () AS _entry,
+              {end} + {MARGIN_MICROS} AS _until,
               epoch_us(_lookup_time) AS _t, _region, _revision, _ttl_us,
               coalesce(epoch_us(_lookup_time) - _staleness_us - {MARGIN_MICROS}, 0) AS _settled,
               {", ".join(served)}
             FROM log
-            WHERE epoch_us(_lookup_time) <= {self._check.status.now_us}
+            WHERE {end} <= {self._check.status.now_us}
               AND coalesce(_role, '') = '{self._view.role}'""")
 
     def _compare(self, region: messages.HistoryRegion, gaps: list[Gap]) -> list[pyarrow.Table]:
         """Returns the differences of each column among the lookups of one region."""
-        visibility = replace(self._visibility, region=region.id)
-        delays = self._open("delays", [region]) if visibility.needs_delays or self._read.has_stream else []
-        self._history = replace(self._history, delays=delays)
+        visibility = self._enter_region(region)
         rows = self._select(f"FROM logged WHERE _region = {region.id} AND _t >= {self._check.start}")
-        self._database.register("compared", self._add_features(rows, "_trained", self._columns, visibility))
+        rows = self._add_features(rows, "_trained", self._columns, visibility)
+        self._database.register("compared", rows)
+        if self._kept is not None:
+            baseline = self._select(f"FROM logged WHERE _region = {region.id} AND _t < {self._check.start}")
+            self._kept += [rows, baseline]
         any_differs = " OR ".join(map(_differs, range(len(self._columns))))
         rows = self._select(
             f"SELECT *, row_number() OVER (ORDER BY _t) AS _id FROM compared WHERE {any_differs}"
@@ -272,33 +335,25 @@ class _ViewCheck:
         return rows
 
     def _add_step_values(self, rows: pyarrow.Table, accepted: Visibility) -> pyarrow.Table:
-        """Adds the result of each step that reads events, and what bounds the rounding of sums of floats."""
+        """Adds the result of each step that reads events, and the other results that its function needs."""
         fields = list_fields(self._view, self._columns)
-        columns: dict[str, messages.TrainingColumn] = {}
+        by_time: dict[str, dict[str, messages.TrainingColumn]] = {"_t": {}, "_settled": {}}
         for number, column in enumerate(self._columns):
             for index, step in _list_event_steps(column):
-                if step.operation in (Primitive.MIN, Primitive.MAX):
-                    rows = self._add_settled_extreme(rows, f"_extreme{number}_{index}", step, accepted)
-                operations = {"value": Primitive(step.operation)}
-                if step.operation == Primitive.FLOAT_SUM:
-                    operations |= {"count": Primitive.COUNT, "min": Primitive.MIN, "max": Primitive.MAX}
-                for name, operation in operations.items():
-                    columns[f"_{name}{number}_{index}"] = _to_column(
-                        operation, step.events, fields[step.events.field]
-                    )
-        added = self._add_features(rows, "_step", list(columns.values()), accepted)
-        return added.rename_columns([*rows.column_names, *columns])
-
-    def _add_settled_extreme(
-        self, rows: pyarrow.Table, name: str, step: messages.PlanStep, accepted: Visibility
-    ) -> pyarrow.Table:
-        """Adds the extreme at the time `_settled`, without the events that will soon leave the window."""
-        events = deepcopy(step.events)
-        events.window_us -= _leaving_micros(events)
-        kind = list_fields(self._view, self._columns)[events.field]
-        column = _to_column(Primitive(step.operation), events, kind)
-        added = self._add_features(rows, "_step", [column], accepted, "_settled")
-        return added.rename_columns([*rows.column_names, name])
+                function = WINDOW_FUNCTIONS[step.operation]
+                kind = fields[step.events.field]
+                for name, related in {"value": step, **function.list_related(step.events)}.items():
+                    by_time["_t"][f"_{name}{number}_{index}"] = _to_column(related, kind)
+                if function.needs_settled:
+                    # This window lacks the events that will leave the real one before the lookup.
+                    shorter = deepcopy(step)
+                    shorter.events.window_us -= _leaving_micros(step.events)
+                    by_time["_settled"][f"_settled{number}_{index}"] = _to_column(shorter, kind)
+        for time, columns in by_time.items():
+            if columns:
+                added = self._add_features(rows, "_step", list(columns.values()), accepted, time)
+                rows = added.rename_columns([*rows.column_names, *columns])
+        return rows
 
     def _collect_in_flight(self, number: int, results: list[str]) -> Iterator[dict[str, Any]]:
         """Yields `results` for each lookup `d` that differs in a column. They can aggregate the writes `c`
@@ -310,7 +365,7 @@ class _ViewCheck:
             f"CASE WHEN _status{number} = 1 THEN _served{number} END", self._columns[number].type
         )
         # A lookup is logged with the time of its end, so its windows may have begun one hop earlier.
-        periods = {("epoch_us(c._known_time)", "_settled", f"_t + {MARGIN_MICROS}")}
+        periods = {("epoch_us(c._known_time)", "_settled", "_until")}
         for _, step in _list_event_steps(self._columns[number]):
             first, last = _window_starts(step.events)
             periods.add(("epoch_us(c.event_time)", first, f"{last} - 1"))
@@ -337,33 +392,37 @@ class _ViewCheck:
         for index, step in _list_event_steps(column):
             events, kind = step.events, fields[step.events.field]
             first_start, start = _window_starts(events)
-            values = f"list({_to_plain(self._read.column(events.field), kind)})"
+            function = WINDOW_FUNCTIONS[step.operation]
+            value = _to_plain(self._read.column(events.field), kind)
+            values = f"list({function.write_contribution(events, value, '_t - epoch_us(c.event_time)')})"
             is_read = (
                 f"{is_selected(self._read, events)} AND epoch_us(c.event_time) >= {first_start}"
-                f" AND epoch_us(c._known_time) <= _t + {MARGIN_MICROS}"
+                " AND epoch_us(c._known_time) <= _until"
             )
             is_counted = f"(epoch_us(c.event_time) >= {start} AND epoch_us(c._known_time) <= _t)"
             is_recent = "epoch_us(c._known_time) >= _settled"
-            result_type = _to_column(Primitive(step.operation), events, kind).type
+            result_type = function.result_type.format(kind)
             results += [
                 f"{_to_plain(f'_value{number}_{index}', result_type)} AS value{index}",
                 f"{values} FILTER ({is_read} AND {is_counted} AND {is_recent}) AS counted{index}",
                 f"{values} FILTER ({is_read} AND NOT {is_counted}) AS uncounted{index}",
             ]
-            if step.operation == Primitive.FLOAT_SUM:
-                results += [f"_{name}{number}_{index} AS {name}{index}" for name in ("count", "min", "max")]
-            if step.operation in (Primitive.MIN, Primitive.MAX):
-                extreme = _to_plain(f"_extreme{number}_{index}", kind)
+            results += [
+                f"_{name}{number}_{index} AS {name}_{index}" for name in function.list_related(events)
+            ]
+            if function.needs_settled:
+                settled = _to_plain(f"_settled{number}_{index}", result_type)
                 is_in_window = f"_t - _settled <= {_leaving_micros(events)}"
-                results.append(f"CASE WHEN {is_in_window} THEN {extreme} END AS settled{index}")
+                results.append(f"CASE WHEN {is_in_window} THEN {settled} END AS settled{index}")
+        has_float_sum = any(step.operation == Primitive.FLOAT_SUM for step in column.steps)
         causes = {}
         for row in self._collect_in_flight(number, results):
-            evidence = {index: _read_evidence(row, index) for index, _ in _list_event_steps(column)}
+            evidence = {index: _read_evidence(row, index, step) for index, step in _list_event_steps(column)}
             if not can_explain_window(row["served"], column.steps, evidence):
                 continue
             if any(step.counted or step.uncounted for step in evidence.values()):
                 causes[row["_id"]] = "in_flight"
-            elif self._view.events.has_plain_float_sums and any(step.rounding for step in evidence.values()):
+            elif self._view.events.has_plain_float_sums and has_float_sum:
                 causes[row["_id"]] = "rounding"
         return causes
 
@@ -400,7 +459,7 @@ class _ViewCheck:
               {served} IS NOT DISTINCT FROM _settled{number} AND {served} IS DISTINCT FROM _stored{number}
               OR EXISTS (
                 FROM key_changes AS c WHERE {self._is_same_key} AND NOT _backfill
-                  AND epoch_us(_known_time) BETWEEN _settled AND _t + {MARGIN_MICROS}
+                  AND epoch_us(_known_time) BETWEEN _settled AND _until
                   AND (_deleted OR {_is_set(column)}) AND ({is_served})))""")
         return dict.fromkeys(explained["_id"].to_pylist(), "in_flight")
 
@@ -452,7 +511,7 @@ class _ViewCheck:
                 WHEN _ttl_us IS DISTINCT FROM {ttl} AND ({may_have_expired}) THEN 'definitions'
                 WHEN {self._is_served_by(lambda build: build.may_lack_events)} THEN 'gap'
                 ELSE 'unexplained'
-              END AS cause
+              END AS cause, _entry
             FROM differing AS d LEFT JOIN explained USING (_id) WHERE {_differs(number)} ORDER BY _t""")
 
     def _summarize(self, number: int, differences: list[pyarrow.Table]) -> FeatureSkew:
@@ -461,13 +520,13 @@ class _ViewCheck:
         for table in differences[number :: len(self._columns)]:
             for item in table["cause"].value_counts().to_pylist():
                 causes[item["values"]] = causes.get(item["values"], 0) + item["counts"]
-        measure, quantity = _measure(FeatureType.parse(column.type), f"_served{number}")
+        measure, quantity = select_measure(FeatureType.parse(column.type), f"_served{number}")
         rows = self._select(
             f"SELECT {measure} AS value, _t >= {self._check.start} AS is_recent FROM logged WHERE"
             f" _status{number} > 0"
         )
         is_recent = rows["is_recent"].to_numpy()
-        histogram = _new_histogram(quantity, rows["value"], is_recent)
+        histogram = new_histogram(quantity, rows["value"], is_recent)
         return FeatureSkew(column.name, int(is_recent.sum()), causes, histogram)
 
     def _select(self, query: str) -> pyarrow.Table:
@@ -502,7 +561,7 @@ def _window_starts(events: messages.WindowEvents) -> tuple[str, str]:
 
 
 def _leaving_micros(events: messages.WindowEvents) -> int:
-    """How far a window may move between `_settled` and the lookup, for its settled extreme to be known."""
+    """How far a window may move between `_settled` and the lookup, for its settled result to be known."""
     return min(events.window_us // 2, 60_000_000)
 
 
@@ -510,69 +569,18 @@ def _list_event_steps(column: messages.TrainingColumn) -> list[tuple[int, messag
     return [(index, step) for index, step in enumerate(column.steps) if step.HasField("events")]
 
 
-def _to_column(
-    operation: Primitive, events: messages.WindowEvents, field_type: str
-) -> messages.TrainingColumn:
+def _to_column(step: messages.PlanStep, field_type: str) -> messages.TrainingColumn:
     """Returns a column that has one step."""
-    types = {
-        Primitive.COUNT: "int64",
-        Primitive.INTEGER_SUM: "int64",
-        Primitive.FLOAT_SUM: "float64",
-        Primitive.LAST_N: f"list<{field_type}>",
-    }
-    kind = types.get(operation, field_type)
-    step = messages.PlanStep(operation=f"PLAN_OPERATION_{operation.name}", events=events)
+    kind = WINDOW_FUNCTIONS[step.operation].result_type.format(field_type)
     return messages.TrainingColumn(type=kind, stored_type=kind, steps=[step])
 
 
-def _read_evidence(row: dict[str, Any], index: int) -> StepEvidence:
-    evidence = StepEvidence(
+def _read_evidence(row: dict[str, Any], index: int, step: messages.PlanStep) -> StepEvidence:
+    related = WINDOW_FUNCTIONS[step.operation].list_related(step.events)
+    return StepEvidence(
         row[f"value{index}"],
         row[f"counted{index}"] or [],
         row[f"uncounted{index}"] or [],
         row.get(f"settled{index}"),
+        {name: row[f"{name}_{index}"] for name in related},
     )
-    if f"count{index}" not in row:
-        return evidence
-    # In any order, a sum of n floats is off by less than n^2 * 2^-52 times the largest of them.
-    count = row[f"count{index}"] + len(evidence.uncounted)
-    largest = max(
-        abs(value or 0.0) for value in [row[f"min{index}"], row[f"max{index}"], *evidence.uncounted]
-    )
-    return replace(evidence, rounding=count**2 * 2**-52 * largest, smallest=row[f"min{index}"])
-
-
-def _measure(feature: FeatureType, value: str) -> tuple[str, str]:
-    """Returns the number or the text whose distribution stands for a feature, and what it is."""
-    if feature.dimension:
-        return f"sqrt(list_dot_product({value}::DOUBLE[], {value}::DOUBLE[]))", "norm"
-    if feature.is_list:
-        return f"len({value})::DOUBLE", "length"
-    if feature.element == "timestamp":
-        return f"(_t - epoch_us({value})) / 1e6", "age in seconds"
-    return f"{value}::{'VARCHAR' if feature.element in ('bool', 'string', 'bytes') else 'DOUBLE'}", "value"
-
-
-def _new_histogram(quantity: str, values: pyarrow.ChunkedArray, is_recent: Any) -> Histogram:
-    """The bins are the deciles or the most frequent texts of both periods, and the missing values."""
-    import pyarrow as pa
-
-    if pa.types.is_floating(values.type):
-        numbers = values.to_numpy()
-        finite = numbers[np.isfinite(numbers)]
-        shares = np.arange(1, HISTOGRAM_BINS) / HISTOGRAM_BINS
-        edges = np.unique(np.quantile(finite, shares, method="lower")) if len(finite) else np.zeros(1)
-        labels = [*(f"≤ {edge:.6g}" for edge in edges), f"> {edges[-1]:.6g}", "missing"]
-        bins = np.where(np.isnan(numbers), len(edges) + 1, np.searchsorted(edges, numbers))
-    else:
-        coded = values.combine_chunks().dictionary_encode()
-        codes = coded.indices.fill_null(len(coded.dictionary)).to_numpy()
-        frequent = np.argsort(-np.bincount(codes, minlength=len(coded.dictionary) + 1)[:-1])[:HISTOGRAM_BINS]
-        labels = [*coded.dictionary.take(frequent).to_pylist(), "other", "missing"]
-        bin_of_code = np.full(len(coded.dictionary) + 1, len(frequent))
-        bin_of_code[frequent], bin_of_code[-1] = np.arange(len(frequent)), len(frequent) + 1
-        bins = bin_of_code[codes]
-    baseline, recent = (
-        np.bincount(bins[mask], minlength=len(labels)).tolist() for mask in (~is_recent, is_recent)
-    )
-    return Histogram(quantity, labels, baseline, recent)

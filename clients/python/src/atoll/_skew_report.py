@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from ._display import format_count, to_html_table, to_text_table
-from ._features import format_micros
+from ._features import FeatureType, format_micros
 from ._frames import require_package
 
 if TYPE_CHECKING:
@@ -22,6 +22,8 @@ CAUSES = ("unexplained", "backfill", "in_flight", "unavailable", "gap", "definit
 
 # The page lists this many unexplained differences.
 LISTED_DIFFERENCES = 100
+
+HISTOGRAM_BINS = 10
 
 # An empty bin counts as this share, because the index would be infinite.
 MIN_SHARE = 1e-4
@@ -70,6 +72,8 @@ class FeatureSkew:
     values: int
     causes: dict[str, int]
     histogram: Histogram
+    other_keys: int = 0
+    not_compared: int = 0
 
 
 class SkewReport:
@@ -89,13 +93,23 @@ class SkewReport:
       differently. This affects only views created by release 0.2.0.
     - `unexplained`: No other cause applies. Please report such a difference as a bug.
 
+    Computed features are not logged, so the report computes them again from the logged inputs. A difference
+    gets the cause of the inputs that differ. Likewise, if a key comes from a feature and the training set
+    has another key, the difference gets the cause of that feature.
+
     Attributes:
         unexplained: The number of unexplained differences.
         drift: Each feature's population stability index (PSI), which measures how much its distribution has
             changed since the baseline period. Values above 0.25 are commonly considered large. The index is
             None if either period contains no lookups.
         differences: An Arrow table with one row for each difference, and the columns `feature`, `key`,
-            `time`, `region`, `served`, `trained` and `cause`.
+            `time`, `region`, `served`, `trained` and `cause`. For a service with computed features or keys
+            from features, `inputs` names the features from which a difference comes, and `trained_key` is
+            the training set's key if the lookup used another one.
+        other_keys: For each feature that a lookup read with another key than the training set does, how
+            often that happened, even if the values were equal.
+        not_compared: For each feature of which some values could not be compared, how many. This happens
+            if the log lacks an input of a computed feature, or the feature that supplies a key.
     """
 
     def __init__(
@@ -106,6 +120,10 @@ class SkewReport:
         self.differences = differences
         self.unexplained = sum(feature.causes.get("unexplained", 0) for feature in features)
         self.drift = {feature.name: feature.histogram.stability_index for feature in features}
+        self.other_keys = {feature.name: feature.other_keys for feature in features if feature.other_keys}
+        self.not_compared = {
+            feature.name: feature.not_compared for feature in features if feature.not_compared
+        }
 
     def __repr__(self) -> str:
         return f"<SkewReport: {self._summarize()}>"
@@ -148,15 +166,20 @@ class SkewReport:
 
     def _summarize(self) -> str:
         values = sum(feature.values for feature in self._features)
-        return (
+        summary = (
             f"{format_count(len(self.differences), 'difference')} in {format_count(values, 'value')},"
             f" {self.unexplained:,} unexplained"
         )
+        if skipped := sum(self.not_compared.values()):
+            summary += f"; {format_count(skipped, 'value')} not compared, because the log lacks an input"
+        return summary
 
     def _list_features(self) -> list[dict[str, Any]]:
+        has_derived = "inputs" in self.differences.column_names
         return [
             {"feature": feature.name, "values": feature.values}
             | {cause: feature.causes.get(cause, 0) for cause in CAUSES}
+            | ({"other_key": feature.other_keys, "not_compared": feature.not_compared} if has_derived else {})
             | {"drift": self.drift[feature.name]}
             for feature in self._features
         ]
@@ -164,3 +187,39 @@ class SkewReport:
 
 def _to_shares(counts: list[int]) -> list[float]:
     return [count / max(sum(counts), 1) for count in counts]
+
+
+def select_measure(feature: FeatureType, value: str) -> tuple[str, str]:
+    """Returns the number or the text whose distribution stands for a feature, and what it is."""
+    if feature.dimension:
+        return f"sqrt(list_dot_product({value}::DOUBLE[], {value}::DOUBLE[]))", "norm"
+    if feature.is_list:
+        return f"len({value})::DOUBLE", "length"
+    if feature.element == "timestamp":
+        return f"(_t - epoch_us({value})) / 1e6", "age in seconds"
+    return f"{value}::{'VARCHAR' if feature.element in ('bool', 'string', 'bytes') else 'DOUBLE'}", "value"
+
+
+def new_histogram(quantity: str, values: pyarrow.ChunkedArray, is_recent: Any) -> Histogram:
+    """The bins are the deciles or the most frequent texts of both periods, and the missing values."""
+    import pyarrow as pa
+
+    if pa.types.is_floating(values.type):
+        numbers = values.to_numpy()
+        finite = numbers[np.isfinite(numbers)]
+        shares = np.arange(1, HISTOGRAM_BINS) / HISTOGRAM_BINS
+        edges = np.unique(np.quantile(finite, shares, method="lower")) if len(finite) else np.zeros(1)
+        labels = [*(f"≤ {edge:.6g}" for edge in edges), f"> {edges[-1]:.6g}", "missing"]
+        bins = np.where(np.isnan(numbers), len(edges) + 1, np.searchsorted(edges, numbers))
+    else:
+        coded = values.combine_chunks().dictionary_encode()
+        codes = coded.indices.fill_null(len(coded.dictionary)).to_numpy()
+        frequent = np.argsort(-np.bincount(codes, minlength=len(coded.dictionary) + 1)[:-1])[:HISTOGRAM_BINS]
+        labels = [*coded.dictionary.take(frequent).to_pylist(), "other", "missing"]
+        bin_of_code = np.full(len(coded.dictionary) + 1, len(frequent))
+        bin_of_code[frequent], bin_of_code[-1] = np.arange(len(frequent)), len(frequent) + 1
+        bins = bin_of_code[codes]
+    baseline, recent = (
+        np.bincount(bins[mask], minlength=len(labels)).tolist() for mask in (~is_recent, is_recent)
+    )
+    return Histogram(quantity, labels, baseline, recent)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from . import _messages as messages
-from ._features import FeatureType, format_micros, parse_micros
+from ._features import FeatureType, format_micros, parse_json_value
 from ._frames import to_arrow_type
 from ._plan import list_fields, reach_micros
 from ._stream_history import StreamFile, StreamScan, plan_scan
@@ -248,18 +247,10 @@ def new_defaults(read: ViewRead) -> pyarrow.Table:
     """Returns the table `defaults`. It has no rows if no column has a default."""
     import pyarrow as pa
 
-    def parse(value: Any, element: str) -> object:
-        if isinstance(value, list):
-            return [parse(item, element) for item in value]
-        if element == "timestamp":
-            return parse_micros(value)
-        if element == "bytes":
-            return base64.b64decode(value)
-        return float(value) if element.startswith("float") else value
-
     defaults = {}
     for position, column in read.columns.items():
         if column.HasField("default_json"):
-            value = parse(json.loads(column.default_json), FeatureType.parse(column.stored_type).element)
+            element = FeatureType.parse(column.stored_type).element
+            value = parse_json_value(json.loads(column.default_json), element)
             defaults[f"_default{position}"] = pa.array([value], to_stored_type(column))
     return pa.table(defaults)

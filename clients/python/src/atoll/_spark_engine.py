@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING, Any
 
 from . import _messages as messages
 from ._display import format_count
-from ._examples import Input, check_names, list_keys, list_request_features, without_zone
-from ._features import MICROS_PER_UNIT, split_time_unit, wrong_type
+from ._examples import Input, check_names, list_keys, list_request_features, name_inputs, without_zone
+from ._expression_sql import ExpressionQuery, list_inputs
+from ._features import MICROS_PER_UNIT, FeatureType, split_time_unit, wrong_type
 from ._shared_files import MIN_SKIPPED_BYTES, Gateway, SharedFiles
 from ._sources import Source, conform, new_defaults
-from ._sql import SPARK, exceeds_float32, listed
-from ._training_sql import Query, ViewRead
+from ._sql import INFINITY, SPARK, exceeds_float32, listed
+from ._training_sql import Query, ResultColumns, ViewRead
 from .errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -28,14 +29,19 @@ if TYPE_CHECKING:
 TASK_BYTES = 32 << 20
 BATCH_ROWS = 10_000
 
+# Spark's optimizer is recursive, and its time grows faster than the depth of a plan.
+LAYERS_PER_CHECKPOINT = 16
+
 INTEGERS = ("tinyint", "smallint", "int", "bigint")
 
 # For each type of an input: Spark's name for it, and the types of Spark that may be converted to it. Spark
 # would convert any other type too, which can make different keys equal.
 INPUT_TYPES = {
     "bool": ("boolean", ["boolean"]),
+    "int8": ("tinyint", INTEGERS),
     "int32": ("int", INTEGERS),
     "int64": ("bigint", INTEGERS),
+    "float16": ("float", [*INTEGERS, "float", "double"]),
     "float32": ("float", [*INTEGERS, "float", "double"]),
     "float64": ("double", [*INTEGERS, "float", "double"]),
     "string": ("string", ["string"]),
@@ -56,6 +62,7 @@ class SparkEngine:
 
     Attributes:
         names: The real names of these columns.
+        columns: Where the features that `compute` has added so far are in its result.
     """
 
     dialect = SPARK
@@ -63,19 +70,22 @@ class SparkEngine:
     def __init__(self, examples: Any, plan: messages.DescribeTrainingSetResponse, time: str) -> None:
         self._session = examples.sparkSession
         self.names: list[str] = examples.columns
+        self.columns = ResultColumns()
         self._types = dict(examples.dtypes)
         time_column, unit = split_time_unit(time, "time")
         check_names(plan, self.names, time_column)
         inputs = [*list_keys(plan), *list_request_features(plan)]
         for name, kind in inputs:
-            if self._types[name] not in INPUT_TYPES[kind][1]:
+            feature = FeatureType.parse(kind)
+            form = "array<{}>" if feature.dimension else "{}"
+            if self._types[name] not in map(form.format, INPUT_TYPES[feature.element][1]):
                 raise wrong_type(name, kind, f"the examples have {self._types[name]}", "cast the column")
         self.own_columns = [f"_own{index}" for index in range(len(self.names))]
         added = ["monotonically_increasing_id() AS _row", f"{self._to_micros(time_column, unit)} AS _time"]
         # The queries read the examples several times. A sample, also with a seed, can differ each time.
         self._examples = examples.toDF(*self.own_columns).selectExpr("*", *added).localCheckpoint()
 
-        checks = [f"count_if({self._is_out_of_range(item)})" for item in inputs]
+        checks = [f"count_if({_does_not_fit(self._own_column(name), kind)})" for name, kind in inputs]
         summary = self._examples.selectExpr("count(*)", "count(_time)", "min(_time)", "max(_time)", *checks)
         self.example_count, time_count, earliest, latest, *misfit_counts = summary.first()
         self.period = (earliest or 0, latest or 0)
@@ -87,9 +97,10 @@ class SparkEngine:
             raise InvalidArgument(message, argument="time")
         for (name, kind), count in zip(inputs, misfit_counts):
             if count:
-                raise wrong_type(
-                    name, kind, f"the value is too large for that type in {format_count(count, 'example')}"
-                )
+                problem = "the value is too large for that type"
+                if FeatureType.parse(kind).dimension:
+                    problem = "the vector has another length, or an element that is null or too large,"
+                raise wrong_type(name, kind, f"{problem} in {format_count(count, 'example')}")
 
     def count_examples(self, periods: list[tuple[int, int]]) -> list[int]:
         """Returns how many examples are in each period, including its ends."""
@@ -101,11 +112,27 @@ class SparkEngine:
         return self._run(sql, read, sources).first().asDict()
 
     def compute(self, queries: list[tuple[Query, dict[str, Source]]]) -> Any:
-        """Returns the examples and the results of all queries side by side. The executors keep that frame."""
+        """Returns the examples beside the results of all queries so far. The executors keep that frame."""
         frame = self._examples
         for query, sources in queries:
             frame = frame.join(self._run(query.sql, query.read, sources), "_row")
-        return frame.orderBy("_row").localCheckpoint()
+            self.columns.add(query)
+        self._examples = frame.orderBy("_row").localCheckpoint()
+        return self._examples
+
+    def evaluate(self, plan: messages.DescribeTrainingSetResponse, query: ExpressionQuery) -> Any:
+        """Returns the result of `compute` together with the computed features."""
+        values = {name: self.select_input(item) for name, item in name_inputs(plan).items()}
+        values |= self.columns.values
+        inputs = (f"{values[name]} AS _input{number}" for number, name in enumerate(list_inputs(plan)))
+        kept = self._examples.columns
+        frame = self._examples.selectExpr(*kept, *inputs)
+        for count, layer in enumerate(query.layers, start=1):
+            frame = frame.selectExpr(*dict.fromkeys([*kept, *layer]))
+            # Without the last checkpoint, a filter of the caller would expand all steps into one expression.
+            if count % LAYERS_PER_CHECKPOINT == 0 or count == len(query.layers):
+                frame = frame.localCheckpoint()
+        return frame
 
     def count_values(self, result: Any, names: list[str]) -> dict[str, dict[int, int]]:
         """Returns how often each value occurs in these columns of the result of `compute`."""
@@ -119,19 +146,17 @@ class SparkEngine:
         """Returns the SQL for a join key or a request feature. As in a lookup, NaN is null."""
         name, kind = item
         value = self._own_column(name)
+        if (feature := FeatureType.parse(kind)).dimension:
+            value = f"CAST({value} AS ARRAY<DOUBLE>)"
+            if feature.element == "float16":
+                value = f"transform({value}, item -> {_round_to_float16('item')})"
+            return f"CAST({value} AS ARRAY<{INPUT_TYPES[feature.element][0]}>)"
         if kind.startswith("float"):
             value = f"nanvl(CAST({value} AS DOUBLE), NULL)"
         return f"CAST({value} AS {INPUT_TYPES[kind][0]})"
 
     def _own_column(self, name: str) -> str:
         return self.own_columns[self.names.index(name)]
-
-    def _is_out_of_range(self, item: Input) -> str:
-        """Without ANSI mode, Spark casts a number that does not fit to another number."""
-        name, kind = item
-        if kind == "int32":
-            return f"{self._own_column(name)} NOT BETWEEN {-(2**31)} AND {2**31 - 1}"
-        return exceeds_float32(f"CAST({self._own_column(name)} AS DOUBLE)") if kind == "float32" else "FALSE"
 
     def _to_micros(self, name: str, unit: str | None) -> str:
         column, kind = self._own_column(name), self._types[name]
@@ -147,10 +172,14 @@ class SparkEngine:
         raise wrong_type(name, "timestamp", f"the examples have {kind}", advice)
 
     def _run(self, sql: str, read: ViewRead, sources: Mapping[str, Source]) -> Any:
-        keys = (
-            f"{self.select_input((key.name, key.type))} AS _k{index}"
-            for index, key in enumerate(read.view.keys)
-        )
+        keys = []
+        for index, key in enumerate(read.view.keys):
+            if key.feature:
+                value = f"CAST({self.columns.values[key.feature]} AS {INPUT_TYPES[key.type][0]})"
+                keys.append(f"{self.columns.reasons[key.feature]} AS _key_reason{index}")
+            else:
+                value = self.select_input((key.name, key.type))
+            keys.append(f"{value} AS _k{index}")
         tables = {name: self._read(source) for name, source in sources.items()}
         tables["examples"] = self._examples.selectExpr("_row", "_time", *keys)
         if defaults := new_defaults(read):
@@ -188,6 +217,27 @@ class SparkEngine:
         tasks = _divide(files)
         read = partial(_read_tasks, connect, tasks, source.schema, source.flag)
         return self._session.range(len(tasks), numPartitions=len(tasks)).mapInArrow(read, schema)
+
+
+def _does_not_fit(value: str, kind: str) -> str:
+    """Without ANSI mode, Spark casts a number that does not fit to another number."""
+    if (feature := FeatureType.parse(kind)).dimension:
+        is_wrong = f"item IS NULL OR {_does_not_fit('item', feature.element)}"
+        return f"array_size({value}) <> {feature.dimension} OR exists({value}, item -> {is_wrong})"
+    number = f"CAST({value} AS DOUBLE)"
+    conditions = {
+        "int8": f"{value} NOT BETWEEN -128 AND 127",
+        "int32": f"{value} NOT BETWEEN {-(2**31)} AND {2**31 - 1}",
+        "float16": f"abs({number}) >= 65520 AND abs({number}) < {INFINITY}",
+        "float32": exceeds_float32(number),
+    }
+    return conditions.get(kind, "FALSE")
+
+
+def _round_to_float16(number: str) -> str:
+    """Spark has no such type. It has ten bits after the point, and exponents from -14 to 15."""
+    spacing = f"pow(2, floor(least(greatest(log2(abs({number})), -14), 15)) - 10)"
+    return f"rint({number} / {spacing}) * {spacing}"
 
 
 @dataclass(frozen=True)

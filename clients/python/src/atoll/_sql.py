@@ -16,6 +16,8 @@ class Dialect:
         wide: An integer type of at least 126 bits.
         wide_sum: Adds integers into that type.
         truncate: Converts a DOUBLE to a BIGINT, toward zero.
+        divide_integers: Divides two integers, toward zero.
+        shift_right: Shifts an integer by an INT. Spark cannot parse `>>` after a call of `struct`.
         row_hash: A 64-bit number that differs for each row.
         materialized: Makes the engine compute a step only once.
         series: Gives a row for each number from the first to the second, in steps of the third.
@@ -30,6 +32,8 @@ class Dialect:
     wide: str
     wide_sum: str
     truncate: str
+    divide_integers: str
+    shift_right: str
     row_hash: str
     materialized: str
     series: str
@@ -45,6 +49,8 @@ DUCKDB = Dialect(
     wide="HUGEINT",
     wide_sum="sum({})",
     truncate="CAST(trunc({}) AS BIGINT)",
+    divide_integers="({} // {})",
+    shift_right="({} >> {})",
     row_hash="hash(row_number() OVER ())",
     materialized="MATERIALIZED ",
     series="unnest(generate_series({}, {}, {}))",
@@ -59,6 +65,8 @@ SPARK = Dialect(
     wide="DECIMAL(38,0)",
     wide_sum="sum(CAST({} AS DECIMAL(38,0)))",
     truncate="CAST({} AS BIGINT)",
+    divide_integers="({} DIV {})",
+    shift_right="shiftright({}, {})",
     row_hash="xxhash64(monotonically_increasing_id())",
     materialized="",
     series="explode(sequence({}, {}, CAST({} AS BIGINT)))",
@@ -94,8 +102,13 @@ def listed(items: Iterable[str]) -> str:
     return ", ".join(items)
 
 
-def floor_to(time: str, step: int) -> str:
+def floor_to(time: str, step: int | str) -> str:
     return f"({time} - ({time}) % {step})"
+
+
+def to_double_literal(number: float) -> str:
+    """With an exponent, both engines read a finite number as a DOUBLE."""
+    return repr(number) if "e" in repr(number) else f"{number!r}e0"
 
 
 def saturate(number: str, kind: str) -> str:

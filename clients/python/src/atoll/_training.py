@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from . import _aggregate_sql, _stored_sql
+from . import _aggregate_sql, _expression_sql, _stored_sql
 from . import _messages as messages
 from ._coverage import Coverage, Reason, Shortfall
 from ._display import format_count
@@ -18,7 +18,7 @@ from ._features import NEVER, format_micros
 from ._history import Gap, read_gaps, read_recorded_gaps, read_statistics, select_regions, warn
 from ._history_access import HistoryAccess
 from ._manifest import Manifest
-from ._plan import Primitive, check_plan
+from ._plan import Primitive, check_plan, list_rounds, list_used_columns
 from ._sources import Source, ViewHistory, find_oldest_needed_time
 from ._spark_engine import SparkEngine, is_spark_frame
 from ._stream_history import find_stream_gaps, list_stream_files, plan_scan
@@ -130,7 +130,8 @@ def _warn_of_changed_settings(
 ) -> None:
     """A model will be served with today's TTLs and defaults, so it is trained with them too."""
     settings = {f"the ttl of view {view.name}": view.other_ttls for view in plan.views}
-    settings |= {f"the default of {column.name}": column.other_defaults for column in plan.columns}
+    for column in [*list_used_columns(plan).values(), *plan.computed]:
+        settings[f"the default of {column.name}"] = column.other_defaults
     changes = [(setting, period) for setting, periods in settings.items() for period in periods]
     changes += [
         (f"the definition of {column.name}", messages.TrainingPeriod(since_us=since, until_us=until))
@@ -227,7 +228,7 @@ class TrainingJob:
             select_regions(self.status, view, self.access, allow_gaps=self.allow_gaps)
             for view in self.plan.views
         ]
-        histories = self._open_histories(own, holders, visibility, latest)
+        histories = self._open_histories(own, holders, visibility, latest) if holders else []
         # A gap is published before its baseline, so it is read after the changes.
         gap_tables = self.access.open_tables(_list_distinct(holders), "gaps")
         histories = [
@@ -239,14 +240,19 @@ class TrainingJob:
         if self.pinned is None:
             _warn_of_changed_settings(engine, self.plan, self.known)
         reads = [note_gaps(read, of_view) for read, of_view in zip(reads, gaps)]
-        manifest = self._write_manifest(engine, reads, histories)
 
-        queries = [query for pair in zip(reads, histories) for query in prepare_queries(engine, *pair)]
-        result = engine.compute(queries)
-        coverage = _measure_coverage(engine, result, [query for query, _ in queries])
+        result, queries = _read_views(engine, self.plan, reads, histories)
+        # This needs the keys that features supply.
+        manifest = self._write_manifest(engine, reads, histories)
+        coverage = _measure_coverage(engine, result, queries)
         if warning := coverage.to_warning():
             warn(warning)
-        sql = ";\n\n".join(query.sql for query, _ in queries)
+        texts = [query.sql for query in queries]
+        if self.plan.computed:
+            expressions = _expression_sql.write_query(self.plan, engine.dialect, engine.columns.reasons)
+            result = engine.evaluate(self.plan, expressions)
+            texts.append(expressions.sql)
+        sql = ";\n\n".join(texts)
         examples = engine.examples if isinstance(engine, DuckDbEngine) else engine
         return TrainingSet(examples, result, manifest, coverage, sql)
 
@@ -369,6 +375,26 @@ class TrainingJob:
         return manifest if changes else self.pinned
 
 
+def _read_views(
+    engine: Engine,
+    plan: messages.DescribeTrainingSetResponse,
+    reads: list[ViewRead],
+    histories: list[ViewHistory],
+) -> tuple[Any, list[Query]]:
+    """Computes the stored features in rounds, so that each example uses the keys of its own time."""
+    used = list_used_columns(plan)
+    result = None
+    finished = []
+    for numbers in list_rounds(plan) or [[]]:
+        queries = []
+        for number in numbers:
+            columns = {position: column for position, column in used.items() if column.view == number}
+            queries += prepare_queries(engine, replace(reads[number], columns=columns), histories[number])
+        result = engine.compute(queries)
+        finished += [query for query, _ in queries]
+    return result, finished
+
+
 def _count_backfilled_rows(engine: Engine, read: ViewRead, history: ViewHistory, manifest: Manifest) -> int:
     """Counts the rows for the period of a manifest whose backfills had begun when it was written."""
     if read.has_events or read.visibility.known == "served":
@@ -421,7 +447,7 @@ def _count_added_events(engine: Engine, read: ViewRead, history: ViewHistory, si
 
 def _measure_coverage(engine: Engine, result: Any, queries: list[Query]) -> Coverage:
     names = sorted({name for query in queries for name in query.reason_columns.values()})
-    counts = engine.count_values(result, names)
+    counts = engine.count_values(result, names) if names else {}
     shortfalls = [
         Shortfall(
             query.read.columns[position].name,

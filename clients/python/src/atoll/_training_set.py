@@ -14,7 +14,7 @@ import numpy.typing as npt
 
 from ._coverage import Coverage
 from ._display import format_count
-from ._examples import Examples, list_keys, list_request_features
+from ._examples import Examples, Input, list_keys, list_returned_columns
 from ._feature_table import FeatureFunction, compute_features
 from ._features import FeatureColumn, FeatureType
 from ._frames import (
@@ -75,8 +75,8 @@ class TrainingSet:
         self._manifest = manifest
         self._coverage = coverage
         self._plan = plan = manifest.plan
-        self._types = [type_of(column) for column in [*plan.columns, *plan.request]]
-        self.columns = [column.name for column in [*plan.columns, *plan.request]]
+        self._types = [type_of(column) for column in list_returned_columns(plan)]
+        self.columns = [column.name for column in list_returned_columns(plan)]
         self.sql = sql
         keys = [(name, FeatureType(kind)) for name, kind in list_keys(plan)]
         self._functions = _Functions(list(zip(self.columns, self._types)), keys, [])
@@ -116,6 +116,9 @@ class TrainingSet:
 
     def with_features(self, **functions: FeatureFunction) -> TrainingSet:
         """Adds on-demand features, which your Python functions compute from the other features.
+
+        The training set already contains the service's computed features. Your functions can read those, but
+        not the service's hidden inputs.
 
         Args:
             **functions: The same functions that you pass to `LookupResult.with_features` in production. Each
@@ -266,9 +269,9 @@ class TrainingSet:
             raise InvalidArgument("the examples are not a Spark DataFrame; use to_pandas() or to_parquet()")
         from pyspark.sql.functions import col, when
 
-        stored = [f"_value{position}" for position in range(len(self._plan.columns))]
-        inputs = map(engine.select_input, [*list_request_features(self._plan), *list_keys(self._plan)])
-        arguments = [f"{value} AS _argument{index}" for index, value in enumerate([*stored, *inputs])]
+        places = [*self._locate_columns(), *list_keys(self._plan)]
+        values = (place if isinstance(place, str) else engine.select_input(place) for place in places)
+        arguments = [f"{value} AS _argument{index}" for index, value in enumerate(values)]
         frame = self._result.selectExpr(*engine.own_columns, *arguments)
         given = [f"_argument{index}" for index in range(len(self._functions.features))]
         computed = [f"_computed{index}" for index in range(len(self.columns) - len(given))]
@@ -279,6 +282,15 @@ class TrainingSet:
             for name, kind in zip([*given, *computed], self._types)
         ]
         return frame.select(*engine.own_columns, *features).toDF(*engine.names, *self.columns)
+
+    def _locate_columns(self) -> list[str | Input]:
+        """Returns for each column of a lookup its name in the result, or its input in the examples."""
+        plan = self._plan
+        return [
+            *(f"_value{position}" for position, column in enumerate(plan.columns) if not column.is_hidden),
+            *((column.table_column, column.type) for column in plan.request if not column.is_hidden),
+            *(f"_result{number}" for number in range(len(plan.computed))),
+        ]
 
     def _local_examples(self) -> Examples:
         if not isinstance(self._examples, Examples):
@@ -292,8 +304,10 @@ class TrainingSet:
         import pyarrow as pa
 
         inputs = self._local_examples().inputs
-        arrays = [self._result[f"_value{position}"] for position in range(len(self._plan.columns))]
-        arrays += [pa.chunked_array([inputs[item]]) for item in list_request_features(self._plan)]
+        arrays = [
+            self._result[place] if isinstance(place, str) else pa.chunked_array([inputs[place]])
+            for place in self._locate_columns()
+        ]
         computed_count = len(self.columns) - len(arrays)
         if not computed_count:
             return arrays

@@ -4,6 +4,7 @@ A training set runs one query for each view, or several for a very wide one. `_s
 `_aggregate_sql` write them, and `tests/golden/` shows their output. A query reads these tables:
 
     examples      `_row`, `_time` in microseconds since 1970, and the view's join keys as `_k0`, `_k1` …
+                  If a feature supplies the Nth key, `_key_reasonN` is the `Reason` of that feature.
     changes       the view's history, which for an aggregate view consists of events
     erasures      the rows of that history that erase a key
     replacements  the rows of that history that take back earlier backfills
@@ -19,7 +20,7 @@ It returns `_row`, the Nth column of the training set as `_valueN`, and the colu
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from . import _messages as messages
@@ -247,18 +248,44 @@ class Query:
     holes: dict[int, Sequence[tuple[int, int]]]
 
 
+@dataclass(frozen=True)
+class ResultColumns:
+    """For each feature that some queries have computed, the columns with its value and its `Reason`."""
+
+    values: dict[str, str] = field(default_factory=dict)
+    reasons: dict[str, str] = field(default_factory=dict)
+
+    def add(self, query: Query) -> None:
+        for position, column in query.read.columns.items():
+            self.values[column.name] = f"_value{position}"
+            self.reasons[column.name] = query.reason_columns[position]
+
+
 def finish_query(
     read: ViewRead, steps: Steps, sources: list[str], features: dict[int, FeatureSql], row_bytes: int
 ) -> Query:
     """Applies the defaults and the service's types. `sources` are the FROM clause and its joins."""
+    has_feature_keys = any(key.feature for key in read.view.keys)
+    if has_feature_keys:
+        sources = [*sources, _join_keyless_examples(read, steps)]
     values = []
     # Most columns have the same reasons, and share a column for them.
     names_by_case: dict[str, str] = {}
     reason_columns = {}
     for position, feature in features.items():
         column = read.columns[position]
-        values.append(f"{_narrow(_with_default(feature, position, column), column)} AS _value{position}")
-        case = "".join(f"\n    WHEN {condition} THEN {reason.value}" for condition, reason in feature.reasons)
+        stored = _with_default(feature, position, column)
+        value = narrow(stored, column)
+        causes = list(feature.reasons)
+        if has_feature_keys:
+            causes.insert(0, ("_keyless_row IS NOT NULL", Reason.NO_KEY_FROM_FEATURE))
+        if value != stored:
+            causes.insert(0, (f"({stored}) IS NOT NULL AND {value} IS NULL", Reason.UNAVAILABLE))
+        if has_feature_keys:
+            causes.insert(0, ("_is_key_unavailable", Reason.UNAVAILABLE))
+            value = f"CASE WHEN _is_key_unavailable THEN NULL ELSE {value} END"
+        values.append(f"{value} AS _value{position}")
+        case = "".join(f"\n    WHEN {condition} THEN {reason.value}" for condition, reason in causes)
         reason_columns[position] = names_by_case.setdefault(case, f"_reason{position}")
     reasons = [f"CAST(CASE{case} END AS TINYINT) AS {name}" for case, name in names_by_case.items()]
     if any(column.HasField("default_json") for column in read.columns.values()):
@@ -266,6 +293,18 @@ def finish_query(
     sql = steps.finish(select("_row", *values, *reasons), *sources)
     holes = {position: feature.holes for position, feature in features.items()}
     return Query(read, sql, reason_columns, row_bytes, holes)
+
+
+def _join_keyless_examples(read: ViewRead, steps: Steps) -> str:
+    indexes = [index for index, key in enumerate(read.view.keys) if key.feature]
+    reasons = listed(f"_key_reason{index}" for index in indexes)
+    steps.add(
+        "keyless_examples",
+        "The examples for which a feature supplies no key. If it is unavailable, they get no defaults.",
+        f"SELECT _row AS _keyless_row, {Reason.UNAVAILABLE.value} IN ({reasons}) AS _is_key_unavailable",
+        f"FROM {read.table('examples')} WHERE " + " OR ".join(f"_k{index} IS NULL" for index in indexes),
+    )
+    return "LEFT JOIN keyless_examples ON _keyless_row = _row"
 
 
 def _with_default(feature: FeatureSql, position: int, column: messages.TrainingColumn) -> str:
@@ -276,7 +315,7 @@ def _with_default(feature: FeatureSql, position: int, column: messages.TrainingC
     return f"CASE WHEN {feature.takes_default} THEN _default{position} ELSE {feature.value} END"
 
 
-def _narrow(value: str, column: messages.TrainingColumn) -> str:
+def narrow(value: str, column: messages.TrainingColumn) -> str:
     """A service keeps the type that a feature had before it was widened. What does not fit is missing."""
     if column.type == column.stored_type:
         return value

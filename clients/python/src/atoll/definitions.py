@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 # A text such as "30d", or "none" for no limit.
 Duration = str | timedelta
 Scalar = bool | int | float | str
+# What a field is compared with: one value, any of several values, or null.
+Operand = Scalar | Sequence[Scalar] | None
+Condition = Operand | Mapping[Literal["=", "!=", "<", "<=", ">", ">="], Operand]
 
 
 class _Null(enum.Enum):
@@ -63,6 +66,9 @@ class Feature:
 
     In a feature view, give each feature a `type`, such as `int64`, `list<string>` or `vector<float32, 64>`.
     In an aggregate view, Atoll derives the type, and you set either `aggregate` and `window`, or `ratio`.
+
+    `where` selects the events to aggregate, as in `{"action": "click", "dwell": {">=": 30}}`. Inside `where`,
+    None stands for null, so `{"coupon": {"!=": None}}` selects the events that have a coupon.
     """
 
     name: str
@@ -74,12 +80,28 @@ class Feature:
     renamed_from: str | Sequence[str] | None = None
     description: str | None = None
     categories: Sequence[str] | None = None
-    aggregate: Literal["count", "sum", "avg", "min", "max", "last_n"] | None = None
+    aggregate: (
+        Literal[
+            "count",
+            "sum",
+            "avg",
+            "min",
+            "max",
+            "last_n",
+            "count_distinct",
+            "last_distinct",
+            "stddev",
+            "percentile",
+        ]
+        | None
+    ) = None
     of: str | None = None
     window: Duration | None = None
-    where: Mapping[str, str | int | bool | Sequence[str | int | bool]] | None = None
+    where: Mapping[str, Condition] | None = None
     n: int | None = None
     ratio: tuple[str, str] | None = None
+    p: float | None = None
+    half_life: Duration | None = None
 
 
 @dataclass(frozen=True)
@@ -105,11 +127,34 @@ class Events:
 
 @dataclass(frozen=True)
 class RequestFeature:
-    """A feature whose value you pass with each lookup, and with each training example."""
+    """A feature whose value you pass with each lookup, and with each training example.
+
+    Its `type` is a scalar type such as `int64`, or a vector type such as `vector<float32, 64>`.
+    """
 
     name: str
-    type: Literal["bool", "int32", "int64", "float32", "float64", "string", "bytes", "timestamp"]
+    type: str
     categories: Sequence[str] | None = None
+
+
+@dataclass(frozen=True)
+class ComputedFeature:
+    """A feature that a service computes in each lookup, and for each training example.
+
+    Args:
+        name: The name of the feature. Its column is `computed:NAME`.
+        expression: How the value is computed, such as "cosine(profile:embedding, content:embedding)".
+            `docs/reference/expressions.md` describes the language.
+        default: The value that is served if the result is null.
+        categories: The expected values of a string, which a matrix replaces by their indexes.
+        description: A description for people.
+    """
+
+    name: str
+    expression: str
+    default: Scalar | None = None
+    categories: Sequence[str] | None = None
+    description: str | None = None
 
 
 @dataclass(frozen=True)
@@ -239,6 +284,7 @@ class Role:
         features: The features to read, such as "view:*".
         as_: The name of the role, such as "seller".
         keys: Maps the view's join keys to the names that lookups use, such as `{"user_id": "seller_id"}`.
+            A key can also come from a feature that the service reads, as in `{"user_id": "item:seller_id"}`.
     """
 
     features: str
@@ -251,13 +297,17 @@ class Service(_Described):
     """A feature service: the ordered list of features that one model reads.
 
     Each item in a service's `features` is a `Role`, or a string such as "view:feature" or "view:*".
+    `inputs` has the same form. Expressions and keys can read the inputs, but lookups do not return them. To
+    hide a request feature, list it in `inputs` as "request:NAME".
     """
 
     name: str
-    features: Sequence[str | Role]
+    features: Sequence[str | Role] = ()
     add_columns: bool | None = None
     log: str | None = None
     request: Sequence[RequestFeature] | None = None
+    inputs: Sequence[str | Role] | None = None
+    computed: Sequence[ComputedFeature] | None = None
 
     def _repr_html_(self) -> str:
         return describe_service(_to_content(self), [])._repr_html_()
@@ -288,6 +338,8 @@ class Project:
 def _to_content(value: Any) -> Any:
     if isinstance(value, (list, tuple)):
         return [_to_content(item) for item in value]
+    if isinstance(value, Mapping):
+        return {name: _to_content(item) for name, item in value.items()}
     if isinstance(value, (Events, Stream)) and value.sources:
         value = replace(value, sources=[it.name if isinstance(it, Source) else it for it in value.sources])
     if not is_dataclass(value):

@@ -7,8 +7,9 @@ SELECT unix_micros(min(c.event_time)) AS first_read,
   count(c.`item`) AS values1,
   unix_micros(min(CASE WHEN c.`price` IS NOT NULL THEN c.event_time END)) AS first_value2,
   count(c.`price`) AS values2,
-  min(nullif(abs(c.`price`), 0)) AS smallest0, max(nullif(abs(c.`price`), 0)) AS largest0,
-  min(c.`price`) < 0 AS is_signed0
+  min(nullif(abs(CAST(c.`price` AS DOUBLE)), 0)) AS smallest0,
+  max(nullif(abs(CAST(c.`price` AS DOUBLE)), 0)) AS largest0,
+  min(CAST(c.`price` AS DOUBLE)) < 0 AS is_signed0
 FROM {changes} AS c WHERE NOT _erased;
 
 WITH
@@ -109,64 +110,65 @@ timeline_10m AS (
   FROM arrivals_10m SEMI JOIN buckets_10m USING (_key, _bucket)
   UNION ALL SELECT _key, (_time - 600000000 - (_time - 600000000) % 60000000), _time, _row, NULL FROM keyed_examples),
 -- The extremes so far in each bucket.
-extremes_10m AS (
+extremes0 AS (
   SELECT _row,
     min(_min0) OVER so_far AS _min0
   FROM timeline_10m WINDOW so_far AS (
     PARTITION BY _key, _bucket ORDER BY _time, _row NULLS FIRST ROWS UNBOUNDED PRECEDING)),
 -- The events of the list, ranked from the newest one.
-list0_events AS (
+list1_events AS (
   SELECT _key, _visible, _at,
     c.`item` AS _item0, c.`amount` AS _item1,
     row_number() OVER (PARTITION BY _key ORDER BY _at DESC, c.`item` DESC, c.`amount` DESC, _visible) AS _rank
   FROM events AS c WHERE c.`item` IS NOT NULL AND c.`amount` IS NOT NULL AND length(hex(c.`item`)) <= 128),
 -- An event ends when it leaves the window, or once the 3 next newer ones are visible.
-list0_stays AS (
+list1_stays AS (
   SELECT *, least((_at - (_at) % 10000000) + 135000000,
     CASE WHEN _rank > 3 THEN max(_visible) OVER (PARTITION BY _key ORDER BY _rank ROWS BETWEEN 3 PRECEDING AND 1 PRECEDING) END) AS _end
-  FROM list0_events),
+  FROM list1_events),
 -- The arrival and the end of each event, and the examples.
-list0_timeline AS (
-  SELECT _key, _visible AS _time, NULL AS _row, _rank, _item0, _item1
-  FROM list0_stays WHERE _visible < _end
-  UNION ALL SELECT _key, _end, NULL, _rank, _item0, _item1 FROM list0_stays WHERE _visible < _end
+list1_timeline AS (
+  SELECT _key, CASE WHEN _is_end THEN _end ELSE _visible END AS _time, NULL AS _row, _rank, _item0, _item1
+  FROM list1_stays CROSS JOIN (VALUES (FALSE), (TRUE)) AS ends(_is_end) WHERE _visible < _end
   UNION ALL SELECT _key, _time, _row, NULL, NULL, NULL FROM keyed_examples),
 -- The same, with the number of the key's examples so far.
-list0_numbered AS (
+list1_numbered AS (
   SELECT *, count(_row) OVER (
     PARTITION BY _key ORDER BY _time, _row NULLS FIRST ROWS UNBOUNDED PRECEDING) AS _number
-  FROM list0_timeline),
+  FROM list1_timeline),
 -- The numbers of the first and the last example that may list each event.
-list0_ranges AS (
+list1_ranges AS (
   SELECT _key, _rank, _item0, _item1, min(_number) + 1 AS _first, max(_number) AS _last
-  FROM list0_numbered WHERE _row IS NULL GROUP BY _key, _rank, _item0, _item1),
+  FROM list1_numbered WHERE _row IS NULL GROUP BY _key, _rank, _item0, _item1),
 -- Each event once for each of these examples.
-list0_offers AS (
+list1_offers AS (
   SELECT *, explode(sequence(_first, _last, CAST(1 AS BIGINT))) AS _number
-  FROM list0_ranges WHERE _first <= _last),
+  FROM list1_ranges WHERE _first <= _last),
 -- The newest events that were offered to each example.
-list0 AS (
+list1 AS (
   SELECT _row,
     slice(sort_array(collect_list(struct(_rank, _item0 AS value))).value, 1, 3) AS _item0,
     slice(sort_array(collect_list(struct(_rank, _item1 AS value))).value, 1, 3) AS _item1
-  FROM list0_offers
-  JOIN (SELECT _key, _row, _number FROM list0_numbered WHERE _row IS NOT NULL) AS numbers
+  FROM list1_offers
+  JOIN (SELECT _key, _row, _number FROM list1_numbered WHERE _row IS NOT NULL) AS numbers
   USING (_key, _number) GROUP BY _row),
 -- The features of each example, before their defaults.
 results AS (
   SELECT _row, _key, _time,
+    CAST(_sum5_10m AS DOUBLE) AS _shared0,
+    CAST(CAST(_count0_125s AS BIGINT) AS DOUBLE) AS _shared1,
     CAST(_count0_125s AS BIGINT) AS _result0,
     CASE
       WHEN _sum1_125s > 0 THEN (CAST(_sum2_125s AS DOUBLE)
         + CAST(_sum3_125s AS DOUBLE) / 4.611686018427388e+18) * 1e0
       WHEN TRUE THEN (CAST(_sum3_125s AS DOUBLE)
         + CAST(_sum4_125s AS DOUBLE) / 4.611686018427388e+18) * 2.168404344971009e-19 END AS _result3,
-    extremes_10m._min0 AS _result5,
-    (CAST(_sum5_10m AS DOUBLE) / nullif(CAST(CAST(_count0_125s AS BIGINT) AS DOUBLE), 0)) AS _result7,
-    coalesce(list0._item0, array()) AS _result8
+    extremes0._min0 AS _result5,
+    (_shared0 / nullif(_shared1, 0)) AS _result7,
+    coalesce(list1._item0, array()) AS _result8
   FROM sums
-  LEFT JOIN extremes_10m USING (_row)
-  LEFT JOIN list0 USING (_row)),
+  LEFT JOIN extremes0 USING (_row)
+  LEFT JOIN list1 USING (_row)),
 -- For the coverage: the oldest event of each key that was written instead of loaded.
 oldest_writes AS (
   SELECT _key, min(unix_micros(c.event_time)) AS _oldest_write

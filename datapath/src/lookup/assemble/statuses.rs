@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proto::time::EventTime;
 use smallvec::{SmallVec, smallvec};
+use std::mem;
 use wire::packed;
 
 /// The status of a value. The number is the one in the protobuf schema.
@@ -84,6 +85,30 @@ impl ResponseArrays {
         self.statuses.push(copy.into());
         to_index(self.statuses.len())
     }
+
+    /// Keeps only the arrays that these columns refer to, and renumbers the references.
+    pub fn retain_arrays_of(&mut self, columns: &mut [ArrayIndexes]) {
+        retain_referenced(
+            &mut self.statuses,
+            columns.iter_mut().map(|column| &mut column.statuses),
+        );
+        retain_referenced(&mut self.times, columns.iter_mut().map(|column| &mut column.times));
+    }
+}
+
+fn retain_referenced<'a, T: Default>(
+    arrays: &mut Vec<T>,
+    indexes: impl Iterator<Item = &'a mut u32>,
+) {
+    let mut old_arrays = mem::take(arrays);
+    let mut new_indexes = vec![None; old_arrays.len()];
+    for index in indexes.filter(|index| **index > 0) {
+        let old_position = *index as usize - 1;
+        *index = *new_indexes[old_position].get_or_insert_with(|| {
+            arrays.push(mem::take(&mut old_arrays[old_position]));
+            to_index(arrays.len())
+        });
+    }
 }
 
 fn to_index(length: usize) -> u32 {
@@ -139,14 +164,15 @@ pub struct StatusCounts {
 
 impl StatusCounts {
     fn from_statuses(statuses: &[u8]) -> Self {
-        let mut counts = Self::default();
-        for (status, is_defaulted) in
-            statuses.iter().filter_map(|byte| ValueStatus::from_byte(*byte))
-        {
-            counts.by_status[status as usize - 1] += 1;
-            counts.defaulted += u64::from(is_defaulted);
+        // Sums of small numbers vectorize well, so six passes are faster than one that branches.
+        let count = |mask: u8, expected: u8| {
+            let matches = statuses.iter().map(|status| u32::from(status & mask == expected));
+            u64::from(matches.sum::<u32>())
+        };
+        Self {
+            by_status: ValueStatus::ALL.map(|status| count(!DEFAULTED, status as u8)),
+            defaulted: count(DEFAULTED, DEFAULTED),
         }
-        counts
     }
 
     fn add(&mut self, other: &Self) {
@@ -188,12 +214,21 @@ impl ValueCounts {
                 None => counts.total.by_status[0] += row_count,
                 Some(index) => {
                     counts.total.add(&array_counts[index]);
-                    counts.defaults_by_view[view] += array_counts[index].defaulted;
-                    counts.missing_by_view[view] +=
-                        array_counts[index].by_status[1..].iter().sum::<u64>();
+                    counts.add_missing(view, &array_counts[index]);
                 }
             }
         }
         counts
+    }
+
+    /// Counts a hidden input for its view. It is not part of the response, and so not of the total.
+    pub(super) fn add_input(&mut self, view: usize, row_count: usize, statuses: &[u8]) {
+        self.values_by_view[view] += row_count as u64;
+        self.add_missing(view, &StatusCounts::from_statuses(statuses));
+    }
+
+    fn add_missing(&mut self, view: usize, counts: &StatusCounts) {
+        self.defaults_by_view[view] += counts.defaulted;
+        self.missing_by_view[view] += counts.by_status[1..].iter().sum::<u64>();
     }
 }

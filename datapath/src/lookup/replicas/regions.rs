@@ -103,7 +103,8 @@ pub fn split_by_residency(
     own_region_id: RegionId,
 ) -> Result<Vec<(Arc<FetchRequest>, EligibleRegions)>, RequestError> {
     let registry = catalog.registry();
-    if registry.regions.len() < 2 {
+    // A service can compute all of its features from the request, and then reads no view.
+    if registry.regions.len() < 2 || fetch.groups.is_empty() {
         return Ok(vec![(Arc::clone(fetch), EligibleRegions::own_region_only())]);
     }
     let mut groups_by_residency: BTreeMap<BTreeSet<RegionId>, Vec<usize>> = BTreeMap::new();

@@ -53,6 +53,44 @@ impl StagedRows {
         });
     }
 
+    /// Replaces the rows by those with these indexes, which may repeat. Copies of a row share its
+    /// variable bytes.
+    pub fn repeat_rows(&mut self, rows: &[usize]) {
+        let row_bytes = self.layout.row_bytes();
+        let mut fixed_bytes = Vec::with_capacity(rows.len() * row_bytes);
+        let mut exceptional_rows = Vec::new();
+        for (new_row, row) in (0..).zip(rows) {
+            fixed_bytes.extend_from_slice(&self.fixed_bytes[row * row_bytes..][..row_bytes]);
+            if let Some(exception) = self.find_exception(*row) {
+                exceptional_rows.push((new_row, exception.clone()));
+            }
+        }
+        self.times = rows.iter().map(|row| self.times[*row]).collect();
+        self.fixed_bytes = fixed_bytes;
+        self.exceptional_rows = exceptional_rows;
+    }
+
+    /// The size of all values of these rows, which may repeat.
+    pub fn count_value_bytes(&self, rows: &[usize]) -> usize {
+        let variable_columns = self.layout.columns().iter().filter(|column| column.is_variable());
+        let values = variable_columns
+            .flat_map(|column| rows.iter().filter_map(|row| self.value(*row, column)));
+        rows.len() * self.layout.row_bytes() + values.map(<[u8]>::len).sum::<usize>()
+    }
+
+    /// The memory that the states of single cells need in these rows, which may repeat.
+    pub fn count_cell_bytes(&self, rows: &[usize]) -> usize {
+        rows.iter()
+            .filter_map(|row| self.find_exception(*row))
+            .map(ExceptionalRow::cell_bytes)
+            .sum()
+    }
+
+    fn find_exception(&self, row: usize) -> Option<&ExceptionalRow> {
+        let found = self.exceptional_rows.binary_search_by_key(&row, |(row, _)| *row as usize);
+        Some(&self.exceptional_rows[found.ok()?].1)
+    }
+
     /// Changes to a layout that begins with the present columns. Its other columns stay empty.
     pub fn append_empty_columns(&mut self, layout: Arc<RowLayout>) {
         debug_assert!(layout.columns().starts_with(self.layout.columns()));
@@ -103,11 +141,9 @@ impl StagedRows {
                 self.write_value(start, column, value);
             }
         }
-        let [source_row, new_row] = [source_index, new_index].map(to_row_number);
         self.times[new_index] = other.times[source_index];
-        let exceptions = &other.exceptional_rows;
-        if let Ok(exception_index) = exceptions.binary_search_by_key(&source_row, |(row, _)| *row) {
-            self.exceptional_rows.push((new_row, exceptions[exception_index].1.clone()));
+        if let Some(exception) = other.find_exception(source_index) {
+            self.exceptional_rows.push((to_row_number(new_index), exception.clone()));
         }
         self.is_truncated |= other.is_truncated;
     }

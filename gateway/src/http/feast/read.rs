@@ -10,7 +10,7 @@ use super::{
 use crate::{
     FeastCompatibility, Gateway,
     http::{
-        lookup::new_typed_key_column,
+        lookup::{new_typed_key_column, reserve_vectors},
         lookup_format::estimate_converted_bytes,
         values::{ColumnValues, JsonStyle},
     },
@@ -21,11 +21,7 @@ use datapath::{
     lookup::assemble::ValueStatus,
 };
 use prost::Message as _;
-use proto::{
-    name::Name,
-    reason::ErrorReason,
-    types::{FeatureType, ScalarType},
-};
+use proto::{name::Name, reason::ErrorReason, types::FeatureType};
 use registry::{
     Catalog,
     catalog::{CatalogColumn, CatalogProject, CatalogService, FeatureSource},
@@ -81,8 +77,11 @@ struct RequestedFeature {
     /// the names of their own registry.
     view_name: String,
     feature_name: String,
-    /// Set in a service with roles or request features, which no list of features can replace.
+    /// Set in a service that no list of features can replace, because it has roles, inputs, request
+    /// features or computed features.
     service: Option<Name>,
+    /// Whether the service reads the feature without returning it. Such features come last.
+    is_hidden: bool,
 }
 
 impl RequestedFeature {
@@ -102,7 +101,7 @@ pub async fn get_online_features(
     call: &FeastCall,
     body: Body,
 ) -> Result<OnlineFeaturesResponse, FeastError> {
-    let (mut validator, _pending) = BodyValidator::read(gateway, body).await?;
+    let (mut validator, mut pending) = BodyValidator::read(gateway, body).await?;
     let entities = validator.lists("entities");
     let service = validator.optional_text("feature_service");
     let references = validator.texts("features");
@@ -120,7 +119,11 @@ pub async fn get_online_features(
     let keys =
         guard(|| RequestedEntities::from_request(project, &features, entities, call.compat))?;
     let (complete, partial) = keys.split_by_given_keys(&features, call.compat)?;
-    complete.iter().try_for_each(|requested| requested.check_is_available())?;
+    let mut returned = complete.iter().filter(|requested| !requested.is_hidden);
+    returned.try_for_each(|requested| requested.check_is_available())?;
+    for key in keys.columns.values() {
+        reserve_vectors(&key.name, key.ty, keys.row_count, &mut pending)?;
+    }
     let feature_columns = look_up(gateway, call, &catalog, &complete, &keys).await?;
     Ok(build_response(keys, names, feature_columns, &partial))
 }
@@ -131,23 +134,24 @@ fn service_features(
 ) -> Result<Vec<RequestedFeature>, FeastError> {
     let service = Name::from_foreign(name);
     let found = project.service(service.as_str());
-    let CatalogService { columns, .. } = found.map_err(|_| {
+    let CatalogService { columns, inputs, .. } = found.map_err(|_| {
         let message = format!("Feature service {name} does not exist in project {}", project.name);
         FeastError::feast(StatusCode::NOT_FOUND, "FeatureServiceNotFoundException", message)
     })?;
-    let is_whole =
-        columns.iter().any(|column| column.source.role().is_some() || column.source.is_request());
-    let column = |column: &CatalogColumn| {
+    let is_plain = |source: &FeatureSource| source.view().is_some() && source.role().is_none();
+    let is_whole = !inputs.is_empty() || !columns.iter().all(|column| is_plain(&column.source));
+    let column = |(index, column): (usize, &CatalogColumn)| {
         let feature = &column.source.features()[column.feature].name;
         RequestedFeature {
             source: column.source.clone(),
             feature: feature.clone(),
             view_name: column.source.role().unwrap_or(column.source.name()).to_string(),
             service: is_whole.then(|| service.clone()),
+            is_hidden: index >= columns.len(),
             feature_name: column.label.rsplit(':').next().unwrap_or_default().to_owned(),
         }
     };
-    Ok(columns.iter().map(column).collect())
+    Ok(columns.iter().chain(inputs).enumerate().map(column).collect())
 }
 
 fn referenced_features(
@@ -193,6 +197,7 @@ fn referenced_feature(
         feature,
         view_name: view_name.to_owned(),
         service: None,
+        is_hidden: false,
         feature_name: feature_name.to_owned(),
     })
 }
@@ -206,7 +211,8 @@ fn build_feature_names(
         Flag::Yes => format!("{}__{}", feature.view_name, feature.feature_name),
         Flag::No => feature.feature_name.clone(),
     };
-    let names: Vec<String> = features.iter().map(name).collect();
+    let names: Vec<String> =
+        features.iter().filter(|feature| !feature.is_hidden).map(name).collect();
     let mut seen = HashSet::new();
     let duplicates: Vec<&str> =
         names.iter().map(String::as_str).filter(|name| !seen.insert(*name)).collect();
@@ -240,11 +246,13 @@ struct RequestedEntities {
 
 /// The values of one join key.
 struct RequestedKey {
-    ty: ScalarType,
+    ty: FeatureType,
     /// The name in the response.
     name: String,
     values: Vec<Value>,
     is_request_feature: bool,
+    /// Whether it is a request feature that the service does not return, and not a join key.
+    is_hidden: bool,
 }
 
 impl RequestedEntities {
@@ -265,22 +273,26 @@ impl RequestedEntities {
         let mut columns = BTreeMap::new();
         for (name, values) in entities {
             let request_feature = find_request_feature(features, &name);
-            let Some(key) = request_feature.as_ref().or_else(|| find_key(project, features, &name))
-            else {
-                continue;
+            let join_key = find_key(project, features, &name);
+            let (key_name, ty) = match (request_feature, join_key) {
+                (Some((requested, ty)), _) => (&requested.feature, ty),
+                (None, Some(key)) => (&key.name, FeatureType::Scalar(key.ty)),
+                (None, None) => continue,
             };
             let converted = values.iter().map(|given| match given {
                 Value::Null if request_feature.is_some() => Ok(Value::Null),
-                _ => convert_key(key.name.as_str(), given, key.ty, compat),
+                _ => convert_key(key_name.as_str(), given, ty, compat),
             });
-            let is_name_of_key = Name::from_foreign(&name) == key.name;
+            let is_name_of_key = Name::from_foreign(&name) == *key_name;
             let requested_key = RequestedKey {
-                ty: key.ty,
+                ty,
                 is_request_feature: request_feature.is_some(),
+                is_hidden: join_key.is_none()
+                    && request_feature.is_some_and(|(requested, _)| requested.is_hidden),
                 values: converted.collect::<Result<_, _>>()?,
-                name: if is_name_of_key { name } else { key.name.to_string() },
+                name: if is_name_of_key { name } else { key_name.to_string() },
             };
-            columns.insert(key.name.clone(), requested_key);
+            columns.insert(key_name.clone(), requested_key);
         }
         Ok(Self { columns, row_count })
     }
@@ -338,21 +350,24 @@ fn find_key<'a>(
 }
 
 /// Feast's clients give request data among the entities.
-fn find_request_feature(features: &[RequestedFeature], given_name: &str) -> Option<JoinKey> {
+fn find_request_feature<'a>(
+    features: &'a [RequestedFeature],
+    given_name: &str,
+) -> Option<(&'a RequestedFeature, FeatureType)> {
     let name = Name::from_foreign(given_name);
-    let request = features.iter().find(|feature| feature.source.is_request())?.source.features();
-    match request.type_of(request.find(name.as_str())?) {
-        FeatureType::Scalar(ty) => Some(JoinKey { name, ty }),
-        FeatureType::List(_) | FeatureType::Vector(..) => None,
-    }
+    let requested =
+        features.iter().find(|feature| feature.source.is_request() && feature.feature == name)?;
+    let table = requested.source.features();
+    Some((requested, table.type_of(table.find(name.as_str())?)))
 }
 
 fn convert_key(
     name: &str,
     given: &Value,
-    ty: ScalarType,
+    ty: FeatureType,
     compat: FeastCompatibility,
 ) -> Result<Value, FeastError> {
+    let FeatureType::Scalar(ty) = ty else { return Ok(given.clone()) };
     if matches!(given, Value::Null | Value::Array(_) | Value::Object(_)) {
         return Err(FeastError::caller(format!(
             "join key {name} must be {}, but {given} is given",
@@ -490,6 +505,7 @@ fn build_response(
     for key in keys
         .columns
         .into_values()
+        .filter(|key| !key.is_hidden)
         .filter(|key| !key.is_request_feature || !names.contains(&key.name))
     {
         response.metadata.feature_names.push(key.name);

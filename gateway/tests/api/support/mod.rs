@@ -4,6 +4,7 @@
 pub mod any_body;
 pub mod catalog;
 pub mod clients;
+pub mod news;
 pub mod openapi;
 pub mod rows;
 

@@ -32,7 +32,7 @@ use replication::{
     write::{Copies, WriteOutcome},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -47,6 +47,9 @@ pub enum WriteBehavior {
     NoResponse,
 }
 
+/// Inspects one read, and may change its response.
+type ReadHook = Box<dyn FnOnce(&FetchRequest, &mut FetchResponse) + Send>;
+
 #[derive(Default)]
 struct RowStoreState {
     rows: BTreeMap<(RowSetId, Vec<u8>), (ShardId, SchemaVersion, Row)>,
@@ -59,6 +62,7 @@ struct RowStoreState {
     staleness: Vec<(String, Option<Duration>)>,
     is_stale: bool,
     last_deadline: Option<Deadline>,
+    read_hooks: VecDeque<ReadHook>,
 }
 
 /// More permits than the number of reads in any test.
@@ -113,6 +117,14 @@ impl InMemoryReplicas {
         self.state.lock().failed_shards = shards.into_iter().collect();
     }
 
+    /// Runs `hook` for the first later read that has no hook yet.
+    pub fn on_next_read(
+        &self,
+        hook: impl FnOnce(&FetchRequest, &mut FetchResponse) + Send + 'static,
+    ) {
+        self.state.lock().read_hooks.push_back(Box::new(hook));
+    }
+
     /// Adds a surplus row to the response of every read.
     pub fn return_extra_rows(&self) {
         self.state.lock().adds_extra_row = true;
@@ -164,7 +176,7 @@ impl ReplicaReader for InMemoryReplicas {
         let failed_shards =
             fetch.shards.iter().filter(|shard| state.failed_shards.contains(*shard));
         let error = || RequestError::new(ErrorReason::NoPrimary, "the shard does not respond");
-        Ok(FetchResponse {
+        let mut response = FetchResponse {
             regions: vec!["eu".into()],
             excluded_regions: Vec::new(),
             node_rows: (0..NODES).map(|node| state.node_rows(node, &fetch)).collect(),
@@ -173,7 +185,11 @@ impl ReplicaReader for InMemoryReplicas {
             complete_as_of: complete_as_of.collect(),
             token: bytes::Bytes::from_static(b"token"),
             attempts: Vec::new(),
-        })
+        };
+        if let Some(hook) = state.read_hooks.pop_front() {
+            hook(&fetch, &mut response);
+        }
+        Ok(response)
     }
 }
 

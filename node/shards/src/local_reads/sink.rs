@@ -78,7 +78,7 @@ impl AggregateSink<'_> {
     fn find_cached(&mut self, locations: &[Option<RowLocation>], is_known: &mut [bool]) {
         let Some(cache) = self.cache else { return };
         let count = self.keys.len();
-        let period = self.layout.query.period(self.reader.now());
+        let Some(period) = self.layout.query.period(self.reader.now()) else { return };
         for (row, state) in self.keys.iter_mut().enumerate() {
             if let (KeyState::Read(_), Some(base), Some(overlay)) =
                 (&*state, locations[row], locations[count + row])

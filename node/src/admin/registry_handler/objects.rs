@@ -4,9 +4,9 @@ use datapath::error::ApiError;
 use proto::{id::ProjectId, name::Name, plural::counted, reason::ErrorReason};
 use registry::{
     Registry,
-    definition::RequestFeature,
     reference::FeatureReference,
     search::{RegistryItem, split_query},
+    state::{Service, ServiceColumn},
     stream::{Stream, load::Load},
 };
 use serde::Serialize;
@@ -101,13 +101,11 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
             (to_json(&registry.view_definition(view)), view.revisions)
         }
         RegistryItem::Service(service) => {
-            let columns = registry.column_references(&service.columns);
-            let request = service
-                .request
-                .iter()
-                .map(|feature| format!("{}:{}", RequestFeature::PREFIX, feature.name));
-            described.columns =
-                columns.iter().map(FeatureReference::without_role).chain(request).collect();
+            described.columns = list_columns(registry, &service.columns);
+            described.columns.extend(service.trailing_labels());
+            described.inputs = list_columns(registry, &service.inputs);
+            described.inputs.extend(service.hidden_request_labels());
+            described.computed = list_computed_columns(registry, service);
             (to_json(&registry.service_definition(service)), service.revisions)
         }
     };
@@ -117,6 +115,25 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
         changed_revision: revisions.changed.0,
         ..described
     }
+}
+
+fn list_columns(registry: &Registry, columns: &[ServiceColumn]) -> Vec<String> {
+    registry.column_references(columns).iter().map(FeatureReference::without_role).collect()
+}
+
+fn list_computed_columns(registry: &Registry, service: &Service) -> Vec<v1::ComputedColumn> {
+    // A service that does not compile can still be listed and exported. Its lookups show the error.
+    let Ok(Some(program)) = registry.compile_service(service) else { return Vec::new() };
+    let inputs = program.inputs();
+    let features = service.computed.iter().zip(program.outputs());
+    features
+        .map(|(feature, output)| v1::ComputedColumn {
+            name: feature.name.to_string(),
+            r#type: output.ty.as_str().to_owned(),
+            expression: feature.expression.clone(),
+            inputs: output.inputs.iter().map(|index| inputs[*index].name.clone()).collect(),
+        })
+        .collect()
 }
 
 fn list_loads(registry: &Registry, stream: &Stream) -> Vec<v1::CompletedLoad> {
@@ -226,7 +243,7 @@ fn summarize(registry: &Registry, object: RegistryItem<'_>) -> String {
             }
         }
         RegistryItem::Service(service) => {
-            counted(service.columns.len() + service.request.len(), "column")
+            counted(service.columns.len() + service.trailing_labels().count(), "column")
         }
         RegistryItem::Feature(_, feature) if feature.deprecated => {
             format!("{}, deprecated", feature.ty())

@@ -89,7 +89,9 @@ impl ExplainedKey<'_> {
             else {
                 continue;
             };
-            if !matches!(computation.function, AggregateFunction::Count | AggregateFunction::Sum) {
+            if !matches!(computation.function, AggregateFunction::Count | AggregateFunction::Sum)
+                || computation.half_life.is_some()
+            {
                 continue;
             }
             let window = Window::new(computation.window.duration())?;

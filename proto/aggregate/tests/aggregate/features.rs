@@ -4,7 +4,7 @@ use crate::support::{TestEvent, TestKey, TestView, aggregate, at, last_n};
 use aggregate::{
     Aggregate,
     AggregateFunction::{Avg, Count, LastN, Max, Min, Sum},
-    Operand, WindowAggregate,
+    Condition, Operand, WindowAggregate,
     limits::{CLOCK_MARGIN, PARTIAL_BYTES},
 };
 use proptest::prelude::*;
@@ -22,7 +22,8 @@ const FIELDS: [ScalarType; 3] = [ScalarType::String, ScalarType::Int64, ScalarTy
 const MINUTES: [u64; 4] = [2, 60, 25 * 60, 30 * 24 * 60];
 
 fn clicks(aggregate: WindowAggregate) -> WindowAggregate {
-    let filter = [(FeatureId(0), [b"click".to_vec(), b"share".to_vec()].into())].into();
+    let filter =
+        [(FeatureId(0), Condition::OneOf([b"click".to_vec(), b"share".to_vec()].into()))].into();
     WindowAggregate { filter, ..aggregate }
 }
 
@@ -117,6 +118,7 @@ fn brute_force(feature: &WindowAggregate, events: &[TestEvent], now: EventTime) 
             });
             List(events.into_iter().take(feature.n.unwrap()).map(value_of).collect())
         }
+        other => unreachable!("`statistics` tests {other:?}"),
     }
 }
 

@@ -5,5 +5,6 @@
 mod features;
 mod model;
 mod rules;
+mod statistics;
 mod support;
 mod window_build;

@@ -3,7 +3,7 @@
 use crate::support::{TestEvent, TestKey, TestView, aggregate, at, last_n, version};
 use aggregate::{
     Aggregate, AggregateError,
-    AggregateFunction::{Count, Max, Sum},
+    AggregateFunction::{Count, LastN, Max, Sum},
     AggregateReader, AggregateSchema, Event, EventCounts, EventError, FloatSums, KeyRows, Layer,
     ReadError, TopicOffset, UpdateContext, add_events,
 };
@@ -187,7 +187,10 @@ fn features_of_the_wrong_kind_are_refused() {
         add(Aggregate::Window(aggregate(Max, Some(0), 10))),
         AggregateError::WrongType(Max, ScalarType::String)
     );
-    assert_eq!(add(Aggregate::Window(last_n(0, 257, 10))), AggregateError::InvalidLength);
+    assert_eq!(
+        add(Aggregate::Window(last_n(0, 257, 10))),
+        AggregateError::InvalidLength(LastN, 256)
+    );
     let ratio = Aggregate::Ratio([aggregate(Count, None, 10), last_n(1, 3, 10)]);
     assert_eq!(
         add(ratio),

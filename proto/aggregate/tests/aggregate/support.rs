@@ -2,7 +2,7 @@
 
 use aggregate::{
     Aggregate, AggregateFunction, AggregateQuery, AggregateReader, AggregateSchema, Event,
-    EventFilter, KeyRows, Layer, Operand, ReadError, TopicOffset, Update, UpdateContext, Window,
+    EventFilter, KeyRows, Layer, Operand, ReadError, TopicOffset, Update, UpdateContext,
     WindowAggregate, add_events,
 };
 use proto::{
@@ -39,8 +39,10 @@ pub fn aggregate(function: AggregateFunction, field: Option<u16>, minutes: u64) 
         function,
         operand: field.map(|index| Operand::Field(FeatureId(index))),
         filter: EventFilter::new(),
-        window: Window::new(Duration::from_mins(minutes)).unwrap(),
+        window: function.window(Duration::from_mins(minutes)).unwrap(),
         n: None,
+        p: None,
+        half_life: None,
     }
 }
 

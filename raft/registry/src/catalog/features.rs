@@ -3,10 +3,12 @@
 use super::CatalogView;
 use crate::{
     aggregation::EventField,
+    computed::ComputedFeature,
     definition::RequestFeature,
     reference::Role,
     state::{Entity, Feature, JoinKey, View, feature_id},
 };
+use expression::Program;
 use proto::{
     id::{FeatureId, RowSetId, SchemaVersion},
     name::Name,
@@ -17,10 +19,11 @@ use proto::{
 };
 use std::{collections::BTreeMap, ops::Index, sync::Arc};
 
-/// The features of a view, the fields of its events, or the request features of a service.
+/// The features of a view, the fields of its events, or the request or computed features of a
+/// service.
 #[derive(Debug)]
 pub struct FeatureTable {
-    /// The name of the view, or `request`.
+    /// The name of the view, `request` or `computed`.
     pub owner: Name,
     /// What messages call one of the columns, such as "event field".
     pub noun: &'static str,
@@ -55,11 +58,28 @@ pub enum FeatureSource {
         view: Arc<CatalogView>,
         /// Another name under which a service reads the view, such as `buyer`.
         role: Option<Name>,
-        /// The view's entity. In a role, its join keys have the names that lookups give.
+        /// The view's entity. In a role, its join keys have the names that lookups give. A key from
+        /// a feature keeps its own name, which a given key can have too.
         entity: Arc<Entity>,
+        /// Set if some of the join keys come from features.
+        feature_keys: Option<Arc<FeatureKeys>>,
     },
-    /// The caller sends the values with the lookup.
+    /// The caller sends the values with the lookup. All scalars share one table, and each vector
+    /// has its own.
     Request(Arc<FeatureTable>),
+    /// The service's program computes the values. The id of a feature is the index of its output.
+    Computed(Arc<FeatureTable>),
+}
+
+/// The join keys of a role that takes some of them from features.
+#[derive(Debug, PartialEq, Eq)]
+pub struct FeatureKeys {
+    /// For each join key of the entity: the column that supplies it, unless the caller gives it.
+    pub labels: Vec<Option<Arc<str>>>,
+    /// The join keys that the caller gives.
+    pub given: Vec<JoinKey>,
+    /// The round in which a lookup reads the role: 1 or 2. It reads all other views in round 0.
+    pub round: usize,
 }
 
 /// One column of a lookup's response.
@@ -102,15 +122,27 @@ impl FeatureTable {
         }
     }
 
-    pub(super) fn for_request(features: &[RequestFeature]) -> Self {
+    pub(super) fn for_request(features: &[&RequestFeature]) -> Self {
         let owner = Name::new(RequestFeature::PREFIX).expect("it is a valid name");
-        let columns = features.iter().map(|feature| Column::new(FeatureType::Scalar(feature.ty)));
+        let columns = features.iter().map(|feature| Column::new(feature.ty));
         let schema = RowSchema::new(RowSetId::NONE, SchemaVersion(1), columns.collect());
         let features = features
             .iter()
             .map(|feature| CatalogFeature::new(&feature.name, feature.categories()))
             .collect();
         Self::new(owner, "feature", schema, features)
+    }
+
+    pub(super) fn for_computed(features: &[ComputedFeature], program: &Program) -> Self {
+        let owner = Name::new(ComputedFeature::PREFIX).expect("it is a valid name");
+        let outputs = program.outputs();
+        let columns = outputs.iter().map(|output| Column::new(FeatureType::Scalar(output.ty)));
+        let schema = RowSchema::new(RowSetId::NONE, SchemaVersion(1), columns.collect());
+        let features = features.iter().zip(outputs).map(|(feature, output)| CatalogFeature {
+            default: feature.encode_default(output.ty),
+            ..CatalogFeature::new(&feature.name, feature.categories())
+        });
+        Self::new(owner, "feature", schema, features.collect())
     }
 
     fn new(
@@ -201,18 +233,31 @@ impl CatalogFeature {
 impl FeatureSource {
     /// Reads a view under its own name, with its own join keys.
     pub fn for_view(view: &Arc<CatalogView>) -> Self {
-        Self::View { view: Arc::clone(view), role: None, entity: Arc::clone(&view.entity) }
+        Self::View {
+            view: Arc::clone(view),
+            role: None,
+            entity: Arc::clone(&view.entity),
+            feature_keys: None,
+        }
     }
 
-    pub(super) fn for_role(view: &Arc<CatalogView>, role: &Role) -> Self {
+    /// `round` is set if the role has keys from features.
+    pub(super) fn for_role(view: &Arc<CatalogView>, role: &Role, round: Option<usize>) -> Self {
         let mut entity = Entity::clone(&view.entity);
+        let mut labels = Vec::new();
+        let mut given = Vec::new();
         for key in &mut entity.keys {
-            key.name = role.key_name(&key.name).clone();
+            labels.push(role.key_feature(&key.name).map(Arc::from));
+            if let Some(name) = role.given_name(&key.name).cloned() {
+                key.name = name;
+                given.push(key.clone());
+            }
         }
         Self::View {
             view: Arc::clone(view),
             role: Some(role.name.clone()),
             entity: Arc::new(entity),
+            feature_keys: round.map(|round| Arc::new(FeatureKeys { labels, given, round })),
         }
     }
 
@@ -220,11 +265,11 @@ impl FeatureSource {
     pub fn features(&self) -> &FeatureTable {
         match self {
             Self::View { view, .. } => &view.features,
-            Self::Request(features) => features,
+            Self::Request(features) | Self::Computed(features) => features,
         }
     }
 
-    /// The name of the view, or `request`.
+    /// The name of the view, `request` or `computed`.
     pub fn name(&self) -> &Name {
         &self.features().owner
     }
@@ -233,23 +278,36 @@ impl FeatureSource {
     pub const fn view(&self) -> Option<&Arc<CatalogView>> {
         match self {
             Self::View { view, .. } => Some(view),
-            Self::Request(_) => None,
+            Self::Request(_) | Self::Computed(_) => None,
         }
     }
 
     pub const fn role(&self) -> Option<&Name> {
         match self {
             Self::View { role, .. } => role.as_ref(),
-            Self::Request(_) => None,
+            Self::Request(_) | Self::Computed(_) => None,
         }
     }
 
     /// The join keys that a lookup must give.
     pub fn keys(&self) -> &[JoinKey] {
         match self {
+            Self::View { feature_keys: Some(keys), .. } => &keys.given,
             Self::View { entity, .. } => &entity.keys,
-            Self::Request(_) => &[],
+            Self::Request(_) | Self::Computed(_) => &[],
         }
+    }
+
+    /// Returns `None` if no join key comes from a feature.
+    pub fn feature_keys(&self) -> Option<&FeatureKeys> {
+        match self {
+            Self::View { feature_keys, .. } => feature_keys.as_deref(),
+            Self::Request(_) | Self::Computed(_) => None,
+        }
+    }
+
+    pub const fn is_computed(&self) -> bool {
+        matches!(self, Self::Computed(_))
     }
 
     pub const fn is_request(&self) -> bool {
@@ -258,8 +316,12 @@ impl FeatureSource {
 
     /// Whether a lookup gets the values of both from the same rows.
     pub fn is_same_read(&self, other: &Self) -> bool {
-        let row_set = |source: &Self| source.view().map(|view| view.row_set);
-        row_set(self) == row_set(other) && self.role() == other.role()
+        match self.view().zip(other.view()) {
+            Some((view, other_view)) => {
+                view.row_set == other_view.row_set && self.role() == other.role()
+            }
+            None => std::ptr::eq(self.features(), other.features()),
+        }
     }
 }
 

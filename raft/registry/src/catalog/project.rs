@@ -1,11 +1,10 @@
 //! Resolves the names in a request to the objects of a project. Errors suggest similar names.
 
-use super::{CatalogColumn, CatalogView, FeatureSource, FeatureTable};
+use super::{Catalog, CatalogColumn, CatalogService, CatalogView, FeatureSource};
 use crate::{
     generation::ended_replacement_error,
-    percentage::Percentage,
     quota::Quota,
-    state::{Entity, Registry, Service},
+    state::{Entity, Registry},
 };
 use proto::{
     id::{FeatureId, ProjectId, RowSetId, ViewId},
@@ -15,7 +14,7 @@ use proto::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-type ViewsByRowSet = BTreeMap<RowSetId, Arc<CatalogView>>;
+pub(super) type ViewsByRowSet = BTreeMap<RowSetId, Arc<CatalogView>>;
 
 /// The objects of one project, by name.
 #[derive(Debug)]
@@ -29,6 +28,8 @@ pub struct CatalogProject {
     /// All generations of the removed views whose rows are still stored. Only erasures reach them.
     pub removed_views: Vec<Arc<CatalogView>>,
     pub services: BTreeMap<Name, CatalogService>,
+    /// The stored services that this release cannot compile. They must not stop all others.
+    invalid_services: BTreeMap<Name, RequestError>,
     /// The generations that jobs are writing.
     replacements: ViewsByRowSet,
     /// By the id of each owner.
@@ -37,17 +38,13 @@ pub struct CatalogProject {
     next_row_set: RowSetId,
 }
 
-/// One feature service.
-#[derive(Debug)]
-pub struct CatalogService {
-    /// The columns of a response, in order. Request features come last.
-    pub columns: Vec<CatalogColumn>,
-    /// The share of its lookups that the history keeps.
-    pub log: Percentage,
-}
-
 impl CatalogProject {
-    pub(super) fn new(registry: &Registry, id: ProjectId, views: &ViewsByRowSet) -> Self {
+    pub(super) fn new(
+        registry: &Registry,
+        id: ProjectId,
+        views: &ViewsByRowSet,
+        previous: &Catalog,
+    ) -> Self {
         let mut project = Self {
             id,
             name: registry.projects[&id].clone(),
@@ -60,14 +57,8 @@ impl CatalogProject {
                 .collect(),
             views: BTreeMap::new(),
             removed_views: Vec::new(),
-            services: registry
-                .services
-                .values()
-                .filter(|service| service.project == id)
-                .map(|service| {
-                    (service.name.clone(), CatalogService::new(registry, service, views))
-                })
-                .collect(),
+            services: BTreeMap::new(),
+            invalid_services: BTreeMap::new(),
             replacements: BTreeMap::new(),
             private_streams: BTreeMap::new(),
             next_row_set: registry.next_ids.row_set(),
@@ -88,6 +79,13 @@ impl CatalogProject {
         }
         for versions in project.views.values_mut() {
             versions.sort_by_key(|view| view.definition.precedence());
+        }
+        for service in registry.services.values().filter(|service| service.project == id) {
+            let name = service.name.clone();
+            match CatalogService::new(registry, service, views, previous) {
+                Ok(service) => drop(project.services.insert(name, service)),
+                Err(error) => drop(project.invalid_services.insert(name, error)),
+            }
         }
         project
     }
@@ -160,13 +158,13 @@ impl CatalogProject {
         if reference.contains('@') || self.views[&view.definition.name].len() == 1 {
             return Ok(view);
         }
-        for (service, CatalogService { columns, .. }) in &self.services {
-            let mut read_views = columns.iter().filter_map(|column| column.source.view());
+        for (name, service) in &self.services {
+            let mut read_views = service.read_columns().filter_map(|column| column.source.view());
             if let Some(other) = read_views.find(|read| {
                 read.definition.name == view.definition.name && read.row_set != view.row_set
             }) {
                 let message = format!(
-                    "{reference} means {reference}@{}, but service {service} reads {reference}@{}; name the version to write, \
+                    "{reference} means {reference}@{}, but service {name} reads {reference}@{}; name the version to write, \
                      and write both while services read both",
                     view.definition.version, other.definition.version
                 );
@@ -188,6 +186,9 @@ impl CatalogProject {
     /// Finds a feature service by name.
     pub fn service(&self, name: &str) -> Result<&CatalogService, RequestError> {
         self.services.get(name).ok_or_else(|| {
+            if let Some(error) = self.invalid_services.get(name) {
+                return error.clone();
+            }
             let hint = suggest_names(name, self.services.keys().map(Name::as_str), "services");
             let message = format!("project {} has no feature service {name:?}; {hint}", self.name);
             RequestError::for_field(ErrorReason::UnknownService, "service", message)
@@ -226,33 +227,5 @@ impl CatalogProject {
             }
         }
         Ok(columns)
-    }
-}
-
-impl CatalogService {
-    fn new(registry: &Registry, service: &Service, views: &ViewsByRowSet) -> Self {
-        let mut sources = BTreeMap::new();
-        let mut columns = Vec::new();
-        for (column, ty) in service.columns.iter().zip(&service.types) {
-            let view = &views[&registry.current_generation(column.view)];
-            let source =
-                sources.entry((column.view, &column.role)).or_insert_with(|| match &column.role {
-                    Some(role) => FeatureSource::for_role(view, role),
-                    None => FeatureSource::for_view(view),
-                });
-            columns.push(CatalogColumn {
-                source: source.clone(),
-                feature: column.feature,
-                label: registry.column_name(column).into(),
-                ty: *ty,
-                category_count: registry.count_categories(service, column),
-            });
-        }
-        let request = FeatureSource::Request(Arc::new(FeatureTable::for_request(&service.request)));
-        for (id, feature) in request.features().iter() {
-            let label = format!("{}:{}", request.name(), feature.name);
-            columns.push(CatalogColumn::new(request.clone(), id, label.into()));
-        }
-        Self { columns, log: service.log }
     }
 }

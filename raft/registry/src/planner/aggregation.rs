@@ -77,7 +77,7 @@ impl PlanDraft {
             .for_each(|aggregation| aggregation.retention = schema.retention(max_future));
         // The views of streams are checked at the end of the plan.
         if view.stream_id().is_none()
-            && let Some(problem) = view.describe_oversized_rows(max_future)
+            && let Some(problem) = view.describe_exceeded_limit(max_future)
         {
             self.refuse(ErrorReason::InvalidDefinition, object, format!("{object}: {problem}"));
         }

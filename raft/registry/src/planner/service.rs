@@ -3,7 +3,7 @@
 //!
 //! A service may switch to another version of a view if that has the same columns. A file with
 //! unchanged references changes nothing, even if `*` would select more features by now. Neither
-//! does a file whose other references select the same columns.
+//! does a file whose other references select the same columns. The same rules apply to its inputs.
 
 use super::{
     super::{
@@ -12,11 +12,12 @@ use super::{
         reference::FeatureReference,
         state::{Service, ServiceColumn},
     },
+    computed::refuse_change,
     draft::{ObjectInfoInput, PlanDraft, new_object_info},
+    service_columns::ResolvedColumns,
 };
 use proto::{
     id::{ProjectId, ServiceId},
-    limits::FEATURES_PER_LOOKUP,
     reason::{ErrorReason, RequestError},
     types::FeatureType,
 };
@@ -35,19 +36,22 @@ impl PlanDraft {
                 present.map(|present| self.update_settings(&present, definition, &object));
             let unchanged = present.as_ref().filter(|present| {
                 present.references == definition.features
+                    && present.input_references == definition.inputs
                     && definition.columns.is_none()
+                    && definition.input_columns.is_none()
                     && !definition.add_columns
             });
             if unchanged.is_some() {
                 continue;
             }
-            match (self.resolve_columns(project, definition, &object), present) {
-                (Err(error), _) => self.plan.refusals.push(error),
-                (Ok(columns), None) => self.create_service(project, definition, columns, object),
-                (Ok(columns), Some(present)) => {
-                    self.switch_service(&present, definition, columns, &object);
+            let planned = match (self.resolve_columns(project, definition), present) {
+                (Err(error), _) => Err(RequestError { field: object, ..error }),
+                (Ok(resolved), None) => self.create_service(project, definition, resolved, object),
+                (Ok(resolved), Some(present)) => {
+                    self.switch_service(&present, definition, &resolved, &object)
                 }
-            }
+            };
+            self.plan.refusals.extend(planned.err());
         }
     }
 
@@ -73,10 +77,13 @@ impl PlanDraft {
             log.to_string(),
         );
         let request = self.merge_request_features(present, definition, object);
-        if (&info, log, &request) == (&present.info, present.log, &present.request) {
+        let computed = self.merge_computed_features(present, definition, object);
+        if (&info, log, &request) == (&present.info, present.log, &present.request)
+            && computed == present.computed
+        {
             return Arc::clone(present);
         }
-        let service = Arc::new(Service { info, log, request, ..Service::clone(present) });
+        let service = Arc::new(Service { info, log, request, computed, ..Service::clone(present) });
         self.registry.services.insert(present.id, Arc::clone(&service));
         service
     }
@@ -96,7 +103,7 @@ impl PlanDraft {
         };
         let describe = |features: &[RequestFeature]| {
             let describe = |feature: &RequestFeature| match feature.categories().len() {
-                0 => format!("{} {}", feature.name, feature.ty.as_str()),
+                0 => format!("{} {}", feature.name, feature.ty),
                 count => format!("{} with {count} categories", feature.name),
             };
             features.iter().map(describe).collect::<Vec<_>>().join(", ")
@@ -130,34 +137,20 @@ impl PlanDraft {
         &mut self,
         project: ProjectId,
         definition: &ServiceDefinition,
-        columns: Vec<ServiceColumn>,
+        resolved: ResolvedColumns,
         object: String,
-    ) {
-        let types = self.resolve_column_types(definition, &columns, &object);
-        let column_names = self.column_names(&columns);
+    ) -> Result<(), RequestError> {
+        let ResolvedColumns { columns, inputs } = resolved;
+        let read_columns = [columns.as_slice(), inputs.as_slice()].concat();
+        let mut types = self.resolve_column_types(definition, &read_columns, &object);
+        let input_types = types.split_off(columns.len());
+        let column_names = self.column_names(&read_columns);
         for name in definition.category_counts.keys().filter(|name| !column_names.contains(name)) {
             let message = format!("{object} has no column {name}; remove it from category_counts");
             self.refuse(ErrorReason::InvalidDefinition, &object, message);
         }
         let id = self.registry.next_ids.service;
         self.registry.next_ids.service = ServiceId(id.0 + 1);
-        let mut version_counts = BTreeMap::<_, usize>::new();
-        for view in self.registry.declared_views().filter(|view| view.project == project) {
-            *version_counts.entry(&view.name).or_default() += 1;
-        }
-        let references = self.registry.column_references(&columns).into_iter();
-        // If a view has several versions, the plan says which one the service reads.
-        let names = references.map(|mut column| {
-            column.view.version =
-                column.view.version.filter(|_| version_counts[&column.view.name] > 1);
-            column.to_string()
-        });
-        let request = definition
-            .request
-            .iter()
-            .map(|feature| format!("{}:{}", RequestFeature::PREFIX, feature.name));
-        let names = names.chain(request).collect::<Vec<_>>().join(", ");
-        self.add_change(project, DefinitionAction::Create, object).to = Some(names);
         let references = definition.features.clone();
         let service = Service {
             id,
@@ -168,11 +161,23 @@ impl PlanDraft {
             types,
             category_counts: definition.category_counts.clone(),
             request: definition.request.clone(),
+            input_references: definition.inputs.clone(),
+            inputs,
+            input_types,
+            computed: definition.computed.clone(),
             log: definition.log.unwrap_or_default(),
             info: new_object_info(object_info_input(definition)),
             revisions: Default::default(),
         };
+        let program = self.registry.check_service(&service)?;
+        let mut names = self.describe_columns(project, &service.columns);
+        names.extend(service.trailing_labels());
+        self.add_change(project, DefinitionAction::Create, object).to = Some(names.join(", "));
+        if service.extension().is_some() {
+            self.show_computation(&service, program.as_ref());
+        }
         self.registry.services.insert(id, Arc::new(service));
+        Ok(())
     }
 
     /// The types of a new service's columns: those of their features, unless an export names narrower ones.
@@ -205,79 +210,88 @@ impl PlanDraft {
 
     fn switch_service(
         &mut self,
-        present: &Arc<Service>,
+        present: &Service,
         definition: &ServiceDefinition,
-        columns: Vec<ServiceColumn>,
+        requested: &ResolvedColumns,
         object: &str,
-    ) {
-        let columns = match self.merge_columns(present, &columns, definition.add_columns) {
-            Ok(columns) => columns,
-            // A rollback keeps the columns that were added since, because readers may use them.
-            Err(difference)
-                if self.omitted_objects == OmittedObjects::Deprecate
-                    && difference.only_leaves_out() =>
-            {
-                return;
-            }
-            Err(difference) => {
-                let message = format!(
-                    "the columns of {object} never change, because a model must get the inputs \
-                     that it was trained on, but the requested definition {difference}; define a \
-                     service with another name"
-                );
-                return self.refuse(ErrorReason::IncompatibleChange, object, message);
-            }
-        };
-        // Other references to the same columns change nothing for readers.
-        if columns == present.columns {
-            return;
+    ) -> Result<(), RequestError> {
+        let (inputs, input_difference) = self.merge_columns(&present.inputs, &requested.inputs);
+        let (columns, mut difference) = self.merge_columns(&present.columns, &requested.columns);
+        // New columns would move the request features and the computed features.
+        if definition.add_columns && present.request.is_empty() && present.computed.is_empty() {
+            difference.added.clear();
+        } else {
+            difference.is_reordered = difference.is_empty() && columns != requested.columns;
         }
-        if columns.len() > present.columns.len() {
-            let added = self.column_names(&columns[present.columns.len()..]);
-            let change =
-                self.add_change(present.project, DefinitionAction::Alter, object.to_owned());
+        // A rollback keeps the columns that were added since, because readers may use them.
+        if self.omitted_objects == OmittedObjects::Deprecate
+            && difference.only_leaves_out()
+            && !difference.is_empty()
+        {
+            return Ok(());
+        }
+        difference.check_is_empty("columns", object)?;
+        input_difference.check_is_empty("inputs", object)?;
+        let mut switched = Service {
+            references: definition.features.clone(),
+            columns,
+            input_references: definition.inputs.clone(),
+            inputs,
+            ..present.clone()
+        };
+        if switched.hidden_request_labels().ne(present.hidden_request_labels()) {
+            return Err(refuse_change("list of request features in the inputs", object));
+        }
+        // Other references to the same columns change nothing for readers.
+        if switched.read_columns().eq(present.read_columns()) {
+            return Ok(());
+        }
+        let added = &switched.columns[present.columns.len()..];
+        switched.types.extend(added.iter().map(|column| self.registry.type_of_column(column)));
+        self.check_switched_service(present, &switched, object)?;
+        self.show_switch(present, &switched, object);
+        self.registry.services.insert(present.id, Arc::new(switched));
+        Ok(())
+    }
+
+    fn show_switch(&mut self, present: &Service, switched: &Service, object: &str) {
+        let project = present.project;
+        let added = self.column_names(&switched.columns[present.columns.len()..]);
+        if added.is_empty() {
+            let [from, to] = [present, switched].map(|service| join(&service.references));
+            self.add_setting_change(project, object, "features", from, to);
+        } else {
+            let change = self.add_change(project, DefinitionAction::Alter, object.to_owned());
             change.field = "new columns".to_owned();
             change.to = Some(added.join(", "));
-            return self.replace_service(present, definition, columns);
         }
-        let text = |references: &[FeatureReference]| {
-            references.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-        };
-        self.add_setting_change(
-            present.project,
-            object,
-            "features",
-            text(&present.references),
-            text(&definition.features),
-        );
-        self.replace_service(present, definition, columns);
+        // An unchanged reference without a version moves to the newest version too, so the plan
+        // lists the columns that move. Plans that release 0.2.0 can make must keep their wording.
+        if present.extension().is_some() {
+            let columns = present.columns.iter().zip(&switched.columns);
+            let (old, new): (Vec<_>, Vec<_>) = columns
+                .chain(present.inputs.iter().zip(&switched.inputs))
+                .filter(|(old, new)| old != new)
+                .map(|(old, new)| (old.clone(), new.clone()))
+                .unzip();
+            let [from, to] = [old, new].map(|moved| join(&self.registry.column_references(&moved)));
+            self.add_setting_change(project, object, "reads", from, to);
+        }
     }
 
-    fn replace_service(
-        &mut self,
-        present: &Service,
-        definition: &ServiceDefinition,
-        columns: Vec<ServiceColumn>,
-    ) {
-        let switched =
-            Service { references: definition.features.clone(), columns, ..Service::clone(present) };
-        self.registry.services.insert(present.id, Arc::new(switched));
-    }
-
-    /// Returns the columns of a service after a change of its references. They keep their places, and
-    /// can come from another version of their view. New ones stand at the end.
+    /// Returns the columns or inputs of a service after a change of its references. They keep their
+    /// places, and can come from another version of their view. New ones stand at the end.
     fn merge_columns(
         &self,
-        present: &Service,
+        present: &[ServiceColumn],
         requested: &[ServiceColumn],
-        can_add: bool,
-    ) -> Result<Vec<ServiceColumn>, ColumnDifference> {
+    ) -> (Vec<ServiceColumn>, ColumnDifference) {
         let names = self.column_names(requested);
         let mut requested_by_name: BTreeMap<&str, &ServiceColumn> =
             names.iter().map(String::as_str).zip(requested).collect();
         let mut difference = ColumnDifference::default();
         let mut columns = Vec::with_capacity(requested.len());
-        for column in &present.columns {
+        for column in present {
             let name = self.registry.column_name(column);
             let Some(new) = requested_by_name.remove(name.as_str()) else {
                 difference.left_out.push(name);
@@ -303,106 +317,13 @@ impl PlanDraft {
             }
             columns.push(new.clone());
         }
-        let is_new = |name: &str| requested_by_name.contains_key(name);
-        let added = names.iter().zip(requested).filter(|(name, _)| is_new(name.as_str()));
-        // New columns would move the request features.
-        if can_add && present.request.is_empty() {
-            columns.extend(added.map(|(_, column)| column.clone()));
-        } else {
-            difference.added = added.map(|(name, _)| name.clone()).collect();
-            difference.is_reordered = difference.is_empty() && columns != requested;
-        }
-        if difference.is_empty() { Ok(columns) } else { Err(difference) }
-    }
-
-    /// The columns that a service's references select now.
-    fn resolve_columns(
-        &self,
-        project: ProjectId,
-        definition: &ServiceDefinition,
-        object: &str,
-    ) -> Result<Vec<ServiceColumn>, RequestError> {
-        let mut columns = Vec::new();
-        let mut references_by_name = BTreeMap::new();
-        let mut rows_by_prefix = BTreeMap::new();
-        let references = definition.columns.as_ref().unwrap_or(&definition.features);
-        for reference in references {
-            let selected = self.registry.select_columns(project, reference);
-            let selected =
-                selected.map_err(|error| RequestError { field: object.to_owned(), ..error })?;
-            for column in selected {
-                if reference.feature.is_none()
-                    && self.omitted_features.contains(&(column.view, column.feature))
-                {
-                    continue;
-                }
-                let name = self.registry.column_name(&column);
-                // One name must not stand for the rows of two keys.
-                let prefix = name.split(':').next().map(str::to_owned);
-                let rows = self.registry.describe_rows_of(&column);
-                let first = rows_by_prefix.entry(prefix).or_insert_with(|| rows.clone());
-                if *first != rows {
-                    let message = format!(
-                        "{reference} reads {rows}, but that name already stands for {first}; \
-                         choose another name"
-                    );
-                    return Err(RequestError::for_field(
-                        ErrorReason::InvalidDefinition,
-                        object,
-                        message,
-                    ));
-                }
-                if let Some(earlier) = references_by_name.insert(name.clone(), reference) {
-                    let message = format!(
-                        "{earlier} and {reference} both give the column {name}; remove one"
-                    );
-                    return Err(RequestError::for_field(
-                        ErrorReason::InvalidDefinition,
-                        object,
-                        message,
-                    ));
-                }
-                columns.push(column);
+        for (name, column) in names.iter().zip(requested) {
+            if requested_by_name.contains_key(name.as_str()) {
+                difference.added.push(name.clone());
+                columns.push(column.clone());
             }
         }
-        self.check_request_names(&definition.request, &columns)
-            .map_err(|error| RequestError { field: object.to_owned(), ..error })?;
-        if columns.len() + definition.request.len() > FEATURES_PER_LOOKUP {
-            let message = format!(
-                "{object} has {} columns, but a lookup returns at most {FEATURES_PER_LOOKUP}; split it",
-                columns.len() + definition.request.len()
-            );
-            return Err(RequestError::for_field(ErrorReason::InvalidDefinition, object, message));
-        }
-        Ok(columns)
-    }
-
-    /// A request feature may be a join key too, if it has its type.
-    fn check_request_names(
-        &self,
-        request: &[RequestFeature],
-        columns: &[ServiceColumn],
-    ) -> Result<(), RequestError> {
-        let refuse = |message| Err(RequestError::new(ErrorReason::InvalidDefinition, message));
-        for column in columns.iter().take_while(|_| !request.is_empty()) {
-            let name = self.registry.column_name(column);
-            if name.split(':').next() == Some(RequestFeature::PREFIX) {
-                return refuse(format!(
-                    "{name} would look like a request feature; read its view under another name, with `as`"
-                ));
-            }
-            for key in &self.registry.entities[&self.registry.views[&column.view].entity].keys {
-                let key_name =
-                    column.role.as_ref().map_or(&key.name, |role| role.key_name(&key.name));
-                if request.iter().any(|feature| feature.name == *key_name && feature.ty != key.ty) {
-                    return refuse(format!(
-                        "{key_name} is a join key of type {}; give the request feature that type, or another name",
-                        key.ty.as_str()
-                    ));
-                }
-            }
-        }
-        Ok(())
+        (columns, difference)
     }
 
     fn column_names(&self, columns: &[ServiceColumn]) -> Vec<String> {
@@ -425,6 +346,17 @@ impl ColumnDifference {
         self.only_leaves_out() && self.left_out.is_empty()
     }
 
+    fn check_is_empty(&self, list: &str, object: &str) -> Result<(), RequestError> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "the {list} of {object} never change, because a model must get the inputs that it was \
+             trained on, but the requested definition {self}; define a service with another name"
+        );
+        Err(RequestError::for_field(ErrorReason::IncompatibleChange, object, message))
+    }
+
     fn only_leaves_out(&self) -> bool {
         self.added.is_empty() && self.retyped.is_empty() && !self.is_reordered
     }
@@ -444,6 +376,10 @@ impl fmt::Display for ColumnDifference {
         }
         f.write_str(&parts.join(" and "))
     }
+}
+
+fn join(references: &[FeatureReference]) -> String {
+    references.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn object_info_input(definition: &ServiceDefinition) -> ObjectInfoInput<'_> {

@@ -410,6 +410,21 @@ impl PlanDraft {
         }
     }
 
+    /// Each region and each source has its own sketches in a key's row. Only a change of the
+    /// features or the sources is checked, so that a new region does not block all later plans.
+    fn describe_too_many_sketches(&self, view: &View, stream: &View) -> Option<String> {
+        let count_sources = |view: &View| view.stream.as_ref().map_or(0, |own| own.sources.len());
+        let source_count = count_sources(stream);
+        let before = &self.original_registry.views;
+        if before.get(&view.id).is_some_and(|old| old.computations() == view.computations())
+            && before.get(&stream.id).is_some_and(|old| count_sources(old) >= source_count)
+        {
+            return None;
+        }
+        let region_count = self.registry.residency_regions(view.residency).len();
+        view.describe_too_many_sketches(region_count, source_count, self.registry.max_future())
+    }
+
     /// Checks each view against its stream, after both have got their changes.
     pub(super) fn check_views_of_streams(&mut self) {
         let registry = self.registry.clone();
@@ -417,7 +432,9 @@ impl PlanDraft {
             let Some(id) = view.stream_id() else { continue };
             let object = view.object_name();
             let problem = match registry.views.get(&id) {
-                Some(stream) => view.find_obstacle_to_build(stream, registry.max_future()),
+                Some(stream) => view
+                    .find_obstacle_to_build(stream, registry.max_future())
+                    .or_else(|| self.describe_too_many_sketches(view, stream)),
                 None => Some(format!(
                     "it reads {}, which therefore cannot be removed; keep the stream in the files, \
                      or remove its views too",

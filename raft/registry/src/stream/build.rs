@@ -10,7 +10,7 @@ use crate::{
     generation::{Generations, Replacement, Switch},
     state::{NextIds, Registry, View, feature_id},
 };
-use aggregate::{AggregateSchema, Window};
+use aggregate::AggregateSchema;
 use proto::{
     event_stream::{KafkaOffset, KafkaOffsets},
     id::{
@@ -157,7 +157,9 @@ impl Build {
     /// How far back the longest window can reach, since its start is rounded down to a hop.
     fn reach(&self) -> Duration {
         let windows = self.computations.iter().filter_map(|computation| match computation {
-            Computation::Window(computation) => Window::new(computation.window.duration()).ok(),
+            Computation::Window(computation) => {
+                computation.function.window(computation.window.duration()).ok()
+            }
             Computation::Ratio(_) => None,
         });
         windows.map(|window| window.length() + window.hop()).max().unwrap_or_default()
@@ -652,7 +654,7 @@ impl View {
         if let Err(error) = self.aggregate_schema() {
             return Some(error.to_string());
         }
-        if let Some(problem) = self.describe_oversized_rows(max_future) {
+        if let Some(problem) = self.describe_exceeded_limit(max_future) {
             return Some(problem);
         }
         // The history of a private stream grows with the windows.

@@ -120,7 +120,7 @@ impl Inheritance {
     pub fn lacks_events_of(&self, view: &View, window: &WindowComputation) -> bool {
         // Only the filter matters, and a count cannot conflict with the old lists.
         let function = aggregate::AggregateFunction::Count;
-        let count = WindowComputation { function, of: None, n: None, ..window.clone() };
+        let count = WindowComputation { function, of: None, n: None, p: None, ..window.clone() };
         let mut extended = self.computations.clone();
         extended.push(Computation::Window(count));
         let schemas = view.schema_of(&self.computations).ok().zip(view.schema_of(&extended).ok());

@@ -160,13 +160,13 @@ fn wrong_definitions_say_what_to_change() {
     let with_setting =
         |setting: &str| FEED.replace("    events:", &format!("    {setting}\n    events:"));
     for (file, words) in [
-        (with_feature("aggregate: count, window: 119s"), "a window must be 2m to 366d long"),
-        (with_feature("aggregate: count, window: 367d"), "a window must be 2m to 366d long"),
+        (with_feature("aggregate: count, window: 119s"), "a window must be 2m to 5y long"),
+        (with_feature("aggregate: count, window: 1828d"), "a window must be 2m to 5y long"),
         (with_feature("aggregate: count"), "needs a `window`"),
         (with_feature("aggregate: sum, window: 1h"), "sum needs `of`"),
         (with_feature("aggregate: sum, of: action, window: 1h"), "sum takes numbers"),
         (with_feature("aggregate: sum, of: dwel, window: 1h"), "dwell"),
-        (with_feature("aggregate: sum, of: dwell, window: 1h, n: 3"), "only last_n"),
+        (with_feature("aggregate: sum, of: dwell, window: 1h, n: 3"), "does not take `n`"),
         (with_feature("aggregate: last_n, of: dwell, window: 1h"), "needs `n`"),
         (
             with_feature("aggregate: count, window: 1h, where: { dwell: \"3\" }"),

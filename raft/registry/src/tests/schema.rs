@@ -143,6 +143,9 @@ fn accepted_files_match_the_schema() {
     }
     for text in [
         "{ name: s, features: [\"v:*\"] }",
+        "{ name: s, inputs: ['v:f'], computed: [{ name: c, expression: 'v:f', default: 0 }] }",
+        "{ name: s, features: ['v:f'], request: [{ name: r, type: 'vector<int8, 2>' }] }",
+        "{ name: s, features: ['v:f', { features: 'v:f', as: r, keys: { k: 'v:f' } }] }",
         "{ name: s, features: [\"v@1:f\"], owner: me, tags: [a], description: d }",
         "{ name: s, features: [\"v:*\"], columns: [\"v@1:f\"] }",
     ] {
@@ -204,6 +207,10 @@ fn refused_files_do_not_match_the_schema() {
     for text in [
         "{ name: s }",
         "{ name: s, features: [] }",
+        "{ name: s, inputs: ['v:f'], computed: [] }",
+        "{ name: s, computed: [{ name: c }] }",
+        "{ name: s, features: ['v:f'], request: [{ name: r, type: 'list<int64>' }] }",
+        "{ name: s, features: [{ features: 'v:f', as: r, keys: { k: 'v@1:f' } }] }",
         "{ name: s, features: [\"v\"] }",
         "{ name: s, features: [\"v@0:f\"] }",
         "{ name: s, features: [\"v:f\", \"v:f\"] }",

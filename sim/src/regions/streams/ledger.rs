@@ -94,6 +94,27 @@ impl Feature {
     }
 }
 
+/// A distinct count and a median, which are stored in the same row as [`Feature::Added`].
+pub const SKETCHES: [&str; 2] = ["added:amounts", "added:median"];
+/// The `n` of that distinct count.
+const MAX_DISTINCT_AMOUNTS: usize = 8;
+
+/// Checks that the [`SKETCHES`] of a key contain exactly the events that its sum shows.
+pub fn check_sketches(sum: i64, distinct_count: Option<i64>, median: Option<f64>) -> Result<()> {
+    let mut amounts = Vec::new();
+    for shift in (0..EVENTS_PER_KEY).map(|digit| digit * DIGIT_BITS) {
+        amounts.extend((0..(sum >> shift) & MAX_DIGIT).map(|_| 1_i64 << shift));
+    }
+    // A histogram keeps powers of two exactly.
+    if let Some(expected) = amounts.get(amounts.len().saturating_sub(1) / 2) {
+        ensure!(median == Some(*expected as f64), "the median of {amounts:?} is not {median:?}");
+    }
+    amounts.dedup();
+    let expected = amounts.len().min(MAX_DISTINCT_AMOUNTS) as i64;
+    ensure!(distinct_count == Some(expected), "{amounts:?} were counted as {distinct_count:?}");
+    Ok(())
+}
+
 /// Something that leads to a build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {

@@ -59,16 +59,23 @@ const ADDED_VIEW: &str = "
   - name: added
     entity: user
     stream: activity
-    features: [{ name: total, aggregate: sum, of: amount, window: 90d }]
+    features:
+      - { name: total, aggregate: sum, of: amount, window: 90d }
+      - { name: amounts, aggregate: count_distinct, of: amount, n: 8, window: 30d }
+      - { name: median, aggregate: percentile, of: amount, p: 0.5, window: 30d }
 ";
-/// Its filter names [`ERASED_USER`].
+/// Its filter selects only [`ERASED_USER`].
 const LAST_VIEW: &str = "
   - name: latest
     entity: item
     stream: activity
     features:
       - { name: total, aggregate: sum, of: amount, window: 30d }
-      - { name: of_erased_user, aggregate: sum, of: amount, window: 30d, where: { user_id: 3 } }
+      - name: of_erased_user
+        aggregate: sum
+        of: amount
+        window: 30d
+        where: { user_id: { '>': 2, '<=': 3 } }
 ";
 const DAY: u64 = 86_400 * SECOND;
 const EVENTS_PER_LOAD: usize = 24;

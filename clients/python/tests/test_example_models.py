@@ -1,0 +1,99 @@
+"""The ranker and the fraud model of `examples/` train, beat their baselines, and serve."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pytest
+import requests
+from server import find_binary
+
+import atoll
+
+REPOSITORY = Path(__file__).parents[3]
+EXAMPLES = REPOSITORY / "examples"
+REGULAR_CUSTOMER = 14911
+UNKNOWN_CUSTOMER = 1
+
+
+@contextmanager
+def run_example(name: str, customers: int) -> Iterator[tuple[atoll.Client, str]]:
+    """Runs an example until it serves, and yields a client of its Atoll and the model server's URL."""
+    command = [sys.executable, "-u", EXAMPLES / name / "main.py", f"--customers={customers}", "--port=0"]
+    # The threads of scikit-learn slow each other down while other tests use the cores.
+    variables = os.environ | {"ATOLL_BINARY": str(find_binary()), "OMP_NUM_THREADS": "1"}
+    with subprocess.Popen(
+        command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as process:
+        try:
+            assert process.stdout is not None
+            output = ""
+            while not (url := re.search(r"Uvicorn running on (\S+)", output)):
+                line = process.stdout.readline()
+                assert line, output
+                output += line
+            print(output)
+            assert "HistoryWarning" not in output
+            scores = dict(re.findall(r"  (baseline|model): (\S+)", output))
+            assert float(scores["model"]) > float(scores["baseline"])
+            with atoll.Client(re.findall(r"Atoll runs at (\S+),", output)[0], project="default") as client:
+                yield client, url[1]
+        finally:
+            process.send_signal(signal.SIGINT)
+            process.communicate()
+
+
+def post(url: str, **body: Any) -> Any:
+    response = requests.post(url, json=body, timeout=60)
+    response.raise_for_status()
+    return response.json()
+
+
+def check_lookup_equals_training_set(client: atoll.Client, service: str, rows: pd.DataFrame) -> None:
+    found = client.lookup(service, rows=rows, event_times=True, timeout=30)
+    # The last column is computed, so its event time is the time of the lookup.
+    now = pd.to_datetime(found.event_times[0, -1], utc=True)
+    # The loaded events end yesterday, and no live events follow them.
+    with pytest.warns(atoll.HistoryWarning, match="may undercount"):
+        training = client.training_set(rows.assign(event_time=now), service)
+    served = found.to_numpy("float64")
+    np.testing.assert_allclose(served, training.to_numpy("float64"), rtol=1e-9)
+    for name, values in zip(found.columns, served.T):
+        # The last order may be more than a day old.
+        assert name == "orders:count_24h" or np.nan_to_num(values).any(), f"{name} has no values"
+
+
+def test_ranker_serves_the_features_that_it_was_trained_on() -> None:
+    items = [str(code) for code in range(22000, 23500, 3)]
+    with run_example("ranker", customers=150) as (client, url):
+        pairs = [(customer, item) for customer in (REGULAR_CUSTOMER, UNKNOWN_CUSTOMER) for item in items]
+        rows = pd.DataFrame([{"customer_id": customer, "item_id": item} for customer, item in pairs])
+        check_lookup_equals_training_set(client, "ranker", rows)
+        for customer in REGULAR_CUSTOMER, UNKNOWN_CUSTOMER:
+            assert post(f"{url}/rank", customer_id=customer, items=["unsold", "22423"]) == ["22423", "unsold"]
+        assert post(f"{url}/rank", customer_id=REGULAR_CUSTOMER, items=[]) == []
+
+
+def test_fraud_model_serves_the_features_that_it_was_trained_on() -> None:
+    with run_example("fraud", customers=1000) as (client, url):
+        customers = range(REGULAR_CUSTOMER, REGULAR_CUSTOMER + 500)
+        rows = pd.DataFrame({"customer_id": customers, "amount": 250.0, "lines": 12})
+        check_lookup_equals_training_set(client, "risk", rows)
+        small = post(f"{url}/score", customer_id=UNKNOWN_CUSTOMER, amount=20, lines=1)
+        large = post(f"{url}/score", customer_id=REGULAR_CUSTOMER, amount=2500, lines=60)
+        assert 0 < small["risk"] < large["risk"] < 1
+
+
+def test_readme_quotes_the_definitions_of_the_ranker() -> None:
+    (quote,) = re.findall(r"```yaml\n(services:\n.*?)```", (REPOSITORY / "README.md").read_text(), re.DOTALL)
+    assert quote in (EXAMPLES / "ranker" / "features.yaml").read_text()

@@ -1,0 +1,33 @@
+# A percentile is the value with the rank floor(p * (count - 1)), cut off after 7 binary digits.
+# `test_random_aggregates.py` covers the wider buckets of windows with more than 256 such values.
+view:
+  events:
+    fields: [{ name: ms, type: int64 }, { name: change, type: float64 }]
+  features:
+    - { name: p0, aggregate: percentile, of: ms, p: 0, window: 10d }
+    - { name: p50, aggregate: percentile, of: ms, p: 0.5, window: 10d }
+    - { name: p99, aggregate: percentile, of: ms, p: 0.99, window: 10d }
+    - { name: p100, aggregate: percentile, of: ms, p: 1, window: 10d, default: -1.0 }
+    - { name: tail, ratio: [p100, p50] }
+    - { name: median, aggregate: percentile, of: change, p: 0.5, window: 10d }
+input:
+  - { id: 1, at: -11d, ms: 0 }
+  - { id: 1, at: -4d, ms: 127 }
+  - { id: 1, at: -3d, ms: 3 }
+  - { id: 1, at: -2d, ms: 20 }
+  # Between 512 and 1024, a bucket is 8 wide.
+  - { id: 1, at: -1d, ms: 1007 }
+  # Negative values are cut off toward zero too.
+  - { id: 2, at: -1d, change: -1007.0 }
+  - { id: 2, at: -1d, change: -2000.0 }
+  - { id: 2, at: -1d, change: 5.0 }
+  - { id: 3, at: -1d, change: 7.999999999999999 }
+  # A subnormal number counts as zero, which has no sign.
+  - { id: 4, at: -1d, change: -5.0e-324 }
+served:
+  - { id: 1, p0: 3.0, p50: 20.0, p99: 127.0, p100: 1000.0, tail: 50.0 }
+  - { id: 2, median: -1000.0, p50: null, p100: -1.0 }
+  - { id: 3, median: 7.9375 }
+  - { id: 4, median: 0.0 }
+past:
+  - { id: 1, at: -2d, p0: 0.0, p50: 3.0, p100: 127.0 }

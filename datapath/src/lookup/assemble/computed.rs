@@ -1,0 +1,246 @@
+//! Computed features: hands the served values to a service's expressions, and stages the results
+//! like the rows of one more view.
+//!
+//! The crate `expression` knows only values and nulls. This file adds the statuses. A result is
+//! unavailable if any of its inputs is, even inside `coalesce`, so a failure never becomes a default.
+
+use super::{
+    Assembler, DEFAULTED, ValueStatus, find_default, has_value,
+    statuses::{ArrayIndexes, SharedArrayTable},
+};
+use crate::{
+    admission::LookupMemory,
+    error::ApiError,
+    lookup::{
+        fetch::EntityRows,
+        plan::response_too_large_error,
+        select::{SelectedColumn, SelectedProgram, ValueOrigin},
+        staging::{StagedColumn, StagedRows},
+    },
+};
+use bytes::Bytes;
+use expression::{Column, Context};
+use proto::{key::EntityKey, time::EventTime, types::FeatureType, value};
+use std::sync::Arc;
+
+const PRESENT: u8 = ValueStatus::Present as u8;
+const NOT_FOUND: u8 = ValueStatus::NotFound as u8;
+const UNAVAILABLE: u8 = ValueStatus::Unavailable as u8;
+
+/// The values of one feature as a lookup serves them, which is after the TTL and with defaults.
+pub struct ServedColumn<'a> {
+    staged_type: FeatureType,
+    /// Whether the service serves the feature in a narrower type than it has now.
+    is_narrowed: bool,
+    is_shared: bool,
+    values: Vec<Option<&'a [u8]>>,
+    /// Empty if all values are present.
+    pub(super) statuses: Bytes,
+}
+
+impl<'a> ServedColumn<'a> {
+    const fn index_of(&self, row: usize) -> usize {
+        if self.is_shared { 0 } else { row }
+    }
+
+    pub fn is_unavailable(&self, row: usize) -> bool {
+        self.statuses.get(self.index_of(row)) == Some(&UNAVAILABLE)
+    }
+
+    /// Appends the value of a row to a key. Returns `false` if it is missing, or too long for a key.
+    pub fn append_to_key(&self, row: usize, key: &mut EntityKey) -> bool {
+        let FeatureType::Scalar(scalar) = self.staged_type else {
+            unreachable!("the registry accepts only scalars as keys");
+        };
+        self.values[self.index_of(row)].is_some_and(|value| key.push_stored(scalar, value).is_ok())
+    }
+
+    fn to_expression_input(&self) -> Column<'a> {
+        let mut input = Column::from_stored(self.staged_type, self.values.iter().copied());
+        if let Column::Floats(floats) = &mut input
+            && self.is_narrowed
+        {
+            for float in floats {
+                *float = f64::from(*float as f32);
+            }
+        }
+        input
+    }
+}
+
+impl Assembler<'_> {
+    /// Returns the values of a column whose group has been added.
+    pub fn read_column(&self, column: &SelectedColumn) -> ServedColumn<'_> {
+        let selected = &self.selection.views[column.view];
+        let staged = &selected.layout.columns()[column.column];
+        let mut values = vec![None; self.plan.row_count_of(selected.group)];
+        for part in &self.groups[selected.group] {
+            part.views[selected.index_in_group].scatter_values(staged, &part.keys, &mut values);
+        }
+        let mut statuses = self.statuses_of(column);
+        let is_narrowed = column.ty != staged.ty;
+        if is_narrowed {
+            let mut with_misfits = statuses.to_vec();
+            with_misfits.resize(values.len(), PRESENT);
+            for (status, value) in with_misfits.iter_mut().zip(&values) {
+                let wide = value.and_then(<[u8]>::first_chunk);
+                if wide.is_some_and(|wide| value::narrow(column.ty, *wide).is_none()) {
+                    *status = UNAVAILABLE;
+                }
+            }
+            statuses = with_misfits.into();
+        }
+        for (value, status) in values.iter_mut().zip(&statuses) {
+            if !has_value(*status) {
+                *value = None;
+            }
+        }
+        let is_shared = self.plan.is_shared[selected.group];
+        ServedColumn { staged_type: staged.ty, is_narrowed, is_shared, values, statuses }
+    }
+
+    /// The size that the stored hidden inputs would add to the response if they were returned.
+    pub fn count_input_bytes(&self) -> usize {
+        let count_bytes = |input: &SelectedColumn| -> usize {
+            let selected = &self.selection.views[input.view];
+            match input.ty.width() {
+                _ if selected.source.is_request() => 0,
+                Some(width) => width * self.plan.row_count_of(selected.group),
+                None => self.read_column(input).values.into_iter().flatten().map(<[u8]>::len).sum(),
+            }
+        };
+        self.selection.inputs.iter().map(count_bytes).sum()
+    }
+
+    /// Evaluates the expressions, and adds their results as the last group.
+    pub fn add_computed_features(
+        &mut self,
+        selected: &SelectedProgram,
+        memory: &LookupMemory,
+    ) -> Result<(), ApiError> {
+        let (staged, statuses_by_column) = self.evaluate(selected, memory)?;
+        let mut table = SharedArrayTable::default();
+        for statuses in &statuses_by_column {
+            let mut indexes = ArrayIndexes::default();
+            if statuses.iter().fold(false, |is_missing, status| is_missing | (*status != PRESENT)) {
+                indexes.statuses = table.add_statuses(statuses, &mut self.arrays);
+            }
+            if self.options.include_event_times {
+                let time_of = |status: &u8| match *status {
+                    PRESENT => self.now,
+                    _ => EventTime::default(),
+                };
+                let times: Vec<_> = statuses.iter().map(time_of).collect();
+                indexes.times = table.add_times(&times, &mut self.arrays);
+            }
+            self.array_indexes[selected.view].push(indexes);
+        }
+        self.groups.push(vec![EntityRows::in_order(staged)]);
+        Ok(())
+    }
+
+    /// Returns the results with their defaults, and the statuses of each computed feature.
+    fn evaluate(
+        &self,
+        selected: &SelectedProgram,
+        memory: &LookupMemory,
+    ) -> Result<(StagedRows, Vec<Vec<u8>>), ApiError> {
+        let mut inputs = Vec::with_capacity(selected.inputs.len());
+        let mut failed_inputs = Vec::new();
+        for (index, input) in selected.inputs.iter().enumerate() {
+            match input {
+                ValueOrigin::Feature(column) => {
+                    let column = self.read_column(self.selection.read_column(*column));
+                    inputs.push(column.to_expression_input());
+                    if column.statuses.contains(&UNAVAILABLE) {
+                        failed_inputs.push((index, column));
+                    }
+                }
+                ValueOrigin::Request(key) => {
+                    let ty = FeatureType::Scalar(selected.join_keys[*key].ty);
+                    inputs.push(Column::from_stored(ty, self.plan.expression_key_values(*key)));
+                }
+            }
+        }
+        let context = Context {
+            now_micros: self.now.micros().cast_signed(),
+            include_defaults: self.options.include_defaults,
+        };
+        let results = selected.program.evaluate(inputs, context);
+
+        let view = &self.selection.views[selected.view];
+        let row_count = self.plan.row_count_of(view.group);
+        let mut staged = StagedRows::unfilled(Arc::clone(&view.layout), row_count);
+        let mut statuses_by_column = Vec::with_capacity(results.len());
+        for (index, (result, output)) in
+            results.into_iter().zip(selected.program.outputs()).enumerate()
+        {
+            let column = &view.layout.columns()[index];
+            let earlier_bytes = staged.unplanned_bytes();
+            let mut statuses = stage_result(result, column, &mut staged);
+            for (_, input) in
+                failed_inputs.iter().filter(|(input, _)| output.inputs.contains(input))
+            {
+                for row in (0..row_count).filter(|row| input.is_unavailable(*row)) {
+                    statuses[row] = UNAVAILABLE;
+                    staged.replace_value(row, column, &[]);
+                }
+            }
+            let default = find_default(view, index, self.options);
+            if let Some(default) = default.filter(|_| statuses.contains(&NOT_FOUND)) {
+                for (row, status) in statuses.iter_mut().enumerate() {
+                    if *status == NOT_FOUND {
+                        *status += DEFAULTED;
+                        staged.replace_value(row, column, default);
+                    }
+                }
+            }
+            if staged.is_truncated() {
+                return Err(response_too_large_error());
+            }
+            memory.add(staged.unplanned_bytes() - earlier_bytes)?;
+            statuses_by_column.push(statuses);
+        }
+        Ok((staged, statuses_by_column))
+    }
+}
+
+/// Writes the results of one expression to their column, and returns their statuses.
+fn stage_result(result: Column<'_>, column: &StagedColumn, staged: &mut StagedRows) -> Vec<u8> {
+    let row_count = staged.row_count();
+    let status_if = |has_value: bool| if has_value { PRESENT } else { NOT_FOUND };
+    match result {
+        Column::Floats(floats) => {
+            let floats = broadcast(floats, row_count);
+            let encode = |float: &f64| if float.is_nan() { [0; 8] } else { float.to_le_bytes() };
+            staged.fill_column(column, floats.iter().map(encode));
+            floats.iter().map(|float| status_if(!float.is_nan())).collect()
+        }
+        Column::Integers(integers) => {
+            let integers = broadcast(integers, row_count);
+            let encode = |integer: &Option<i64>| integer.unwrap_or(0).to_le_bytes();
+            staged.fill_column(column, integers.iter().map(encode));
+            integers.iter().map(|integer| status_if(integer.is_some())).collect()
+        }
+        Column::Bools(flags) => {
+            let flags = broadcast(flags, row_count);
+            staged.fill_column(column, flags.iter().map(|flag| [u8::from(*flag == Some(true))]));
+            flags.iter().map(|flag| status_if(flag.is_some())).collect()
+        }
+        Column::Bytes(texts) => {
+            let texts = broadcast(texts, row_count);
+            for (row, text) in texts.iter().enumerate() {
+                staged.replace_value(row, column, text.unwrap_or_default());
+            }
+            texts.iter().map(|text| status_if(text.is_some())).collect()
+        }
+    }
+}
+
+/// Repeats a value that all rows share.
+fn broadcast<T: Copy>(mut values: Vec<T>, row_count: usize) -> Vec<T> {
+    if let [shared] = values[..] {
+        values.resize(row_count, shared);
+    }
+    values
+}

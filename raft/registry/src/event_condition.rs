@@ -1,0 +1,148 @@
+//! The `where` of an aggregate feature, as definition files write it, and its translation to a
+//! [`Condition`] on stored bytes.
+
+use aggregate::{Comparison, Condition};
+use proto::types::ScalarType;
+use serde::{Deserialize, Serialize};
+use serde_json::{Number, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What one field of an event must be.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "where takes a value, a list of values or null for each field, or a map from \
+                 the comparisons =, !=, <, <=, > and >= to values"
+)]
+pub enum FieldCondition {
+    Equals(ComparedValues),
+    Passes(BTreeMap<Comparison, ComparedValues>),
+}
+
+/// The right side of a comparison.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum ComparedValues {
+    One(ComparedValue),
+    Any(Vec<ComparedValue>),
+    Null,
+}
+
+/// A value that a field is compared with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum ComparedValue {
+    Bool(bool),
+    Number(Number),
+    Text(String),
+}
+
+impl FieldCondition {
+    /// The comparisons that the field must pass.
+    pub fn comparisons(&self) -> Vec<(Comparison, &ComparedValues)> {
+        match self {
+            Self::Equals(values) => vec![(Comparison::Equal, values)],
+            Self::Passes(all) => {
+                all.iter().map(|(comparison, values)| (*comparison, values)).collect()
+            }
+        }
+    }
+
+    /// The values of a condition in the only form that release 0.2.0 can parse.
+    pub fn plain_values(&self) -> Option<&[ComparedValue]> {
+        let Self::Equals(values) = self else { return None };
+        let is_float = |value: &ComparedValue| match value {
+            ComparedValue::Number(number) => !number.is_i64(),
+            ComparedValue::Bool(_) | ComparedValue::Text(_) => false,
+        };
+        values.list().filter(|values| !values.iter().any(is_float))
+    }
+
+    /// The text for plans. They are replicated, so that of an equality must stay as in 0.2.0.
+    pub(crate) fn describe(&self, field: &str) -> String {
+        let parts = self.comparisons().into_iter().map(|(comparison, values)| {
+            let verb = match comparison {
+                Comparison::Equal => "is",
+                Comparison::NotEqual => "is not",
+                Comparison::Greater => ">",
+                Comparison::GreaterOrEqual => ">=",
+                Comparison::Less => "<",
+                Comparison::LessOrEqual => "<=",
+            };
+            format!("{field} {verb} {}", json!(values))
+        });
+        parts.collect::<Vec<_>>().join(" and ")
+    }
+
+    /// Returns `None` if the condition does not suit a field of this type.
+    pub(crate) fn resolve(&self, ty: ScalarType) -> Option<Condition> {
+        let comparisons = self.comparisons();
+        match comparisons[..] {
+            [] => return None,
+            [(Comparison::Equal, ComparedValues::Null)] => return Some(Condition::IsNull),
+            // Equal floats can have different bytes.
+            [(Comparison::Equal, values)] if !is_float(ty) => {
+                return values.encode(ty).map(Condition::OneOf);
+            }
+            _ => {}
+        }
+        let mut resolved = BTreeMap::new();
+        for (comparison, values) in comparisons {
+            match (comparison, values) {
+                (Comparison::NotEqual, ComparedValues::Null) => {}
+                (Comparison::Equal | Comparison::NotEqual, _)
+                | (_, ComparedValues::One(ComparedValue::Number(_))) => {
+                    resolved.insert(comparison, values.encode(ty)?);
+                }
+                _ => return None,
+            }
+        }
+        Some(Condition::Passes(ty, resolved))
+    }
+}
+
+impl ComparedValues {
+    /// `None` for null.
+    pub fn list(&self) -> Option<&[ComparedValue]> {
+        match self {
+            Self::One(value) => Some(std::slice::from_ref(value)),
+            Self::Any(values) => Some(values),
+            Self::Null => None,
+        }
+    }
+
+    fn encode(&self, ty: ScalarType) -> Option<BTreeSet<Vec<u8>>> {
+        let values = self.list().filter(|values| !values.is_empty())?;
+        values.iter().map(|value| value.encode(ty)).collect()
+    }
+}
+
+impl ComparedValue {
+    /// The nearest value that a field of floats can have, so that a float32 can equal 0.1.
+    /// `None` for a field of another type.
+    pub fn to_float(&self, ty: ScalarType) -> Option<f64> {
+        let Self::Number(number) = self else { return None };
+        let value = number.as_f64().filter(|_| is_float(ty))?;
+        let rounded = if ty == ScalarType::Float32 { f64::from(value as f32) } else { value };
+        rounded.is_finite().then_some(rounded)
+    }
+
+    /// The stored bytes of the value, if a field of this type can have it.
+    fn encode(&self, ty: ScalarType) -> Option<Vec<u8>> {
+        Some(match (self, ty) {
+            (Self::Bool(value), ScalarType::Bool) => vec![u8::from(*value)],
+            (Self::Number(number), ScalarType::Int32) => {
+                i32::try_from(number.as_i64()?).ok()?.to_le_bytes().into()
+            }
+            (Self::Number(number), ScalarType::Int64) => number.as_i64()?.to_le_bytes().into(),
+            (_, ScalarType::Float32) => (self.to_float(ty)? as f32).to_le_bytes().into(),
+            (_, ScalarType::Float64) => self.to_float(ty)?.to_le_bytes().into(),
+            (Self::Text(text), ScalarType::String) => text.clone().into_bytes(),
+            _ => return None,
+        })
+    }
+}
+
+pub(crate) const fn is_float(ty: ScalarType) -> bool {
+    matches!(ty, ScalarType::Float32 | ScalarType::Float64)
+}
