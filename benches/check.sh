@@ -21,5 +21,5 @@ unset PYTHONDONTWRITEBYTECODE
 PYTHONPATH="$PYTHONPATH:$PWD/clients/python/tests" "$venv/bin/python" benches/history_access.py --changes 2000 --rounds 1
 "$venv/bin/python" benches/events.py write "$ATOLL_BINARY" --events 20000
 "$venv/bin/python" benches/events.py build "$ATOLL_BINARY" --events 1000000 --memory 512MiB
-"$venv/bin/python" benches/ranker.py "$ATOLL_BINARY" --rounds 1
+"$venv/bin/python" benches/computed.py "$ATOLL_BINARY" --rounds 1
 ROUNDS=1 REDIS_SERVER="$(deploy/dev/peers.sh)/valkey-server" "$venv/bin/python" clients/feast-atoll/benchmark.py

@@ -1,7 +1,7 @@
 """Measures what computed features and keys from features cost, counting the client and the server.
 
     pip install "./clients/python[history]"
-    python benches/ranker.py target/release/atoll [EARLIER_BUILD]
+    python benches/computed.py target/release/atoll [EARLIER_BUILD]
 
 Each request produces the float32 matrix of one user and 500 candidates. The ways to get the matrix take
 turns, so that they share the machine's noise. The values are checked, but no timing is asserted.
