@@ -90,12 +90,21 @@ def test_definitions_can_be_read_and_applied_again(news: atoll.Client) -> None:
 
 @pytest.mark.parametrize("query", [[10, 0.5], np.array([10, 0.5], np.float32), pd.Series([10, 0.5])])
 def test_columns_and_matrices_have_the_computed_features(news: atoll.Client, query: Any) -> None:
-    for matrix in None, "float32":
+    for matrix in None, "float32", "float64":
         result = news.lookup("search", shared={"query": query}, rows={"id": [1, 2, 3]}, matrix=matrix)
         assert result.columns == ["author:fans", "computed:score", "computed:size"]
         assert result.to_numpy().tolist() == [[50, 11, 1], [0, 32, 0], [0, -1, 0]]
+
+
+def test_python_functions_get_computed_features_unless_a_matrix_has_rounded_them(news: atoll.Client) -> None:
+    def scale(**options: Any) -> list[float]:
+        result = news.lookup("search", shared={"query": [10, 0.5]}, rows={"id": [1, 2, 3]}, **options)
         extended = result.with_features(scaled=lambda features: features["computed:score"] * features["id"])
-        assert extended["scaled"].tolist() == [11, 64, -3]
+        return extended["scaled"].tolist()
+
+    assert scale() == scale(matrix="float64") == [11, 64, -3]
+    with pytest.raises(atoll.InvalidArgument, match="has rounded computed:score"):
+        scale(matrix="float32")
 
 
 @pytest.mark.parametrize("to_table", [dict, pd.DataFrame, pl.DataFrame, pa.table])
