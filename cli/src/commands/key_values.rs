@@ -8,7 +8,7 @@ use client::{
     key_column::{KeyColumnBuilder, vector_column},
     table_text, value_json,
 };
-use proto::types::{ElementType, FeatureType};
+use proto::types::{ElementType, FeatureType, ScalarType};
 use serde_json::Value as Json;
 use std::{collections::BTreeMap, fmt::Display, str::FromStr};
 use wire::v1;
@@ -68,9 +68,21 @@ impl LookupInputs {
     ) -> Result<Vec<v1::KeyColumn>, UsageError> {
         let to_column = |argument: &KeyArgument| match self.vectors.get(&argument.name) {
             Some(&(element, dimension)) => parse_vectors(argument, element, dimension),
+            None if self.is_null(argument) => Ok(v1::KeyColumn {
+                name: argument.name.clone(),
+                nulls: vec![1].into(),
+                ..Default::default()
+            }),
             None => scalar_column(argument, &self.scalars),
         };
         arguments.iter().map(to_column).collect()
+    }
+
+    /// Whether the argument is a null scalar. For strings and bytes, `null` is an ordinary value.
+    pub fn is_null(&self, argument: &KeyArgument) -> bool {
+        let is_text = |ty| matches!(ty, ScalarType::String | ScalarType::Bytes);
+        argument.text == "null"
+            && self.scalars.iter().any(|key| key.name == argument.name && !is_text(key.ty))
     }
 }
 
@@ -135,7 +147,6 @@ fn build_column<'a>(
 mod tests {
     use super::*;
     use client::key_column::column_texts;
-    use proto::types::ScalarType;
 
     fn keys() -> Vec<ClientJoinKey> {
         let key = |name: &str, ty| ClientJoinKey { name: name.to_owned(), ty };
@@ -168,6 +179,15 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn null_is_a_missing_number_but_an_ordinary_string() {
+        let inputs = LookupInputs { scalars: keys(), ..Default::default() };
+        let arguments = ["customer_id=null", "stock_code=null"].map(|text| text.parse().unwrap());
+        let columns = inputs.to_columns(&arguments, single_value_column).unwrap();
+        assert_eq!(columns[0].nulls.to_vec(), [1]);
+        assert_eq!(column_texts(&columns[1]), ["null"]);
     }
 
     #[test]

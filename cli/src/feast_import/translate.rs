@@ -250,7 +250,12 @@ impl<'a> Translator<'a> {
             let ty = if let Node::Text(text) = ty { Some(*text) } else { global.as_deref() };
             let conversion = match ty.map(|ty| ty.trim_start_matches("np.")) {
                 Some("int" | "int32" | "int64") => "int",
-                Some("float" | "float32" | "float64") => "float",
+                Some("float" | "float64") => "float",
+                // Atoll does not round to float32, which a later comparison must not depend on.
+                Some("float32") => {
+                    let converted = Term::apply_function("float", &operands, self.mode)?;
+                    return Ok(converted.mark_rounded());
+                }
                 _ => return unsupported("`.astype` with a type other than int or float"),
             };
             return Term::apply_function(conversion, &operands, self.mode);

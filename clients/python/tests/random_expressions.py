@@ -126,6 +126,8 @@ RULES: dict[str, tuple[str, list[str], Callable[..., Any]]] = {
     "floor": ("", UNARY, lambda number: float(math.floor(number))),
     "sqrt": ("", UNARY, math.sqrt),
     "ln": ("", UNARY, lambda number: rounded(math.log(number))),
+    "log2": ("", UNARY, lambda number: rounded(math.log2(number))),
+    "log10": ("", UNARY, lambda number: rounded(math.log10(number))),
     "exp": ("", UNARY, lambda number: rounded(math.exp(number))),
     "pow": ("", BINARY, lambda base, exponent: rounded(math.pow(base, exponent))),
     "distance_km": ("", ["float64 " * 5], distance_km),

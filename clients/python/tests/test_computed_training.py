@@ -121,6 +121,19 @@ services:
     assert store.lookup("search", rows=rows, timeout=30).to_arrow().to_pydict() == expected
 
 
+def test_examples_can_give_vectors_as_a_matrix(store: Shop) -> None:
+    store.define("""
+services:
+  - name: norms
+    request: [{ name: query, type: "vector<float32, 2>" }]
+    computed: [{ name: square, expression: "dot(query, query)" }]""")
+    queries = np.ma.array([[1, 2], [3, 4]], np.float32, mask=[[1, 1], [0, 0]])
+    examples = {"query": queries, "event_time": [now()] * 2}
+    trained = store.training_set(examples, "norms", progress=False).to_arrow()
+    assert trained["query"].to_pylist() == [None, [3, 4]]
+    assert trained["computed:square"].to_pylist() == [None, 25]
+
+
 def test_examples_use_the_keys_of_their_own_time(store: Shop) -> None:
     check_keys_of_the_past(store, train_on_duckdb)
 

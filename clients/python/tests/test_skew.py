@@ -35,6 +35,21 @@ def log_all(client: atoll.Client) -> None:
     client.apply({"services": [service | {"log": "100%"}]})
 
 
+def test_stored_null_without_its_default_is_explained_by_the_definitions(own_address: str) -> None:
+    feature = {"name": "age", "type": "int64", "default": 2, "default_for_null": True}
+    with atoll.Client(own_address, project="null_default") as client:
+        client.apply(
+            {
+                "entities": [{"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}],
+                "views": [{"name": "profile", "entity": "user", "features": [feature]}],
+                "services": [{"name": "ages", "features": ["profile:age"], "log": "100%"}],
+            }
+        )
+        client.write("profile", {"user_id": [1], "age": [None]})
+        client.lookup("ages", rows={"user_id": [1]}, defaults=False, timeout=30)
+        assert client.skew_report("ages").differences["cause"].to_pylist() == ["definitions"]
+
+
 def test_lookups_during_random_writes_have_no_unexplained_difference(own_address: str) -> None:
     with atoll.Client(own_address, project="busy") as client:
         log_all(client)

@@ -107,6 +107,8 @@ impl<'a> Operation<'_, 'a> {
             Operator::Floor => self.map(f64::floor),
             Operator::Sqrt => self.map(f64::sqrt),
             Operator::Ln => self.map_floats(|value| round_to_float32(libm::log(value))),
+            Operator::Log2 => self.map_floats(|value| round_to_float32(libm::log2(value))),
+            Operator::Log10 => self.map_floats(|value| round_to_float32(libm::log10(value))),
             Operator::Exp => self.map_floats(|value| round_to_float32(libm::exp(value))),
             Operator::Pow => self.combine_floats(power),
             Operator::DistanceKm => self.measure_distances(),

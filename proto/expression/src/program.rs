@@ -105,6 +105,10 @@ pub enum Operator {
     Sqrt,
     /// Rounded to float32, because math libraries differ in the last bits of a float64.
     Ln,
+    /// Rounded to float32, which makes it exact for powers of 2.
+    Log2,
+    /// Rounded to float32, which makes it exact for powers of 10.
+    Log10,
     /// Rounded to float32.
     Exp,
     /// Rounded to float32.
@@ -174,6 +178,8 @@ impl Operator {
             Self::Floor => "floor",
             Self::Sqrt => "sqrt",
             Self::Ln => "ln",
+            Self::Log2 => "log2",
+            Self::Log10 => "log10",
             Self::Exp => "exp",
             Self::Pow => "pow",
             Self::DistanceKm => "distance_km",

@@ -216,8 +216,8 @@ pub enum ComputationError {
     #[error("the events have no field {name:?}; {suggestion}")]
     UnknownField { name: String, suggestion: String },
     #[error("`where` must list one or more valid values for the field {name}, whose type is {}; \
-         `<`, `<=`, `>` and `>=` take one number, and times and bytes can only be compared with \
-         null", .ty.as_str())]
+         `<`, `<=`, `>` and `>=` take one number, which must be whole for a field of integers, \
+         and times and bytes can only be compared with null", .ty.as_str())]
     InvalidFilter { name: Name, ty: ScalarType },
     #[error(
         "a ratio must divide two `aggregate` features of the same view, but {0} is not such a feature"

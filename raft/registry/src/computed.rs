@@ -85,6 +85,13 @@ impl ComputedFeature {
             let value = default.value(ty).map_err(|error| {
                 refuse(format!("the default must have the expression's type, {ty}: {error}"))
             })?;
+            if matches!(value, TypedValue::Float64(number) if !number.is_finite()) {
+                return Err(refuse(
+                    "the default must be finite, because expressions treat NaN and infinities as \
+                     null; choose a large number, or remove the default"
+                        .to_owned(),
+                ));
+            }
             compiler.set_default(value);
         }
         Ok(())

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[serde(
     untagged,
     expecting = "where takes a value, a list of values or null for each field, or a map from \
-                 the comparisons =, !=, <, <=, > and >= to values"
+                 the comparisons =, !=, <, <=, > and >= to values; in YAML, put a comparison in \
+                 quotes, as in amount: { '>': 5 }"
 )]
 pub enum FieldCondition {
     Equals(ComparedValues),

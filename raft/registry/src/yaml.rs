@@ -197,11 +197,12 @@ fn describe_error(error: &Error) -> String {
             return format!("there is no field {field} here; {hint}");
         }
         Error::SerdeUnknownVariant { variant, expected, .. } => {
-            let is_average = ["mean", "average"].contains(&variant.as_str());
-            let hint = if is_average && expected.contains(&"avg") {
-                "did you mean avg?".to_owned()
-            } else {
-                suggestion::suggest_names(variant, expected.iter().copied(), "values here")
+            let hint = match variant.as_str() {
+                "mean" | "average" if expected.contains(&"avg") => "did you mean avg?".to_owned(),
+                "median" if expected.contains(&"percentile") => {
+                    "write aggregate: percentile, and add p: 0.5".to_owned()
+                }
+                _ => suggestion::suggest_names(variant, expected.iter().copied(), "values here"),
             };
             return format!("{variant:?} is not allowed here; {hint}");
         }
@@ -262,6 +263,9 @@ fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) ->
     let mut characters = text[line_start..].char_indices();
     let (column_start, _) = characters.nth(usize::try_from(column).ok()? - 1)?;
     let (before, after) = text.split_at(line_start + column_start);
+    if before.trim_end().ends_with("where:") {
+        return Some("where maps fields to conditions; write where: { amount: { '>': 5 } }".into());
+    }
     let name = after.split([',', ']', '}', '#', '\n']).next()?.trim();
     let position = |list: &&str| before.rfind(&format!("{list}:"));
     let list = LISTS.into_iter().max_by_key(position)?;

@@ -131,8 +131,9 @@ impl ServiceExplainer<'_> {
         }
         let shared = inputs.to_columns(arguments, single_value_column)?;
         let returned = self.look_up(Select::Service(service.to_owned()), shared).await?;
-        for KeyArgument { name, text } in arguments {
+        for argument @ KeyArgument { name, text } in arguments {
             let value = match types[name] {
+                FeatureType::Scalar(_) if inputs.is_null(argument) => TypedValue::Null,
                 FeatureType::Scalar(ty) => table_text::parse_argument(ty, text)?,
                 ty @ (FeatureType::Vector(..) | FeatureType::List(_)) => {
                     value_json::parse(ty, text)?

@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const CAVEATS: [&str; 2] = [
     "computed features differ from Feast's results: NaN, infinity and division by zero give a \
      missing value; arithmetic is in float64, also for integers and float32; logarithms and powers \
-     are rounded to float32; and the columns are named computed:FEATURE and come last",
+     are rounded to float32, and are missing beyond its range, as exp(89) is; and the columns are \
+     named computed:FEATURE and come last",
     "the computed features of a service cannot be changed or added later; if Feast keeps running \
      your on-demand feature views, import with --skip-on-demand",
 ];

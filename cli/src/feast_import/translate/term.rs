@@ -55,11 +55,14 @@ pub struct Term {
     /// The features that the expression reads, as `view:feature` or `request:feature`.
     pub inputs: BTreeSet<String>,
     needs_parentheses: bool,
+    /// Whether the value depends on a step that only one of Atoll and Python rounds to float32.
+    is_rounded: bool,
 }
 
 impl Term {
     pub fn literal(text: impl Into<String>, kind: Kind) -> Self {
-        Self { text: text.into(), kind, inputs: BTreeSet::new(), needs_parentheses: false }
+        let inputs = BTreeSet::new();
+        Self { text: text.into(), kind, inputs, needs_parentheses: false, is_rounded: false }
     }
 
     pub fn input(name: &str, kind: Kind) -> Self {
@@ -90,13 +93,33 @@ impl Term {
             return unsupported("a very long expression");
         }
         let inputs = operands.iter().flat_map(|operand| &operand.inputs).cloned().collect();
-        Ok(Self { text, kind, inputs, needs_parentheses: true })
+        let is_rounded = operands.iter().any(|operand| operand.is_rounded);
+        Ok(Self { text, kind, inputs, needs_parentheses: true, is_rounded })
     }
 
     fn call(function: &str, operands: &[&Self], kind: Kind) -> Result<Self> {
         let texts: Vec<_> = operands.iter().map(|operand| operand.text.as_str()).collect();
         let call = Self::compose(format!("{function}({})", texts.join(", ")), operands, kind)?;
         Ok(Self { needs_parentheses: false, ..call })
+    }
+
+    pub fn mark_rounded(self) -> Self {
+        Self { is_rounded: true, ..self }
+    }
+
+    /// Rounding changes only the last digits of a number, but it can change the whole result of a
+    /// comparison or of `floor`.
+    fn require_unrounded(&self, operation: &str) -> Result<()> {
+        if self.is_rounded {
+            return unsupported(format!("`{operation}` on the rounded result of {}", self.text));
+        }
+        Ok(())
+    }
+
+    /// The exact value of a power of two integer literals, such as `10 ** 11`.
+    fn fold_power(&self, exponent: &Self) -> Option<Self> {
+        let power = self.text.parse::<i64>().ok()?.checked_pow(exponent.text.parse().ok()?)?;
+        Some(Self::integer(power))
     }
 
     fn infix(&self, operator: &str, right: &Self, kind: Kind) -> Result<Self> {
@@ -142,6 +165,7 @@ impl Term {
         if values.iter().any(|value| !value.inputs.is_empty() || value.text == "null") {
             return unsupported("a list of something other than numbers or strings");
         }
+        self.require_unrounded("in")?;
         let list = Self::call("", &values.iter().collect::<Vec<_>>(), self.kind)?;
         self.infix("in", &list, Kind::Bool)?.to_condition()
     }
@@ -167,12 +191,19 @@ impl Term {
         let is_arithmetic = kinds.iter().any(|kind| kind.is_number())
             && !kinds.iter().any(|kind| matches!(kind, Kind::Text | Kind::None));
         let number = if kinds.contains(&Kind::Float) { Kind::Float } else { Kind::Integer };
+        if matches!(operator, "<" | "<=" | ">" | ">=" | "==" | "!=") {
+            self.require_unrounded(operator)?;
+            right.require_unrounded(operator)?;
+        }
         match operator {
             "+" | "-" | "*" if is_arithmetic => self.infix(operator, right, number),
             "/" if is_arithmetic => self.infix(operator, right, Kind::Float),
             // Unlike `pow`, a product is not rounded to float32.
             "**" if is_arithmetic && right.text == "2" => self.infix("*", self, number),
-            "**" if is_arithmetic => Self::call("pow", &[self, right], Kind::Float),
+            "**" if is_arithmetic => match self.fold_power(right) {
+                Some(power) => Ok(power),
+                None => Self::call("pow", &[self, right], Kind::Float).map(Self::mark_rounded),
+            },
             "<" | "<=" | ">" | ">=" => self.infix(operator, right, Kind::Bool)?.to_condition(),
             "==" if !kinds.contains(&Kind::None) => {
                 // `None` equals itself, but a missing value in a series does not.
@@ -211,17 +242,25 @@ impl Term {
             }
             Self::call(function, operands, kind)
         };
+        let rounded = |function, value: &Self| {
+            on_numbers(function, &[value], Kind::Float).map(Self::mark_rounded)
+        };
         match (name, arguments) {
             ("abs" | "np.abs" | "np.absolute" | ".abs", [value]) => {
                 on_numbers("abs", &[value], value.kind)
             }
             ("np.sqrt" | "math.sqrt", [value]) => on_numbers("sqrt", &[value], Kind::Float),
-            ("np.exp" | "math.exp", [value]) => on_numbers("exp", &[value], Kind::Float),
-            ("np.log" | "math.log", [value]) => on_numbers("ln", &[value], Kind::Float),
+            ("np.exp" | "math.exp", [value]) => rounded("exp", value),
+            ("np.log" | "math.log", [value]) => rounded("ln", value),
+            ("np.log2" | "math.log2", [value]) => rounded("log2", value),
+            ("np.log10" | "math.log10", [value]) => rounded("log10", value),
             ("np.log1p" | "math.log1p", [value]) => {
-                on_numbers("ln", &[&Self::integer(1).infix("+", value, Kind::Float)?], Kind::Float)
+                rounded("ln", &Self::integer(1).infix("+", value, Kind::Float)?)
             }
-            ("np.floor" | "math.floor", [value]) => on_numbers("floor", &[value], Kind::Integer),
+            ("np.floor" | "math.floor", [value]) => {
+                value.require_unrounded(name)?;
+                on_numbers("floor", &[value], Kind::Integer)
+            }
             ("np.power" | "math.pow", [base, power]) => base.apply_binary("**", power, mode),
             ("np.minimum" | "min", [left, right]) => {
                 on_numbers("least", &[left, right], left.kind.unify(right.kind)?)

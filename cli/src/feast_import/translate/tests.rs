@@ -22,6 +22,7 @@ fn operators_bind_as_in_python() {
         ("a + n * .5e-1", "a + (n * 0.05)"),
         ("-a ** 2", "-(a * a)"),
         ("a ** -n ** 3 * 4", "pow(a, -pow(n, 3)) * 4"),
+        ("a / 10 ** 12", "a / 1000000000000"),
         ("not a is None and n is not None", "(not (a is null)) and (n is not null)"),
         ("1 if a is None else 2 if n is None else 3", "if(a is null, 1, if(n is null, 2, 3))"),
     ] {
@@ -47,6 +48,9 @@ fn code_that_only_resembles_an_expression_is_refused_with_the_reason() {
         (Mode::Pandas, "a.astype(int)", "`int(a)`"),
         (Mode::Pandas, "np.where(a, 1, 2)", "`np.where(a, 1, 2)`"),
         (Mode::Pandas, "np.log(a, where=flag)", "`where`"),
+        (Mode::Pandas, "np.floor(np.log(a) / np.log(2))", "`np.floor` on the rounded result"),
+        (Mode::Pandas, "np.exp(a) > 1000", "`>` on the rounded result"),
+        (Mode::Pandas, "a.astype('float32') == 0.5", "`==` on the rounded result"),
         (Mode::Pandas, "n // 2", "`// 2"),
         (Mode::Pandas, "1", "one value for each row"),
         (Mode::Python, "a + n", "whole list"),

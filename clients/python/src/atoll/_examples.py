@@ -133,6 +133,9 @@ class Examples:
         import pyarrow as pa
 
         try:
+            if isinstance(self._data, dict):
+                columns = {name: _convert_matrix(column) for name, column in self._data.items()}
+                return without_views(pa.table(columns))
             if library_of(self._data) != "pandas":
                 return without_views(pa.table(self._data))
             frame = self._data
@@ -185,6 +188,16 @@ def _copy_examples(examples: Any) -> Any:
         " table, a dict of columns or a list of dicts",
         argument="examples",
     )
+
+
+def _convert_matrix(column: Any) -> Any:
+    """Converts a 2-D array, which Arrow does not accept, to a column of vectors. Other columns stay."""
+    import pyarrow as pa
+
+    if not isinstance(column, np.ndarray) or column.ndim != 2:
+        return column
+    is_null = pa.array(np.ma.getmaskarray(column).all(axis=1))
+    return pa.FixedSizeListArray.from_arrays(pa.array(column.ravel()), column.shape[1], mask=is_null)
 
 
 def _read_input(name: str, data: object, kind: FeatureType) -> pyarrow.Array:

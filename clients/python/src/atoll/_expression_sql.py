@@ -123,7 +123,7 @@ class ExpressionQuery:
     It reads `_time`, the Nth of `list_inputs` as `_inputN`, and the columns with the inputs' `Reason`s.
 
     Attributes:
-        layers: The columns of a series of SELECTs, each of which reads only the one before it.
+        layers: The columns of a series of queries, each of which reads only the one before it.
     """
 
     dialect: Dialect
@@ -329,6 +329,8 @@ OPERATORS: dict[str, str | Callable[..., str]] = {
     "floor": "CASE WHEN abs({0}) < 1e18 THEN CAST(floor({0}) AS DOUBLE) ELSE {0} END",
     "sqrt": "sqrt(CASE WHEN {0} >= 0 THEN {0} END)",
     "ln": _rounded("ln(CASE WHEN {0} > 0 THEN {0} END)"),
+    "log2": _rounded("log2(CASE WHEN {0} > 0 THEN {0} END)"),
+    "log10": _rounded("log10(CASE WHEN {0} > 0 THEN {0} END)"),
     "exp": _rounded("exp({0})"),
     "pow": _rounded("pow({0}, {1})"),
     "distance_km": _Writer.distance_km,

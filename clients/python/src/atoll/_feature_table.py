@@ -104,6 +104,9 @@ class Features:
         return column
 
     def _unknown_feature(self, name: str) -> NotFound:
+        if labels := [repr(label) for label in self.columns if label.endswith(f":{name}")]:
+            message = f"the result has no feature {name!r}; did you mean {' or '.join(labels)}?"
+            return NotFound(message, argument=name)
         known = ", ".join(self.columns[:10]) + (", …" if len(self.columns) > 10 else "")
         return NotFound(f"the result has no feature {name!r}; it has {known}", argument=name)
 

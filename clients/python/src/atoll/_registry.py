@@ -12,6 +12,8 @@ from pathlib import Path
 from textwrap import shorten
 from typing import Any
 
+import numpy as np
+
 from . import _messages as messages
 from ._display import (
     Description,
@@ -265,6 +267,8 @@ def _to_json_value(value: object) -> object:
         return dict(value)
     if isinstance(value, timedelta):
         return next(f"{value // unit}{name}" for name, unit in DURATION_UNITS.items() if not value % unit)
+    if isinstance(value, (np.bool_, np.integer, np.floating)):
+        return value.item()
     raise TypeError(f"the definitions contain {describe(value)}")
 
 

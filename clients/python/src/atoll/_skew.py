@@ -482,7 +482,7 @@ class _ViewCheck:
         is_later_erasure = "_erased AND epoch_us(greatest(c._known_time, c.event_time)) >= _settled"
         is_in_gap = " OR ".join(f"_t BETWEEN {gap.start} AND {gap.end}" for gap in gaps) or "FALSE"
         is_undelayed = f"_served{number} IS NOT DISTINCT FROM _undelayed{number}"
-        has_other_default = f"{status} IN (3, 4) OR {status} > 1 AND _revision < {self._check.revision}"
+        has_other_default = f"{status} IN (2, 3, 4) OR {status} > 1 AND _revision < {self._check.revision}"
         switches = (
             it
             for it in [*self._view.switches, *self._view.stream.builds]

@@ -87,6 +87,8 @@ static FUNCTIONS: &[NamedFunction] = &[
     named("least", &["a", "b"], Operator::Least, Signature::Extreme),
     named("length", &["list"], Operator::Length, Signature::Lists),
     named("ln", &["x"], Operator::Ln, Signature::Arithmetic),
+    named("log10", &["x"], Operator::Log10, Signature::Arithmetic),
+    named("log2", &["x"], Operator::Log2, Signature::Arithmetic),
     named("median", &["list"], Operator::Median, Signature::NumberList),
     named("now", &[], Operator::Now, Signature::Time(ScalarType::Timestamp)),
     named("overlap", &["a", "b"], Operator::Overlap, Signature::Lists),
@@ -133,9 +135,7 @@ impl NamedFunction {
 
 fn suggest(unknown: &str) -> String {
     let replacement = match unknown {
-        "log" => "`ln(x)` for the natural logarithm, or `ln(x) / ln(10)` for base 10",
-        "log10" => "`ln(x) / ln(10)`",
-        "log2" => "`ln(x) / ln(2)`",
+        "log" => "`ln(x)` for the natural logarithm, or `log10(x)` or `log2(x)`",
         "log1p" => "`ln(1 + x)`",
         "power" => "`pow(base, exponent)`",
         "min" | "minimum" => "`least(a, b)`",

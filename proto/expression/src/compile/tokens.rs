@@ -50,7 +50,7 @@ impl Token<'_> {
             "between" => "write `a <= x and x <= b`",
             "[" => "to read from a list, write `element(list, index)`",
             "." | ":" => "name a feature as `view:feature`, without spaces",
-            "@" => "write `dot(a, b)`",
+            "@" => "name a feature without its view's version, or write `dot(a, b)` for a product",
             _ => return self.span.refuse(format!("expected {expected}")),
         };
         self.span.refuse(format!("`{}` is not allowed here; {advice}", self.text))

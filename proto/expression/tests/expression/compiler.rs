@@ -154,6 +154,7 @@ fn type_errors_say_what_to_write() {
     for (text, expected) in [
         ("x = null", "x is null"),
         ("x in (1, null)", "x is null"),
+        ("item@2:seen", "without its view's version"),
         ("null", "has no type"),
         ("if(true, null, null)", "has no type"),
         ("now() - item:seen", "seconds(from, to)"),

@@ -174,6 +174,8 @@ fn wrong_parameters_and_filters_say_what_to_change() {
         ("count, where: { words: { '<': null } }", "take one number"),
         ("count, where: { words: {} }", "one or more valid values"),
         ("count, where: { words: { '=>': 1 } }", "the comparisons"),
+        ("count, where: 'words > 5'", "where maps fields to conditions"),
+        ("median, of: dwell", "add p: 0.5"),
     ] {
         let yaml = with_features(&[format!("{feature}, window: 30d")]);
         let error = parse_yaml("news.yaml", &yaml).unwrap_err().to_string();

@@ -117,8 +117,10 @@ fn plan_shows_each_computed_feature_with_its_type() {
 fn refusal_of_a_computed_feature_leads_to_its_line() {
     let line = news().lines().position(|line| line.contains("name: score")).unwrap() + 1;
     for (from, to, message) in [
-        ("content:embedding", "content:embeding", "^"),
+        ("content:embedding", "content:embeddings", "^"),
         ("default: 0", "default: high", "the expression's type, float64"),
+        ("default: 0", "default: -.inf", "the default must be finite"),
+        ("default: 0", "default: .nan", "the default must be finite"),
         ("default: 0", "categories: [a]", "only a string feature"),
     ] {
         let yaml = news().replace(from, to);
