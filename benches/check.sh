@@ -10,7 +10,7 @@ wanted="$(git hash-object benches/check.sh clients/python/pyproject.toml)"
 if [[ "$(cat "$venv/installed" 2>/dev/null)" != "$wanted" ]]; then
     python3 -m venv --clear "$venv"
     "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile \
-        "./clients/python[history]" pandas "feast[duckdb,redis]==0.68.0" msgpack pytest hopsworks==5.2.1
+        "./clients/python[history]" pandas "feast[duckdb,redis]==0.68.0" matplotlib msgpack pytest hopsworks==5.2.1
     echo "$wanted" >"$venv/installed"
 fi
 
@@ -22,4 +22,9 @@ PYTHONPATH="$PYTHONPATH:$PWD/clients/python/tests" "$venv/bin/python" benches/hi
 "$venv/bin/python" benches/events.py write "$ATOLL_BINARY" --events 20000
 "$venv/bin/python" benches/events.py build "$ATOLL_BINARY" --events 1000000 --memory 512MiB
 "$venv/bin/python" benches/computed.py "$ATOLL_BINARY" --rounds 1
-ROUNDS=1 REDIS_SERVER="$(deploy/dev/peers.sh)/valkey-server" "$venv/bin/python" clients/feast-atoll/benchmark.py
+peers="$(deploy/dev/peers.sh)"
+for benchmark in cpu catalog cluster latency; do
+    PATH="$peers:$PATH" "$venv/bin/python" benches/ranker.py "$benchmark" "$ATOLL_BINARY" --rounds 1 --requests 5 \
+        --seconds 1 --events 20000 --articles 20000 --nodes 3 --rates 5 --plot "$venv/latency.svg"
+done
+ROUNDS=1 REDIS_SERVER="$peers/valkey-server" "$venv/bin/python" clients/feast-atoll/benchmark.py

@@ -339,21 +339,11 @@ impl ShardLocator<'_> {
         append_join_key: impl Fn(usize, &mut EntityKey) -> Result<(), E>,
     ) -> Result<(EntityKey, ShardId), E> {
         let mut key = EntityKey::new();
-        let shard = self.replace_and_locate(&mut key, append_join_key)?;
-        Ok((key, shard))
-    }
-
-    /// Like [`Self::locate`], but builds the key in the memory of `key`.
-    pub fn replace_and_locate<E>(
-        &self,
-        key: &mut EntityKey,
-        append_join_key: impl Fn(usize, &mut EntityKey) -> Result<(), E>,
-    ) -> Result<ShardId, E> {
-        key.clear();
         for key_index in 0..self.entity.keys.len() {
-            append_join_key(key_index, key)?;
+            append_join_key(key_index, &mut key)?;
         }
-        Ok(self.shard_of(key))
+        let shard = self.shard_of(&key);
+        Ok((key, shard))
     }
 
     /// Finds the shard of a complete key.

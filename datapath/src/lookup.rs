@@ -4,6 +4,7 @@
 //! steps plan and fetch.
 
 pub mod assemble;
+pub mod cache_counts;
 pub mod fetch;
 pub mod log;
 pub mod plan;

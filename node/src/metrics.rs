@@ -1,5 +1,6 @@
 //! The node's metrics. The gateway adds its own to the same registry.
 
+mod caches;
 mod erasure;
 mod freshness;
 mod history;
@@ -8,6 +9,7 @@ mod replication;
 mod workers;
 
 use crate::admin::AdminHandler;
+pub use caches::CacheMetrics;
 use peer::security::PeerSecurity;
 use prometheus_client::{
     collector::Collector,

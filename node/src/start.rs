@@ -256,7 +256,7 @@ fn keep_registered(
         node_registration::maintain_registration(
             regional.clone(),
             me.clone(),
-            local_node.security.process_runs().clone(),
+            local_node.clone(),
             failure.clone(),
         ),
     );
@@ -290,11 +290,7 @@ async fn stay_removed(
 
 /// Fails if no node could start with these settings. It reads the files of credentials, but not the data directory.
 pub fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
-    if settings.node.roles.is_empty() {
-        return Err(StartError::Setting(anyhow!(
-            "node.roles is empty; set it to one or more of \"node\", \"gateway\" and \"voter\""
-        )));
-    }
+    settings.node.check_roles().map_err(StartError::Setting)?;
     if let Some(age) =
         settings.listen.max_connection_age.filter(|age| age.0 < Duration::from_secs(1))
     {
@@ -367,16 +363,22 @@ fn open_data_directory(
     let storage = components.storage.open(&settings.node.data_dir, new_node_id)?;
     let storage: Arc<dyn NodeStorage> = Arc::from(storage);
     let disk = storage.disk().map_err(io("open the data directory"))?;
-    let new_store_id = storage.choose_store_id(StoreId(components.entropy.id().max(1)));
-    let (store, writer, recovered) = Store::open_unloaded(
-        Arc::clone(&disk),
-        store::StoreConfig {
-            opened_at: Hlc::from_millis(components.clock.now().wall_millis()),
-            first_segment_bytes: components.first_segment_bytes,
-            ..store_settings(settings, memory)
-        },
-        new_store_id,
-    )?;
+    let random_store_id = StoreId(components.entropy.id().max(1));
+    let store_config = store::StoreConfig {
+        opened_at: Hlc::from_millis(components.clock.now().wall_millis()),
+        first_segment_bytes: components.first_segment_bytes,
+        ..store_settings(settings, memory)
+    };
+    // Erasures cannot reach a gateway that has left its region, so its rows end with its process.
+    let (store_disk, new_store_id) = if settings.node.has_reference_store() {
+        if !disk.list(&store_config.directory).map_err(io("list the store's files"))?.is_empty() {
+            return Err(StartError::UnusedStore);
+        }
+        (storage.temporary_disk().map_err(io("create temporary files"))?, random_store_id)
+    } else {
+        (Arc::clone(&disk), storage.choose_store_id(random_store_id))
+    };
+    let (store, writer, recovered) = Store::open_unloaded(store_disk, store_config, new_store_id)?;
     if let Some(lost_store_id) = recovered.lost_store_id {
         tracing::warn!(
             %lost_store_id, store_id = %store.id(),

@@ -36,6 +36,12 @@ pub enum StartError {
          the files back; or, to continue without these rows, delete store/manifest-*"
     )]
     MissingSegments(String),
+    /// A gateway with a temporary store would never open this one, so no erasure would reach its rows.
+    #[error(
+        "the role reference needs a data directory without stored rows, but this one has the folder store/. If this node \
+         stored shards, drain it with its earlier roles first. Then delete the folder, and start again"
+    )]
+    UnusedStore,
     /// The cluster uses a format that this release does not read.
     #[error("this program {0}")]
     Format(#[from] proto::format::FormatError),

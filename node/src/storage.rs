@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use store::disk::{Disk, RealDisk};
+use store::disk::{Disk, RealDisk, TemporaryDisk};
 
 /// Opens a node's storage.
 pub trait StorageProvider: Send + Sync {
@@ -44,6 +44,9 @@ pub trait NodeStorage: SecretStore + Send + Sync {
 
     /// The files of the store and of the metadata's logs.
     fn disk(&self) -> io::Result<Arc<dyn Disk>>;
+
+    /// A new, empty disk whose files end with the process.
+    fn temporary_disk(&self) -> io::Result<Arc<dyn Disk>>;
 
     /// Records permanently that the node was removed from its cluster, and deletes all secrets.
     fn record_removal(&self) -> Result<(), DataDirError>;
@@ -96,6 +99,10 @@ impl NodeStorage for DataDir {
 
     fn disk(&self) -> io::Result<Arc<dyn Disk>> {
         Ok(Arc::new(RealDisk::open(self.path())?))
+    }
+
+    fn temporary_disk(&self) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(TemporaryDisk::new(self.path())?))
     }
 
     fn record_removal(&self) -> Result<(), DataDirError> {

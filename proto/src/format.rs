@@ -29,6 +29,10 @@ impl ClusterFormat {
     pub const EVENT_STREAMS: Self = Self::ERASURE_LISTS;
     /// Adds computed features, keys from features and more aggregate functions, in the same release.
     pub const COMPUTED_FEATURES: Self = Self::ERASURE_LISTS;
+    /// Adds a shorter encoding of missing values in the rows that nodes fetch, in the same release.
+    pub const CELL_STATES: Self = Self::ERASURE_LISTS;
+    /// Adds gateways with read replicas of the reference shards, in the same release.
+    pub const REFERENCE_GATEWAYS: Self = Self::ERASURE_LISTS;
 
     /// For `skip_serializing_if`: such metadata is stored without the field.
     pub fn is_unnamed(&self) -> bool {

@@ -8,7 +8,8 @@
 //! These modules run simulated nodes under one seed: [`entropy`] replaces the kernel's randomness
 //! and clocks for a thread, [`run`] runs each simulation on its own thread, [`simulation`] has the
 //! hosts and the network, [`region`] simulates a region of three nodes,
-//! [`regions`] a cluster of three regions and [`scale`] a large one.
+//! [`regions`] a cluster of three regions, [`scale`] a large one, and [`gateways`] a region with
+//! many gateways that keep read replicas.
 //!
 //! Decisions about replication, reads and writes are made by production code only, never by this
 //! crate.
@@ -36,6 +37,7 @@ mod shared_history;
 
 pub use outcome::{RunError, StopCause};
 
+pub mod gateways;
 pub mod region;
 pub mod regions;
 pub mod scale;

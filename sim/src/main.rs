@@ -45,6 +45,16 @@ enum SimulationCommand {
         #[arg(long, default_value_t = 1_024)]
         shards: u16,
     },
+    /// Simulates gateways with the role `reference` through a replacement, a rolling restart, and an
+    /// erasure while two of them are cut off.
+    Gateways {
+        /// The seed that decides every event.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// The number of gateways.
+        #[arg(long, default_value_t = 100)]
+        count: usize,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -290,6 +300,11 @@ fn main() -> Result<()> {
         SimulationCommand::Region(arguments) => run_region_seeds(&arguments),
         SimulationCommand::Regions(arguments) => run_multi_region_seeds(&arguments),
         SimulationCommand::Scale { seed, nodes, shards } => compare_sizes(seed, &nodes, shards),
+        SimulationCommand::Gateways { seed, count } => {
+            sim::gateways::run(seed, count)?;
+            println!("all {count} gateways kept their promises");
+            Ok(())
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! They are modules of one program, because each further program is compiled and linked separately.
 
+mod gateways;
 mod histories;
 mod programs;
 mod region;

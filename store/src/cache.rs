@@ -7,9 +7,11 @@
 //! The oldest records are evicted first, except those that were read since they were inserted:
 //! these are inserted again.
 
+mod derived;
 mod ring;
 
 use crate::{config::ROWS_PER_LOCK, index_entry::RecordLocation, segment::SegmentId};
+pub use derived::DerivedRowCache;
 use parking_lot::{RwLock, RwLockReadGuard};
 use proto::id::RowSetId;
 use ring::Ring;
@@ -21,8 +23,10 @@ const STRIPES: usize = 16;
 /// How many rows ahead of the current one a record is prefetched, and before it the bucket that
 /// has its position. Some CPUs drop prefetches while many are pending, so those of a whole lookup
 /// cannot be issued at once.
-pub(crate) const RECORD_PREFETCH_DISTANCE: usize = 4;
+const RECORD_PREFETCH_DISTANCE: usize = 4;
 pub(crate) const BUCKET_PREFETCH_DISTANCE: usize = 10;
+/// The number of rows that are read while the same locks are held.
+pub(crate) const ROWS_PER_GROUP: usize = 64;
 /// The first of the hash bits that select a row's entry in `read_once`.
 const READ_ONCE_SHIFT: u32 = 24;
 
@@ -67,32 +71,19 @@ pub(crate) fn to_prefetch<T>(rows: &[T], index: usize, distance: usize) -> &[T] 
 }
 
 impl RowCacheReader<'_> {
-    /// Asks the CPU to load the bucket of a row.
-    #[inline]
-    pub(crate) fn prefetch_bucket(&self, hash: u64) {
-        if let Some(ring) = &self.0[hash as usize % STRIPES] {
-            ring.prefetch_bucket(hash);
-        }
-    }
-
-    /// Asks the CPU to load a record, after its bucket.
-    pub(crate) fn prefetch_record(&self, hash: u64) {
-        if let Some(ring) = &self.0[hash as usize % STRIPES] {
-            ring.prefetch_record(hash);
-        }
+    fn ring(&self, hash: u64) -> Option<&Ring> {
+        self.0[hash as usize % STRIPES].as_deref()
     }
 
     /// Returns a record if it is cached.
     pub(crate) fn read(&self, id: RecordId) -> Option<&[u8]> {
-        self.0[id.hash as usize % STRIPES].as_ref()?.record(id)
+        self.ring(id.hash)?.record(id)
     }
 }
 
 impl RecordId {
     pub(crate) fn new(hash: u64, segment: SegmentId, location: RecordLocation) -> Self {
-        // Segment ids count up from 1, and offsets in units of 4 bytes take 26 bits.
-        let address = (segment.0 << 26) | (location.offset() / 4);
-        Self { hash, address }
+        Self { hash, address: location.address_in(segment) }
     }
 
     /// The highest 12 bits of the hash. They distinguish the rows that share a bucket.
@@ -121,10 +112,34 @@ impl RowCache {
         self.stripes.get(id.hash as usize % STRIPES)
     }
 
+    /// Calls `read` for each row in turn, while the CPU already loads the records of the next rows.
+    /// `read` must access the cache only through the reader that it gets.
+    pub(crate) fn read_each<T>(
+        &self,
+        rows: &[T],
+        hash_of: impl Fn(&T) -> u64,
+        mut read: impl FnMut(&T, &RowCacheReader<'_>),
+    ) {
+        for rows in rows.chunks(ROWS_PER_GROUP) {
+            let reader = self.reader(rows.iter().map(&hash_of));
+            for (index, row) in rows.iter().enumerate() {
+                for hash in to_prefetch(rows, index, BUCKET_PREFETCH_DISTANCE).iter().map(&hash_of)
+                {
+                    reader.ring(hash).inspect(|ring| ring.prefetch_bucket(hash));
+                }
+                for hash in to_prefetch(rows, index, RECORD_PREFETCH_DISTANCE).iter().map(&hash_of)
+                {
+                    reader.ring(hash).inspect(|ring| ring.prefetch_record(hash));
+                }
+                read(row, &reader);
+            }
+        }
+    }
+
     /// Locks the parts of the cache that these rows are in, to read them. Locking for each row would
     /// make the CPU wait for the memory of the previous one. The caller must not access the cache
     /// otherwise while it holds the reader.
-    pub(crate) fn reader(&self, hashes: impl Iterator<Item = u64>) -> RowCacheReader<'_> {
+    fn reader(&self, hashes: impl Iterator<Item = u64>) -> RowCacheReader<'_> {
         let mut is_needed = [false; STRIPES];
         hashes.for_each(|hash| is_needed[hash as usize % STRIPES] = true);
         // All readers lock in the same order, and a writer locks only one stripe.

@@ -2,6 +2,7 @@
 //!
 //! The length is a floating-point number, so records are [padded](stored_length) by less than a sixty-fourth.
 
+use crate::segment::SegmentId;
 use proto::record::RecordView;
 
 /// Stored records begin at multiples of this many bytes.
@@ -82,6 +83,12 @@ impl RecordLocation {
         let code = self.0 as usize & ((1 << LENGTH_BITS) - 1);
         let exponent = (code >> MANTISSA_BITS).saturating_sub(1);
         ((code - (exponent << MANTISSA_BITS)) << exponent) * ALIGNMENT
+    }
+
+    /// A number that identifies the record while the store is open, and grows along the log. It is
+    /// never 0, because the ids of segments count up from 1.
+    pub(crate) const fn address_in(self, segment: SegmentId) -> u64 {
+        (segment.0 << OFFSET_BITS) | (self.offset() / ALIGNMENT as u64)
     }
 
     /// The offset after the record.

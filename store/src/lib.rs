@@ -92,6 +92,7 @@ mod recover;
 pub mod inspect;
 pub mod sizing;
 
+pub use cache::DerivedRowCache;
 pub use catchup::LogReadOutcome;
 pub use config::StoreConfig;
 pub use error::{CommitError, EntryAppendError, StoreFullError, StoreOpenError, TruncateError};

@@ -115,7 +115,7 @@ const LONG_TESTS: TestList = &[
             "limit_or_second_signal",
             "memory::",
             "primary_refuses_writes_while",
-            "read_replicas::",
+            "read_replica_serves_lookups",
             "replacement_without_space",
             "slow_requests::",
         ],

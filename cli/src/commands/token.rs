@@ -52,7 +52,7 @@ pub enum TokenCommand {
         /// Make a join token reusable by any number of nodes in this region
         #[arg(long, value_name = "REGION")]
         reusable_in: Option<String>,
-        /// Restrict a reusable join token to nodes whose only role is gateway
+        /// Restrict a reusable join token to gateways, with or without the role reference
         #[arg(long, requires = "reusable_in")]
         gateways_only: bool,
     },

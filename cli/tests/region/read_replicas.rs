@@ -17,6 +17,15 @@ fn codes() -> Vec<String> {
     (0..ROWS).map(|number| format!("p{number}")).collect()
 }
 
+fn write_places(cluster: &SingleRegionCluster) -> Json {
+    let rows: Json = codes()
+        .iter()
+        .zip(0..)
+        .map(|(code, number)| json!({ "code": code, "country": format!("c{number}") }))
+        .collect();
+    cluster.write_rows(0, "places", &rows)
+}
+
 fn lookup(cluster: &SingleRegionCluster, node: usize, token: &Json) -> Json {
     let mut body = json!({
         "project": "lab", "features": ["places:country"], "rows": { "code": codes() }, "deadline": "10s",
@@ -52,12 +61,7 @@ fn has_read_replicas(cluster: &SingleRegionCluster) -> bool {
 #[test]
 fn read_replica_serves_lookups_and_reports_its_staleness() {
     let cluster = SingleRegionCluster::start();
-    let rows: Json = codes()
-        .iter()
-        .zip(0..)
-        .map(|(code, number)| json!({ "code": code, "country": format!("c{number}") }))
-        .collect();
-    let token = cluster.write_rows(0, "places", &rows);
+    let token = write_places(&cluster);
     for reader in SingleRegionCluster::nodes() {
         check_values(&lookup(&cluster, reader, &token));
     }
@@ -87,4 +91,37 @@ fn read_replica_serves_lookups_and_reports_its_staleness() {
     }
     cluster[0].signal(Signal::CONT);
     cluster[1].signal(Signal::CONT);
+}
+
+#[test]
+fn reference_gateway_answers_from_a_copy_that_no_file_keeps() {
+    let mut cluster = SingleRegionCluster::start_one_node();
+    let token = write_places(&cluster);
+    let gateway = cluster.add_node(&["gateway", "reference"]);
+    for _ in 0..2 {
+        wait_for("the gateway's copy", || has_read_replicas(&cluster).then_some(()));
+        check_values(&lookup(&cluster, gateway, &token));
+        // The copy becomes readable with the primary's next heartbeat.
+        wait_for("a lookup that reads only the copy", || {
+            let series = r#"atoll_store_rows_read_total{tier="page_cache"}"#;
+            let count_read_rows = || cluster[gateway].fetch_metric::<usize>(series);
+            let before = count_read_rows()?;
+            lookup(&cluster, gateway, &Json::Null);
+            (count_read_rows()? - before == ROWS).then_some(())
+        });
+        cluster[0].signal(Signal::STOP);
+        check_values(&lookup(&cluster, gateway, &Json::Null));
+        cluster[0].signal(Signal::CONT);
+
+        assert!(cluster[0].data_dir.join("store").exists());
+        assert!(!cluster[gateway].data_dir.join("store").exists());
+        cluster.restart(gateway);
+    }
+
+    // No erasure would reach the rows of an earlier role.
+    cluster[gateway].kill();
+    let store = cluster[gateway].data_dir.join("store");
+    std::fs::create_dir(&store).unwrap();
+    std::fs::write(store.join("segment"), "rows").unwrap();
+    cluster[gateway].start_refused().expect_failure(1, &["the folder store/"]);
 }

@@ -1,35 +1,35 @@
 //! Step 4 of a lookup: turns staged rows into the encoded columns of the response, and gives each
 //! value its status. It uses no clock: the caller passes one `now` for the whole lookup.
 //!
-//! Two passes do this. The first changes only exceptional rows (missing rows, nulls, expired values,
-//! regional values, failed shards), in their staged form. The second writes all rows to their place
-//! in the response, several at a time. Between the passes, the final values supply the keys of later
-//! rounds and the inputs of computed features.
+//! Two passes do this. The first, in `resolve`, works on the staged rows, and so once for each
+//! distinct key. It replaces missing and expired values by defaults, and finds the statuses. The
+//! second copies the values to their places in the response. Between the passes, the final values
+//! supply the keys of later rounds and the inputs of computed features.
 
 mod computed;
 mod encode;
 mod exceptional_cell;
 mod matrix;
+mod resolve;
 mod statuses;
 
 use super::{
     EncodedResponse,
-    fetch::EntityRows,
-    plan::{LookupPlan, response_too_large_error},
-    select::{FeatureSelection, SelectedColumn, SelectedView},
-    staging::{ExceptionalRow, StagedCell, StagedColumn, StagedRows},
+    plan::LookupPlan,
+    select::{FeatureSelection, SelectedColumn},
+    staging::StagedRows,
 };
 use crate::error::ApiError;
 use bytes::Bytes;
 pub(super) use computed::ServedColumn;
 pub(super) use encode::EncodedColumns;
-use exceptional_cell::CellResult;
 use proto::time::EventTime;
 use registry::{
     Catalog,
     catalog::{CatalogView, FeatureSource},
 };
-use statuses::{ArrayIndexes, ResponseArrays, SharedArrayTable};
+use resolve::ViewResolver;
+use statuses::{ArrayIndexes, ResponseArrays};
 pub use statuses::{DEFAULTED, StatusCounts, ValueCounts, ValueStatus, has_value};
 use std::{mem, time::Duration};
 use wire::packed;
@@ -87,18 +87,21 @@ impl EventTimeLimits {
     }
 }
 
-/// The rows of one view from one node, and their indexes in the response.
-struct NodeViewRows<'a> {
-    row_indexes: &'a [u32],
-    staging: &'a mut StagedRows,
+/// The rows of one entity group.
+#[derive(Debug)]
+pub struct GroupRows {
+    /// For each view of the group, one row for each distinct key.
+    pub views: Vec<StagedRows>,
+    /// For each row of the response, the index of its staged row in all these views. A shared group
+    /// has a single row.
+    pub staged_rows: Vec<u32>,
 }
 
-/// The rows of one entity group, numbered as the response numbers them.
-pub(super) struct GroupRows {
-    /// What each node returned. No row is in more than one part.
-    pub parts: Vec<EntityRows>,
-    /// The rows that are in no part.
-    pub unavailable_rows: Vec<u32>,
+impl GroupRows {
+    /// Wraps the rows of a single view, of which row *n* fills row *n* of the response.
+    fn in_order(rows: StagedRows) -> Self {
+        Self { staged_rows: (0..).take(rows.row_count()).collect(), views: vec![rows] }
+    }
 }
 
 /// Collects the entity groups of one lookup in their order, and then encodes the columns.
@@ -108,8 +111,8 @@ pub(super) struct Assembler<'a> {
     plan: &'a LookupPlan<'a>,
     options: LookupOptions,
     pub now: EventTime,
-    /// The parts of each group so far, with their final values.
-    pub groups: Vec<Vec<EntityRows>>,
+    /// The rows of each group so far, with their final values.
+    pub groups: Vec<GroupRows>,
     arrays: ResponseArrays,
     /// The [`ResolvedView::array_indexes`] of each view.
     array_indexes: Vec<Vec<ArrayIndexes>>,
@@ -151,46 +154,35 @@ impl<'a> Assembler<'a> {
         &mut self,
         groups: impl IntoIterator<Item = GroupRows>,
     ) -> Result<(), ApiError> {
-        for GroupRows { mut parts, unavailable_rows } in groups {
-            let group = self.groups.len();
-            for index in &self.selection.groups[group].views {
-                let selected = &self.selection.views[*index];
-                let limits = EventTimeLimits::for_source(self.catalog, &selected.source, self.now);
-                if let Some(age) = self.sample_age(selected, &parts, limits) {
+        for mut rows in groups {
+            let group = &self.selection.groups[self.groups.len()];
+            for (index, staged) in group.views.iter().zip(&mut rows.views) {
+                let view = &self.selection.views[*index];
+                let limits = EventTimeLimits::for_source(self.catalog, &view.source, self.now);
+                if let Some(age) = self.sample_age(staged, limits) {
                     self.ages.push((*index, age));
                 }
                 let resolver = ViewResolver {
-                    view: selected,
-                    row_count: self.plan.row_count_of(group),
+                    view,
                     limits,
                     options: self.options,
-                    rows_by_node: &mut view_rows_by_node(selected, &mut parts),
+                    staged,
+                    staged_rows: &rows.staged_rows,
                 };
-                self.array_indexes[*index] =
-                    resolver.resolve(&unavailable_rows, &mut self.arrays)?;
+                self.array_indexes[*index] = resolver.resolve(&mut self.arrays)?;
             }
-            self.groups.push(parts);
+            self.groups.push(rows);
         }
         Ok(())
     }
 
     /// Adds the groups of request features, which follow those of the views.
     pub fn add_request_features(&mut self, groups: Vec<StagedRows>) -> Result<(), ApiError> {
-        self.add_groups(groups.into_iter().map(|rows| GroupRows {
-            parts: vec![EntityRows::in_order(rows)],
-            unavailable_rows: Vec::new(),
-        }))
+        self.add_groups(groups.into_iter().map(GroupRows::in_order))
     }
 
-    fn sample_age(
-        &self,
-        selected: &SelectedView,
-        parts: &[EntityRows],
-        limits: EventTimeLimits,
-    ) -> Option<Duration> {
-        let mut times = parts.iter().flat_map(|part| part.views[selected.index_in_group].times());
-        let row = self.age_sample?.checked_rem(times.clone().count())?;
-        let time = *times.nth(row)?;
+    fn sample_age(&self, staged: &StagedRows, limits: EventTimeLimits) -> Option<Duration> {
+        let time = staged.times()[self.age_sample?.checked_rem(staged.row_count())?];
         let is_served = time > EventTime::default() && time >= limits.earliest_served_time();
         is_served.then(|| Duration::from_micros(self.now.micros().saturating_sub(time.micros())))
     }
@@ -227,13 +219,11 @@ impl<'a> Assembler<'a> {
         let array_indexes = mem::take(&mut self.array_indexes);
         let arrays = mem::take(&mut self.arrays);
         let views = selection.views.iter().zip(array_indexes).map(|(selected, array_indexes)| {
-            let parts = self.groups[selected.group].iter();
+            let rows = &self.groups[selected.group];
             ResolvedView {
                 is_shared: self.plan.is_shared[selected.group],
-                row_count: self.plan.row_count_of(selected.group),
-                rows_by_node: parts
-                    .map(|part| (&*part.keys, &part.views[selected.index_in_group]))
-                    .collect(),
+                staged: &rows.views[selected.index_in_group],
+                staged_rows: &rows.staged_rows,
                 array_indexes,
             }
         });
@@ -243,7 +233,7 @@ impl<'a> Assembler<'a> {
             Some(layout) => encode::encode_matrix(selection, &views, layout, arrays, self.options),
         }?;
         for (input, statuses) in selection.inputs.iter().zip(input_statuses) {
-            columns.value_counts.add_input(input.view, views[input.view].row_count, statuses);
+            columns.value_counts.add_input(input.view, views[input.view].row_count(), statuses);
         }
         Ok(columns)
     }
@@ -270,21 +260,12 @@ pub fn assemble_rows(
     limits: EventTimeLimits,
     options: LookupOptions,
 ) -> Result<packed::LookupResponse, ApiError> {
-    let rows: Vec<u32> = (0..).take(staging.row_count()).collect();
+    let staged_rows: &Vec<u32> = &(0..).take(staging.row_count()).collect();
     let mut arrays = ResponseArrays::default();
-    let resolver = ViewResolver {
-        view: &selection.views[0],
-        row_count: rows.len(),
-        limits,
-        options,
-        rows_by_node: &mut [NodeViewRows { row_indexes: &rows, staging: &mut *staging }],
-    };
-    let view = ResolvedView {
-        is_shared: false,
-        row_count: rows.len(),
-        array_indexes: resolver.resolve(&[], &mut arrays)?,
-        rows_by_node: vec![(&rows[..], &*staging)],
-    };
+    let resolver =
+        ViewResolver { view: &selection.views[0], limits, options, staged: staging, staged_rows };
+    let array_indexes = resolver.resolve(&mut arrays)?;
+    let view = ResolvedView { is_shared: false, staged: staging, staged_rows, array_indexes };
     let columns = encode::encode_columns(selection, &[view], arrays, options)?;
     let arrays = packed::LookupResponse {
         statuses: columns.arrays.statuses,
@@ -294,256 +275,19 @@ pub fn assemble_rows(
     Ok(EncodedResponse::new(columns.bytes, &arrays)?.decode())
 }
 
-/// Returns the rows of one view from each node.
-fn view_rows_by_node<'a>(
-    selected: &SelectedView,
-    parts: &'a mut [EntityRows],
-) -> Vec<NodeViewRows<'a>> {
-    parts
-        .iter_mut()
-        .map(|rows| NodeViewRows {
-            row_indexes: &rows.keys,
-            staging: &mut rows.views[selected.index_in_group],
-        })
-        .collect()
-}
-
 /// The rows of one view with their final values.
 struct ResolvedView<'a> {
     /// Whether one row applies to all rows of the response.
     is_shared: bool,
-    row_count: usize,
-    /// The rows of each node, with their indexes in the response.
-    rows_by_node: Vec<(&'a [u32], &'a StagedRows)>,
+    staged: &'a StagedRows,
+    /// See [`GroupRows::staged_rows`].
+    staged_rows: &'a [u32],
     /// The arrays of each column of the layout; empty if no column has any.
     array_indexes: Vec<ArrayIndexes>,
 }
 
-/// A row in which not all values are served as they are stored.
-struct ResolvedRow {
-    /// The index in the response.
-    row: usize,
-    cells: ResolvedCells,
-}
-
-enum ResolvedCells {
-    /// All cells have this result. Their staged values are already replaced.
-    Same(CellResult),
-    /// Each cell has its own state.
-    Separate { node: usize, staged_row: usize, cells: Vec<StagedCell> },
-}
-
-/// Replaces what replicas returned for one view by what the response contains: expired and missing
-/// values by defaults, regional values by their combination. It happens in the staged rows, so that
-/// all rows can be encoded in the same way.
-struct ViewResolver<'a, 'r> {
-    view: &'a SelectedView,
-    row_count: usize,
-    limits: EventTimeLimits,
-    options: LookupOptions,
-    rows_by_node: &'a mut [NodeViewRows<'r>],
-}
-
-impl ViewResolver<'_, '_> {
-    /// Replaces the values. The rows in `missing` are unavailable. Returns the arrays of each
-    /// column of the layout; nothing if no column has any.
-    fn resolve(
-        mut self,
-        missing: &[u32],
-        arrays: &mut ResponseArrays,
-    ) -> Result<Vec<ArrayIndexes>, ApiError> {
-        let unavailable_row = |row: &u32| ResolvedRow {
-            row: *row as usize,
-            cells: ResolvedCells::Same(CellResult::without_value(ValueStatus::Unavailable)),
-        };
-        let mut rows = missing.iter().map(unavailable_row).collect();
-        for node in 0..self.rows_by_node.len() {
-            self.resolve_rows(node, &mut rows);
-        }
-        let mut array_indexes = if rows.is_empty() && !self.options.include_event_times {
-            Vec::new()
-        } else {
-            self.resolve_columns(&rows, arrays)
-        };
-        if self.view.built_column_count() < self.view.layout.columns().len() {
-            self.withhold_unbuilt_columns(&mut array_indexes, arrays);
-        }
-        let mut staging = self.rows_by_node.iter().map(|rows| &rows.staging);
-        if staging.any(|staging| staging.is_truncated()) {
-            return Err(response_too_large_error());
-        }
-        Ok(array_indexes)
+impl ResolvedView<'_> {
+    const fn row_count(&self) -> usize {
+        self.staged_rows.len()
     }
-
-    /// Makes the features that are not built unavailable in all rows. They are the last columns.
-    fn withhold_unbuilt_columns(
-        &self,
-        array_indexes: &mut Vec<ArrayIndexes>,
-        arrays: &mut ResponseArrays,
-    ) {
-        let all_rows: Vec<usize> = (0..self.row_count).collect();
-        let statuses = arrays.add_unavailable(0, self.row_count, &all_rows);
-        let mut unavailable = ArrayIndexes { statuses, times: 0 };
-        if self.options.include_event_times {
-            let times = vec![EventTime::default(); self.row_count];
-            unavailable.times = SharedArrayTable::default().add_times(&times, arrays);
-        }
-        array_indexes.resize(self.view.built_column_count(), ArrayIndexes::default());
-        array_indexes.resize(self.view.layout.columns().len(), unavailable);
-    }
-
-    /// Replaces the rows of one node that are absent, unavailable or expired as a whole.
-    fn resolve_rows(&mut self, node: usize, resolved_rows: &mut Vec<ResolvedRow>) {
-        let NodeViewRows { row_indexes, staging } = &mut self.rows_by_node[node];
-        let earliest_served_time = self.limits.earliest_served_time();
-        let mut exceptions = staging.take_exceptional_rows().into_iter().peekable();
-        let mut default_row = None;
-        for (staged_row, row) in row_indexes.iter().enumerate() {
-            let exception = exceptions.next_if(|(index, _)| *index as usize == staged_row);
-            let time = staging.times()[staged_row];
-            let result = match exception.map(|(_, exception)| exception) {
-                Some(ExceptionalRow::Cells(cells)) => {
-                    resolved_rows.push(ResolvedRow {
-                        row: *row as usize,
-                        cells: ResolvedCells::Separate { node, staged_row, cells },
-                    });
-                    continue;
-                }
-                Some(ExceptionalRow::Absent) => CellResult::without_value(ValueStatus::NotFound),
-                Some(ExceptionalRow::Unavailable) => {
-                    CellResult::without_value(ValueStatus::Unavailable)
-                }
-                None if time < earliest_served_time => {
-                    CellResult::with_age_check(self.limits, time, ValueStatus::Present)
-                }
-                None => continue,
-            };
-            // The staged bytes of an unavailable row are empty.
-            if result.status != ValueStatus::Unavailable {
-                let default_row = default_row
-                    .get_or_insert_with(|| build_default_row(self.view, self.options, staging));
-                staging.replace_row(staged_row, default_row);
-            }
-            resolved_rows
-                .push(ResolvedRow { row: *row as usize, cells: ResolvedCells::Same(result) });
-        }
-    }
-
-    /// Replaces single cells, column by column, and adds the statuses and event times of each
-    /// column to the response.
-    fn resolve_columns(
-        &mut self,
-        rows: &[ResolvedRow],
-        arrays: &mut ResponseArrays,
-    ) -> Vec<ArrayIndexes> {
-        let view = self.view;
-        let columns = &view.layout.columns()[..view.built_column_count()];
-        let mut table = SharedArrayTable::default();
-        let mut statuses = vec![ValueStatus::Present as u8; self.row_count];
-        let mut times = self.collect_times();
-        let is_same = |row: &ResolvedRow| matches!(row.cells, ResolvedCells::Same(_));
-        let are_all_same = rows.iter().all(is_same);
-        let mut indexes_by_default = [None; 2];
-        let mut array_indexes = Vec::with_capacity(columns.len());
-        for (index, column) in columns.iter().enumerate() {
-            let default = find_default(view, index, self.options);
-            // If no cell has a state of its own, columns differ only in whether they have a default.
-            let known_indexes = &mut indexes_by_default[usize::from(default.is_some())];
-            if let Some(indexes) = known_indexes.filter(|_| are_all_same) {
-                array_indexes.push(indexes);
-                continue;
-            }
-            let mut is_all_present = true;
-            for row in rows {
-                let result = self.resolve_cell(row, index, column);
-                let default = find_default_for(result.status, view, index, self.options);
-                statuses[row.row] = result.status as u8 + default.map_or(0, |_| DEFAULTED);
-                is_all_present &= result.status == ValueStatus::Present;
-                if let Some(time) = times.get_mut(row.row) {
-                    *time = result.time;
-                }
-            }
-            let indexes = ArrayIndexes {
-                statuses: if is_all_present { 0 } else { table.add_statuses(&statuses, arrays) },
-                times: if self.options.include_event_times {
-                    table.add_times(&times, arrays)
-                } else {
-                    0
-                },
-            };
-            *known_indexes = Some(indexes);
-            array_indexes.push(indexes);
-        }
-        array_indexes
-    }
-
-    /// Returns the result of a cell, and replaces its staged value if this has not happened yet.
-    fn resolve_cell(
-        &mut self,
-        row: &ResolvedRow,
-        column_index: usize,
-        column: &StagedColumn,
-    ) -> CellResult {
-        let (node, staged_row, cells) = match &row.cells {
-            ResolvedCells::Same(result) => return *result,
-            ResolvedCells::Separate { node, staged_row, cells } => (*node, *staged_row, cells),
-        };
-        let staging = &mut self.rows_by_node[node].staging;
-        let result = CellResult::from_cell(&cells[column_index], column, self.limits);
-        match (result.status, result.combined) {
-            (ValueStatus::Present, Some(word)) => {
-                staging.replace_value(staged_row, column, &word[..column.width]);
-            }
-            (ValueStatus::Present, None) => {}
-            (status, _) => {
-                let default = find_default_for(status, self.view, column_index, self.options);
-                staging.replace_value(staged_row, column, default.unwrap_or_default());
-            }
-        }
-        result
-    }
-
-    /// Returns the event time of each row of the response; nothing if event times are not requested.
-    fn collect_times(&self) -> Vec<EventTime> {
-        if !self.options.include_event_times {
-            return Vec::new();
-        }
-        let mut times = vec![EventTime::default(); self.row_count];
-        for rows in &*self.rows_by_node {
-            for (row, time) in rows.row_indexes.iter().zip(rows.staging.times()) {
-                times[*row as usize] = *time;
-            }
-        }
-        times
-    }
-}
-
-/// Returns the default of a column, if the response may contain it. An expired row is purged some
-/// time later. Both have the default, so that a model does not see a change when that happens.
-fn find_default(view: &SelectedView, column: usize, options: LookupOptions) -> Option<&[u8]> {
-    let default = view.feature(column).default.as_deref();
-    default.filter(|_| options.include_defaults && column < view.built_column_count())
-}
-
-/// Returns the default of a column, if it replaces a value with this status.
-fn find_default_for(
-    status: ValueStatus,
-    view: &SelectedView,
-    column: usize,
-    options: LookupOptions,
-) -> Option<&[u8]> {
-    let is_replaced = match status {
-        ValueStatus::NotFound | ValueStatus::OutsideMaxAge => true,
-        ValueStatus::NullValue => view.feature(column).has_default_for_null,
-        ValueStatus::Present | ValueStatus::Unavailable => false,
-    };
-    is_replaced.then(|| find_default(view, column, options))?
-}
-
-fn build_default_row(
-    view: &SelectedView,
-    options: LookupOptions,
-    staging: &mut StagedRows,
-) -> Vec<u8> {
-    staging.build_row(|column| find_default(view, column, options))
 }

@@ -66,7 +66,8 @@ impl FetchRequest {
                 let aggregate_bytes = layout
                     .aggregates()
                     .map_or(0, |aggregates| READ_BYTES_PER_ROW + aggregates.query.bytes_per_key());
-                2 * layout.row_bytes() + READ_BYTES_PER_ROW + aggregate_bytes
+                let state_bytes = layout.columns().len();
+                2 * layout.row_bytes() + state_bytes + READ_BYTES_PER_ROW + aggregate_bytes
             });
             group.keys.len() * row_bytes.sum::<usize>()
         };
@@ -274,11 +275,6 @@ impl NodeRows {
 }
 
 impl EntityRows {
-    /// Wraps the rows of a single view, of which row *n* belongs to key *n*.
-    pub(super) fn in_order(rows: StagedRows) -> Self {
-        Self { keys: (0..).take(rows.row_count()).collect(), views: vec![rows] }
-    }
-
     fn matches_group(&self, group: &EntityRead) -> bool {
         let is_in_group = |key: &u32| (*key as usize) < group.keys.len();
         self.keys.is_sorted_by(|a, b| a < b)
@@ -290,16 +286,9 @@ impl EntityRows {
     }
 }
 
-/// The rows that match the request, and the keys without a row.
-#[derive(Debug)]
-pub struct ValidatedRows {
-    pub node_rows: Vec<NodeRows>,
-    pub missing_keys: Vec<Vec<u32>>,
-}
-
 /// Drops the rows of a node if they do not match the request or repeat a key of another node.
 /// Rows of the wrong shape must never lead to wrong values.
-pub(super) fn validate_rows(mut node_rows: Vec<NodeRows>, fetch: &FetchRequest) -> ValidatedRows {
+pub(super) fn validate_rows(mut node_rows: Vec<NodeRows>, fetch: &FetchRequest) -> Vec<NodeRows> {
     let mut received: Vec<Vec<bool>> =
         fetch.groups.iter().map(|group| vec![false; group.keys.len()]).collect();
     node_rows.retain(|rows| {
@@ -311,8 +300,7 @@ pub(super) fn validate_rows(mut node_rows: Vec<NodeRows>, fetch: &FetchRequest) 
         }
         is_valid
     });
-    let missing_keys = received.iter().map(|received_keys| find_missing(received_keys)).collect();
-    ValidatedRows { node_rows, missing_keys }
+    node_rows
 }
 
 fn has_only_new_keys(node_rows: &NodeRows, received: &[Vec<bool>]) -> bool {
@@ -327,10 +315,6 @@ fn mark_received(node_rows: &NodeRows, received: &mut [Vec<bool>]) {
     for (rows, received_keys) in node_rows.groups.iter().zip(received) {
         rows.keys.iter().for_each(|key| received_keys[*key as usize] = true);
     }
-}
-
-fn find_missing(received: &[bool]) -> Vec<u32> {
-    received.iter().zip(0..).filter(|(is_received, _)| !**is_received).map(|(_, key)| key).collect()
 }
 
 #[cfg(test)]

@@ -3,9 +3,7 @@
 //! A lookup only hands over the buffers that it no longer needs. If the history is behind, it is dropped.
 
 use super::{
-    EncodedResponse, FeatureSelection,
-    fetch::{EntityRows, KeyBatch},
-    staging::StagedRows,
+    EncodedResponse, FeatureSelection, assemble::GroupRows, fetch::KeyBatch, staging::StagedRows,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -32,9 +30,9 @@ pub struct LoggedLookup {
     pub keys: Vec<LoggedKeys>,
     /// For each group, whether all rows of the response share its one row.
     pub is_shared: Vec<bool>,
-    /// For each group except that of the computed features, the values as they were served, in
-    /// parts. They include defaults. A matrix has rounded them afterwards.
-    pub groups: Vec<Vec<EntityRows>>,
+    /// For each group except that of the computed features, the values as they were served. They
+    /// include defaults. A matrix has rounded them afterwards.
+    pub groups: Vec<GroupRows>,
     /// For each hidden input, the status of each row. Empty if all values are present.
     pub input_statuses: Vec<Bytes>,
     /// Whether defaults replaced missing values.
@@ -52,7 +50,7 @@ pub struct LoggedKeys {
 
 impl LoggedLookup {
     fn estimate_bytes(&self) -> usize {
-        let views = self.groups.iter().flatten().flat_map(|part| &part.views);
+        let views = self.groups.iter().flat_map(|group| &group.views);
         let keys = self.keys.iter().map(|group| group.keys.total_bytes() + 12 * group.keys.len());
         let rows = views.map(|rows| size_of::<StagedRows>() + rows.estimate_encoded_bytes());
         let statuses = self.input_statuses.iter().map(Bytes::len);

@@ -447,7 +447,7 @@ pub(super) struct MatrixColumn {
 }
 
 /// How the numbers of a feature are stored.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum NumberFormat {
     Bool,
     Int8,

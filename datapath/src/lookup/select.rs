@@ -65,8 +65,6 @@ pub struct FeatureSelection {
     pub(super) stream_views: BTreeMap<RowSetId, Arc<CatalogView>>,
     /// Whether one of these views waits for a recovery of its stream, or for the build after it.
     pub(super) may_lack_events: bool,
-    /// Whether a selected feature is unavailable until a build.
-    pub(super) has_unbuilt_features: bool,
     /// Count the lookups of its views, each view once.
     lookup_counts: Vec<Arc<HourlyCount>>,
     /// For a service: count what it serves of each of `views`.
@@ -264,7 +262,6 @@ impl FeatureSelection {
                 .collect(),
             may_lack_events: stream_views.values().any(|view| may_lack_events(view, registry)),
             stream_views,
-            has_unbuilt_features: !columns.iter().all(is_available),
         };
         let mut sources: Vec<_> = columns.iter().map(|column| &column.source).collect();
         sources.sort_by_key(|source| (source.is_computed(), source.is_request(), round_of(source)));

@@ -1,20 +1,21 @@
 //! Staged rows: the rows of one view on their way from a replica to the assemble step.
 //!
-//! A row whose columns all have values of one version consists of its bytes and its event time. Any
-//! other row is an exception that lists the state of each column. Expiry, regional values and
-//! defaults are left to the assemble step, which applies them with a single `now` for the whole
-//! lookup.
+//! An ordinary row consists of its bytes, one event time, and for each cell whether it has a value,
+//! a null or nothing. Rows that are absent or unavailable, or whose cells have different event times,
+//! are listed as exceptions. Expiry, regional values and defaults are left to the assemble step,
+//! which applies them with a single `now` for the whole lookup.
 
+mod aggregates;
 mod cells;
 mod codec;
 mod copy;
 
-use aggregate::{AggregateQuery, AggregateReader, ReadError};
+use aggregate::AggregateQuery;
 use proto::{
     codec::DecodeError,
     id::{FeatureId, RowSetId},
     limits::MESSAGE_BYTES,
-    record::RecordView,
+    record::{CellState, RecordCells, RecordView},
     row::Row,
     schema::{Combine, RowSchema},
     time::EventTime,
@@ -222,14 +223,16 @@ pub struct StagedRows {
     times: Vec<EventTime>,
     fixed_bytes: Vec<u8>,
     variable_bytes: Vec<u8>,
-    /// The rows that are absent or unavailable, or whose columns do not all have values of one
-    /// version. With their indexes, in ascending order.
+    /// The state of each cell, row by row. It stays empty while all cells have values. The cells of
+    /// an exceptional row count as values here.
+    cell_states: Vec<CellState>,
+    /// The exceptional rows with their indexes, in ascending order.
     exceptional_rows: Vec<(u32, ExceptionalRow)>,
     /// Values were omitted because they exceed the size of any response.
     is_truncated: bool,
 }
 
-/// A row that does not have values of one version in all columns.
+/// A row that does not have one event time.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ExceptionalRow {
     /// The row does not exist.
@@ -279,6 +282,7 @@ impl StagedRows {
             times: Vec::with_capacity(row_count),
             fixed_bytes,
             variable_bytes: Vec::new(),
+            cell_states: Vec::new(),
             exceptional_rows: Vec::new(),
             is_truncated: false,
         }
@@ -291,6 +295,7 @@ impl StagedRows {
             fixed_bytes: vec![0; row_count * layout.row_bytes()],
             times: vec![EventTime::default(); row_count],
             variable_bytes: Vec::new(),
+            cell_states: Vec::new(),
             exceptional_rows: Vec::new(),
             is_truncated: false,
             layout,
@@ -316,6 +321,42 @@ impl StagedRows {
         &self.fixed_bytes
     }
 
+    /// The state of each cell, row by row. It is empty if all cells of ordinary rows have values.
+    pub(super) fn cell_states(&self) -> &[CellState] {
+        &self.cell_states
+    }
+
+    /// The cells of an ordinary row with their event time, if some of them have no value.
+    pub(super) fn cells_if_incomplete(&self, row: usize) -> Option<Vec<StagedCell>> {
+        let time = self.times[row];
+        let to_cell = |state: &CellState| match state {
+            CellState::NotSet => StagedCell::NotSet,
+            CellState::Null => StagedCell::Null(time),
+            CellState::Value => StagedCell::Value(time),
+        };
+        let states = self.states_of(row);
+        is_incomplete(states).then(|| states.iter().map(to_cell).collect())
+    }
+
+    /// The states of a row's cells. They are empty if [`Self::cell_states`] is.
+    fn states_of(&self, row: usize) -> &[CellState] {
+        let column_count = self.layout.columns().len();
+        self.cell_states.get(row * column_count..(row + 1) * column_count).unwrap_or_default()
+    }
+
+    fn states_of_mut(&mut self, row: usize) -> &mut [CellState] {
+        let column_count = self.layout.columns().len();
+        self.cell_states.resize(self.times.len() * column_count, CellState::Value);
+        &mut self.cell_states[row * column_count..][..column_count]
+    }
+
+    /// The bytes of one row, without values of variable length.
+    #[inline]
+    pub(super) fn row(&self, row: usize) -> &[u8] {
+        let row_bytes = self.layout.row_bytes();
+        &self.fixed_bytes[row * row_bytes..][..row_bytes]
+    }
+
     /// The exceptional rows with their indexes, in ascending order.
     pub fn exceptional_rows(&self) -> &[(u32, ExceptionalRow)] {
         &self.exceptional_rows
@@ -335,31 +376,13 @@ impl StagedRows {
 
     /// Returns the value of a column. It is zero or empty if the row has none. `None` if the staged
     /// bytes are malformed.
+    #[inline]
     pub fn value(&self, row: usize, column: &StagedColumn) -> Option<&[u8]> {
         if column.is_variable() {
             return self.variable_bytes.get(self.variable_range(row, column));
         }
         let start = row * self.layout.row_bytes() + column.offset;
         self.fixed_bytes.get(start..start + column.width)
-    }
-
-    /// Puts the value that each row has in a column into `values`, at the row's index in `indexes`.
-    pub(super) fn scatter_values<'a>(
-        &'a self,
-        column: &StagedColumn,
-        indexes: &[u32],
-        values: &mut [Option<&'a [u8]>],
-    ) {
-        if column.is_variable() {
-            for (row, index) in indexes.iter().enumerate() {
-                values[*index as usize] = self.variable_bytes.get(self.variable_range(row, column));
-            }
-            return;
-        }
-        let range = column.offset..column.offset + column.width;
-        for (row, index) in self.fixed_bytes.chunks_exact(self.layout.row_bytes()).zip(indexes) {
-            values[*index as usize] = Some(&row[range.clone()]);
-        }
     }
 
     /// Sets a column of fixed width in all rows.
@@ -412,8 +435,9 @@ impl StagedRows {
                 self.write_value(start, column, value);
             }
         }
-        self.times.truncate(row);
-        self.fixed_bytes.split_off(start)
+        let bytes = self.row(row).to_vec();
+        self.truncate(row);
+        bytes
     }
 
     /// Replaces all values of a row by those of a row that [`Self::build_row`] built.
@@ -464,26 +488,21 @@ impl StagedRows {
     pub fn push_runs(&mut self, row: &[u8], time: EventTime) {
         assert!(self.layout.has_only_runs(), "the layout has columns that runs do not fill");
         assert_eq!(row.len(), self.layout.row_bytes(), "a row has the bytes of its layout");
-        self.fixed_bytes.extend_from_slice(row);
-        self.times.push(time);
+        let index = self.push_empty_row();
+        self.replace_row(index, row);
+        self.times[index] = time;
     }
 
     /// Adds a row without an event time, which has a value or a null for each column.
     pub(super) fn push_values(&mut self, values: &[TypedValue]) -> Result<(), TypeMismatchError> {
         let layout = Arc::clone(&self.layout);
         let row = self.push_empty_row();
-        let is_null = |value: &TypedValue| matches!(value, TypedValue::Null);
-        for (column, value) in
-            layout.columns().iter().zip(values).filter(|(_, value)| !is_null(value))
-        {
-            self.write_value(row * layout.row_bytes(), column, &value.encode(column.ty)?);
-        }
-        if values.iter().any(is_null) {
-            let cell = |value| if is_null(value) { StagedCell::Null } else { StagedCell::Value }(EventTime::default());
-            self.exceptional_rows.push((
-                to_row_number(row),
-                ExceptionalRow::Cells(values.iter().map(cell).collect()),
-            ));
+        for (index, (column, value)) in layout.columns().iter().zip(values).enumerate() {
+            if matches!(value, TypedValue::Null) {
+                self.states_of_mut(row)[index] = CellState::Null;
+            } else {
+                self.write_value(row * layout.row_bytes(), column, &value.encode(column.ty)?);
+            }
         }
         Ok(())
     }
@@ -519,10 +538,15 @@ impl StagedRows {
         result: Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {
         if result.is_err() {
-            self.times.truncate(row);
-            self.fixed_bytes.truncate(row * self.layout.row_bytes());
+            self.truncate(row);
         }
         result
+    }
+
+    fn truncate(&mut self, row_count: usize) {
+        self.times.truncate(row_count);
+        self.fixed_bytes.truncate(row_count * self.layout.row_bytes());
+        self.cell_states.truncate(row_count * self.layout.columns().len());
     }
 
     /// Fills a row from a record that was stored with `schema`. If the record is malformed, the row
@@ -538,12 +562,19 @@ impl StagedRows {
             return Ok(());
         }
         let cells = record.cells(schema)?;
-        let is_plain = record.is_all_values()
-            && record.extra_versions() == 0
+        let is_plain = record.extra_versions() == 0
             && schema.version() == self.layout.schema().version()
             && !self.layout.has_regional_values();
         if !is_plain {
             return self.set_record_cells(row, &cells, schema);
+        }
+        if !record.is_all_values() {
+            let states = self.read_states(&cells)?;
+            if states.iter().all(|state| *state == CellState::NotSet) {
+                self.set_absent(row);
+                return Ok(());
+            }
+            self.set_states(row, &states);
         }
         let start = row * self.layout.row_bytes();
         let record_fixed_area = &record.bytes()[record.fixed_area_offset()..];
@@ -554,69 +585,23 @@ impl StagedRows {
         if !self.layout.has_only_runs() {
             let layout = Arc::clone(&self.layout);
             for column in layout.columns().iter().filter(|column| column.is_variable()) {
-                self.write_value(start, column, cells.bytes(column.feature)?);
+                if cells.state(column.feature)? == CellState::Value {
+                    self.write_value(start, column, cells.bytes(column.feature)?);
+                }
             }
         }
         self.times[row] = record.version().event_time;
         Ok(())
     }
 
-    /// Fills a row of an aggregate view from the key with the same index. Its values have the time at
-    /// which their windows end. After an error, the row must be [unavailable](Self::set_unavailable).
-    pub fn set_aggregates(
-        &mut self,
-        row: usize,
-        reader: &mut AggregateReader<'_>,
-    ) -> Result<(), ReadError> {
-        let layout = Arc::clone(&self.layout);
-        let now = reader.now();
-        let mut cells = Vec::new();
-        reader.finish_key(row, |index, value| match value {
-            // A copy of constant length is one instruction.
-            Some(bytes) if bytes.len() == 8 && layout.has_only_runs() => {
-                let start = row * layout.row_bytes() + layout.columns()[index].offset;
-                self.fixed_bytes[start..start + 8].copy_from_slice(bytes);
-            }
-            Some(bytes) => {
-                self.write_value(row * layout.row_bytes(), &layout.columns()[index], bytes);
-            }
-            None => {
-                cells.resize(layout.columns().len(), StagedCell::Value(now));
-                cells[index] = StagedCell::NotSet;
-            }
-        })?;
-        self.times[row] = now;
-        if !cells.is_empty() {
-            self.exceptional_rows.push((to_row_number(row), ExceptionalRow::Cells(cells)));
-        }
-        Ok(())
+    fn read_states(&self, cells: &RecordCells<'_>) -> Result<RowStates, DecodeError> {
+        self.layout.columns().iter().map(|column| cells.state(column.feature)).collect()
     }
 
-    /// Appends the values that [`Self::set_aggregates`] has just set: the row, and if some columns have no value, a flag for each.
-    /// The layout [has only values of fixed width](RowLayout::has_only_runs).
-    pub fn copy_aggregates(&self, row: usize, out: &mut Vec<u8>) {
-        out.extend_from_slice(
-            &self.fixed_bytes[row * self.layout.row_bytes()..][..self.layout.row_bytes()],
-        );
-        if let Some((last, ExceptionalRow::Cells(cells))) = self.exceptional_rows.last()
-            && *last as usize == row
-        {
-            out.extend(cells.iter().map(|cell| u8::from(*cell != StagedCell::NotSet)));
-        }
-    }
-
-    /// Like [`Self::set_aggregates`], from the result of [`Self::copy_aggregates`] with the same layout.
-    pub fn set_copied_aggregates(&mut self, row: usize, copy: &[u8], now: EventTime) {
-        let (values, flags) = copy.split_at(self.layout.row_bytes());
-        self.replace_row(row, values);
-        self.times[row] = now;
-        if !flags.is_empty() {
-            let cell =
-                |flag: &u8| if *flag == 0 { StagedCell::NotSet } else { StagedCell::Value(now) };
-            self.exceptional_rows.push((
-                to_row_number(row),
-                ExceptionalRow::Cells(flags.iter().map(cell).collect()),
-            ));
+    /// Sets the states of a row whose cells counted as values so far.
+    fn set_states(&mut self, row: usize, states: &[CellState]) {
+        if is_incomplete(states) {
+            self.states_of_mut(row).copy_from_slice(states);
         }
     }
 
@@ -624,13 +609,20 @@ impl StagedRows {
         // A malformed record may have left some values.
         let row_bytes = self.layout.row_bytes();
         self.fixed_bytes[row * row_bytes..(row + 1) * row_bytes].fill(0);
+        if !self.cell_states.is_empty() {
+            self.states_of_mut(row).fill(CellState::Value);
+        }
         self.exceptional_rows.push((to_row_number(row), exception));
     }
 
     fn push_empty_row(&mut self) -> usize {
+        let row = self.times.len();
         self.times.push(EventTime::default());
         self.fixed_bytes.resize(self.times.len() * self.layout.row_bytes(), 0);
-        self.times.len() - 1
+        if !self.cell_states.is_empty() {
+            self.states_of_mut(row).fill(CellState::Value);
+        }
+        row
     }
 
     fn write_value(&mut self, row_start: usize, column: &StagedColumn, bytes: &[u8]) {
@@ -653,6 +645,13 @@ impl StagedRows {
         self.fixed_bytes[offset + VARIABLE_RANGE_BYTES / 2..offset + VARIABLE_RANGE_BYTES]
             .copy_from_slice(&end);
     }
+}
+
+/// The states of one row's cells.
+type RowStates = SmallVec<[CellState; 64]>;
+
+fn is_incomplete(states: &[CellState]) -> bool {
+    states.iter().any(|state| *state != CellState::Value)
 }
 
 fn to_row_number(index: usize) -> u32 {

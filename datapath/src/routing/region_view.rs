@@ -117,7 +117,7 @@ pub fn fence(config: &ShardConfig) -> FencingToken {
 }
 
 /// The read replicas of a shard. Only reference shards have any: all other nodes that store rows
-/// and are not draining.
+/// and all gateways with the role `reference`, unless they are draining.
 pub fn read_replicas(
     shard: ShardId,
     config: &ShardConfig,
@@ -134,9 +134,8 @@ pub fn read_replicas(
     placement
         .nodes
         .values()
-        .filter(|other| !other.draining && !is_replica(other.node))
-        .filter_map(|other| placement.replica_of(other.node))
-        .filter(|replica| placement.is_current(*replica))
+        .filter(|other| !is_replica(other.node))
+        .filter_map(|other| placement.read_replica_of(other))
         .collect()
 }
 
@@ -176,6 +175,7 @@ mod tests {
             process_run: ProcessRunId(node),
             store: store.map(StoreId),
             zone: "a".into(),
+            reference_store: None,
             can_vote: true,
             is_gateway: true,
             addresses: NodeAddresses::default(),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_with_rows_is_read_replica_of_reference_shards_that_it_does_not_replicate() {
+    fn nodes_and_reference_gateways_are_read_replicas_of_the_reference_shards_that_they_lack() {
         let members = [
             registered(1, Some(1)),
             registered(2, Some(2)),
@@ -197,6 +197,7 @@ mod tests {
             registered(4, None),
             registered(5, Some(5)),
             registered(6, Some(6)),
+            RegisteredNode { reference_store: Some(StoreId(7)), ..registered(7, None) },
         ];
         let policy = PlacementPolicy {
             region: RegionId(1),
@@ -222,7 +223,7 @@ mod tests {
             joining: BTreeSet::from([replica_id(2)]),
         };
         let replicas = |shard| read_replicas(ShardId(shard), &config, &placement);
-        assert_eq!(replicas(8), [replica_id(3)]);
+        assert_eq!(replicas(8), [replica_id(3), replica_id(7)]);
         assert!(replicas(7).is_empty(), "other shards have no read replicas");
     }
 }

@@ -59,6 +59,9 @@ nodes:
 gateways:
   # Without gateways, clients call the nodes.
   enabled: true
+  # Lets each gateway keep a copy of the entities with `copies: every_node`, so that their rows need not cross the
+  # network. Give the gateways enough memory for these rows.
+  reference: false
   replicas: 2
   autoscaling:
     enabled: false

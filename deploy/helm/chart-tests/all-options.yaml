@@ -14,6 +14,7 @@ nodes:
   tolerations: [{ key: storage, operator: Exists }]
   priorityClassName: system-cluster-critical
 gateways:
+  reference: true
   autoscaling: { enabled: true }
   nodeSelector: { pool: front }
 settings:

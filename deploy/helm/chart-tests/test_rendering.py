@@ -48,6 +48,14 @@ def test_scaling_restarts_no_pod_and_a_changed_setting_restarts_all() -> None:
     assert all(before != after for before, after in zip(templates(), changed))
 
 
+def test_one_value_gives_the_gateways_the_reference_role_and_restarts_no_node() -> None:
+    before, after = render(), render("--set", "gateways.reference=true")
+    roles = re.compile(r'roles = \["gateway", "reference"\]')
+    assert roles.search(after["ConfigMap/atoll"]["data"]["gateway.toml"])
+    assert not roles.search(before["ConfigMap/atoll"]["data"]["gateway.toml"])
+    assert before["StatefulSet/atoll"] == after["StatefulSet/atoll"]
+
+
 @pytest.mark.parametrize(
     ("setting", "reason"),
     [("interval=1m", ""), ("intervals=1m", "intervals"), ("interval=1ms", "1s or more")],

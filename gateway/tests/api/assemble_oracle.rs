@@ -58,8 +58,13 @@ fn specs() -> Vec<ColumnSpec> {
         spec("h", None, "int32", latest, Some(TypedValue::Int32(5))),
         spec("i", None, "list<int64>", latest, Some(TypedValue::List(vec![TypedValue::Int64(1)]))),
         spec("j", None, "int64", Combine::Max, None),
+        spec("k", None, "float64", latest, Some(TypedValue::Float64(0.0))),
+        spec("l", None, "float64", latest, Some(TypedValue::Float64(2.5))),
     ]
 }
+
+/// The features whose default also replaces a null.
+const DEFAULTS_FOR_NULL: [&str; 2] = ["c", "l"];
 
 fn schema(is_old: bool) -> RowSchema {
     let columns = specs().into_iter().filter_map(|spec| {
@@ -77,6 +82,9 @@ fn catalog_with_ttl(ttl: Option<u64>) -> Catalog {
             feature["combine"] = json!(spec.combine);
             if let Some(default) = &spec.default {
                 feature["default"] = value_json::render(default);
+            }
+            if DEFAULTS_FOR_NULL.contains(&spec.name) {
+                feature["default_for_null"] = true.into();
             }
             Some(feature)
         });
@@ -173,7 +181,31 @@ fn rows() -> impl Strategy<Value = (bool, Row)> {
             },
         )
     };
-    prop_oneof![rows_of_schema(true), rows_of_schema(false), plain_rows(true), plain_rows(false)]
+    prop_oneof![
+        rows_of_schema(true),
+        rows_of_schema(false),
+        plain_rows(true),
+        plain_rows(false),
+        incomplete_rows()
+    ]
+}
+
+/// Rows of one write that has set some features to null, and has left out others.
+fn incomplete_rows() -> impl Strategy<Value = (bool, Row)> {
+    let changes = vec(0..4_u8, specs().len());
+    (plain_rows(false), changes).prop_map(|((is_old, mut row), changes)| {
+        for (cell, change) in row.cells.iter_mut().zip(changes) {
+            match (change, cell) {
+                (0, cell) => *cell = None,
+                (1, Some(Cell::Latest { content, .. })) => *content = CellValue::Null,
+                _ => {}
+            }
+        }
+        while row.cells.last().is_some_and(Option::is_none) {
+            row.cells.pop();
+        }
+        (is_old, row)
+    })
 }
 
 /// Most real rows have a value in every column, all with one version. These rows are copied as
@@ -246,6 +278,9 @@ fn expected(stored: Option<&(bool, Row)>, index: u16, rules: &LookupRules) -> Ce
     };
     let values: Vec<_> = unexpired.into_iter().filter(|(_, value)| value.is_some()).collect();
     let Some(time) = newest(&values) else {
+        if DEFAULTS_FOR_NULL.contains(&spec.name) {
+            return default_with(2, newest_unexpired);
+        }
         return CellOutcome { status: 2, time: newest_unexpired, bytes: None };
     };
     let bytes = combine(spec.combine, values.into_iter().flat_map(|(_, value)| value).collect());
@@ -387,15 +422,19 @@ proptest! {
     #[test]
     fn every_cell_matches_the_oracle(
         stored in vec(option::weighted(0.9, rows()), 1..30),
-        requested in vec(any::<prop::sample::Index>(), 1..40),
+        requested in vec(any::<prop::sample::Index>(), 1..80),
         features in prop::sample::subsequence((0..specs().len()).collect::<Vec<_>>(), 1..=specs().len()).prop_shuffle(),
         failed in vec(0..8_u16, 0..3),
         defaults: bool,
+        is_from_old_node: bool,
         ttl in prop::sample::select(&TTLS[..]),
     ) {
         let catalog = catalog_with_ttl(ttl);
         let harness = GatewayHarness::with_catalog(catalog);
         harness.rows.learn_schema(schema(true));
+        if is_from_old_node {
+            harness.rows.use_old_encoding();
+        }
         let sharding = *harness.gateway.catalog().unwrap().sharding().unwrap();
         let shard_of = |number: usize| sharding.shard_of(proto::id::ProjectId(1), &customer(number as i64), EntityDistribution::Sharded);
         for (number, row) in stored.iter().enumerate() {

@@ -88,7 +88,7 @@ async fn three_rounds_read_each_key_once_and_share_the_deadline() {
     ];
     check_columns(&harness.look_up_model(articles(&[1, 2, 3, 4, 2])).await, &expected);
     let (key_counts, micros): (Vec<usize>, Vec<u64>) = reads.try_iter().unzip();
-    assert_eq!(key_counts, [5, 2, 1]);
+    assert_eq!(key_counts, [4, 2, 1]);
     // The clock stands still, so each round divides the whole time among the remaining rounds.
     assert!(micros[0].abs_diff(micros[2] / 3) < 3, "{micros:?}");
     assert!(micros[1].abs_diff(micros[2] / 2) < 3, "{micros:?}");

@@ -13,9 +13,9 @@ use crate::{
 };
 use anyhow::Context as _;
 use datapath::lookup::{
-    assemble::{ValueStatus, has_value},
+    assemble::{GroupRows, ValueStatus, has_value},
     log::LoggedLookup,
-    staging::{StagedColumn, StagedRows},
+    staging::StagedColumn,
 };
 use proto::{
     conversion::value_json,
@@ -204,12 +204,12 @@ impl ViewLookup<'_> {
     fn render_request(&self) -> anyhow::Result<RequestTable> {
         let features = self.lookup.selection.views[self.index].source.features();
         let mut members = Vec::new();
-        for (row, place) in self.locate_rows().into_iter().enumerate() {
+        for row in 0..self.rows().staged_rows.len() {
             let mut object = serde_json::Map::new();
             for (staged, statuses) in self.columns() {
-                let bytes = place
-                    .filter(|_| statuses.is_none_or(|statuses| has_value(statuses[row])))
-                    .and_then(|(rows, at)| rows.value(at, staged));
+                let bytes = self
+                    .value(row, staged)
+                    .filter(|_| statuses.is_none_or(|statuses| has_value(statuses[row])));
                 let value = bytes
                     .map_or(Ok(TypedValue::Null), |bytes| TypedValue::decode(staged.ty, bytes))?;
                 object
@@ -223,17 +223,15 @@ impl ViewLookup<'_> {
         Ok(RequestTable { members, is_shared: self.is_shared(), is_vector })
     }
 
-    /// For each row of the response, where its values are. An unavailable row may have no place.
-    fn locate_rows(&self) -> Vec<Option<(&StagedRows, usize)>> {
-        let selected = &self.lookup.selection.views[self.index];
-        let mut places =
-            vec![None; if self.is_shared() { 1 } else { self.response.row_count as usize }];
-        for rows in &self.lookup.groups[selected.group] {
-            for (place, key) in rows.keys.iter().enumerate() {
-                places[*key as usize] = Some((&rows.views[selected.index_in_group], place));
-            }
-        }
-        places
+    fn rows(&self) -> &GroupRows {
+        &self.lookup.groups[self.lookup.selection.views[self.index].group]
+    }
+
+    /// The bytes that a row of the response has in a column. They are empty or zero without a value.
+    fn value(&self, row: usize, column: &StagedColumn) -> Option<&[u8]> {
+        let rows = self.rows();
+        let staged = &rows.views[self.lookup.selection.views[self.index].index_in_group];
+        staged.value(rows.staged_rows[row] as usize, column)
     }
 
     /// The largest staleness of any origin. `None` if one is unknown.
@@ -290,7 +288,6 @@ impl TableWriter {
         }
         let logged = &lookup.keys[selected.group];
         let is_shared = part.is_shared();
-        let places = part.locate_rows();
         // Erasing a row with a request removes the whole lookup. A row that supplies a key needs
         // that too, because the row of the other view repeats its value. So it has at least `{}`.
         let has_request = !request.0.is_empty() || part.supplies_key();
@@ -299,7 +296,6 @@ impl TableWriter {
             selected.source.view().and_then(|view| view.ttl()).map(|ttl| ttl.as_micros() as u64);
         let mut row_statuses = vec![0; sources.len()];
         for (key, row) in logged.rows.iter().map(|row| *row as usize).enumerate() {
-            let place = places[row];
             let request = has_request.then(|| {
                 if is_shared {
                     request.render_all_rows()
@@ -346,10 +342,7 @@ impl TableWriter {
                     continue;
                 };
                 *status = statuses.map_or(ValueStatus::Present as u8, |statuses| statuses[row]);
-                match place
-                    .filter(|_| has_value(*status))
-                    .and_then(|(rows, at)| rows.value(at, staged))
-                {
+                match part.value(row, staged).filter(|_| has_value(*status)) {
                     None => column.push_null(),
                     Some(value) if staged.ty == column.ty => column.push(value)?,
                     Some(value) => column.push(

@@ -1,13 +1,14 @@
 //! Reads rows of this node's shards from the store, for its own gateway and for other nodes. A
 //! response has the applied positions and the staleness of each shard.
 
-mod aggregate_cache;
+mod aggregates;
 mod sink;
 
 use crate::shard::{self, ShardStatusTable};
-use aggregate_cache::AggregateCache;
+use aggregates::AggregateCache;
 use async_trait::async_trait;
 use datapath::lookup::{
+    cache_counts::CacheCounts,
     fetch::{FetchRequest, NodeRows},
     replicas::{
         node_fetch::{
@@ -132,6 +133,11 @@ impl LocalShardReader {
 
     pub fn store(&self) -> &Arc<Store> {
         &self.store
+    }
+
+    /// Counts how often the features of a key with events were cached.
+    pub fn aggregate_cache_counts(&self) -> &Arc<CacheCounts> {
+        &self.aggregates.counts
     }
 
     /// Prepares a read of a shard. Returns `None` if the shard is not readable here now.

@@ -1,6 +1,7 @@
 //! The shards of a node: their replicas and their log. This module exports what the rest of the
 //! process uses.
 
+mod copy_expiry;
 mod disk_schedule;
 mod disk_space;
 mod driver;
@@ -21,6 +22,7 @@ mod status_table;
 pub mod storage_quota;
 pub(crate) mod write_preparer;
 
+pub use copy_expiry::CopyExpiry;
 pub use disk_schedule::SyncPolicy;
 pub(crate) use driver::{Origins, PrimaryEvent, step_time};
 pub use driver::{

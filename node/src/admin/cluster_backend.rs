@@ -111,7 +111,12 @@ impl ClusterBackend for AdminHandler {
     async fn shards(&self, request: v1::ShardsRequest) -> Result<v1::ShardsResponse, ApiError> {
         let shard_numbers = request.shards;
         let placement = self.node.region.placement();
-        let positions = self.collect_positions(&placement).await;
+        let with_replicas = placement
+            .nodes
+            .values()
+            .filter(|member| member.store.or(member.reference_store).is_some());
+        let nodes = with_replicas.map(|member| member.node).collect();
+        let positions = self.position_collector.collect(nodes).await;
         let selected = placement.shards.iter().filter(|(shard, _)| {
             shard_numbers.is_empty() || shard_numbers.contains(&u32::from(shard.0))
         });

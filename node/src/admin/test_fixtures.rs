@@ -15,6 +15,7 @@ pub fn member(node: u64) -> RegisteredNode {
         process_run: ProcessRunId(node),
         store: Some(StoreId(node)),
         zone: format!("z{node}"),
+        reference_store: None,
         can_vote: true,
         is_gateway: true,
         addresses: NodeAddresses::default(),

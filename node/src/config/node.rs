@@ -225,6 +225,9 @@ pub enum NodeRole {
     /// Votes in the Raft groups that manage the cluster's metadata. A node with only this role
     /// stores no rows.
     Voter,
+    /// Lets a gateway keep a temporary copy of the entities with `copies: every_node`, so that it
+    /// reads their rows without asking a node.
+    Reference,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -276,9 +279,30 @@ impl NodeSection {
         }
     }
 
-    /// Whether the node stores no rows and may not vote.
+    /// Whether the node stores no rows that count as a copy, and may not vote.
     pub fn is_stateless(&self) -> bool {
-        self.roles.iter().all(|role| *role == NodeRole::Gateway)
+        self.roles.iter().all(|role| matches!(role, NodeRole::Gateway | NodeRole::Reference))
+    }
+
+    /// Whether the node is a gateway with read replicas in a temporary store.
+    pub fn has_reference_store(&self) -> bool {
+        self.roles.contains(&NodeRole::Reference)
+    }
+
+    /// Fails if the roles make no sense together.
+    pub fn check_roles(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.roles.is_empty(),
+            "node.roles is empty; set it to one or more of \"node\", \"gateway\" and \"voter\""
+        );
+        let has_role = |role| self.roles.contains(&role);
+        anyhow::ensure!(
+            !self.has_reference_store() || has_role(NodeRole::Gateway) && !has_role(NodeRole::Node),
+            "node.roles has \"reference\", which is for gateways that store no shards; use \
+             [\"gateway\", \"reference\"], or remove \"reference\", because the role \"node\" \
+             stores the entities with `copies: every_node` anyway"
+        );
+        Ok(())
     }
 }
 

@@ -7,11 +7,8 @@ use crate::{
     node::Node,
 };
 use metadata::group::MetadataGroup;
-use peer::{
-    LocalNode, Mesh,
-    security::{ProcessRunTable, describe_second_process},
-};
-use proto::id::StoreId;
+use peer::{LocalNode, Mesh, security::describe_second_process};
+use proto::{format::ClusterFormat, id::StoreId};
 use raft::placement::{
     Placement, PlacementCommand, PlacementOutcome,
     command::PlacementError,
@@ -42,6 +39,7 @@ pub fn own_member(settings: &NodeConfig, me: &LocalNode, store: StoreId) -> Regi
         name: settings.node.name.clone(),
         process_run: me.process_run,
         store: has_role(NodeRole::Node).then_some(store),
+        reference_store: has_role(NodeRole::Reference).then_some(store),
         zone: settings.node.zone.clone(),
         can_vote: has_role(NodeRole::Voter),
         is_gateway: has_role(NodeRole::Gateway),
@@ -71,13 +69,23 @@ pub fn own_addresses(settings: &NodeConfig) -> NodeAddresses {
 /// the reason.
 pub async fn maintain_registration(
     regional: MetadataGroup<Placement>,
-    own_node: RegisteredNode,
-    process_runs: ProcessRunTable,
+    configured: RegisteredNode,
+    me: LocalNode,
     failure: watch::Sender<Option<String>>,
 ) {
     let mut states = regional.watch();
     let mut was_registered = false;
+    let process_runs = me.security.process_runs();
+    let allows_reference_store = || me.cluster.format() >= Some(ClusterFormat::REFERENCE_GATEWAYS);
+    if configured.reference_store.is_some() && !allows_reference_store() {
+        tracing::warn!(
+            "the role reference takes effect after `atoll upgrade finalize`; until then, this gateway \
+             asks the nodes for all rows"
+        );
+    }
     loop {
+        let reference_store = configured.reference_store.filter(|_| allows_reference_store());
+        let own_node = RegisteredNode { reference_store, ..configured.clone() };
         let placement = Arc::clone(&states.borrow_and_update());
         if is_current(&placement, &own_node) {
             was_registered = true;

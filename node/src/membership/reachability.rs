@@ -114,6 +114,7 @@ mod tests {
             process_run: ProcessRunId(1),
             store: (number != GATEWAY).then_some(StoreId(number)),
             zone: "a".into(),
+            reference_store: None,
             can_vote: number != GATEWAY,
             is_gateway: true,
             addresses: NodeAddresses::default(),

@@ -99,6 +99,7 @@ pub(super) fn start(
     );
     let (guard, admin) = start_admin(node, liveness, survey, storage, workers)?;
     let hedges = HedgeMetrics::default();
+    let remote_row_cache = new_remote_row_cache(node);
     let count_waiter = start_stream_followers(node, workers);
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
         lookup_log: Some(Arc::clone(&node.history.lookup_log)),
@@ -107,8 +108,8 @@ pub(super) fn start(
         traffic: Arc::clone(&admin.traffic),
         region: node.region.name(),
         catalogs: admin.catalog_feed.subscribe(),
-        metrics: new_metrics(&admin, &hedges),
-        replicas: start_lookups(node, hedges),
+        metrics: new_metrics(&admin, &hedges, remote_row_cache.as_ref()),
+        replicas: start_lookups(node, hedges, remote_row_cache),
         writer: Arc::new(StreamWriter {
             inner: BlankingWriter::wrap(node, start_writes(node)),
             waiter: count_waiter.clone(),
@@ -316,6 +317,7 @@ fn start_erasure(admin: &Arc<AdminHandler>, workers: &Workers) {
 fn new_metrics(
     admin: &Arc<AdminHandler>,
     hedges: &HedgeMetrics,
+    remote_row_cache: Option<&RemoteRowCache>,
 ) -> prometheus_client::registry::Registry {
     let node = &admin.node;
     let process = metrics::ProcessMetrics::new(&*node.components.clock, node.me().security.clone());
@@ -326,13 +328,35 @@ fn new_metrics(
         node.snapshot_progress.clone(),
     );
     hedges.register(&mut metrics);
+    metrics.register_collector(Box::new(metrics::CacheMetrics {
+        store: Arc::clone(&node.store),
+        aggregates: Arc::clone(node.reader.aggregate_cache_counts()),
+        remote_rows: remote_row_cache.map(RemoteRowCache::counts).cloned().unwrap_or_default(),
+    }));
     metrics::register_region_metrics(&mut metrics, Arc::clone(admin));
     metrics.register_collector(Box::new(SourceMetrics(Arc::clone(&admin.source_operator))));
     metrics
 }
 
+/// A simulated node caches no rows of other regions, because the cache library writes real files.
+fn new_remote_row_cache(node: &Node) -> Option<RemoteRowCache> {
+    (node.components.blocking == BlockingExecutor::Threads).then(|| {
+        let capacity = RemoteRowCacheCapacity {
+            memory_bytes: node.memory.remote_read_cache,
+            disk_bytes: node.settings.remote_read_cache.disk.0,
+        };
+        let folder = node.settings.node.data_dir.join("cache");
+        let erase_within = node.store.settings().erase_within;
+        RemoteRowCache::new(capacity, folder, erase_within, node.clock(), node.cluster)
+    })
+}
+
 /// Creates the reader of rows for clients, and accepts the fetches of other regions.
-fn start_lookups(node: &Node, hedges: HedgeMetrics) -> Arc<ReplicaFetcher> {
+fn start_lookups(
+    node: &Node,
+    hedges: HedgeMetrics,
+    cache: Option<RemoteRowCache>,
+) -> Arc<ReplicaFetcher> {
     let replicas = ReplicaFetcher::new(
         node.cluster,
         node.region.clone(),
@@ -342,16 +366,6 @@ fn start_lookups(node: &Node, hedges: HedgeMetrics) -> Arc<ReplicaFetcher> {
         node.clock(),
         hedges,
     );
-    // A simulated node caches no rows of other regions, because the cache library writes real files.
-    let cache = (node.components.blocking == BlockingExecutor::Threads).then(|| {
-        let capacity = RemoteRowCacheCapacity {
-            memory_bytes: node.memory.remote_read_cache,
-            disk_bytes: node.settings.remote_read_cache.disk.0,
-        };
-        let folder = node.settings.node.data_dir.join("cache");
-        let erase_within = node.store.settings().erase_within;
-        RemoteRowCache::new(capacity, folder, erase_within, node.clock(), node.cluster)
-    });
     let replicas = Arc::new(replicas.with_remote_row_cache(cache));
     node.peers.register(CrossRegionFetchHandler::new(
         Arc::clone(&replicas),

@@ -91,6 +91,10 @@ pub(super) async fn start(
         status_table: node.shard_status_table.clone(),
         sync_policy: settings.store.sync_policy(),
         move_pace,
+        copy_expiry: settings
+            .node
+            .has_reference_store()
+            .then(|| shard::CopyExpiry::new(store.settings().erase_within)),
         injected_bug: components.injected_bug,
     });
     if blocking == BlockingExecutor::Inline {

@@ -156,6 +156,14 @@ impl<'a> AggregateReader<'a> {
         }
     }
 
+    /// Adds one more key without records, and returns its number.
+    pub fn add_key(&mut self) -> usize {
+        self.keys.push(KeyState::default());
+        self.totals.resize(self.keys.len() * self.query.reads.len(), 0);
+        self.lists.resize(self.keys.len() * self.query.list_count, Vec::new());
+        self.keys.len() - 1
+    }
+
     /// Where the windows end.
     pub const fn now(&self) -> EventTime {
         self.now

@@ -266,6 +266,11 @@ impl state_machine::VersionedCommand for PlacementCommand {
     fn required_format(&self) -> ClusterFormat {
         match self {
             Self::Archive(command) if command.needs_version_7() => ClusterFormat::ERASURE_LISTS,
+            Self::Register(node) | Self::RegisterAfter { node, .. }
+                if node.reference_store.is_some() =>
+            {
+                ClusterFormat::REFERENCE_GATEWAYS
+            }
             _ => ClusterFormat::PACKED_ROWS,
         }
     }

@@ -86,6 +86,10 @@ pub struct RegisteredNode {
     pub process_run: ProcessRunId,
     /// The store, if the node holds rows.
     pub store: Option<StoreId>,
+    /// The temporary store in which a gateway keeps read replicas of the reference shards. It never
+    /// counts as a copy, and each process run has a new one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference_store: Option<StoreId>,
     /// The failure domain.
     pub zone: String,
     /// Whether the node may vote in the Raft groups.
@@ -101,7 +105,7 @@ pub struct RegisteredNode {
 }
 
 impl RegisteredNode {
-    /// Whether the node stores no rows and may not vote, so that nothing is lost with it.
+    /// Whether the node stores no rows that count as a copy, and may not vote, so that nothing is lost with it.
     pub const fn is_stateless(&self) -> bool {
         self.store.is_none() && !self.can_vote
     }
@@ -173,12 +177,20 @@ impl Placement {
     /// The id of the replicas on a node, with its present store; `None` if the node has no store.
     pub fn replica_of(&self, node: NodeId) -> Option<ReplicaId> {
         let member = self.nodes.get(&node)?;
+        Some(self.new_replica_id(member, member.store?))
+    }
+
+    /// The id with which a node can be a read replica of the reference shards, if it can be one.
+    pub fn read_replica_of(&self, member: &RegisteredNode) -> Option<ReplicaId> {
+        let store = member.store.or(member.reference_store)?;
+        let is_usable = !member.draining && !self.retired_stores.contains(&store);
+        is_usable.then(|| self.new_replica_id(member, store))
+    }
+
+    fn new_replica_id(&self, member: &RegisteredNode, store: StoreId) -> ReplicaId {
         let has_process_run = self.policy.is_some_and(|policy| policy.identified_by_process_run);
-        Some(ReplicaId {
-            node,
-            store: member.store?,
-            process_run: has_process_run.then_some(member.process_run),
-        })
+        let process_run = has_process_run.then_some(member.process_run);
+        ReplicaId { node: member.node, store, process_run }
     }
 
     /// Whether a replica matches the present store of its node, and the process run if that counts.

@@ -30,6 +30,7 @@ fn registered_node(node: u64, store: u64, process_run: u64, zone: &str) -> Regis
         process_run: ProcessRunId(process_run),
         store: Some(StoreId(store)),
         zone: zone.to_owned(),
+        reference_store: None,
         can_vote: true,
         is_gateway: false,
         addresses: NodeAddresses::default(),

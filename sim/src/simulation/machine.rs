@@ -248,6 +248,11 @@ impl NodeStorage for SimulatedMachine {
         Ok(Arc::new(tracked_disk))
     }
 
+    /// No faults are injected into this disk, so its seed has no effect.
+    fn temporary_disk(&self) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(FaultDisk::new(0)))
+    }
+
     fn record_removal(&self) -> Result<(), DataDirError> {
         let mut identity = self.identity();
         identity.is_removed = true;

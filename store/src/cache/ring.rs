@@ -5,7 +5,7 @@ use prefetch_index::prefetch_index;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 /// Records and positions are aligned to this many bytes, as the lengths of records are.
-const UNIT: usize = 16;
+pub(super) const UNIT: usize = 16;
 /// Each record has a header: the hash of its row, and its address in the log.
 const HEAD_BYTES: usize = 16;
 /// The address in a header that marks the end of the records in the buffer. The next record is at
@@ -84,10 +84,16 @@ impl Ring {
 
     /// Returns a record and marks it as read.
     pub(super) fn record(&self, id: RecordId) -> Option<&[u8]> {
-        let found = self.find(id)?;
-        if self.id_at(found.position) != id {
-            return None;
-        }
+        let found = self.find(id).filter(|found| self.id_at(found.position) == id)?;
+        Some(self.read(found))
+    }
+
+    /// Like [`Self::record`], for whichever record of a row is cached.
+    pub(super) fn any_record(&self, hash: u64) -> Option<&[u8]> {
+        self.find(RecordId { hash, address: 0 }).map(|found| self.read(found))
+    }
+
+    fn read(&self, found: Way) -> &[u8] {
         let flags = &self.read_flags[found.bucket];
         let flag = 1 << found.way;
         // The flag is written rarely, so that readers on several cores can share the cache line.
@@ -95,7 +101,7 @@ impl Ring {
             flags.fetch_or(flag, Ordering::Relaxed);
         }
         let start = self.offset(found.position) + HEAD_BYTES;
-        Some(&self.bytes[start..start + self.length_at(found.position)])
+        &self.bytes[start..start + self.length_at(found.position)]
     }
 
     /// Asks the CPU to load the row's bucket and its read flags.
@@ -144,11 +150,20 @@ impl Ring {
     /// record of the same size is overwritten, so that updates need no further memory. Returns
     /// whether other records had to be evicted.
     pub(super) fn insert(&mut self, id: RecordId, record: &[u8]) -> bool {
-        let needed = HEAD_BYTES + record.len();
         let found = self.find(id);
         let is_outdated =
             found.is_some_and(|found| self.id_at(found.position).address >= id.address);
-        if is_outdated || needed > self.bytes.len() / MAX_RECORD_DIVISOR {
+        !is_outdated && self.insert_in_place_of(found, id, record)
+    }
+
+    /// Like [`Self::insert`], but whichever record of the row is cached gives way.
+    pub(super) fn replace(&mut self, id: RecordId, record: &[u8]) -> bool {
+        self.insert_in_place_of(self.find(id), id, record)
+    }
+
+    fn insert_in_place_of(&mut self, found: Option<Way>, id: RecordId, record: &[u8]) -> bool {
+        let needed = HEAD_BYTES + record.len();
+        if needed > self.bytes.len() / MAX_RECORD_DIVISOR {
             return false;
         }
         if let Some(found) = found

@@ -1,8 +1,8 @@
 //! The disk as the store sees it: the files of one directory tree, read and written at offsets.
 //!
-//! There are two implementations: [`RealDisk`], and [`FaultDisk`] for tests and the simulator. The
-//! latter keeps files in memory and injects the failures of real disks: lost writes, torn writes
-//! and errors. Errors are plain `io::Error`s; the callers interpret them.
+//! Nodes use a [`RealDisk`], and gateways a [`TemporaryDisk`] for their read replicas. Tests and the
+//! simulator use a [`FaultDisk`], which keeps files in memory and injects the failures of real disks:
+//! lost writes, torn writes and errors. Errors are plain `io::Error`s; the callers interpret them.
 //!
 //! Paths are relative to the root of the tree, with `/` between names. A write is durable after the
 //! file's [`DiskFile::sync`]; a name (created, renamed, deleted) is durable after its directory's
@@ -11,9 +11,11 @@
 mod fault;
 mod memory;
 mod real;
+mod temporary;
 
 pub use fault::{DiskFault, FaultDisk};
 pub use real::{RealDisk, open_to_read};
+pub use temporary::TemporaryDisk;
 
 use std::{io, sync::Arc};
 

@@ -37,7 +37,7 @@ struct IoCounters {
 }
 
 #[derive(Debug)]
-struct RealFile {
+pub(super) struct RealFile {
     file: fs::File,
     counters: Arc<IoCounters>,
 }
@@ -60,6 +60,16 @@ impl RealDisk {
 
     fn path(&self, relative: &str) -> PathBuf {
         self.root.join(relative)
+    }
+
+    /// Gives an empty file its size, and counts its bytes as those of this disk. The space is
+    /// reserved, so that a full disk fails now and not in the middle of a write.
+    pub(super) fn allocate(&self, file: fs::File, size_bytes: u64) -> io::Result<RealFile> {
+        if rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, size_bytes).is_err()
+        {
+            fill_with_zeros(&file, size_bytes)?;
+        }
+        Ok(RealFile { file, counters: Arc::clone(&self.counters) })
     }
 
     fn new_file(&self, file: fs::File) -> Arc<dyn DiskFile> {

@@ -12,9 +12,7 @@ pub(crate) mod records;
 mod staging;
 
 use crate::{
-    cache::{
-        BUCKET_PREFETCH_DISTANCE, RECORD_PREFETCH_DISTANCE, RecordId, is_cacheable, to_prefetch,
-    },
+    cache::{ROWS_PER_GROUP, RecordId, is_cacheable},
     config::ROWS_PER_LOCK,
     index::RowIndex,
     index_entry::RecordLocation,
@@ -32,9 +30,6 @@ use records::{ReadSource, RecordAddress, read_records};
 use smallvec::SmallVec;
 pub use staging::{RowState, StagedRow, StagingBuffer};
 use std::{io, sync::Arc};
-
-/// The number of rows that are read while the same locks are held.
-const ROWS_PER_GROUP: usize = 64;
 
 /// The largest number of rows of one shard whose index entries are prefetched.
 const MAX_PREFETCHED_ENTRIES: usize = 1_024;
@@ -140,11 +135,16 @@ pub enum RowPresence {
 /// The location of a row's committed record. It changes whenever the row does, and also when
 /// compaction copies the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RowLocation(Option<RecordId>);
+pub struct RowLocation(u64);
 
 impl RowLocation {
     /// That of a row without a record.
-    pub const ABSENT: Self = Self(None);
+    pub const ABSENT: Self = Self(0);
+
+    /// Bytes that differ between any two records while the store is open.
+    pub const fn to_bytes(self) -> [u8; 8] {
+        self.0.to_le_bytes()
+    }
 }
 
 /// Returns the location of a row, if it has one. The outer `None` means that several rows of the
@@ -207,11 +207,11 @@ impl Store {
                 }
             }
             for (row_set, hash) in chunk {
-                let to_record_id = |location: RecordLocation| {
-                    RecordId::new(*hash, segments.get(location.slot()).segment.id, location)
+                let to_row_location = |location: RecordLocation| {
+                    RowLocation(location.address_in(segments.get(location.slot()).segment.id))
                 };
                 let location = find_only_location(&shard_rows.index, *row_set, *hash)?;
-                locations.push(RowLocation(location.map(to_record_id)));
+                locations.push(location.map_or(RowLocation::ABSENT, to_row_location));
             }
         }
         Some(locations)
@@ -335,48 +335,35 @@ impl Store {
         let _pin = self.segments.pin();
         let (mut indexed_rows, mut uncached) = self.look_up(batch, sink);
         let segments = self.segments.lock_slots();
-        let mut cached = 0;
+        let absent = requests.len() - indexed_rows.len() - uncached.len();
         if sink.may_know_rows() {
             let mut locations = vec![Some(RowLocation::ABSENT); requests.len()];
             uncached.iter().for_each(|(index, _)| locations[*index] = None);
             for IndexedRow { request_index, location } in &indexed_rows {
-                let hash = requests[*request_index].hash;
                 let segment = segments.get(location.slot()).segment.id;
-                locations[*request_index] =
-                    Some(RowLocation(Some(RecordId::new(hash, segment, *location))));
+                locations[*request_index] = Some(RowLocation(location.address_in(segment)));
             }
             let mut is_known = vec![false; requests.len()];
             sink.find_known_rows(&locations, &mut is_known);
-            cached = indexed_rows.extract_if(.., |row| is_known[row.request_index]).count();
+            indexed_rows.retain(|row| !is_known[row.request_index]);
         }
-        for rows in indexed_rows.chunks(ROWS_PER_GROUP) {
-            let hash_of = |row: &IndexedRow| requests[row.request_index].hash;
-            let cache = self.cache.reader(rows.iter().map(hash_of));
-            for (index, row) in rows.iter().enumerate() {
-                for later in to_prefetch(rows, index, BUCKET_PREFETCH_DISTANCE) {
-                    cache.prefetch_bucket(hash_of(later));
-                }
-                for later in to_prefetch(rows, index, RECORD_PREFETCH_DISTANCE) {
-                    cache.prefetch_record(hash_of(later));
-                }
-                let request = &requests[row.request_index];
-                let tracked = segments.get(row.location.slot());
-                // Cached records were verified before.
-                let bytes =
-                    cache.read(RecordId::new(request.hash, tracked.segment.id, row.location));
-                let record = bytes.and_then(|bytes| RecordView::parse(bytes).ok());
-                if let Some(record) =
-                    record.filter(|record| batch.is_requested(row.request_index, record))
-                {
-                    batch.pass_on(row.request_index, &record, sink);
-                    cached += 1;
-                } else {
-                    let candidates = SmallVec::from([(Arc::clone(tracked), row.location)]);
-                    uncached.push((row.request_index, candidates));
-                }
+        let mut cached = 0;
+        let hash_of = |row: &IndexedRow| requests[row.request_index].hash;
+        self.cache.read_each(&indexed_rows, hash_of, |row, cache| {
+            let tracked = segments.get(row.location.slot());
+            // Cached records were verified before.
+            let bytes = cache.read(RecordId::new(hash_of(row), tracked.segment.id, row.location));
+            let record = bytes.and_then(|bytes| RecordView::parse(bytes).ok());
+            if let Some(record) =
+                record.filter(|record| batch.is_requested(row.request_index, record))
+            {
+                batch.pass_on(row.request_index, &record, sink);
+                cached += 1;
+            } else {
+                let candidates = SmallVec::from([(Arc::clone(tracked), row.location)]);
+                uncached.push((row.request_index, candidates));
             }
-        }
-        let absent = requests.len() - cached - uncached.len();
+        });
         self.counters.record_reads(&ReadCounts { cached, absent, ..ReadCounts::default() });
         uncached
     }

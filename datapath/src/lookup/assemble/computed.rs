@@ -5,14 +5,14 @@
 //! unavailable if any of its inputs is, even inside `coalesce`, so a failure never becomes a default.
 
 use super::{
-    Assembler, DEFAULTED, ValueStatus, find_default, has_value,
+    Assembler, DEFAULTED, GroupRows, ValueStatus, has_value,
+    resolve::find_default,
     statuses::{ArrayIndexes, SharedArrayTable},
 };
 use crate::{
     admission::LookupMemory,
     error::ApiError,
     lookup::{
-        fetch::EntityRows,
         plan::response_too_large_error,
         select::{SelectedColumn, SelectedProgram, ValueOrigin},
         staging::{StagedColumn, StagedRows},
@@ -29,11 +29,13 @@ const UNAVAILABLE: u8 = ValueStatus::Unavailable as u8;
 
 /// The values of one feature as a lookup serves them, which is after the TTL and with defaults.
 pub struct ServedColumn<'a> {
-    staged_type: FeatureType,
+    staged: &'a StagedRows,
+    column: &'a StagedColumn,
+    /// See [`GroupRows::staged_rows`].
+    staged_rows: &'a [u32],
     /// Whether the service serves the feature in a narrower type than it has now.
     is_narrowed: bool,
     is_shared: bool,
-    values: Vec<Option<&'a [u8]>>,
     /// Empty if all values are present.
     pub(super) statuses: Bytes,
 }
@@ -43,20 +45,31 @@ impl<'a> ServedColumn<'a> {
         if self.is_shared { 0 } else { row }
     }
 
+    /// The value with this index among the group's rows, if there is one.
+    #[inline]
+    fn value(&self, index: usize) -> Option<&'a [u8]> {
+        let value = self.staged.value(self.staged_rows[index] as usize, self.column);
+        value.filter(|_| self.statuses.get(index).is_none_or(|status| has_value(*status)))
+    }
+
+    fn values(&self) -> impl Iterator<Item = Option<&'a [u8]>> {
+        (0..self.staged_rows.len()).map(|index| self.value(index))
+    }
+
     pub fn is_unavailable(&self, row: usize) -> bool {
         self.statuses.get(self.index_of(row)) == Some(&UNAVAILABLE)
     }
 
     /// Appends the value of a row to a key. Returns `false` if it is missing, or too long for a key.
     pub fn append_to_key(&self, row: usize, key: &mut EntityKey) -> bool {
-        let FeatureType::Scalar(scalar) = self.staged_type else {
+        let FeatureType::Scalar(scalar) = self.column.ty else {
             unreachable!("the registry accepts only scalars as keys");
         };
-        self.values[self.index_of(row)].is_some_and(|value| key.push_stored(scalar, value).is_ok())
+        self.value(self.index_of(row)).is_some_and(|value| key.push_stored(scalar, value).is_ok())
     }
 
     fn to_expression_input(&self) -> Column<'a> {
-        let mut input = Column::from_stored(self.staged_type, self.values.iter().copied());
+        let mut input = Column::from_stored(self.column.ty, self.values());
         if let Column::Floats(floats) = &mut input
             && self.is_narrowed
         {
@@ -73,30 +86,27 @@ impl Assembler<'_> {
     pub fn read_column(&self, column: &SelectedColumn) -> ServedColumn<'_> {
         let selected = &self.selection.views[column.view];
         let staged = &selected.layout.columns()[column.column];
-        let mut values = vec![None; self.plan.row_count_of(selected.group)];
-        for part in &self.groups[selected.group] {
-            part.views[selected.index_in_group].scatter_values(staged, &part.keys, &mut values);
-        }
-        let mut statuses = self.statuses_of(column);
-        let is_narrowed = column.ty != staged.ty;
-        if is_narrowed {
-            let mut with_misfits = statuses.to_vec();
-            with_misfits.resize(values.len(), PRESENT);
-            for (status, value) in with_misfits.iter_mut().zip(&values) {
+        let rows = &self.groups[selected.group];
+        let mut served = ServedColumn {
+            staged: &rows.views[selected.index_in_group],
+            column: staged,
+            staged_rows: &rows.staged_rows,
+            is_narrowed: column.ty != staged.ty,
+            is_shared: self.plan.is_shared[selected.group],
+            statuses: self.statuses_of(column),
+        };
+        if served.is_narrowed {
+            let mut with_misfits = served.statuses.to_vec();
+            with_misfits.resize(rows.staged_rows.len(), PRESENT);
+            for (status, value) in with_misfits.iter_mut().zip(served.values()) {
                 let wide = value.and_then(<[u8]>::first_chunk);
                 if wide.is_some_and(|wide| value::narrow(column.ty, *wide).is_none()) {
                     *status = UNAVAILABLE;
                 }
             }
-            statuses = with_misfits.into();
+            served.statuses = with_misfits.into();
         }
-        for (value, status) in values.iter_mut().zip(&statuses) {
-            if !has_value(*status) {
-                *value = None;
-            }
-        }
-        let is_shared = self.plan.is_shared[selected.group];
-        ServedColumn { staged_type: staged.ty, is_narrowed, is_shared, values, statuses }
+        served
     }
 
     /// The size that the stored hidden inputs would add to the response if they were returned.
@@ -106,7 +116,7 @@ impl Assembler<'_> {
             match input.ty.width() {
                 _ if selected.source.is_request() => 0,
                 Some(width) => width * self.plan.row_count_of(selected.group),
-                None => self.read_column(input).values.into_iter().flatten().map(<[u8]>::len).sum(),
+                None => self.read_column(input).values().flatten().map(<[u8]>::len).sum(),
             }
         };
         self.selection.inputs.iter().map(count_bytes).sum()
@@ -122,7 +132,7 @@ impl Assembler<'_> {
         let mut table = SharedArrayTable::default();
         for statuses in &statuses_by_column {
             let mut indexes = ArrayIndexes::default();
-            if statuses.iter().fold(false, |is_missing, status| is_missing | (*status != PRESENT)) {
+            if !ValueStatus::are_all_present(statuses) {
                 indexes.statuses = table.add_statuses(statuses, &mut self.arrays);
             }
             if self.options.include_event_times {
@@ -135,7 +145,7 @@ impl Assembler<'_> {
             }
             self.array_indexes[selected.view].push(indexes);
         }
-        self.groups.push(vec![EntityRows::in_order(staged)]);
+        self.groups.push(GroupRows::in_order(staged));
         Ok(())
     }
 

@@ -11,11 +11,12 @@ use crate::{
         FRAME_HEADER_BYTES,
         plan::{MatrixLayout, response_too_large_error},
         select::{FeatureSelection, SelectedColumn, SelectedView, ValueEncoding, value_field},
-        staging::{StagedColumn, StagedRows},
+        staging::StagedColumn,
     },
 };
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, uint32};
 use proto::{limits::MESSAGE_BYTES, types::ScalarType, value};
+use smallvec::SmallVec;
 
 /// Fields of `LookupResponse` and `Column`.
 const COLUMNS_FIELD: u32 = 1;
@@ -62,9 +63,7 @@ pub(super) fn encode_columns(
         }
     }
     for (view, selected) in views.iter().zip(&selection.views) {
-        for (rows, staging) in &view.rows_by_node {
-            copy_rows(selected, rows, staging, &offsets, &mut bytes);
-        }
+        copy_rows(selected, view, &offsets, &mut bytes);
     }
     Ok(EncodedColumns::new(selection, views, bytes, &status_indexes, arrays))
 }
@@ -116,7 +115,7 @@ impl EncodedColumns {
         arrays: ResponseArrays,
     ) -> Self {
         let columns = selection.columns.iter().zip(status_indexes).map(|(column, statuses)| {
-            (column.view, views[column.view].row_count as u64, *statuses)
+            (column.view, views[column.view].row_count() as u64, *statuses)
         });
         Self {
             bytes,
@@ -130,13 +129,9 @@ fn estimate_bytes(selection: &FeatureSelection, views: &[ResolvedView<'_>]) -> u
     let columns = selection.columns.iter().map(|column| {
         let width = selection.views[column.view].layout.columns()[column.column].width;
         let head = column.encoding.head(true).len();
-        head + SMALL_FIELDS_BYTES + views[column.view].row_count * width
+        head + SMALL_FIELDS_BYTES + views[column.view].row_count() * width
     });
-    let variable_bytes: usize = views
-        .iter()
-        .flat_map(|view| &view.rows_by_node)
-        .map(|(_, rows)| rows.variable_bytes().len())
-        .sum();
+    let variable_bytes: usize = views.iter().map(|view| view.staged.variable_bytes().len()).sum();
     (columns.sum::<usize>() + variable_bytes + OTHER_FIELDS_BYTES).min(MESSAGE_BYTES)
 }
 
@@ -210,7 +205,7 @@ impl<'a> ColumnEncoder<'a> {
         let mut indexes = self.array_indexes();
         match self.column.encoding.values {
             ValueEncoding::Copied(field) => {
-                let length = self.view.row_count * self.staged.width;
+                let length = self.view.row_count() * self.staged.width;
                 self.put_column(out, indexes, length, |out| {
                     put_packed(field, length, out);
                     out.resize(out.len() + length, 0);
@@ -275,15 +270,9 @@ impl<'a> ColumnEncoder<'a> {
 
     /// Returns the value of each row; empty for rows without one.
     fn collect_cells(&self) -> Result<Vec<&[u8]>, ApiError> {
-        let mut cells: Vec<&[u8]> = vec![&[]; self.view.row_count];
-        for (rows, staging) in &self.view.rows_by_node {
-            for (staged_row, row) in rows.iter().enumerate() {
-                let value = staging.value(staged_row, self.staged);
-                cells[*row as usize] = value
-                    .ok_or_else(|| ApiError::internal("the range of a staged value is invalid"))?;
-            }
-        }
-        Ok(cells)
+        let value_of = |row: &u32| self.view.staged.value(*row as usize, self.staged);
+        let cells: Option<_> = self.view.staged_rows.iter().map(value_of).collect();
+        cells.ok_or_else(|| ApiError::internal("the range of a staged value is invalid"))
     }
 
     /// Converts the values to the type that the service had when it was created. A feature can be
@@ -294,7 +283,7 @@ impl<'a> ColumnEncoder<'a> {
         indexes: &mut ArrayIndexes,
         arrays: &mut ResponseArrays,
     ) -> Result<Vec<u8>, ApiError> {
-        let mut values = Vec::with_capacity(self.view.row_count * 4);
+        let mut values = Vec::with_capacity(self.view.row_count() * 4);
         let mut misfits = Vec::new();
         for (row, cell) in self.collect_cells()?.into_iter().enumerate() {
             let wide = cell.first_chunk().copied().unwrap_or_default();
@@ -306,7 +295,7 @@ impl<'a> ColumnEncoder<'a> {
         }
         if !misfits.is_empty() {
             indexes.statuses =
-                arrays.add_unavailable(indexes.statuses, self.view.row_count, &misfits);
+                arrays.add_unavailable(indexes.statuses, self.view.row_count(), &misfits);
         }
         Ok(values)
     }
@@ -381,67 +370,54 @@ fn put_bytes(field: u32, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Copies values of fixed width from the rows of one node to their columns, which begin at
-/// `offsets` in `out`.
-fn copy_rows(
-    view: &SelectedView,
-    rows: &[u32],
-    staging: &StagedRows,
+/// Copies values of fixed width from the rows of a view to their columns, which begin at `offsets`
+/// in `out`.
+fn copy_rows(selected: &SelectedView, view: &ResolvedView<'_>, offsets: &[usize], out: &mut [u8]) {
+    let row_bytes = selected.layout.row_bytes();
+    for (tile_index, staged_rows) in view.staged_rows.chunks(TILE_ROWS).enumerate() {
+        let first_row = tile_index * TILE_ROWS;
+        if staged_rows.is_sorted_by(|row, next| row + 1 == *next) {
+            // With rows of equal length, the compiler checks the bounds once for each column.
+            let start = staged_rows[0] as usize * row_bytes;
+            let tile = &view.staged.fixed_bytes()[start..][..staged_rows.len() * row_bytes];
+            copy_tile(selected, &tile.chunks_exact(row_bytes), first_row, offsets, out);
+        } else {
+            let rows: SmallVec<[_; TILE_ROWS]> =
+                staged_rows.iter().map(|row| view.staged.row(*row as usize)).collect();
+            copy_tile(selected, &rows.iter().copied(), first_row, offsets, out);
+        }
+    }
+}
+
+/// Copies the staged `rows` to the rows of the response from `first_row` on.
+fn copy_tile<'a>(
+    selected: &SelectedView,
+    rows: &(impl Iterator<Item = &'a [u8]> + Clone),
+    first_row: usize,
     offsets: &[usize],
     out: &mut [u8],
 ) {
-    let row_bytes = view.layout.row_bytes();
-    if row_bytes == 0 {
-        return;
-    }
-    let tiles = staging.fixed_bytes().chunks(TILE_ROWS * row_bytes);
-    for (tile, rows) in tiles.zip(rows.chunks(TILE_ROWS)) {
-        for column in &view.copied_columns {
-            let values = &mut out[offsets[column.index]..];
-            match column.width {
-                8 => copy_tile::<8>(tile, row_bytes, column.row_offset, rows, values),
-                4 => copy_tile::<4>(tile, row_bytes, column.row_offset, rows, values),
-                1 => copy_tile::<1>(tile, row_bytes, column.row_offset, rows, values),
-                width => copy_wide_tile(tile, row_bytes, column.row_offset, width, rows, values),
+    for column in &selected.copied_columns {
+        let values = &mut out[offsets[column.index] + first_row * column.width..];
+        match column.width {
+            8 => copy_cells::<8>(rows.clone(), column.row_offset, values),
+            4 => copy_cells::<4>(rows.clone(), column.row_offset, values),
+            1 => copy_cells::<1>(rows.clone(), column.row_offset, values),
+            width => {
+                for (value, row) in values.chunks_exact_mut(width).zip(rows.clone()) {
+                    value.copy_from_slice(&row[column.row_offset..][..width]);
+                }
             }
         }
     }
 }
 
-fn copy_tile<const WIDTH: usize>(
-    tile: &[u8],
-    row_bytes: usize,
+fn copy_cells<'a, const WIDTH: usize>(
+    rows: impl Iterator<Item = &'a [u8]>,
     offset: usize,
-    rows: &[u32],
     values: &mut [u8],
 ) {
-    let (cells, _) = values.as_chunks_mut::<WIDTH>();
-    // All chunks have the same length, so the compiler checks the bounds once for the column.
-    let tile_values = tile
-        .chunks_exact(row_bytes)
-        .map(|row| *row[offset..].first_chunk::<WIDTH>().expect("a column lies within its row"));
-    match rows {
-        // The indexes ascend, so this proves that they have no gaps, as when one node has all rows.
-        [first, .., last] if (last - first) as usize == rows.len() - 1 => {
-            cells[*first as usize..]
-                .iter_mut()
-                .zip(tile_values)
-                .for_each(|(cell, value)| *cell = value);
-        }
-        _ => (rows.iter().zip(tile_values)).for_each(|(row, value)| cells[*row as usize] = value),
-    }
-}
-
-fn copy_wide_tile(
-    tile: &[u8],
-    row_bytes: usize,
-    offset: usize,
-    width: usize,
-    rows: &[u32],
-    values: &mut [u8],
-) {
-    for (bytes, row) in tile.chunks_exact(row_bytes).zip(rows) {
-        let start = *row as usize * width;
-        values[start..start + width].copy_from_slice(&bytes[offset..offset + width]);
+    for (value, row) in values.as_chunks_mut::<WIDTH>().0.iter_mut().zip(rows) {
+        *value = *row[offset..].first_chunk().expect("a column lies within its row");
     }
 }

@@ -42,6 +42,12 @@ impl ValueStatus {
         }
     }
 
+    /// Whether all of these status bytes are `PRESENT`.
+    pub(super) fn are_all_present(statuses: &[u8]) -> bool {
+        // Without an early exit, the loop is vectorized.
+        statuses.iter().fold(0, |others, status| others | (status ^ Self::Present as u8)) == 0
+    }
+
     /// Decodes a status byte. The `bool` says whether the response contains the default.
     pub fn from_byte(byte: u8) -> Option<(Self, bool)> {
         let is_defaulted = byte & DEFAULTED != 0;
@@ -164,10 +170,14 @@ pub struct StatusCounts {
 
 impl StatusCounts {
     fn from_statuses(statuses: &[u8]) -> Self {
-        // Sums of small numbers vectorize well, so six passes are faster than one that branches.
+        // Sums of bytes vectorize well, so six passes are faster than one that branches.
         let count = |mask: u8, expected: u8| {
-            let matches = statuses.iter().map(|status| u32::from(status & mask == expected));
-            u64::from(matches.sum::<u32>())
+            let count_in = |chunk: &[u8]| {
+                u64::from(
+                    chunk.iter().map(|status| u8::from(status & mask == expected)).sum::<u8>(),
+                )
+            };
+            statuses.chunks(128).map(count_in).sum()
         };
         Self {
             by_status: ValueStatus::ALL.map(|status| count(!DEFAULTED, status as u8)),

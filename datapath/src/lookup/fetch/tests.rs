@@ -57,13 +57,10 @@ fn new_node_rows(fetch: &FetchRequest, first: &[u32], second: &[u32]) -> NodeRow
 }
 
 #[test]
-fn keys_that_no_node_returned_are_missing() {
+fn rows_of_different_keys_are_kept() {
     let fetch = fetch();
-    let rows = validate_rows(vec![new_node_rows(&fetch, &[0, 2], &[])], &fetch);
-    assert_eq!(rows.node_rows.len(), 1);
-    assert_eq!(rows.missing_keys, [vec![1], vec![0]]);
     let both = vec![new_node_rows(&fetch, &[1], &[0]), new_node_rows(&fetch, &[0, 2], &[])];
-    assert_eq!(validate_rows(both, &fetch).missing_keys, [vec![], Vec::<u32>::new()]);
+    assert_eq!(validate_rows(both.clone(), &fetch), both);
 }
 
 #[test]
@@ -84,9 +81,7 @@ fn rows_of_wrong_shape_are_dropped() {
     add_damaged(&|part| part.groups[0].views.clear());
     add_damaged(&|part| part.groups[0].views[0].push_absent());
     for damaged_rows in invalid_rows {
-        let rows = validate_rows(vec![damaged_rows], &fetch);
-        assert!(rows.node_rows.is_empty());
-        assert_eq!(rows.missing_keys, [vec![0, 1, 2], vec![0]]);
+        assert_eq!(validate_rows(vec![damaged_rows], &fetch), []);
     }
 }
 
@@ -96,8 +91,7 @@ fn rows_that_repeat_a_key_are_dropped() {
     let rows_of_two_nodes =
         vec![new_node_rows(&fetch, &[0], &[]), new_node_rows(&fetch, &[0, 2], &[0])];
     let rows = validate_rows(rows_of_two_nodes, &fetch);
-    assert_eq!(rows.node_rows, [new_node_rows(&fetch, &[0], &[])]);
-    assert_eq!(rows.missing_keys, [vec![1, 2], vec![0]]);
+    assert_eq!(rows, [new_node_rows(&fetch, &[0], &[])]);
 }
 
 #[test]

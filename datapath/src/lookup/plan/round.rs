@@ -1,8 +1,7 @@
 //! Plans one round of reads, and maps the rows that it fetched to the rows of the response.
 //!
-//! Most lookups have a single round, in which key *n* fills row *n*. A view whose key comes from a
-//! feature is read in a round after that feature. Such keys often repeat, for example when 500
-//! articles have 20 categories, so each of them is read once and then copied to its rows.
+//! Keys often repeat, for example when 500 articles have 20 categories. Each distinct key is
+//! therefore read once, and all of its rows in the response refer to the same staged row.
 
 use super::{LookupPlan, RequestColumns, response_too_large_error};
 use crate::{
@@ -11,17 +10,21 @@ use crate::{
     keys::ShardLocator,
     lookup::{
         assemble::{GroupRows, ServedColumn},
-        fetch::{EntityRead, EntityRows, KeyBatch, ValidatedRows},
+        fetch::{EntityRead, EntityRows, KeyBatch, NodeRows},
         log::LoggedKeys,
         select::{EntityGroup, FeatureSelection, ValueOrigin},
         staging::StagedRows,
     },
 };
 use hashbrown::HashTable;
-use proto::{id::ShardId, key::EntityKey, limits::MESSAGE_BYTES, shard::Sharding};
+use proto::{
+    id::ShardId,
+    key::{EntityKey, KeyHash},
+    limits::MESSAGE_BYTES,
+    shard::Sharding,
+};
 use registry::catalog::FeatureSource;
 use std::{collections::BTreeMap, mem, ops::Range, sync::Arc};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// The rows to read in one round.
 pub struct RoundPlan<'a> {
@@ -35,8 +38,10 @@ pub struct RoundPlan<'a> {
 /// How the keys of one entity group fill the rows of the response.
 struct RowMapping<'a> {
     group: &'a EntityGroup,
-    /// The key of each row. `None` if key *n* fills row *n*.
-    row_keys: Option<Vec<RowKey>>,
+    /// The key of each row.
+    row_keys: Vec<RowKey>,
+    /// The number of distinct keys.
+    key_count: usize,
     /// The keys, if they are not read because none of the group's selected features is built.
     unread_keys: Option<KeyBatch>,
 }
@@ -76,6 +81,7 @@ impl<'a> RoundPlan<'a> {
                 shards: &mut shards,
                 given: &plan.given_keys[index],
                 row_count,
+                known_keys: HashTable::with_capacity(row_count),
                 read: EntityRead {
                     entity: entity.id,
                     keys: KeyBatch::with_capacity(row_count),
@@ -85,51 +91,43 @@ impl<'a> RoundPlan<'a> {
                 },
             };
             let row_keys = if group.key_features().next().is_some() {
-                Some(collector.add_keys_from_features(&group.key_origins, key_columns))
+                collector.add_keys_from_features(&group.key_origins, key_columns)
             } else {
                 collector.add_given_keys()?
             };
             let mut read = collector.read;
+            let key_count = read.keys.len();
             let unread_keys = read.views.is_empty().then(|| mem::take(&mut read.keys));
             reads.push(read);
-            mappings.push(RowMapping { group, row_keys, unread_keys });
+            mappings.push(RowMapping { group, row_keys, key_count, unread_keys });
         }
         Ok(Self { shards: shards.shards, reads, mappings })
     }
 
-    /// Returns the rows of each group, numbered as the response numbers them. Rows that did not
-    /// need to be read are added as if a node had returned them.
+    /// Joins what the nodes returned, and finds the staged row for each row of the response.
     pub fn complete_rows(
         &self,
         selection: &FeatureSelection,
-        fetched: ValidatedRows,
+        mut fetched: Vec<NodeRows>,
         memory: &LookupMemory,
     ) -> Result<Vec<GroupRows>, ApiError> {
-        let new_group = |unavailable_rows| GroupRows { parts: Vec::new(), unavailable_rows };
-        let mut groups: Vec<GroupRows> = fetched.missing_keys.into_iter().map(new_group).collect();
-        for node_rows in fetched.node_rows {
-            for (group, part) in groups.iter_mut().zip(node_rows.groups) {
-                group.parts.push(part);
+        let complete_group = |(group, mapping): (usize, &RowMapping<'_>)| {
+            let parts = fetched.iter_mut().map(|rows| &mut rows.groups[group]);
+            let rows = mapping.complete_rows(selection, parts);
+            if mapping.key_count < mapping.row_keys.len() {
+                count_repeated_values(&rows, memory)?;
             }
-        }
-        for (rows, mapping) in groups.iter_mut().zip(&self.mappings) {
-            if selection.has_unbuilt_features {
-                mapping.add_unbuilt_columns(selection, rows);
-            }
-            mapping.renumber_rows(selection, rows, memory)?;
-        }
-        Ok(groups)
+            Ok(rows)
+        };
+        self.mappings.iter().enumerate().map(complete_group).collect()
     }
 
     /// Lists the key that each row used, for each group. `reads` are those that were planned.
     pub fn list_logged_keys(&self, reads: &[EntityRead]) -> impl Iterator<Item = LoggedKeys> {
         self.mappings.iter().zip(reads).map(|(mapping, read)| {
             let keys = mapping.unread_keys.as_ref().unwrap_or(&read.keys);
-            let Some(row_keys) = &mapping.row_keys else {
-                return LoggedKeys { keys: keys.clone(), rows: (0..).take(keys.len()).collect() };
-            };
             let mut logged = LoggedKeys { keys: KeyBatch::default(), rows: Vec::new() };
-            for (row, row_key) in (0..).zip(row_keys) {
+            for (row, row_key) in (0..).zip(&mapping.row_keys) {
                 if let RowKey::Index(index) = row_key {
                     logged.keys.push_canonical(keys.get(*index as usize));
                     logged.rows.push(row);
@@ -141,85 +139,88 @@ impl<'a> RoundPlan<'a> {
 }
 
 impl RowMapping<'_> {
-    /// Gives the fetched rows empty columns for the features that are not built.
-    fn add_unbuilt_columns(&self, selection: &FeatureSelection, rows: &mut GroupRows) {
-        for part in &mut rows.parts {
-            for (index, view) in self.group.views.iter().enumerate() {
-                let selected = &selection.views[*view];
-                let layout = Arc::clone(&selected.layout);
-                if selected.built_layout.is_none() {
-                    let mut unread = StagedRows::with_capacity(layout, part.keys.len());
-                    part.keys.iter().for_each(|_| unread.push_unavailable());
-                    part.views.insert(index, unread);
-                } else if selected.built_column_count() < layout.columns().len() {
-                    part.views[index].append_empty_columns(layout);
-                }
-            }
-        }
-        if let Some(keys) = &self.unread_keys {
-            rows.unavailable_rows = (0..).take(keys.len()).collect();
-        }
-    }
-
-    /// Turns the indexes of keys into those of rows, and repeats the rows that several of them share.
-    fn renumber_rows(
+    /// Takes the rows out of `parts`, which are what each node returned for this group.
+    fn complete_rows<'p>(
         &self,
         selection: &FeatureSelection,
-        rows: &mut GroupRows,
-        memory: &LookupMemory,
-    ) -> Result<(), ApiError> {
-        let Some(row_keys) = &self.row_keys else {
-            return Ok(());
-        };
-        // For each key that was returned: the index of its part, and of its staged row there.
-        let mut places = vec![None; row_keys.len()];
-        for (part_index, part) in rows.parts.iter_mut().enumerate() {
-            for (staged_row, key) in part.keys.drain(..).enumerate() {
-                places[key as usize] = Some((part_index, staged_row));
+        parts: impl Iterator<Item = &'p mut EntityRows>,
+    ) -> GroupRows {
+        let mut staged_rows_by_key = vec![None; self.key_count];
+        let mut fetched_count = 0;
+        let mut fetched_views = Vec::new();
+        for part in parts.filter(|part| !part.keys.is_empty()) {
+            for (staged_row, key) in (fetched_count..).zip(&part.keys) {
+                staged_rows_by_key[*key as usize] = Some(staged_row);
             }
-        }
-        let mut staged_rows_by_part = vec![Vec::new(); rows.parts.len()];
-        let mut null_rows = Vec::new();
-        rows.unavailable_rows.clear();
-        for (row, row_key) in (0..).zip(row_keys) {
-            match row_key {
-                RowKey::Index(key) => match places[*key as usize] {
-                    Some((part_index, staged_row)) => {
-                        rows.parts[part_index].keys.push(row);
-                        staged_rows_by_part[part_index].push(staged_row);
-                    }
-                    None => rows.unavailable_rows.push(row),
-                },
-                RowKey::Null => null_rows.push(row),
-                RowKey::Unavailable => rows.unavailable_rows.push(row),
-            }
-        }
-        let mut repeated_bytes = 0;
-        for (part, staged_rows) in rows.parts.iter_mut().zip(&staged_rows_by_part) {
-            // Keys are numbered as they first occur, so without repeats the rows are in order.
-            for staged in part.views.iter_mut().filter(|view| view.row_count() < staged_rows.len())
-            {
-                let bytes = staged.count_value_bytes(staged_rows);
-                repeated_bytes += bytes;
-                if repeated_bytes > MESSAGE_BYTES {
-                    return Err(response_too_large_error());
+            fetched_count += part.keys.len() as u32;
+            let views = mem::take(&mut part.views);
+            if fetched_views.is_empty() {
+                fetched_views = views;
+            } else {
+                for (joined, rows) in fetched_views.iter_mut().zip(&views) {
+                    joined.append(rows);
                 }
-                memory.add(2 * bytes + staged.count_cell_bytes(staged_rows))?;
-                staged.repeat_rows(staged_rows);
             }
         }
-        if !null_rows.is_empty() {
-            let absent_rows = |view: &usize| {
-                let layout = Arc::clone(&selection.views[*view].layout);
-                let mut staged = StagedRows::with_capacity(layout, null_rows.len());
-                null_rows.iter().for_each(|_| staged.push_absent());
-                staged
+        let mut views = self.add_unbuilt_columns(selection, fetched_views, fetched_count);
+
+        // All rows with a null key share one more staged row, and so do all that could not be read.
+        let mut add_row = |push: fn(&mut StagedRows)| {
+            views.iter_mut().for_each(push);
+            views[0].row_count() as u32 - 1
+        };
+        let mut absent_row = None;
+        let mut unavailable_row = None;
+        let find_staged_row = |row_key: &RowKey| {
+            let fetched_row = match row_key {
+                RowKey::Index(key) => staged_rows_by_key[*key as usize],
+                RowKey::Null => {
+                    return *absent_row.get_or_insert_with(|| add_row(StagedRows::push_absent));
+                }
+                RowKey::Unavailable => None,
             };
-            let views = self.group.views.iter().map(absent_rows).collect();
-            rows.parts.push(EntityRows { keys: null_rows, views });
-        }
-        Ok(())
+            fetched_row.unwrap_or_else(|| {
+                *unavailable_row.get_or_insert_with(|| add_row(StagedRows::push_unavailable))
+            })
+        };
+        let staged_rows = self.row_keys.iter().map(find_staged_row).collect();
+        GroupRows { views, staged_rows }
     }
+
+    /// Returns the rows of all views of the group, with empty columns for the features that are not
+    /// built. `fetched` has `row_count` rows of each view that was read, or nothing if no row arrived.
+    fn add_unbuilt_columns(
+        &self,
+        selection: &FeatureSelection,
+        fetched: Vec<StagedRows>,
+        row_count: u32,
+    ) -> Vec<StagedRows> {
+        let mut fetched = fetched.into_iter();
+        let complete_view = |view: &usize| {
+            let selected = &selection.views[*view];
+            let layout = || Arc::clone(&selected.layout);
+            let Some(mut rows) = selected.built_layout.as_ref().and_then(|_| fetched.next()) else {
+                let mut unread = StagedRows::with_capacity(layout(), row_count as usize);
+                (0..row_count).for_each(|_| unread.push_unavailable());
+                return unread;
+            };
+            if selected.built_column_count() < selected.layout.columns().len() {
+                rows.append_empty_columns(layout());
+            }
+            rows
+        };
+        self.group.views.iter().map(complete_view).collect()
+    }
+}
+
+/// The fetch has counted each key once, but the response contains its values for each of its rows.
+/// They count twice, because they are gathered into columns and then encoded.
+fn count_repeated_values(rows: &GroupRows, memory: &LookupMemory) -> Result<(), ApiError> {
+    let bytes = rows.views.iter().map(|view| view.count_value_bytes(&rows.staged_rows)).sum();
+    if bytes > MESSAGE_BYTES {
+        return Err(response_too_large_error());
+    }
+    Ok(memory.add(2 * bytes)?)
 }
 
 /// Builds the keys of one entity group, and finds their shards.
@@ -228,31 +229,33 @@ struct KeyCollector<'a> {
     shards: &'a mut ShardNumbering,
     given: &'a RequestColumns<'a>,
     row_count: usize,
+    /// The hash and the index of each key in `read`.
+    known_keys: HashTable<(KeyHash, u32)>,
     read: EntityRead,
 }
 
 impl KeyCollector<'_> {
-    /// Adds the keys that the caller gave. Returns the key of each row if some of them are null.
-    fn add_given_keys(&mut self) -> Result<Option<Vec<RowKey>>, ApiError> {
+    /// Adds the keys that the caller gave, and returns the key of each row.
+    fn add_given_keys(&mut self) -> Result<Vec<RowKey>, ApiError> {
         let given = self.given;
-        let mut row_keys = given.has_nulls().then(|| vec![RowKey::Null; self.row_count]);
+        let has_nulls = given.has_nulls();
+        let mut row_keys = Vec::with_capacity(self.row_count);
         let mut key = EntityKey::new();
         for row in 0..self.row_count {
-            if row_keys.is_some() && given.has_null_in(row) {
+            if has_nulls && given.has_null_in(row) {
+                row_keys.push(RowKey::Null);
                 continue;
             }
-            let shard = self.locator.replace_and_locate(&mut key, |key_index, key| {
-                given.append_to_key(key_index, row, key)
-            })?;
-            let index = self.push(&key, shard);
-            if let Some(row_keys) = &mut row_keys {
-                row_keys[row] = RowKey::Index(index);
+            key.clear();
+            for key_index in 0..given.columns.len() {
+                given.append_to_key(key_index, row, &mut key)?;
             }
+            row_keys.push(self.find_or_add(&key));
         }
         Ok(row_keys)
     }
 
-    /// Adds each distinct key once, and returns the key of each row.
+    /// Adds the keys that come from features, and returns the key of each row.
     fn add_keys_from_features(
         &mut self,
         origins: &[ValueOrigin],
@@ -261,7 +264,6 @@ impl KeyCollector<'_> {
         let given = self.given;
         let features: Vec<_> =
             origins.iter().filter_map(|origin| key_columns.get(&origin.feature()?)).collect();
-        let mut known_keys = HashTable::<(u64, u32)>::with_capacity(self.row_count);
         let mut key = EntityKey::new();
         let mut row_keys = Vec::with_capacity(self.row_count);
         for row in 0..self.row_count {
@@ -278,31 +280,30 @@ impl KeyCollector<'_> {
                     }
                     ValueOrigin::Feature(index) => key_columns[index].append_to_key(row, &mut key),
                 });
-            if !is_complete {
-                row_keys.push(RowKey::Null);
-                continue;
-            }
-            let hash = xxh3_64(key.as_bytes());
-            let is_same_key =
-                |(_, index): &(u64, u32)| self.read.keys.get(*index as usize) == key.as_bytes();
-            let entry = known_keys.entry(hash, is_same_key, |(hash, _)| *hash);
-            let entry =
-                entry.or_insert_with(|| (hash, self.push(&key, self.locator.shard_of(&key))));
-            row_keys.push(RowKey::Index(entry.get().1));
+            row_keys.push(if is_complete { self.find_or_add(&key) } else { RowKey::Null });
         }
         row_keys
     }
 
-    /// Adds a key, and returns its index.
+    /// Adds a key to the read, unless an earlier row has it too.
     #[inline]
-    fn push(&mut self, key: &EntityKey, shard: ShardId) -> u32 {
-        let index = self.read.keys.len() as u32;
-        self.read.keys.push(key);
-        if !self.read.views.is_empty() {
-            self.read.hashes.push(key.hash());
-            self.read.shard_indexes.push(self.shards.index_of(shard));
-        }
-        index
+    fn find_or_add(&mut self, key: &EntityKey) -> RowKey {
+        let read = &mut self.read;
+        let hash = key.hash();
+        let is_same_key = |(known_hash, index): &(KeyHash, u32)| {
+            *known_hash == hash && read.keys.get(*index as usize) == key.as_bytes()
+        };
+        let entry = self.known_keys.entry(hash.0, is_same_key, |(hash, _)| hash.0);
+        let entry = entry.or_insert_with(|| {
+            let index = read.keys.len() as u32;
+            read.keys.push(key);
+            if !read.views.is_empty() {
+                read.hashes.push(hash);
+                read.shard_indexes.push(self.shards.index_of(self.locator.shard_of(key)));
+            }
+            (hash, index)
+        });
+        RowKey::Index(entry.get().1)
     }
 }
 

@@ -11,13 +11,13 @@
 //! response: kind 1 (0 rows, 1 if the rows are too large for a message)
 //!   rows:   for each requested shard: read 1 (0 no, 1 yes) | token 1 (0 covered, 1 not yet, 2 lost)
 //!           | staleness 8 (µs, all ones for unknown)
-//!           | in version 5: other regions 2, each: region 2 | staleness relative to it 8 (as before)
+//!           | from version 5: other regions 2, each: region 2 | staleness relative to it 8 (as before)
 //!           | applied positions of the shards, as a token: length 4, bytes
 //!           | for each view of each group: length 4 (all ones: the schema is unknown here) | staged rows
 //! ```
 //!
 //! All numbers are little endian. The format is never stored. The version of a request is the
-//! version in which the response must be; apart from that, requests of versions 2 and 5 are the
+//! version in which the response must be; apart from that, requests of all versions are the
 //! same. A view's columns are sent as view, schema version and features. If the callee does not know
 //! the schema, it returns the view's values as unavailable. The staged rows belong to the keys whose
 //! shards were read, in the order of the request. Key hashes are not sent, because the callee
@@ -39,6 +39,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use proto::{
     codec::{ByteReader, DecodeError},
+    format::ClusterFormat,
     id::{
         ClusterId, EntityId, FeatureId, ProjectId, RegionId, Revision, RowSetId, SchemaVersion,
         ShardId,
@@ -63,7 +64,7 @@ const LOST: u8 = 2;
 const UNKNOWN_STALENESS: u64 = u64::MAX;
 const UNKNOWN_SCHEMA: u32 = u32::MAX;
 
-/// The version of a response. A cluster with a single region uses the older version.
+/// The version of a response. The first two are those that release 0.2.0 reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
 pub enum FetchVersion {
@@ -73,10 +74,21 @@ pub enum FetchVersion {
     /// version number. This one differs from the other in three bits, so that a changed bit cannot
     /// turn one into the other.
     AllRegionsStaleness = 5,
+    /// Also has the state of each cell, so that a row with a missing value is no exception.
+    CellStates = 24,
 }
 
 impl FetchVersion {
-    const ALL: [Self; 2] = [Self::OwnRegionStaleness, Self::AllRegionsStaleness];
+    const ALL: [Self; 3] = [Self::OwnRegionStaleness, Self::AllRegionsStaleness, Self::CellStates];
+
+    /// The newest version that all nodes of a cluster with this format read.
+    pub fn for_format(format: ClusterFormat) -> Self {
+        if format >= ClusterFormat::CELL_STATES {
+            Self::CellStates
+        } else {
+            Self::AllRegionsStaleness
+        }
+    }
 
     /// Reads the version of a message. Returns it with a reader for the rest.
     fn read_version<'a>(
@@ -303,7 +315,7 @@ pub fn encode_response(
         for is_known in known_views {
             if *is_known {
                 let staging = views.next().expect("every known view was read");
-                put_rows(staging, &mut out);
+                put_rows(staging, version, &mut out);
             } else {
                 out.extend(UNKNOWN_SCHEMA.to_le_bytes());
             }
@@ -325,7 +337,7 @@ fn put_shard(shard: &ShardReadStatus, version: FetchVersion, out: &mut Vec<u8>) 
     put_staleness(shard.staleness, out);
     match version {
         FetchVersion::OwnRegionStaleness => {}
-        FetchVersion::AllRegionsStaleness => {
+        FetchVersion::AllRegionsStaleness | FetchVersion::CellStates => {
             let count = u16::try_from(shard.staleness_by_origin.len())
                 .expect("ids of regions have 16 bits");
             out.extend(count.to_le_bytes());
@@ -349,10 +361,15 @@ fn encode_too_large(version: FetchVersion) -> Bytes {
     finish_message(out)
 }
 
-fn put_rows(staging: &StagedRows, out: &mut Vec<u8>) {
+fn put_rows(staging: &StagedRows, version: FetchVersion, out: &mut Vec<u8>) {
     let start = out.len();
     put_length(0, out);
-    staging.encode(out);
+    match version {
+        FetchVersion::OwnRegionStaleness | FetchVersion::AllRegionsStaleness => {
+            staging.encode_without_cell_states(out);
+        }
+        FetchVersion::CellStates => staging.encode(out),
+    }
     let length = u32::try_from(out.len() - start - 4).expect("a staging area is limited to 64 MiB");
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
@@ -404,7 +421,7 @@ fn read_shard(
     let staleness_by_origin = match version {
         // This version has no staleness relative to other regions, so it is unknown.
         FetchVersion::OwnRegionStaleness => Vec::new(),
-        FetchVersion::AllRegionsStaleness => (0..reader.u16()?)
+        FetchVersion::AllRegionsStaleness | FetchVersion::CellStates => (0..reader.u16()?)
             .map(|_| Ok((RegionId(reader.u16()?), read_staleness(reader)?)))
             .collect::<Result<_, DecodeError>>()?,
     };

@@ -12,10 +12,7 @@
 
 use super::{
     ReplicaFetcher,
-    codec::{
-        DecodedResponse, FetchVersion, decode_request, decode_response, encode_request,
-        encode_response,
-    },
+    codec::{DecodedResponse, decode_request, decode_response, encode_request, encode_response},
     fetch_driver::FetchDriver,
     regions::{EligibleRegions, OriginRegions, own_region_has_all_rows},
     rpc::{
@@ -205,7 +202,7 @@ impl Handler<FetchRegionRows> for CrossRegionFetchHandler {
             encode_response(
                 response,
                 &decoded_request.known_views,
-                FetchVersion::AllRegionsStaleness,
+                decoded_request.version,
                 cluster,
             )
         });
@@ -252,7 +249,7 @@ impl FetchClient {
         time_limit: Duration,
         timeout: Duration,
     ) -> Result<Vec<NodeFetchResponse>, FetchError> {
-        let payload = Self::encode_cross_region_request(request, time_limit, self.cluster);
+        let payload = self.encode_cross_region_request(request, time_limit);
         if payload.len() > MESSAGE_BYTES {
             return Err(too_large_error());
         }
@@ -264,12 +261,11 @@ impl FetchClient {
 
     /// Encodes a request to another region.
     fn encode_cross_region_request(
+        &self,
         node_fetch_request: &NodeFetchRequest,
         remaining: Duration,
-        cluster: ClusterId,
     ) -> Bytes {
-        let request =
-            encode_request(node_fetch_request, FetchVersion::AllRegionsStaleness, cluster);
+        let request = encode_request(node_fetch_request, self.version(), self.cluster);
         let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(ANY);
         let mut out = begin_message(VERSION, 16 + request.len());
         out.extend(micros(remaining).to_le_bytes());

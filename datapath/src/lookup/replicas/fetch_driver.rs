@@ -219,7 +219,6 @@ impl<'a> FetchDriver<'a> {
             let replicas = self.replicas;
             let attempt = command.attempt;
             let node = command.node;
-            let version = self.origins.fetch_version();
             self.calls.push(match region {
                 Some(region) => Box::pin(async move {
                     let responses =
@@ -232,7 +231,7 @@ impl<'a> FetchDriver<'a> {
                     (attempt, request, checked.map(|()| vec![response]))
                 }),
                 None => Box::pin(async move {
-                    let response = replicas.client.fetch(node, &request, version, remaining).await;
+                    let response = replicas.client.fetch(node, &request, remaining).await;
                     (attempt, request, response.map(|response| vec![response]))
                 }),
             });

@@ -9,7 +9,6 @@
 //! reads. These are the regions that hold one of the views and may still have writes to replicate.
 //! Evacuated and lost regions have no such writes. They are excluded, and the response lists them.
 
-use super::codec::FetchVersion;
 use crate::lookup::{
     fetch::{EntityRead, FetchRequest, KeyBatch},
     staging::RowLayout,
@@ -252,16 +251,6 @@ impl OriginRegions {
             return self.own_region.as_ref();
         };
         self.other_regions.iter().find(|(other, _)| *other == region).map(|(_, name)| name)
-    }
-
-    /// The version of the fetch between nodes whose response has the staleness relative to all of
-    /// these regions.
-    pub fn fetch_version(&self) -> FetchVersion {
-        if self.other_regions.is_empty() {
-            FetchVersion::OwnRegionStaleness
-        } else {
-            FetchVersion::AllRegionsStaleness
-        }
     }
 }
 

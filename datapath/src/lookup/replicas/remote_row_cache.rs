@@ -17,6 +17,7 @@ use super::regions::OriginRegions;
 use crate::{
     deadline::MonotonicInstant,
     lookup::{
+        cache_counts::CacheCounts,
         fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, KeyBatch, NodeRows},
         staging::{ExceptionalRow, RowLayout, StagedRows},
     },
@@ -67,6 +68,7 @@ struct RemoteRowCacheState {
     cluster: ClusterId,
     /// Created with the first lookup that can use it.
     open_cache: Mutex<Option<OpenCache>>,
+    counts: Arc<CacheCounts>,
 }
 
 struct OpenCache {
@@ -112,7 +114,13 @@ impl RemoteRowCache {
             clock,
             cluster,
             open_cache: Mutex::default(),
+            counts: Arc::default(),
         }))
+    }
+
+    /// Counts the keys that lookups without a consistency token have asked for.
+    pub fn counts(&self) -> &Arc<CacheCounts> {
+        &self.0.counts
     }
 
     /// Returns the open cache. Creates it on the first call, and recreates it when its files are too
@@ -196,7 +204,9 @@ impl RemoteRowCache {
             });
             groups.push(rows.collect::<Vec<Option<CachedRow>>>());
         }
-        if groups.iter().flatten().all(Option::is_none) {
+        let hits = groups.iter().flatten().flatten().count();
+        self.0.counts.add(hits, groups.iter().flatten().count() - hits);
+        if hits == 0 {
             return all_missing();
         }
         CacheLookup {

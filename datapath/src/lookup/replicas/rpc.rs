@@ -102,15 +102,19 @@ impl FetchClient {
         Self { cluster, mesh }
     }
 
-    /// Fetches rows from `node`. The response has the given version.
+    /// The version of the responses to ask for.
+    pub(super) fn version(&self) -> FetchVersion {
+        FetchVersion::for_format(self.mesh.local_node().cluster.format().unwrap_or_default())
+    }
+
+    /// Fetches rows from `node`.
     pub async fn fetch(
         &self,
         node: NodeId,
         request: &NodeFetchRequest,
-        version: FetchVersion,
         timeout: Duration,
     ) -> Result<NodeFetchResponse, FetchError> {
-        let payload = encode_request(request, version, self.cluster);
+        let payload = encode_request(request, self.version(), self.cluster);
         if payload.len() > MESSAGE_BYTES {
             return Err(too_large_error());
         }

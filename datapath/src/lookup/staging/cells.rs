@@ -1,8 +1,9 @@
-//! Stages a row cell by cell. This is the slow path, for rows with nulls, unset features, several
-//! versions, regional values or an older schema.
+//! Stages a row cell by cell. This is the slow path, for rows with several versions, regional values
+//! or an older schema.
 
 use super::{
-    ExceptionalRow, StagedCell, StagedColumn, StagedRegionalValue, StagedRows, to_row_number,
+    ExceptionalRow, RowStates, StagedCell, StagedColumn, StagedRegionalValue, StagedRows,
+    to_row_number,
 };
 use proto::{
     codec::DecodeError,
@@ -42,8 +43,7 @@ impl StagedRows {
         self.set_cells(row, find_cell, schema)
     }
 
-    /// Fills a row from its cells. It is an exception unless all cells have values with the same
-    /// event time.
+    /// Fills a row from its cells. It is an exception unless they have one event time.
     pub(super) fn set_cells(
         &mut self,
         row: usize,
@@ -73,23 +73,30 @@ impl StagedRows {
             };
             staged_cells.push(cell);
         }
-        match find_common_time(&staged_cells) {
-            Some(time) => self.times[row] = time,
-            None => {
-                let row = to_row_number(row);
-                self.exceptional_rows.push((row, ExceptionalRow::Cells(staged_cells)));
-            }
+        if staged_cells.iter().all(|cell| *cell == StagedCell::NotSet) {
+            self.set_absent(row);
+        } else if let Some((time, states)) = split_common_time(&staged_cells) {
+            self.times[row] = time;
+            self.set_states(row, &states);
+        } else {
+            self.exceptional_rows.push((to_row_number(row), ExceptionalRow::Cells(staged_cells)));
         }
         Ok(())
     }
 }
 
-/// Returns the event time of the cells if all are values with the same event time.
-fn find_common_time(cells: &[StagedCell]) -> Option<EventTime> {
-    let StagedCell::Value(first) = cells.first()? else {
-        return None;
+/// Returns the event time and the states of the cells, if all that are set have the same time.
+fn split_common_time(cells: &[StagedCell]) -> Option<(EventTime, RowStates)> {
+    let mut common_time = None;
+    let mut has_common_time = |time: EventTime| *common_time.get_or_insert(time) == time;
+    let to_state = |cell: &StagedCell| match cell {
+        StagedCell::NotSet => Some(CellState::NotSet),
+        StagedCell::Null(time) => has_common_time(*time).then_some(CellState::Null),
+        StagedCell::Value(time) => has_common_time(*time).then_some(CellState::Value),
+        StagedCell::Regional(_) => None,
     };
-    cells.iter().all(|cell| *cell == StagedCell::Value(*first)).then_some(*first)
+    let states = cells.iter().map(to_state).collect::<Option<_>>()?;
+    Some((common_time?, states))
 }
 
 fn widen(

@@ -1,8 +1,9 @@
 //! The encoding of staged rows in the response of one node to another.
 //!
 //! ```text
-//! rows 4 | length of the variable bytes 4 | exceptional rows 4 | truncated 4 (0 or 1)
+//! rows 4 | length of the variable bytes 4 | exceptional rows 4 | flags 4 (1 truncated, 2 states)
 //! event times, 8 per row | rows, with the row size of the layout | variable bytes
+//! with the flag: the state of each cell 1 (0 not set, 1 null, 2 value)
 //! each exceptional row: row 4 | kind 1 (0 absent, 1 unavailable, 2 cells)
 //!   each cell: kind 1 (0 not set, 1 null, 2 value, 3 regional values) | event time 8, or regional values:
 //!     count 2 | each: event time 8 | 1 with a value | value 8
@@ -11,12 +12,18 @@
 //! All numbers are little endian. This encoding is never stored, and both sides know the layout
 //! from the request.
 
-use super::{ExceptionalRow, RowLayout, StagedCell, StagedRegionalValue, StagedRows};
+use super::{
+    ExceptionalRow, RowLayout, StagedCell, StagedRegionalValue, StagedRows, to_row_number,
+};
 use proto::{
     codec::{ByteReader, DecodeError},
+    record::CellState,
     time::EventTime,
 };
 use std::sync::Arc;
+
+const IS_TRUNCATED: u32 = 1;
+const HAS_CELL_STATES: u32 = 2;
 
 const ABSENT: u8 = 0;
 const UNAVAILABLE: u8 = 1;
@@ -30,7 +37,25 @@ const REGIONAL: u8 = 3;
 impl StagedRows {
     /// Returns the size of the encoded rows without the exceptional ones.
     pub fn estimate_encoded_bytes(&self) -> usize {
-        8 * self.times.len() + self.fixed_bytes.len() + self.variable_bytes.len()
+        let values = self.fixed_bytes.len() + self.variable_bytes.len();
+        8 * self.times.len() + values + self.cell_states.len()
+    }
+
+    /// Like [`Self::encode`], for a node of release 0.2.0. That release has no states of cells, so
+    /// each row with a missing value becomes an exception.
+    pub fn encode_without_cell_states(&self, out: &mut Vec<u8>) {
+        if self.cell_states.is_empty() {
+            return self.encode(out);
+        }
+        let mut converted = self.clone();
+        converted.cell_states.clear();
+        for row in 0..self.row_count() {
+            if let Some(cells) = self.cells_if_incomplete(row) {
+                converted.exceptional_rows.push((to_row_number(row), ExceptionalRow::Cells(cells)));
+            }
+        }
+        converted.sort_exceptional_rows();
+        converted.encode(out);
     }
 
     /// Appends the encoded rows to `out`.
@@ -41,10 +66,17 @@ impl StagedRows {
         out.extend(encode_length(self.row_count()));
         out.extend(encode_length(self.variable_bytes.len()));
         out.extend(encode_length(self.exceptional_rows.len()));
-        out.extend(u32::from(self.is_truncated).to_le_bytes());
+        let truncated = if self.is_truncated { IS_TRUNCATED } else { 0 };
+        let states = if self.cell_states.is_empty() { 0 } else { HAS_CELL_STATES };
+        out.extend((truncated | states).to_le_bytes());
         self.times.iter().for_each(|time| encode_time(*time, out));
         out.extend_from_slice(&self.fixed_bytes);
         out.extend_from_slice(&self.variable_bytes);
+        out.extend(self.cell_states.iter().map(|state| match state {
+            CellState::NotSet => NOT_SET,
+            CellState::Null => NULL,
+            CellState::Value => VALUE,
+        }));
         for (row, exception) in &self.exceptional_rows {
             out.extend(row.to_le_bytes());
             match exception {
@@ -63,10 +95,15 @@ impl StagedRows {
         let mut reader = ByteReader::new(bytes, "staged rows");
         let [row_count, variable_length, exceptional_row_count] =
             [reader.u32()?, reader.u32()?, reader.u32()?].map(|count| count as usize);
-        let is_truncated = reader.u32()? != 0;
+        let flags = reader.u32()?;
         let times = reader.take(row_count.saturating_mul(8))?;
         let fixed_bytes = reader.take(row_count.saturating_mul(layout.row_bytes()))?.to_vec();
         let variable_bytes = reader.take(variable_length)?.to_vec();
+        let cell_count = match flags & HAS_CELL_STATES {
+            0 => 0,
+            _ => row_count.saturating_mul(layout.columns().len()),
+        };
+        let cell_states = decode_cell_states(&mut reader, cell_count)?;
         let times =
             times.as_chunks().0.iter().map(|time| EventTime::saturating(u64::from_le_bytes(*time)));
         let mut staging = Self {
@@ -74,8 +111,9 @@ impl StagedRows {
             times: times.collect(),
             fixed_bytes,
             variable_bytes,
+            cell_states,
             exceptional_rows: Vec::new(),
-            is_truncated,
+            is_truncated: flags & IS_TRUNCATED != 0,
         };
         for _ in 0..exceptional_row_count {
             let row = reader.u32()?;
@@ -89,6 +127,22 @@ impl StagedRows {
         reader.finish()?;
         Ok(staging)
     }
+}
+
+fn decode_cell_states(
+    reader: &mut ByteReader<'_>,
+    count: usize,
+) -> Result<Vec<CellState>, DecodeError> {
+    let bytes = reader.take(count)?;
+    if bytes.iter().max().is_some_and(|largest| *largest > VALUE) {
+        return Err(reader.malformed("the state of a cell is unknown"));
+    }
+    let decode = |byte: &u8| match *byte {
+        NOT_SET => CellState::NotSet,
+        NULL => CellState::Null,
+        _ => CellState::Value,
+    };
+    Ok(bytes.iter().map(decode).collect())
 }
 
 fn encode_time(time: EventTime, out: &mut Vec<u8>) {

@@ -1,6 +1,7 @@
 //! Copies and removes staged rows.
 
-use super::{ExceptionalRow, RowLayout, StagedCell, StagedRows, to_row_number};
+use super::{ExceptionalRow, RowLayout, StagedCell, StagedColumn, StagedRows, to_row_number};
+use proto::record::CellState;
 use std::sync::Arc;
 
 impl StagedRows {
@@ -20,7 +21,22 @@ impl StagedRows {
     /// If the layouts differ.
     pub fn append(&mut self, other: &Self) {
         assert_eq!(self.layout, other.layout, "the layouts must be the same");
-        (0..other.row_count()).for_each(|at| self.push_copy(other, at));
+        if self.layout.columns().iter().any(StagedColumn::is_variable) {
+            return (0..other.row_count()).for_each(|row| self.push_copy(other, row));
+        }
+        let first_row = self.row_count();
+        if !self.cell_states.is_empty() || !other.cell_states.is_empty() {
+            let column_count = self.layout.columns().len();
+            self.cell_states.resize(first_row * column_count, CellState::Value);
+            self.cell_states.extend_from_slice(&other.cell_states);
+            let row_count = first_row + other.row_count();
+            self.cell_states.resize(row_count * column_count, CellState::Value);
+        }
+        self.times.extend_from_slice(&other.times);
+        self.fixed_bytes.extend_from_slice(&other.fixed_bytes);
+        for (row, exception) in &other.exceptional_rows {
+            self.exceptional_rows.push((to_row_number(first_row) + row, exception.clone()));
+        }
     }
 
     /// Keeps only the rows whose flag is `true`. The variable bytes stay as they are.
@@ -34,16 +50,8 @@ impl StagedRows {
             .iter()
             .map(|is_retained| is_retained.then(|| next_indexes.next()).flatten())
             .collect();
-        let row_bytes = self.layout.row_bytes();
-        let mut retained_bytes = Vec::with_capacity(self.fixed_bytes.len());
-        for (old_index, _) in
-            new_index_by_row.iter().enumerate().filter(|(_, index)| index.is_some())
-        {
-            retained_bytes.extend_from_slice(
-                &self.fixed_bytes[old_index * row_bytes..(old_index + 1) * row_bytes],
-            );
-        }
-        self.fixed_bytes = retained_bytes;
+        self.fixed_bytes = retain_chunks(&self.fixed_bytes, self.layout.row_bytes(), flags);
+        self.cell_states = retain_chunks(&self.cell_states, self.layout.columns().len(), flags);
         let mut remaining_flags = flags.iter();
         self.times.retain(|_| *remaining_flags.next().expect("there is one flag for each row"));
         self.exceptional_rows.retain_mut(|(row, _)| {
@@ -53,37 +61,12 @@ impl StagedRows {
         });
     }
 
-    /// Replaces the rows by those with these indexes, which may repeat. Copies of a row share its
-    /// variable bytes.
-    pub fn repeat_rows(&mut self, rows: &[usize]) {
-        let row_bytes = self.layout.row_bytes();
-        let mut fixed_bytes = Vec::with_capacity(rows.len() * row_bytes);
-        let mut exceptional_rows = Vec::new();
-        for (new_row, row) in (0..).zip(rows) {
-            fixed_bytes.extend_from_slice(&self.fixed_bytes[row * row_bytes..][..row_bytes]);
-            if let Some(exception) = self.find_exception(*row) {
-                exceptional_rows.push((new_row, exception.clone()));
-            }
-        }
-        self.times = rows.iter().map(|row| self.times[*row]).collect();
-        self.fixed_bytes = fixed_bytes;
-        self.exceptional_rows = exceptional_rows;
-    }
-
     /// The size of all values of these rows, which may repeat.
-    pub fn count_value_bytes(&self, rows: &[usize]) -> usize {
+    pub fn count_value_bytes(&self, rows: &[u32]) -> usize {
         let variable_columns = self.layout.columns().iter().filter(|column| column.is_variable());
         let values = variable_columns
-            .flat_map(|column| rows.iter().filter_map(|row| self.value(*row, column)));
+            .flat_map(|column| rows.iter().filter_map(|row| self.value(*row as usize, column)));
         rows.len() * self.layout.row_bytes() + values.map(<[u8]>::len).sum::<usize>()
-    }
-
-    /// The memory that the states of single cells need in these rows, which may repeat.
-    pub fn count_cell_bytes(&self, rows: &[usize]) -> usize {
-        rows.iter()
-            .filter_map(|row| self.find_exception(*row))
-            .map(ExceptionalRow::cell_bytes)
-            .sum()
     }
 
     fn find_exception(&self, row: usize) -> Option<&ExceptionalRow> {
@@ -94,17 +77,15 @@ impl StagedRows {
     /// Changes to a layout that begins with the present columns. Its other columns stay empty.
     pub fn append_empty_columns(&mut self, layout: Arc<RowLayout>) {
         debug_assert!(layout.columns().starts_with(self.layout.columns()));
-        let mut fixed_bytes = vec![0; self.row_count() * layout.row_bytes()];
-        let old_rows = self.fixed_bytes.chunks_exact(self.layout.row_bytes());
-        for (new_row, old_row) in fixed_bytes.chunks_exact_mut(layout.row_bytes()).zip(old_rows) {
-            new_row[..old_row.len()].copy_from_slice(old_row);
-        }
+        let [old_bytes, new_bytes] = [&self.layout, &layout].map(|layout| layout.row_bytes());
+        self.fixed_bytes = widen_chunks(&self.fixed_bytes, old_bytes, new_bytes, 0);
+        let [old_count, new_count] = [&self.layout, &layout].map(|layout| layout.columns().len());
+        self.cell_states = widen_chunks(&self.cell_states, old_count, new_count, CellState::Value);
         for (_, row) in &mut self.exceptional_rows {
             if let ExceptionalRow::Cells(cells) = row {
                 cells.resize(layout.columns().len(), StagedCell::NotSet);
             }
         }
-        self.fixed_bytes = fixed_bytes;
         self.layout = layout;
     }
 
@@ -130,23 +111,44 @@ impl StagedRows {
         self.fixed_bytes[start..]
             .copy_from_slice(&other.fixed_bytes[source_index * bytes..(source_index + 1) * bytes]);
         for column in layout.columns().iter().filter(|column| column.is_variable()) {
-            // The range of a cell without a value may lie outside the variable bytes.
-            let value = other
-                .variable_bytes
-                .get(other.variable_range(source_index, column))
-                .unwrap_or_default();
             let offset = start + column.offset;
-            self.fixed_bytes[offset..offset + column.width].fill(0);
-            if !value.is_empty() {
-                self.write_value(start, column, value);
+            let range = &mut self.fixed_bytes[offset..offset + column.width];
+            // The range of a cell without a value may lie outside the variable bytes. For any other
+            // cell that is an error, so the range must stay invalid.
+            match other.value(source_index, column) {
+                None => range.fill(u8::MAX),
+                Some([]) => range.fill(0),
+                Some(value) => {
+                    range.fill(0);
+                    self.write_value(start, column, value);
+                }
             }
         }
         self.times[new_index] = other.times[source_index];
+        self.set_states(new_index, other.states_of(source_index));
         if let Some(exception) = other.find_exception(source_index) {
             self.exceptional_rows.push((to_row_number(new_index), exception.clone()));
         }
         self.is_truncated |= other.is_truncated;
     }
+}
+
+/// Returns the chunks of `items` whose flag is `true`.
+fn retain_chunks<T: Copy>(items: &[T], chunk_length: usize, flags: &[bool]) -> Vec<T> {
+    let mut retained = Vec::with_capacity(items.len());
+    for (chunk, _) in items.chunks_exact(chunk_length).zip(flags).filter(|(_, flag)| **flag) {
+        retained.extend_from_slice(chunk);
+    }
+    retained
+}
+
+/// Pads each chunk of `items` to a new length.
+fn widen_chunks<T: Copy>(items: &[T], old_length: usize, new_length: usize, padding: T) -> Vec<T> {
+    let mut widened = vec![padding; items.len() / old_length * new_length];
+    for (new, old) in widened.chunks_exact_mut(new_length).zip(items.chunks_exact(old_length)) {
+        new[..old_length].copy_from_slice(old);
+    }
+    widened
 }
 
 #[cfg(test)]

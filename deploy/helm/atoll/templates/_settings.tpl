@@ -21,6 +21,10 @@
   {{- $_ := set $settings.listen "max_connection_age" "30m" }}
 {{- end }}
 
+{{- if $v.gateways.reference }}
+  {{- $_ := set $settings.node "roles" (list "gateway" "reference") }}
+{{- end }}
+
 {{- if eq $component "node" }}
   {{- $_ := set $settings.cluster "seeds" (concat $seeds $v.join.seeds) }}
   {{- $_ := set $settings.node "roles" (list "node" "gateway" "voter") }}

@@ -109,6 +109,7 @@ fn new_placement() -> Placement {
             process_run: PROCESS_RUN,
             store: Some(StoreId(node as u64)),
             zone: format!("z{node}"),
+            reference_store: None,
             can_vote: true,
             is_gateway: true,
             addresses: NodeAddresses::default(),

@@ -2,15 +2,14 @@
 
 use super::{
     ReadWatermark, StoreRows,
-    aggregate_cache::{AggregateCache, CachedValues, Inputs},
+    aggregates::{AggregateCache, AggregateSink},
 };
-use aggregate::{AggregateReader, Layer};
 use datapath::{
     admission::LookupMemory,
     lookup::{
         fetch::{EntityRows, FetchRequest, NodeRows},
         replicas::node_fetch::KeySelection,
-        staging::{AggregateLayout, StagedCell, StagedRows},
+        staging::{StagedCell, StagedRows},
     },
 };
 use proto::{
@@ -54,83 +53,6 @@ struct ViewSink<'a> {
     aggregates: Option<AggregateSink<'a>>,
 }
 
-/// Collects the records of an aggregate view. Its rows are staged once all have arrived.
-struct AggregateSink<'a> {
-    layout: &'a AggregateLayout,
-    /// The requests for the bases. Those for the overlays follow them.
-    bases: &'a [ReadRequest<'a>],
-    /// `None` if a column is a list. Lists are large, and usually those of a user, who is read once.
-    cache: Option<&'a AggregateCache>,
-    reader: AggregateReader<'a>,
-    keys: Vec<KeyState>,
-}
-
-enum KeyState {
-    /// Its features are computed, and cached if it is known what they depend on.
-    Read(Option<Inputs>),
-    Cached(CachedValues),
-    /// One of its records could not be read.
-    Unavailable,
-}
-
-impl AggregateSink<'_> {
-    /// See [`RowSink::find_known_rows`]. The slices begin with the view's requests.
-    fn find_cached(&mut self, locations: &[Option<RowLocation>], is_known: &mut [bool]) {
-        let Some(cache) = self.cache else { return };
-        let count = self.keys.len();
-        let Some(period) = self.layout.query.period(self.reader.now()) else { return };
-        for (row, state) in self.keys.iter_mut().enumerate() {
-            if let (KeyState::Read(_), Some(base), Some(overlay)) =
-                (&*state, locations[row], locations[count + row])
-                && base != RowLocation::ABSENT
-            {
-                let inputs = Inputs::new(self.layout, period, [base, overlay]);
-                let values = cache.get(&self.bases[row], inputs);
-                is_known[row] = values.is_some();
-                is_known[count + row] = values.is_some();
-                *state = values.map_or(KeyState::Read(Some(inputs)), KeyState::Cached);
-            }
-        }
-    }
-
-    /// Adds the record for the request with this index in the view; `None` if it is damaged.
-    fn add(&mut self, request: usize, record: Option<&RecordView<'_>>) {
-        let (layer, row) = match request.checked_sub(self.keys.len()) {
-            None => (Layer::Base, request),
-            Some(row) => (Layer::Overlay, row),
-        };
-        let added = record.map(|record| {
-            self.reader.add_record(row, layer, record).inspect_err(|error| {
-                tracing::error!(view = %record.row_set(), %error, "a row does not match its schema and is unavailable");
-            })
-        });
-        if added != Some(Ok(())) {
-            self.keys[row] = KeyState::Unavailable;
-        }
-    }
-
-    /// Stages all rows. A key without records has no events, so it is not absent.
-    fn finish(mut self, rows: &mut StagedRows) {
-        for (row, state) in self.keys.into_iter().enumerate() {
-            match state {
-                KeyState::Unavailable => rows.set_unavailable(row),
-                KeyState::Cached(values) => {
-                    rows.set_copied_aggregates(row, values.bytes(), self.reader.now());
-                }
-                KeyState::Read(inputs) => {
-                    if let Err(error) = rows.set_aggregates(row, &mut self.reader) {
-                        tracing::debug!(view = %rows.layout().row_set(), %error, "a row of an aggregate view is unavailable");
-                        rows.set_unavailable(row);
-                    } else if let Some((cache, inputs)) = self.cache.zip(inputs) {
-                        cache
-                            .insert(&self.bases[row], inputs, |out| rows.copy_aggregates(row, out));
-                    }
-                }
-            }
-        }
-    }
-}
-
 impl<'a> LookupSink<'a> {
     pub(super) fn new(
         fetch: &'a FetchRequest,
@@ -143,13 +65,8 @@ impl<'a> LookupSink<'a> {
         let mut first_request = 0;
         for (group, keys) in fetch.groups.iter().zip(selection.key_indexes()) {
             for layout in &group.views {
-                let aggregates = layout.aggregates().map(|aggregates| AggregateSink {
-                    reader: AggregateReader::new(&aggregates.query, keys.len(), fetch.time),
-                    layout: aggregates,
-                    bases: &requests[first_request..][..keys.len()],
-                    cache: layout.has_only_runs().then_some(cache),
-                    keys: keys.iter().map(|_| KeyState::Read(None)).collect(),
-                });
+                let bases = &requests[first_request..][..keys.len()];
+                let aggregates = AggregateSink::new(layout, bases, cache, fetch.time);
                 let request_count = keys.len() * (1 + usize::from(aggregates.is_some()));
                 views.push(ViewSink {
                     aggregates,
@@ -182,7 +99,7 @@ impl<'a> LookupSink<'a> {
     fn count_memory(&mut self) {
         let count = |view: &ViewSink<'_>| {
             view.rows.unplanned_bytes()
-                + view.aggregates.as_ref().map_or(0, |sink| sink.reader.buffered_bytes())
+                + view.aggregates.as_ref().map_or(0, AggregateSink::buffered_bytes)
         };
         // The buffers of aggregate views are freed at the end, but stay counted.
         let bytes = self.views.iter().map(count).sum::<usize>().max(self.counted_bytes);
@@ -251,10 +168,10 @@ impl RowSink for LookupSink<'_> {
     }
 
     fn find_known_rows(&mut self, locations: &[Option<RowLocation>], is_known: &mut [bool]) {
-        for ViewSink { first_request, aggregates, .. } in &mut self.views {
+        for ViewSink { first_request, aggregates, rows, .. } in &mut self.views {
             if let Some(aggregates) = aggregates {
-                aggregates
-                    .find_cached(&locations[*first_request..], &mut is_known[*first_request..]);
+                let is_known = &mut is_known[*first_request..];
+                aggregates.stage_cached(rows, &locations[*first_request..], is_known);
             }
         }
     }

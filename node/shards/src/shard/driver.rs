@@ -20,6 +20,7 @@ pub use admit::{Refusal, check_no_loss_since, check_reader};
 pub use primaries::{Origins, PrimaryEvent};
 
 use super::{
+    copy_expiry::CopyExpiry,
     disk_schedule::{DiskSchedule, SyncPolicy},
     disk_space::DiskSpaceCheck,
     event::PartWriteRequest,
@@ -150,6 +151,7 @@ pub struct ShardDriver {
     work_queue: VecDeque<(ShardId, WorkItem)>,
     snapshots: PendingSnapshots,
     log_retention: LogRetention,
+    copy_expiry: Option<CopyExpiry>,
     log_reads: LogReadQueue,
     /// Log writes whose write group is not written yet. Empty if batches are written and synced in
     /// one job.
@@ -197,6 +199,8 @@ pub struct ShardDriverDependencies {
     pub sync_policy: SyncPolicy,
     /// Limits how fast joining replicas receive the log.
     pub move_pace: MovePace,
+    /// Set for a gateway, whose read replicas expire if it is cut off.
+    pub copy_expiry: Option<CopyExpiry>,
     /// The bug that a test injects.
     pub injected_bug: BugInjection,
 }
@@ -218,6 +222,7 @@ impl ShardDriver {
             status_table,
             sync_policy,
             move_pace,
+            copy_expiry,
             injected_bug,
         } = dependencies;
         clock.set_max_offset(catalog.max_offset());
@@ -249,6 +254,7 @@ impl ShardDriver {
             work_queue: VecDeque::new(),
             snapshots: PendingSnapshots::new(snapshot_requests),
             log_retention: LogRetention::default(),
+            copy_expiry,
             log_reads: LogReadQueue::new(move_pace),
             unwritten_log_writes: VecDeque::new(),
             disk_schedule: DiskSchedule::new(sync_policy),

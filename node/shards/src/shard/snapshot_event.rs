@@ -24,6 +24,8 @@ pub struct SnapshotRequest {
     pub to: ReplicaId,
     /// The process run of the receiver.
     pub process_run: ProcessRunId,
+    /// Whether the receiver only answers lookups, so that no data is at risk while it waits.
+    pub is_for_read_replica: bool,
 }
 
 /// A snapshot that is ready to be read. Everything except the rows is from one point in time.

@@ -21,8 +21,8 @@ use tokio::{
     time::sleep,
 };
 
-/// The number of snapshots that a node sends concurrently. More would only compete for its disk and
-/// network.
+/// The number of snapshots that a node sends concurrently to read replicas, and to other replicas.
+/// More would only compete for its disk and network.
 const CONCURRENT_SNAPSHOTS: usize = 2;
 /// How long the receiver may take for a piece. For the last one it waits for its disk.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,6 +51,8 @@ pub struct SnapshotSender {
     blocking: BlockingExecutor,
     progress: SnapshotProgressMap,
     concurrency_limit: Arc<Semaphore>,
+    /// Read replicas wait separately, so that the repair of a shard never waits for many gateways.
+    read_replica_limit: Arc<Semaphore>,
     pace: MovePace,
 }
 
@@ -71,16 +73,22 @@ impl SnapshotSender {
             progress,
             pace,
             concurrency_limit: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS)),
+            read_replica_limit: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS)),
         }
     }
 
-    /// Sends the requested snapshots. Requests beyond the concurrency limit wait.
+    /// Sends the requested snapshots. Requests beyond the concurrency limit wait. A replica protocol
+    /// has at most one request for each receiver, which limits their number.
     pub async fn run(self, mut requests: mpsc::UnboundedReceiver<SnapshotRequest>) {
         while let Some(request) = requests.recv().await {
-            let permit = Arc::clone(&self.concurrency_limit).acquire_owned().await;
-            let permit = permit.expect("the semaphore is never closed");
             let sender = self.clone();
             spawn_subtask(async move {
+                let limit = if request.is_for_read_replica {
+                    &sender.read_replica_limit
+                } else {
+                    &sender.concurrency_limit
+                };
+                let permit = limit.acquire().await.expect("the semaphore is never closed");
                 let result = sender.send(request).await;
                 sender.progress.remove(request.snapshot.shard, request.to.node);
                 drop(permit);

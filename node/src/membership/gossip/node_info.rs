@@ -180,6 +180,7 @@ pub fn roles(member: &RegisteredNode) -> Vec<&'static str> {
         (member.store.is_some(), "node"),
         (member.is_gateway, "gateway"),
         (member.can_vote, "voter"),
+        (member.reference_store.is_some(), "reference"),
     ];
     roles.into_iter().filter(|(is_assigned, _)| *is_assigned).map(|(_, role)| role).collect()
 }

@@ -71,6 +71,7 @@ fn member(number: u16, process_run: u64) -> RegisteredNode {
         process_run: ProcessRunId(process_run),
         store: Some(StoreId(1)),
         zone: "a".into(),
+        reference_store: None,
         can_vote: true,
         is_gateway: false,
         addresses: NodeAddresses { gossip: format!("host-{number}"), ..NodeAddresses::default() },

@@ -8,7 +8,7 @@ use crate::{
 use proto::{
     format::ClusterFormat,
     reason::ErrorReason::{IncompatibleChange, InvalidDefinition},
-    state_machine::{StateMachine as _, VersionedCommand as _},
+    state_machine::VersionedCommand as _,
 };
 
 const VIEW: &str = "

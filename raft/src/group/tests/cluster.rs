@@ -357,6 +357,7 @@ async fn too_large_command_is_refused_before_it_is_proposed() {
             process_run: proto::id::ProcessRunId(1),
             store: None,
             zone: String::new(),
+            reference_store: None,
             can_vote: true,
             is_gateway: false,
             addresses: Default::default(),

@@ -18,7 +18,7 @@ use proto::{
 };
 
 const CLUSTER: ClusterId = ClusterId(77);
-const NEWEST: FetchVersion = FetchVersion::AllRegionsStaleness;
+const NEWEST: FetchVersion = FetchVersion::CellStates;
 
 fn schema(view: u32) -> RowSchema {
     let columns = ["int64", "string", "float32"].map(|ty| Column::new(ty.parse().unwrap()));
@@ -183,7 +183,7 @@ fn response_survives_encoding_for_any_set_of_read_shards() {
     }
 }
 
-/// The caller may be a gateway of an earlier release or of a cluster with one region.
+/// The caller may be a gateway of an earlier release.
 #[test]
 fn response_has_the_version_that_the_caller_reads() {
     let node_fetch_request = sample_request();
@@ -194,7 +194,7 @@ fn response_has_the_version_that_the_caller_reads() {
     let newer = encode_request(&node_fetch_request, NEWEST, CLUSTER);
     assert_eq!(newer[HEADER_BYTES..], request[HEADER_BYTES..]);
     let newer = decode_request(&newer, CLUSTER, &layouts(&[1, 2, 3])).unwrap();
-    assert_eq!(newer.version, FetchVersion::AllRegionsStaleness);
+    assert_eq!(newer.version, NEWEST);
 
     let mut response = response_to(&node_fetch_request, [true, true]);
     let read = |version| {

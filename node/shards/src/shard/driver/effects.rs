@@ -75,7 +75,13 @@ impl ShardDriver {
             }
             ReplicaEffect::StartSnapshot { to, process_run, fence, session } => {
                 let snapshot = SnapshotId { shard, fence, session };
-                self.snapshots.send_request(SnapshotRequest { snapshot, to, process_run });
+                let is_for_read_replica = self
+                    .replicas
+                    .get(&shard)
+                    .and_then(ReplicaProtocol::configuration)
+                    .is_some_and(|configuration| configuration.read_replicas.contains(&to));
+                let request = SnapshotRequest { snapshot, to, process_run, is_for_read_replica };
+                self.snapshots.send_request(request);
                 Ok(())
             }
             ReplicaEffect::CloseRoundCompleted { round, sent_at } => {

@@ -1,7 +1,8 @@
 //! The periodic work of the log thread, about once a second.
 
 use super::{ShardDriver, step_time};
-use proto::id::ShardId;
+use crate::shard::copy_expiry::ReplicaProgress;
+use proto::id::{Position, ShardId};
 use replication::{ReplicaEvent, ReplicaProtocol, StepContext};
 
 impl ShardDriver {
@@ -19,6 +20,30 @@ impl ShardDriver {
         self.update_drain_state();
         self.report_damaged_rows();
         self.drop_unused_replica();
+        self.discard_expired_copies();
+    }
+
+    /// Discards the read replicas of a gateway that is cut off. Like a damaged replica, each of them
+    /// asks for a snapshot when it hears from its primary again.
+    fn discard_expired_copies(&mut self) {
+        let now = self.monotonic();
+        let Some(expiry) = &mut self.copy_expiry else { return };
+        // A replica has no position while it installs a snapshot, which has a timeout of its own.
+        let with_rows = self.replicas.iter().filter_map(|(shard, replica)| {
+            let committed = replica.committed().position;
+            let progress = ReplicaProgress { committed, complete_as_of: replica.complete_as_of() };
+            (committed > Position(0) && !replica.is_damaged()).then_some((*shard, progress))
+        });
+        for shard in expiry.find_expired(with_rows, now) {
+            tracing::warn!(%shard, "this gateway no longer hears from the shard's primary, so it discards its copy of the shard");
+            self.step(shard, ReplicaEvent::StoreDamaged);
+            // Lookups must know that the shard is unreadable before its rows disappear.
+            self.publish_status();
+            self.status_table.record_reset();
+            if let Err(error) = self.writer.drop_shard(shard) {
+                self.fatal_error = Some(error.to_string());
+            }
+        }
     }
 
     /// Drops the data of one shard whose replicas are on other nodes now.

@@ -80,6 +80,10 @@ impl ShardDriver {
         let shard = request.snapshot.shard;
         let replica = self.replicas.get(&shard);
         let replica = replica.with_context(|| format!("shard {shard} is not on this node"))?;
+        // A gateway can leave while its request waits, and a call to it would only time out.
+        let has_left = request.is_for_read_replica
+            && replica.configuration().is_some_and(|config| config.role_of(request.to).is_none());
+        anyhow::ensure!(!has_left, "the receiver is no longer a replica of shard {shard}");
         let mut reader = self.writer.store().snapshot(shard)?;
         let header = reader.next_chunk(0)?;
         let checkpoint = replica.checkpoint().clone();

@@ -200,6 +200,7 @@ impl TestNode {
         let region_id = self.environment.region;
         let links = self.link_dependencies(&event_sender, &table);
         let driver = ShardDriver::new(ShardDriverDependencies {
+            copy_expiry: None,
             host: ReplicaHost {
                 region: region_id,
                 node: self.id,
