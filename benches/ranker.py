@@ -148,7 +148,7 @@ class Benchmark:
 
     def start_node(self, label: str, program: str) -> Store:
         server = self.stack.enter_context(run_server(program, self.folder / label, "8GiB"))
-        return self._fill(label, server.client, program, [server.pid])
+        return self._fill(label, server.client, server.address, program, [server.pid])
 
     def start_cluster(self, program: str, node_count: int) -> Store:
         """Starts nodes and a gateway that keeps a copy of the articles and authors."""
@@ -173,7 +173,8 @@ class Benchmark:
         cluster.write_text(f'[cluster]\nname = "ranker"\nshards = 64\n[[region]]\nname = "eu"\ncopies = 2\n{history}')
         init = [program, "init", "--at", seeds[0], "--config", cluster]
         wait_for("the cluster", lambda: subprocess.run(init, capture_output=True).returncode == 0)
-        client = self.stack.enter_context(atoll.Client(listens[-1]["grpc"], project="feed"))
+        gateway = listens[-1]["grpc"]
+        client = self.stack.enter_context(atoll.Client(gateway, project="feed"))
         placements = {"article": {"copies": "every_node"}, "author": {"copies": "every_node"}}
         placements["user_category"] = {"part_of": "user"}
         entities = [
@@ -181,8 +182,8 @@ class Benchmark:
             for name, keys in ENTITIES.items()
         ]
         wait_for("the definitions", lambda: client.apply({"entities": entities}))
-        wait_for("balanced nodes", lambda: is_balanced(program, client.address, node_count))
-        return self._fill(f"Gateway and {node_count} nodes", client, program, pids)
+        wait_for("balanced nodes", lambda: is_balanced(program, gateway, node_count))
+        return self._fill(f"Gateway and {node_count} nodes", client, gateway, program, pids)
 
     def _spawn(self, *command: object) -> int:
         process = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -190,7 +191,7 @@ class Benchmark:
         self.stack.callback(process.kill)
         return process.pid
 
-    def _fill(self, label: str, client: atoll.Client, program: str, pids: list[int]) -> Store:
+    def _fill(self, label: str, client: atoll.Client, address: str, program: str, pids: list[int]) -> Store:
         stored = [
             {"name": view, "entity": entity, "features": [{"name": f"x{n}", "type": "float32"} for n in range(count)]}
             for view, (entity, count) in STORED_VIEWS.items()
@@ -203,14 +204,14 @@ class Benchmark:
         service = {"name": "ranker", "features": [f"{view}:*" for view in SERVICE]}
         client.apply({"views": windows, "services": [service]})
         client.wait_for_builds("reads", timeout=3_600, progress=False)
-        subprocess.run([program, "--gateway", client.address, "history", "flush"], check=True, capture_output=True)
+        subprocess.run([program, "--gateway", address, "history", "flush"], check=True, capture_output=True)
 
         def rank(user: int, articles: np.ndarray) -> np.ndarray:
             rows = self.catalog.keys_of(articles)
             result = client.lookup("ranker", shared={"user_id": user}, rows=rows, matrix="float32", timeout=10)
             return result.to_numpy("float32")
 
-        return Store(label, client.address, pids, rank)
+        return Store(label, address, pids, rank)
 
     def start_valkey(self) -> Store:
         (address,) = find_free_addresses(1)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from server import run_server
+from server import run_server, wait_for
 from shop import Shop, now
 from test_training_set import JANUARY, PROFILE, define, write_randomly
 
@@ -46,8 +46,15 @@ def test_stored_null_without_its_default_is_explained_by_the_definitions(own_add
             }
         )
         client.write("profile", {"user_id": [1], "age": [None]})
-        client.lookup("ages", rows={"user_id": [1]}, defaults=False, timeout=30)
-        assert client.skew_report("ages").differences["cause"].to_pylist() == ["definitions"]
+
+        def is_write_settled() -> bool:
+            client.lookup("ages", rows={"user_id": [1]}, defaults=False, timeout=30)
+            causes.update(client.skew_report("ages").differences["cause"].to_pylist())
+            return causes != {"in_flight"}
+
+        causes = {"in_flight"}
+        wait_for("a lookup after the write has settled", is_write_settled)
+        assert causes == {"in_flight", "definitions"}
 
 
 def test_lookups_during_random_writes_have_no_unexplained_difference(own_address: str) -> None:

@@ -227,6 +227,7 @@ def test_random_aggregates_equal_the_reference(spark: SparkSession, address: str
     test_random_aggregates.check_random_events(address, partial(train_on, spark), seed=1)
 
 
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 @pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)
 def test_spark_conforms(spark: SparkSession, path: Path, address: str) -> None:
     run_case(path, address, partial(train_on, spark))
