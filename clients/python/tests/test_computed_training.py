@@ -127,7 +127,7 @@ services:
   - name: norms
     request: [{ name: query, type: "vector<float32, 2>" }]
     computed: [{ name: square, expression: "dot(query, query)" }]""")
-    queries = np.ma.array([[1, 2], [3, 4]], np.float32, mask=[[1, 1], [0, 0]])
+    queries = np.ma.array([[1, 2], [3, 4]], np.float32, mask=[[True, True], [False, False]])
     examples = {"query": queries, "event_time": [now()] * 2}
     trained = store.training_set(examples, "norms", progress=False).to_arrow()
     assert trained["query"].to_pylist() == [None, [3, 4]]

@@ -224,7 +224,7 @@ def test_refusals_say_what_to_write_instead(shop: Shop) -> None:
     assert shop.load("activity", events, event_time="ts", period=period).hidden == 24
     with pytest.raises(atoll.Error, match="did you mean avg"):
         shop.define(VIEWS.replace("sum", "mean"))
-    with pytest.raises(atoll.Error, match="only equality"):
+    with pytest.raises(atoll.Error, match="valid values for the field code"):
         shop.define(VIEWS.replace("action: click", 'code: ">0"'))
 
 

@@ -216,7 +216,8 @@ impl RowMapping<'_> {
 /// The fetch has counted each key once, but the response contains its values for each of its rows.
 /// They count twice, because they are gathered into columns and then encoded.
 fn count_repeated_values(rows: &GroupRows, memory: &LookupMemory) -> Result<(), ApiError> {
-    let bytes = rows.views.iter().map(|view| view.count_value_bytes(&rows.staged_rows)).sum();
+    let bytes: usize =
+        rows.views.iter().map(|view| view.count_value_bytes(&rows.staged_rows)).sum();
     if bytes > MESSAGE_BYTES {
         return Err(response_too_large_error());
     }
