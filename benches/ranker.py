@@ -42,6 +42,7 @@ import atoll
 from atoll import _messages as messages
 from atoll._connection import CHANNEL_OPTIONS
 from atoll._core import LOOKUP
+from atoll._lookup_request import MATRIX_TYPES
 
 USERS = 20_000
 AUTHORS = 2_000
@@ -385,7 +386,7 @@ async def connect_to_atoll(benchmark: Benchmark, store: Store, requests: list[Re
             service="ranker",
             shared=[messages.KeyColumn(name="user_id", ints=[np.int64(user).tobytes()])],
             rows=[messages.KeyColumn(name=name, ints=[values.tobytes()]) for name, values in keys.items()],
-            matrix=messages.MatrixType.FLOAT32,
+            matrix=MATRIX_TYPES["float32"],
             omit_names=True,
         ).SerializeToString()
 
