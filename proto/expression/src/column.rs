@@ -1,7 +1,7 @@
 //! Columns of values, and the loops over them from which the operators are built.
 
 use proto::types::{FeatureType, ScalarType};
-use std::cmp::Ordering;
+use std::{cmp::Ordering, hint::select_unpredictable};
 
 /// The values of an input or a step: either one value that all rows share, or one for each row.
 #[derive(Debug, Clone, PartialEq)]
@@ -52,6 +52,16 @@ impl<'a> Column<'a> {
         })
     }
 
+    /// Replaces each value for which `is_null` yields true with null.
+    pub fn set_nulls(&mut self, is_null: impl Iterator<Item = bool>) {
+        match self {
+            Self::Bools(values) => set_nulls(values, is_null),
+            Self::Integers(values) => set_nulls(values, is_null),
+            Self::Floats(values) => set_nulls(values, is_null),
+            Self::Bytes(values) => set_nulls(values, is_null),
+        }
+    }
+
     /// The number of values, which is 1 if all rows share the value.
     pub fn len(&self) -> usize {
         match self {
@@ -64,6 +74,12 @@ impl<'a> Column<'a> {
 
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+}
+
+fn set_nulls<'a, T: Value<'a>>(values: &mut [T], is_null: impl Iterator<Item = bool>) {
+    for (value, is_null) in values.iter_mut().zip(is_null) {
+        *value = select_unpredictable(is_null, T::NULL, *value);
     }
 }
 

@@ -56,6 +56,14 @@ impl<'a> ServedColumn<'a> {
         (0..self.staged_rows.len()).map(|index| self.value(index))
     }
 
+    /// The staged values of `WIDTH` bytes, whatever their status. With a constant width, decoding
+    /// them compiles to a much shorter loop than [`Self::values`] does.
+    fn fixed_values<const WIDTH: usize>(&self) -> impl Iterator<Item = Option<&'a [u8]>> {
+        let bytes = self.staged.fixed_bytes().get(self.column.offset..).unwrap_or_default();
+        let row_bytes = self.staged.layout().row_bytes();
+        self.staged_rows.iter().map(move |row| Some(&bytes[*row as usize * row_bytes..][..WIDTH]))
+    }
+
     pub fn is_unavailable(&self, row: usize) -> bool {
         self.statuses.get(self.index_of(row)) == Some(&UNAVAILABLE)
     }
@@ -69,7 +77,13 @@ impl<'a> ServedColumn<'a> {
     }
 
     fn to_expression_input(&self) -> Column<'a> {
-        let mut input = Column::from_stored(self.column.ty, self.values());
+        let ty = self.column.ty;
+        let mut input = match ty.width() {
+            Some(4) => Column::from_stored(ty, self.fixed_values::<4>()),
+            Some(8) => Column::from_stored(ty, self.fixed_values::<8>()),
+            _ => Column::from_stored(ty, self.values()),
+        };
+        input.set_nulls(self.statuses.iter().map(|status| !has_value(*status)));
         if let Column::Floats(floats) = &mut input
             && self.is_narrowed
         {
