@@ -50,6 +50,8 @@ pub struct FeatureSelection {
     pub groups: Vec<EntityGroup>,
     /// The groups that each round reads. There is always a first round.
     pub(super) rounds: Vec<Range<usize>>,
+    /// The join keys that come from features, and that a request therefore must not give.
+    pub(super) supplied_keys: Vec<SuppliedKey>,
     /// The columns that a service reads, but does not return.
     pub inputs: Vec<SelectedColumn>,
     pub(super) program: Option<SelectedProgram>,
@@ -119,6 +121,15 @@ pub(super) enum ValueOrigin {
     Request(usize),
     /// The index for [`FeatureSelection::read_column`].
     Feature(usize),
+}
+
+/// A name under which a caller might send a join key that a feature supplies.
+#[derive(Debug)]
+pub(super) struct SuppliedKey {
+    /// The name of the entity's join key, or that of the feature.
+    pub name: String,
+    /// The column that supplies the key.
+    pub label: Arc<str>,
 }
 
 /// The expressions of a service, and where their inputs come from.
@@ -244,6 +255,7 @@ impl FeatureSelection {
             views: vec![],
             groups: vec![],
             rounds: vec![],
+            supplied_keys: vec![],
             columns: vec![],
             inputs: vec![],
             program: None,
@@ -274,6 +286,7 @@ impl FeatureSelection {
             selection.add_column(column);
         }
         selection.add_rounds()?;
+        selection.supplied_keys = selection.find_supplied_keys();
         Ok(selection)
     }
 
@@ -323,6 +336,29 @@ impl FeatureSelection {
             self.rounds[round].end = index + 1;
         }
         Ok(())
+    }
+
+    /// Leaves out the names that the caller needs for another view, or for a request feature.
+    fn find_supplied_keys(&self) -> Vec<SuppliedKey> {
+        let mut supplied = Vec::new();
+        for view in &self.views {
+            let FeatureSource::View { entity, feature_keys: Some(keys), .. } = &view.source else {
+                continue;
+            };
+            for (key, label) in entity.keys.iter().zip(&keys.labels) {
+                let Some(label) = label else { continue };
+                let feature = label.rsplit(':').next().unwrap_or_default();
+                for name in [key.name.as_str(), feature] {
+                    supplied.push(SuppliedKey { name: name.to_owned(), label: Arc::clone(label) });
+                }
+            }
+        }
+        let needs = |view: &SelectedView, name: &str| {
+            view.source.keys().iter().any(|key| key.name.as_str() == name)
+                || view.request_features().any(|(feature, _)| feature == name)
+        };
+        supplied.retain(|key| !self.views.iter().any(|view| needs(view, &key.name)));
+        supplied
     }
 
     fn select_program(&self, program: &Arc<Program>) -> Result<SelectedProgram, ApiError> {

@@ -54,8 +54,7 @@ async fn default_is_a_key_unless_the_caller_declines_defaults() {
 #[tokio::test]
 async fn view_is_shared_only_if_all_of_its_keys_are() {
     let harness = with_service(TOPIC).await;
-    // The caller's value for a key that comes from a feature is ignored.
-    let fields = json!({ "shared": { "id": 1, "user_id": 1, "topic": "general" } });
+    let fields = json!({ "shared": { "id": 1, "user_id": 1 } });
     let response = harness.look_up_model(fields).await;
     check_columns(&response, &["liked:reads 5", "content:topic art"]);
     assert_eq!(response["features"][0]["shared"], true);
@@ -67,6 +66,21 @@ async fn view_is_shared_only_if_all_of_its_keys_are() {
 
     let response = harness.look_up_model(json!({ "rows": { "id": [3] } })).await;
     assert_eq!(response["error"]["reason"], "MISSING_KEY");
+}
+
+#[tokio::test]
+async fn caller_cannot_give_a_key_that_a_feature_supplies() {
+    let harness = with_service(AUTHOR).await;
+    for name in ["writer_id", "writer"] {
+        let response = harness.look_up_model(json!({ "rows": { "id": [1], name: ["bo"] } })).await;
+        let message = response["error"]["message"].as_str().unwrap();
+        assert!(message.contains("from the feature content:writer"), "{message}");
+    }
+
+    // Here the caller's `writer_id` is the key of another column.
+    let harness = with_service(&AUTHOR.replace("features: [", r#"features: ["fame:fans", "#)).await;
+    let fields = json!({ "rows": { "id": [1], "writer_id": ["bo"] } });
+    check_columns(&harness.look_up_model(fields).await, &["fame:fans 7", "author:fans 50"]);
 }
 
 #[tokio::test]

@@ -105,6 +105,7 @@ impl RegistryHandler {
         }
         let checked = check_mappings(&self.connector, &catalog, &next, reads_records).await;
         plan.refusals.extend(checked.refusals);
+        plan.refusals.extend(next.refuse_comparisons_in_texts(catalog.registry()));
         let projects: BTreeSet<_> =
             definitions.iter().filter_map(|file| next.project(file.project.as_str())).collect();
         // Scripts repeat a plan without changes until it no longer warns of a build.
@@ -116,6 +117,7 @@ impl RegistryHandler {
         let of_builds = views.flat_map(|view| next.warn_of_running_builds(view));
         let warnings = of_builds
             .chain(of_streams.warnings)
+            .chain(next.warn_of_keys_named_like_features(catalog.registry()))
             .chain(definitions.iter().flat_map(|file| next.warn_of_kept_ttls(file, now)))
             .chain(services.flat_map(|service| next.warn_of_partial_windows(service, now)));
         (plan, checked.mappings, warnings.collect())

@@ -220,6 +220,11 @@ pub enum ComputationError {
          and times and bytes can only be compared with null", .ty.as_str())]
     InvalidFilter { name: Name, ty: ScalarType },
     #[error(
+        "no event can meet the condition {0}, because a field must pass all of its comparisons; \
+         correct the bounds, or define one feature for each range"
+    )]
+    EmptyRange(String),
+    #[error(
         "a ratio must divide two `aggregate` features of the same view, but {0} is not such a feature"
     )]
     InvalidOperand(Name),
@@ -555,7 +560,11 @@ impl EventsDefinition {
         let resolve = |(name, condition): (&Name, &FieldCondition)| {
             let (id, ty) = self.find_field(name.as_str())?;
             let invalid = || ComputationError::InvalidFilter { name: name.clone(), ty };
-            Ok((id, condition.resolve(ty).ok_or_else(invalid)?))
+            let resolved = condition.resolve(ty).ok_or_else(invalid)?;
+            if condition.is_empty_range(ty) {
+                return Err(ComputationError::EmptyRange(condition.describe(name.as_str())));
+            }
+            Ok((id, resolved))
         };
         filters.iter().map(resolve).collect()
     }

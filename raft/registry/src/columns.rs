@@ -140,6 +140,10 @@ impl Registry {
                     .map(|view| view.version.to_string())
                     .collect();
                 format!("its versions are {}", versions.join(", "))
+            } else if name.as_str() == ComputedFeature::PREFIX {
+                "a service returns all features that it lists under `computed`, so remove this \
+                 reference"
+                    .to_owned()
             } else {
                 suggestion::suggest_names(
                     name.as_str(),

@@ -75,6 +75,40 @@ impl FieldCondition {
         parts.collect::<Vec<_>>().join(" and ")
     }
 
+    /// Whether no number of this type passes all comparisons, as with `{ '>': 10, '<': 5 }`.
+    pub(crate) fn is_empty_range(&self, ty: ScalarType) -> bool {
+        let mut lowest = i128::MIN;
+        let mut highest = i128::MAX;
+        let mut allowed = Vec::new();
+        for (comparison, values) in self.comparisons() {
+            for rank in values.list().into_iter().flatten().filter_map(|value| value.rank(ty)) {
+                match comparison {
+                    Comparison::Greater => lowest = lowest.max(rank + 1),
+                    Comparison::GreaterOrEqual => lowest = lowest.max(rank),
+                    Comparison::Less => highest = highest.min(rank - 1),
+                    Comparison::LessOrEqual => highest = highest.min(rank),
+                    Comparison::Equal => allowed.push(rank),
+                    Comparison::NotEqual => {}
+                }
+            }
+        }
+        let range = lowest..=highest;
+        range.is_empty() || !allowed.is_empty() && !allowed.iter().any(|rank| range.contains(rank))
+    }
+
+    /// The operator and the operand of a text such as `!= de`, which is compared as a whole. Texts
+    /// such as `>50K` do not count, because they are common names of categories.
+    pub(crate) fn find_comparison_in_text(&self) -> Option<(&'static str, &str)> {
+        let Self::Equals(ComparedValues::One(ComparedValue::Text(text))) = self else {
+            return None;
+        };
+        let operators = [("!=", "!="), ("<>", "!="), ("==", "=")];
+        operators.into_iter().find_map(|(written, operator)| {
+            let operand = text.strip_prefix(written)?.trim().trim_matches(['"', '\'']);
+            (!operand.is_empty()).then_some((operator, operand))
+        })
+    }
+
     /// Returns `None` if the condition does not suit a field of this type.
     pub(crate) fn resolve(&self, ty: ScalarType) -> Option<Condition> {
         let comparisons = self.comparisons();
@@ -126,6 +160,18 @@ impl ComparedValue {
         let value = number.as_f64().filter(|_| is_float(ty))?;
         let rounded = if ty == ScalarType::Float32 { f64::from(value as f32) } else { value };
         rounded.is_finite().then_some(rounded)
+    }
+
+    /// The place of a number among all values of the type, so that neighbors differ by 1.
+    fn rank(&self, ty: ScalarType) -> Option<i128> {
+        let Self::Number(number) = self else { return None };
+        let Some(float) = self.to_float(ty) else { return number.as_i128() };
+        let magnitude = if ty == ScalarType::Float32 {
+            i128::from((float.abs() as f32).to_bits())
+        } else {
+            i128::from(float.abs().to_bits())
+        };
+        Some(if float < 0.0 { -magnitude } else { magnitude })
     }
 
     /// The stored bytes of the value, if a field of this type can have it.

@@ -41,6 +41,7 @@ pub mod stream;
 pub mod window_build;
 
 mod columns;
+mod likely_mistakes;
 mod service_keys;
 
 mod apply;

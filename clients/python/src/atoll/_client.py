@@ -632,7 +632,7 @@ class Client:
         """Shows what each replica stores for one key, to help you debug an unexpected value.
 
         This method runs the command `atoll explain`, so the `atoll` program must be installed (see
-        `atoll.local`).
+        `atoll.local`). To explain the computed features of a service, run `atoll explain --service`.
 
         Args:
             view: The name of the view to inspect.

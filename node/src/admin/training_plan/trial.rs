@@ -19,7 +19,8 @@ pub(super) fn draft_catalog(
     // Without a project, the files could name projects that the caller may not see.
     let project = applied.project(&request.project)?;
     let files = parse_files(&request.definitions, project.name.as_str())?;
-    let (plan, drafted) = applied.registry().draft(&files, OmittedObjects::Keep);
+    let (mut plan, drafted) = applied.registry().draft(&files, OmittedObjects::Keep);
+    plan.refusals.extend(drafted.refuse_comparisons_in_texts(applied.registry()));
     if !plan.is_possible() {
         return Err(refusals_to_error(plan.refusals, &request.definitions));
     }

@@ -172,6 +172,10 @@ fn wrong_parameters_and_filters_say_what_to_change() {
         ("count, where: { words: { '<': 1.5 } }", "whose type is int32"),
         ("count, where: { words: { '<': [1, 2] } }", "take one number"),
         ("count, where: { words: { '<': null } }", "take one number"),
+        ("count, where: { words: { '>': 10, '<': 5 } }", "no event can meet"),
+        ("count, where: { words: { '>': 4, '<': 5 } }", "words > 4 and words < 5"),
+        ("count, where: { dwell: { '>': -0.0, '<=': 0 } }", "no event can meet"),
+        ("count, where: { dwell: { '=': [1, 2], '>': 2 } }", "no event can meet"),
         ("count, where: { words: {} }", "one or more valid values"),
         ("count, where: { words: { '=>': 1 } }", "the comparisons"),
         ("count, where: 'words > 5'", "where maps fields to conditions"),
@@ -180,5 +184,31 @@ fn wrong_parameters_and_filters_say_what_to_change() {
         let yaml = with_features(&[format!("{feature}, window: 30d")]);
         let error = parse_yaml("news.yaml", &yaml).unwrap_err().to_string();
         assert!(error.contains(words), "{words:?} is not in {error}");
+    }
+}
+
+#[test]
+fn range_with_one_value_is_accepted() {
+    registry_with(&with_features(&[
+        "count, window: 1h, where: { words: { '>': 4, '<': 6 } }",
+        "count, window: 1h, where: { dwell: { '>': -5, '<': -4 } }",
+        "count, window: 1h, where: { dwell: { '>=': 0, '<=': -0.0 } }",
+        "count, window: 1h, where: { dwell: { '=': [1, 3], '>': 2 } }",
+    ]));
+}
+
+#[test]
+fn comparison_inside_a_text_is_refused_unless_the_view_already_has_it() {
+    let earlier = registry_with(VIEW);
+    let with_condition = |condition: &str| {
+        let feature = format!("count, window: 1h, where: {{ device: {condition} }}");
+        registry_with(&with_features(&[feature]))
+    };
+    let mistaken = with_condition("'!= tv'");
+    let refusals = mistaken.refuse_comparisons_in_texts(&earlier);
+    assert!(refusals[0].message.contains(r#"device: { "!=": "tv" }"#), "{refusals:?}");
+    assert_eq!(mistaken.refuse_comparisons_in_texts(&mistaken), []);
+    for condition in ["['!= tv']", "'!='", "'>50K'"] {
+        assert_eq!(with_condition(condition).refuse_comparisons_in_texts(&earlier), []);
     }
 }

@@ -62,3 +62,16 @@ fn role_with_an_unknown_key_or_a_taken_name_is_refused() {
         );
     }
 }
+
+#[test]
+fn new_service_gets_a_warning_if_a_given_key_is_named_like_one_of_its_features() {
+    let warnings_for = |features: &str| {
+        let mut registry = empty_registry();
+        apply(&mut registry, &with_features(features)).unwrap();
+        assert!(registry.warn_of_keys_named_like_features(&registry).is_empty());
+        registry.warn_of_keys_named_like_features(&empty_registry())
+    };
+    assert!(warnings_for(SELLER).is_empty());
+    let warnings = warnings_for(&format!("'other:age', {}", SELLER.replace("seller_id", "age")));
+    assert!(warnings[0].ends_with(r#"keys: { customer_id: "other:age" }"#), "{warnings:?}");
+}
