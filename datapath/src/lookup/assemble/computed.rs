@@ -233,7 +233,15 @@ impl Assembler<'_> {
 fn stage_result(result: Column<'_>, column: &StagedColumn, staged: &mut StagedRows) -> Vec<u8> {
     let row_count = staged.row_count();
     let status_if = |has_value: bool| if has_value { PRESENT } else { NOT_FOUND };
+    // Without an early exit, the loop is vectorized.
+    let has_nulls = |floats: &[f64]| floats.iter().fold(false, |any, float| any | float.is_nan());
     match result {
+        // This is the usual result, and it needs no decision for each row.
+        Column::Floats(floats) if !has_nulls(&floats) => {
+            let floats = broadcast(floats, row_count);
+            staged.fill_column(column, floats.iter().map(|float| float.to_le_bytes()));
+            vec![PRESENT; row_count]
+        }
         Column::Floats(floats) => {
             let floats = broadcast(floats, row_count);
             let encode = |float: &f64| if float.is_nan() { [0; 8] } else { float.to_le_bytes() };
