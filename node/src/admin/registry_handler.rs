@@ -105,7 +105,7 @@ impl RegistryHandler {
         }
         let checked = check_mappings(&self.connector, &catalog, &next, reads_records).await;
         plan.refusals.extend(checked.refusals);
-        plan.refusals.extend(next.refuse_comparisons_in_texts(catalog.registry()));
+        plan.refusals.extend(next.refuse_likely_mistakes(catalog.registry()));
         let projects: BTreeSet<_> =
             definitions.iter().filter_map(|file| next.project(file.project.as_str())).collect();
         // Scripts repeat a plan without changes until it no longer warns of a build.

@@ -217,13 +217,13 @@ pub enum ComputationError {
     UnknownField { name: String, suggestion: String },
     #[error("`where` must list one or more valid values for the field {name}, whose type is {}; \
          `<`, `<=`, `>` and `>=` take one number, which must be whole for a field of integers, \
-         and times and bytes can only be compared with null", .ty.as_str())]
+         as in {name}: {{ \">=\": 10 }}; times and bytes can only be compared with null", .ty.as_str())]
     InvalidFilter { name: Name, ty: ScalarType },
     #[error(
         "no event can meet the condition {0}, because a field must pass all of its comparisons; \
          correct the bounds, or define one feature for each range"
     )]
-    EmptyRange(String),
+    ImpossibleFilter(String),
     #[error(
         "a ratio must divide two `aggregate` features of the same view, but {0} is not such a feature"
     )]
@@ -561,8 +561,8 @@ impl EventsDefinition {
             let (id, ty) = self.find_field(name.as_str())?;
             let invalid = || ComputationError::InvalidFilter { name: name.clone(), ty };
             let resolved = condition.resolve(ty).ok_or_else(invalid)?;
-            if condition.is_empty_range(ty) {
-                return Err(ComputationError::EmptyRange(condition.describe(name.as_str())));
+            if condition.is_impossible(ty) {
+                return Err(ComputationError::ImpossibleFilter(condition.describe(name.as_str())));
             }
             Ok((id, resolved))
         };

@@ -144,6 +144,10 @@ impl Registry {
                 "a service returns all features that it lists under `computed`, so remove this \
                  reference"
                     .to_owned()
+            } else if name.as_str() == RequestFeature::PREFIX {
+                "a service returns the features that it lists under `request`, so declare the \
+                 feature there, and remove this reference"
+                    .to_owned()
             } else {
                 suggestion::suggest_names(
                     name.as_str(),

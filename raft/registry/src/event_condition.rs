@@ -75,37 +75,55 @@ impl FieldCondition {
         parts.collect::<Vec<_>>().join(" and ")
     }
 
-    /// Whether no number of this type passes all comparisons, as with `{ '>': 10, '<': 5 }`.
-    pub(crate) fn is_empty_range(&self, ty: ScalarType) -> bool {
-        let mut lowest = i128::MIN;
-        let mut highest = i128::MAX;
-        let mut allowed = Vec::new();
+    /// Whether no value of this type passes all comparisons, as with `{ '>': 10, '<': 5 }`.
+    pub(crate) fn is_impossible(&self, ty: ScalarType) -> bool {
+        let (mut lowest, mut highest) = match ty {
+            ScalarType::Bool => (0, 1),
+            ScalarType::Int32 => (i32::MIN.into(), i32::MAX.into()),
+            _ => (i128::from(i64::MIN), i128::from(i64::MAX)),
+        };
+        let mut allowed: &[ComparedValue] = &[];
+        let mut excluded: &[ComparedValue] = &[];
         for (comparison, values) in self.comparisons() {
-            for rank in values.list().into_iter().flatten().filter_map(|value| value.rank(ty)) {
-                match comparison {
-                    Comparison::Greater => lowest = lowest.max(rank + 1),
-                    Comparison::GreaterOrEqual => lowest = lowest.max(rank),
-                    Comparison::Less => highest = highest.min(rank - 1),
-                    Comparison::LessOrEqual => highest = highest.min(rank),
-                    Comparison::Equal => allowed.push(rank),
-                    Comparison::NotEqual => {}
-                }
+            let values = values.list().unwrap_or_default();
+            match (comparison, values.first().and_then(|value| value.rank(ty))) {
+                (Comparison::Equal, _) => allowed = values,
+                (Comparison::NotEqual, _) => excluded = values,
+                (Comparison::Greater, Some(rank)) => lowest = lowest.max(rank + 1),
+                (Comparison::GreaterOrEqual, Some(rank)) => lowest = lowest.max(rank),
+                (Comparison::Less, Some(rank)) => highest = highest.min(rank - 1),
+                (Comparison::LessOrEqual, Some(rank)) => highest = highest.min(rank),
+                (_, None) => {}
             }
         }
         let range = lowest..=highest;
-        range.is_empty() || !allowed.is_empty() && !allowed.iter().any(|rank| range.contains(rank))
+        let excluded_ranks: BTreeSet<_> =
+            excluded.iter().filter_map(|value| value.rank(ty)).collect();
+        let passes = |rank: i128| range.contains(&rank) && !excluded_ranks.contains(&rank);
+        if allowed.is_empty() {
+            // The search ends at the first value that is not excluded.
+            return !range.clone().any(passes);
+        }
+        !allowed.iter().any(|value| value.rank(ty).map_or(!excluded.contains(value), passes))
     }
 
-    /// The operator and the operand of a text such as `!= de`, which is compared as a whole. Texts
-    /// such as `>50K` do not count, because they are common names of categories.
-    pub(crate) fn find_comparison_in_text(&self) -> Option<(&'static str, &str)> {
+    /// If the condition is a text such as `!= de`, returns how to write the comparison that was
+    /// meant. Texts such as `>50K` and `not applicable` are common names of categories.
+    pub(crate) fn rewrite_comparison_in_text(&self) -> Option<String> {
         let Self::Equals(ComparedValues::One(ComparedValue::Text(text))) = self else {
             return None;
         };
-        let operators = [("!=", "!="), ("<>", "!="), ("==", "=")];
+        let operators = [("!=", "!="), ("<>", "!="), ("==", "="), ("is not ", "!="), ("is ", "=")];
         operators.into_iter().find_map(|(written, operator)| {
-            let operand = text.strip_prefix(written)?.trim().trim_matches(['"', '\'']);
-            (!operand.is_empty()).then_some((operator, operand))
+            let (start, operand) = text.split_at_checked(written.len())?;
+            let operand = operand.trim().trim_matches(['"', '\'']);
+            if !start.eq_ignore_ascii_case(written) || operand.is_empty() {
+                None
+            } else if operand.eq_ignore_ascii_case("null") {
+                Some(format!("{{ \"{operator}\": null }}"))
+            } else {
+                (!written.starts_with("is")).then(|| format!("{{ \"{operator}\": {operand:?} }}"))
+            }
         })
     }
 
@@ -162,9 +180,13 @@ impl ComparedValue {
         rounded.is_finite().then_some(rounded)
     }
 
-    /// The place of a number among all values of the type, so that neighbors differ by 1.
+    /// The place of a number or a boolean among all values of the type. Neighbors differ by 1.
     fn rank(&self, ty: ScalarType) -> Option<i128> {
-        let Self::Number(number) = self else { return None };
+        let number = match self {
+            Self::Bool(value) => return Some((*value).into()),
+            Self::Number(number) => number,
+            Self::Text(_) => return None,
+        };
         let Some(float) = self.to_float(ty) else { return number.as_i128() };
         let magnitude = if ty == ScalarType::Float32 {
             i128::from((float.abs() as f32).to_bits())

@@ -13,7 +13,9 @@ use proto::{
     suggestion,
 };
 use serde::{Deserialize, Deserializer, de};
-use serde_saphyr::{Error, Location, NonFiniteFloatPolicy, Options, Spanned};
+use serde_saphyr::{
+    Error, Location, NonFiniteFloatPolicy, Options, Spanned, granit_parser::Parser,
+};
 use std::{collections::BTreeMap, fmt};
 
 /// The limit for the text of one definition file; a larger one has to be split. An export with
@@ -118,6 +120,15 @@ fn parse_documents(
         );
         return Err(error(START, String::new(), message));
     }
+    if let Some((position, tag)) = find_custom_tag(text) {
+        let message = describe_foreign_file(text).unwrap_or_else(|| {
+            format!(
+                "YAML reads an unquoted {tag} as a tag, which would change the meaning; put the \
+                 text in quotes, and write a comparison as status: {{ \"!=\": cancelled }}"
+            )
+        });
+        return Err(error(position, String::new(), message));
+    }
     let files: Result<Vec<PortableFile>, _> =
         serde_saphyr::from_multiple_with_options(text, options());
     let files = files.map_err(|yaml_error| {
@@ -169,6 +180,21 @@ fn parse_documents(
     Ok(files)
 }
 
+/// Finds the first tag that is not one of YAML's own, such as `!!str`. The library would read
+/// `status: != cancelled` as `status: { "=": cancelled }`, and drop the `!` of `! is_member`.
+fn find_custom_tag(text: &str) -> Option<((u64, u64), String)> {
+    if !text.contains('!') {
+        return None;
+    }
+    // The second pass reports syntax errors, and files with too many nodes.
+    let events = Parser::new_from_str(text).map_while(Result::ok);
+    events.filter(|(event, _)| event.is_node()).take(NODES).find_map(|(event, span)| {
+        let tag = event.tag()?.original();
+        let start = span.tag_start.unwrap_or(span.start);
+        (!tag.starts_with("!!")).then(|| ((start.line() as u64, start.col() as u64 + 1), tag))
+    })
+}
+
 fn options() -> Options {
     let mut options = Options::default();
     options.with_snippet = false;
@@ -205,6 +231,9 @@ fn describe_error(error: &Error) -> String {
                 _ => suggestion::suggest_names(variant, expected.iter().copied(), "values here"),
             };
             return format!("{variant:?} is not allowed here; {hint}");
+        }
+        Error::SerdeMissingField { field: "as", .. } => {
+            return "an entry with `features` needs a name for its role; add as: NAME".to_owned();
         }
         Error::SerdeMissingField { field, .. } => {
             return format!("field {field} is missing here; add it, or correct its indentation");

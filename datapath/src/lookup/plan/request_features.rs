@@ -86,8 +86,8 @@ impl<'a> FeatureValues<'a> {
         }
         let message = match column.dimension {
             0 => format!(
-                "its type is {ty}, but single values are given; send vectors, and upgrade the \
-                 client if it cannot"
+                "its type is {ty}, but single values are given; send one vector in shared or one \
+                 for each row, and upgrade the client if it cannot send vectors"
             ),
             given => format!("its type is {ty}, but the given vectors have {given} elements"),
         };

@@ -20,7 +20,7 @@ pub(super) fn draft_catalog(
     let project = applied.project(&request.project)?;
     let files = parse_files(&request.definitions, project.name.as_str())?;
     let (mut plan, drafted) = applied.registry().draft(&files, OmittedObjects::Keep);
-    plan.refusals.extend(drafted.refuse_comparisons_in_texts(applied.registry()));
+    plan.refusals.extend(drafted.refuse_likely_mistakes(applied.registry()));
     if !plan.is_possible() {
         return Err(refusals_to_error(plan.refusals, &request.definitions));
     }

@@ -176,6 +176,15 @@ fn wrong_parameters_and_filters_say_what_to_change() {
         ("count, where: { words: { '>': 4, '<': 5 } }", "words > 4 and words < 5"),
         ("count, where: { dwell: { '>': -0.0, '<=': 0 } }", "no event can meet"),
         ("count, where: { dwell: { '=': [1, 2], '>': 2 } }", "no event can meet"),
+        ("count, where: { words: { '>': 2147483647 } }", "no event can meet"),
+        ("count, where: { words: { '>=': 1, '<=': 2, '!=': [2, 1] } }", "no event can meet"),
+        ("count, where: { device: { '=': tv, '!=': tv } }", "no event can meet"),
+        ("count, where: { liked: { '!=': [true, false] } }", "no event can meet"),
+        ("count, where: { device: != tv }", "an unquoted != as a tag"),
+        ("count, where: { device: { != : tv } }", "an unquoted != as a tag"),
+        ("count, where: { device: ! tv }", "an unquoted ! as a tag"),
+        ("count, where: { device: !tv }", "an unquoted !tv as a tag"),
+        ("count, where: { words: '>= 10' }", "words: { \">=\": 10 }"),
         ("count, where: { words: {} }", "one or more valid values"),
         ("count, where: { words: { '=>': 1 } }", "the comparisons"),
         ("count, where: 'words > 5'", "where maps fields to conditions"),
@@ -191,6 +200,8 @@ fn wrong_parameters_and_filters_say_what_to_change() {
 fn range_with_one_value_is_accepted() {
     registry_with(&with_features(&[
         "count, window: 1h, where: { words: { '>': 4, '<': 6 } }",
+        "count, window: 1h, where: { words: { '>=': 1, '<=': 2, '!=': 1 } }",
+        "count, window: 1h, where: { liked: { '!=': false } }",
         "count, window: 1h, where: { dwell: { '>': -5, '<': -4 } }",
         "count, window: 1h, where: { dwell: { '>=': 0, '<=': -0.0 } }",
         "count, window: 1h, where: { dwell: { '=': [1, 3], '>': 2 } }",
@@ -205,10 +216,12 @@ fn comparison_inside_a_text_is_refused_unless_the_view_already_has_it() {
         registry_with(&with_features(&[feature]))
     };
     let mistaken = with_condition("'!= tv'");
-    let refusals = mistaken.refuse_comparisons_in_texts(&earlier);
+    let refusals = mistaken.refuse_likely_mistakes(&earlier);
     assert!(refusals[0].message.contains(r#"device: { "!=": "tv" }"#), "{refusals:?}");
-    assert_eq!(mistaken.refuse_comparisons_in_texts(&mistaken), []);
-    for condition in ["['!= tv']", "'!='", "'>50K'"] {
-        assert_eq!(with_condition(condition).refuse_comparisons_in_texts(&earlier), []);
+    assert_eq!(mistaken.refuse_likely_mistakes(&mistaken), []);
+    let refusals = with_condition("IS NOT NULL").refuse_likely_mistakes(&earlier);
+    assert!(refusals[0].message.contains(r#"device: { "!=": null }"#), "{refusals:?}");
+    for condition in ["['!= tv']", "'!='", "'>50K'", "is not known", "!!str 5"] {
+        assert_eq!(with_condition(condition).refuse_likely_mistakes(&earlier), []);
     }
 }
