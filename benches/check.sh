@@ -22,6 +22,7 @@ PYTHONPATH="$PYTHONPATH:$PWD/clients/python/tests" "$venv/bin/python" benches/hi
 "$venv/bin/python" benches/events.py write "$ATOLL_BINARY" --events 20000
 "$venv/bin/python" benches/events.py build "$ATOLL_BINARY" --events 1000000 --memory 512MiB
 "$venv/bin/python" benches/computed.py "$ATOLL_BINARY" --rounds 1
+"$venv/bin/python" benches/cold_rows.py "$ATOLL_BINARY" --rows 50000 --rate 5 --rounds 1 --seconds 4
 peers="$(deploy/dev/peers.sh)"
 for benchmark in cpu catalog cluster latency; do
     PATH="$peers:$PATH" "$venv/bin/python" benches/ranker.py "$benchmark" "$ATOLL_BINARY" --rounds 1 --requests 5 \

@@ -65,6 +65,7 @@ random = np.random.default_rng(1)
 class Server:
     program: str
     address: str
+    http_address: str
     pid: int
     client: atoll.Client
 
@@ -81,21 +82,21 @@ class Server:
 
 
 @contextmanager
-def run_server(program: str, folder: Path, memory: str) -> Iterator[Server]:
+def run_server(program: str, folder: Path, memory: str, **settings: str) -> Iterator[Server]:
     command = [program, "serve", "--single", "--port", "0", "--data-dir", str(folder)]
-    settings = {"ATOLL_NODE__MEMORY": memory, "ATOLL_HISTORY__COMPACT_EVERY": "24h"}
+    settings |= {"ATOLL_NODE__MEMORY": memory, "ATOLL_HISTORY__COMPACT_EVERY": "24h"}
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=os.environ | settings
     ) as process:
         try:
-            address = json.loads(process.stdout.readline())["grpc"]
-            with atoll.Client(address, project="feed") as client:
+            addresses = json.loads(process.stdout.readline())
+            with atoll.Client(addresses["grpc"], project="feed") as client:
                 entities = [
                     {"name": name, "keys": [{"name": key, "type": "int64"} for key in keys]}
                     for name, keys in ENTITIES.items()
                 ]
                 client.apply({"entities": entities})
-                yield Server(program, address, process.pid, client)
+                yield Server(program, addresses["grpc"], addresses["http"], process.pid, client)
         finally:
             process.terminate()
 

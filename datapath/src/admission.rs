@@ -158,6 +158,9 @@ const WORKERS_PER_BULK_CALL: usize = 2;
 /// that bulk loads use half of the time. This is the longest such delay: a call that took longer
 /// was waiting for a slow disk, which is no load on this process.
 const MAX_RELEASE_DELAY_MICROS: u64 = 100_000;
+/// The longest such delay while loads pause for a node's disk. The calls of one load then still
+/// start within the time that they may wait in the queue. Further loads may have to retry.
+const MAX_DISK_PAUSE_MICROS: u64 = 500_000;
 
 type AdmissionSender = oneshot::Sender<AdmissionSignal>;
 
@@ -179,6 +182,9 @@ pub struct AdmissionController {
     scans: ScanLimiter,
     /// When the last lookup or write arrived.
     last_foreground_micros: AtomicU64,
+    /// When a Kafka source last wrote old records.
+    last_catch_up_micros: AtomicU64,
+    load_pause_percent: AtomicU64,
     clock: Arc<dyn Clock>,
     rejections: RejectionMetrics,
 }
@@ -232,6 +238,8 @@ impl AdmissionController {
             pending_responses: memory.responses,
             scans: ScanLimiter::new(memory.max_scans),
             last_foreground_micros: AtomicU64::new(0),
+            last_catch_up_micros: AtomicU64::new(0),
+            load_pause_percent: AtomicU64::new(0),
             clock,
             rejections,
         })
@@ -277,7 +285,7 @@ impl AdmissionController {
             RequestClass::Lookup | RequestClass::Write => {
                 self.last_foreground_micros.store(now_micros, Ordering::Relaxed);
             }
-            RequestClass::Bulk if self.has_foreground_calls(now_micros) => {
+            RequestClass::Bulk if self.must_loads_yield(now_micros) => {
                 queue.set_concurrency_cap(yielding_bulk_limit());
             }
             RequestClass::Bulk => queue.set_concurrency_cap(usize::MAX),
@@ -337,6 +345,18 @@ impl AdmissionController {
             Ok(work.await)
         };
         self.start_limiter.run(start).await
+    }
+
+    /// Sets how long bulk loads pause after each call, in percent of its duration, so that the
+    /// disks of the region's nodes have time for lookups.
+    pub fn set_load_pause_percent(&self, percent: u64) {
+        self.load_pause_percent.store(percent, Ordering::Relaxed);
+    }
+
+    /// Suspends the pauses for disks while a Kafka source catches up through the bulk queue. With
+    /// them, the source could be slower than its topic, and its features would stay stale.
+    pub fn record_catch_up(&self) {
+        self.last_catch_up_micros.store(self.now_micros(), Ordering::Relaxed);
     }
 
     fn reject(&self, class: RequestClass, failure: ApiError) -> AdmissionDecision {
@@ -399,10 +419,29 @@ impl AdmissionController {
         AdmissionPermit { controller: Arc::clone(self), class, admitted_at_micros, deadline_micros }
     }
 
-    /// Returns whether bulk loads must yield to recent lookups or writes.
-    fn has_foreground_calls(&self, now_micros: u64) -> bool {
-        let last = self.last_foreground_micros.load(Ordering::Relaxed);
-        last > 0 && now_micros.saturating_sub(last) < FOREGROUND_WINDOW_MICROS
+    /// Returns whether bulk loads must yield to recent lookups or writes, or to a node's disk.
+    fn must_loads_yield(&self, now_micros: u64) -> bool {
+        is_recent(&self.last_foreground_micros, now_micros)
+            || self.disk_pause_percent(now_micros) > 0
+    }
+
+    fn disk_pause_percent(&self, now_micros: u64) -> u64 {
+        if is_recent(&self.last_catch_up_micros, now_micros) {
+            return 0;
+        }
+        self.load_pause_percent.load(Ordering::Relaxed)
+    }
+
+    /// How long the permit of a bulk call stays in use after the call. While other calls are
+    /// served, that is as long as the call ran, so that loads work half of the time.
+    fn pause_after_bulk_call(&self, duration_micros: u64, now_micros: u64) -> Duration {
+        let for_calls = if is_recent(&self.last_foreground_micros, now_micros) {
+            duration_micros.min(MAX_RELEASE_DELAY_MICROS)
+        } else {
+            0
+        };
+        let for_disks = duration_micros.saturating_mul(self.disk_pause_percent(now_micros)) / 100;
+        Duration::from_micros(for_calls.max(for_disks.min(MAX_DISK_PAUSE_MICROS)))
     }
 
     fn release(&self, class: RequestClass, duration_micros: u64) {
@@ -418,6 +457,12 @@ impl AdmissionController {
             abandoned += notify(dequeued);
         }
     }
+}
+
+/// Returns whether the last call of some kind arrived within the foreground window.
+fn is_recent(last_micros: &AtomicU64, now_micros: u64) -> bool {
+    let last = last_micros.load(Ordering::Relaxed);
+    last > 0 && now_micros.saturating_sub(last) < FOREGROUND_WINDOW_MICROS
 }
 
 /// Notifies the dequeued calls. Returns how many of the admitted ones had given up.
@@ -478,16 +523,14 @@ impl Drop for AdmissionPermit {
         let now_micros = self.controller.clock.now().monotonic_micros();
         let duration_micros = now_micros.saturating_sub(self.admitted_at_micros);
         let must_yield =
-            class == RequestClass::Bulk && self.controller.has_foreground_calls(now_micros);
+            class == RequestClass::Bulk && self.controller.must_loads_yield(now_micros);
         let Some(runtime) = Handle::try_current().ok().filter(|_| must_yield) else {
             return self.controller.release(class, duration_micros);
         };
-        // While other calls are served, bulk loads may work half of the time: the permit is
-        // returned only after a pause as long as the call.
         let controller = Arc::clone(&self.controller);
-        let delay_micros = duration_micros.min(MAX_RELEASE_DELAY_MICROS);
+        let pause = controller.pause_after_bulk_call(duration_micros, now_micros);
         runtime.spawn(async move {
-            sleep(Duration::from_micros(delay_micros)).await;
+            sleep(pause).await;
             controller.release(class, duration_micros);
         });
     }

@@ -19,7 +19,10 @@ use prometheus_client::{
 };
 use proto::environment::Clock;
 use rustix::process::{Resource, getrlimit};
-use shards::{shard::ShardStatusTable, snapshot_transfer::SnapshotProgressMap};
+use shards::{
+    background_pace::BackgroundPace, shard::ShardStatusTable,
+    snapshot_transfer::SnapshotProgressMap,
+};
 use std::{fmt, fs, sync::Arc};
 use store::Store;
 
@@ -33,6 +36,7 @@ pub fn new_registry(
     let mut registry = Registry::default();
     registry.register_collector(Box::new(process));
     registry.register_collector(Box::new(StoreMetrics(Arc::clone(store))));
+    registry.register_collector(Box::new(PaceMetrics(Arc::clone(table.background_pace()))));
     registry.register_collector(Box::new(CatchUpMetrics { table, progress }));
     registry
 }
@@ -46,6 +50,19 @@ pub fn register_region_metrics(registry: &mut Registry, admin: Arc<AdminHandler>
     registry.register_collector(Box::new(workers::WorkerMetrics(Arc::clone(&admin))));
     registry.register_collector(Box::new(region::RegionMetrics(admin)));
     registry.register_collector(Box::new(replication));
+}
+
+#[derive(Debug)]
+struct PaceMetrics(Arc<BackgroundPace>);
+
+impl Collector for PaceMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let name = "atoll_background_slowdown";
+        let help = "How many times as long background work takes, because it pauses for lookups \
+                    that wait for the disk";
+        let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        ConstGauge::new(self.0.slowdown()).encode(metric)
+    }
 }
 
 struct CatchUpMetrics {

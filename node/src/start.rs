@@ -52,6 +52,7 @@ use proto::{
 use raft::placement::{Placement, RegisteredNode};
 use runtime::{monitored_clock::MonitoredClock, workers::Workers};
 use shards::{
+    background_pace::BackgroundPace,
     hlc_bound::HlcBound,
     local_reads::LocalShardReader,
     maintenance::expiry,
@@ -140,7 +141,8 @@ async fn run(
     let global =
         Arc::new(RegistryClient::new(groups.global.clone(), Arc::clone(&clock), hold, &workers));
     let (placements, placement) = watch::channel(groups.regional.latest());
-    let shard_status_table = ShardStatusTable::default();
+    let shard_status_table =
+        ShardStatusTable::new(BackgroundPace::new(settings.store.max_background_slowdown));
     let me = mesh.local_node().clone();
     let node = Arc::new_cyclic(|node| Node {
         disk,

@@ -13,7 +13,7 @@ const SECTIONS: [(&str, &[&str]); 8] = [
         "Calls",
         &["_requests", "_lookup_", "_served_", "_write_", "_calls", "_admission_", "_pending_"],
     ),
-    ("Store", &["_store_", "_cache_", "atoll_view_", "_backup_"]),
+    ("Store", &["_store_", "_cache_", "atoll_view_", "_backup_", "_background_"]),
     ("History", &["_history_", "_erasure_", "_window_"]),
     ("Kafka topics that feed views", &["_ingest_"]),
     ("Replication within the region", &["_shard", "_in_sync_", "_catch_up_", "_divergent_"]),

@@ -35,10 +35,34 @@ async fn bulk_load_runs_one_call_half_of_the_time_while_others_are_served() {
     assert_eq!(controller.concurrency_status(RequestClass::Bulk).running_calls, 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn load_pauses_for_the_disk_of_a_node_unless_a_source_catches_up() {
+    let clock = Arc::<SteppedClock>::default();
+    let controller =
+        AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
+    clock.0.store(1, Ordering::Relaxed);
+    let admit = || controller.admit(RequestClass::Bulk, Duration::from_secs(10));
+    let run_call = async |call_micros| {
+        let permit = admit().await.unwrap();
+        clock.0.fetch_add(call_micros, Ordering::Relaxed);
+        drop(permit);
+    };
+    controller.set_load_pause_percent(700);
+    for (call_micros, pause_millis) in [(10_000, 70), (200_000, 500)] {
+        run_call(call_micros).await;
+        let mut next = Box::pin(admit());
+        assert!(timeout(Duration::from_millis(pause_millis - 1), &mut next).await.is_err());
+        timeout(Duration::from_millis(2), next).await.unwrap().unwrap();
+    }
+    controller.record_catch_up();
+    run_call(10_000).await;
+    timeout(Duration::from_millis(1), admit()).await.unwrap().unwrap();
+}
+
 #[test]
 fn load_that_yields_is_slowed_down_without_refusals() {
     const CALLS_IN_FLIGHT: usize = 4;
-    const CALL_AND_PAUSE_MICROS: u64 = 2 * MAX_RELEASE_DELAY_MICROS;
+    const CALL_AND_PAUSE_MICROS: u64 = MAX_RELEASE_DELAY_MICROS + MAX_DISK_PAUSE_MICROS;
     let mut queue = AdmissionQueue::new(BULK_QUEUE_CONFIG);
     queue.set_concurrency_cap(1);
     for now in (0..1_000).map(|call| call * CALL_AND_PAUSE_MICROS) {

@@ -93,6 +93,8 @@ struct Archiver {
     gaps_since: BTreeMap<ShardId, Instant>,
     paused_until: BTreeMap<ShardId, Instant>,
     flush_waits_since: Option<Instant>,
+    /// Until then, the archiver yields to lookups, and begins no batch only because of its size.
+    next_turn: Instant,
     /// The bytes that the node had appended to its log when the last batch began.
     appended_bytes: u64,
     /// How often the regional group had lost its state when this node last looked.
@@ -109,6 +111,7 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
         gaps_since: BTreeMap::new(),
         paused_until: BTreeMap::new(),
         flush_waits_since: None,
+        next_turn: Instant::now(),
         group_losses: 0,
         forgotten_before_millis: 0,
         appended_bytes: history.shard_statuses.appended_bytes(),
@@ -126,7 +129,9 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
             {
                 record_error(error);
             }
+            let started = Instant::now();
             archiver.archive(candidates).await?;
+            archiver.next_turn = archiver.history.background_pace().next_turn(started);
         }
         let pause = async {
             match archiver.flush_waits_since {
@@ -214,13 +219,21 @@ impl Archiver {
         let is_waiting =
             self.flush_waits_since.is_some_and(|since| since.elapsed() < FLUSH_PATIENCE);
 
+        let has_full_batch = new_bytes >= config.batch_bytes as u64
+            || candidates.iter().any(|candidate| self.urgent.contains(&candidate.shard));
+
         !ready.is_empty() && !is_waiting
-            || new_bytes >= config.batch_bytes as u64
-            || candidates.iter().any(|candidate| {
-                is_overdue(candidate)
-                    || candidate.has_other_members()
-                    || self.urgent.contains(&candidate.shard)
-            })
+            || has_full_batch && !self.is_yielding()
+            || candidates
+                .iter()
+                .any(|candidate| is_overdue(candidate) || candidate.has_other_members())
+    }
+
+    /// A pause ends long before the store would drop the log that is not archived yet.
+    fn is_yielding(&self) -> bool {
+        let store = self.history.shards.store();
+        Instant::now() < self.next_turn
+            && store.retained_log_bytes() < store.settings().log_retention_bytes / 4
     }
 
     /// Writes and proposes one batch.

@@ -92,8 +92,8 @@ use registry::{Catalog, earlier_history::HistoryFolder, region::ObjectStoreConfi
 pub use restore::{PastRows, RestoreError};
 use runtime::BlockingExecutor;
 use shards::{
-    local_reads::LocalShardReader, maintenance::store_maintenance::lower_thread_priority,
-    shard::ShardStatusTable,
+    background_pace::BackgroundPace, local_reads::LocalShardReader,
+    maintenance::store_maintenance::lower_thread_priority, shard::ShardStatusTable,
 };
 use std::{
     collections::BTreeSet,
@@ -190,6 +190,10 @@ pub struct History {
 }
 
 impl History {
+    fn background_pace(&self) -> &Arc<BackgroundPace> {
+        self.shard_statuses.background_pace()
+    }
+
     /// Lets the region archive now, and waits until the tables with these paths are complete through a time. No paths
     /// stand for all tables. Returns false if that took longer than `max_wait`.
     pub async fn flush(

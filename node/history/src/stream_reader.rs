@@ -37,10 +37,13 @@ use registry::{
 };
 use runtime::BlockingExecutor;
 use seen_events::SeenEvents;
+use shards::background_pace::BackgroundPace;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
+use tokio::time::Instant;
 
 /// A stream's table, as one region reads it. Flush the history before reading.
 pub struct StreamReader {
@@ -51,6 +54,7 @@ pub struct StreamReader {
     /// The origins whose own archive may lack events of which other regions have copies.
     pub(crate) interrupted_origins: BTreeSet<RegionId>,
     pub(crate) blocking: BlockingExecutor,
+    pub(crate) pace: Arc<BackgroundPace>,
 }
 
 /// A data file with events, as the table's log describes it.
@@ -110,6 +114,7 @@ impl StreamReader {
             region: history.region,
             interrupted_origins,
             blocking: history.blocking,
+            pace: Arc::clone(history.background_pace()),
         })
     }
 
@@ -230,7 +235,9 @@ impl StreamReader {
                 }
                 Ok((state, seen))
             };
+            let started = Instant::now();
             (state, seen) = run_in_background(self.blocking, read).await?;
+            self.pace.rest(started).await;
         }
         Ok(state)
     }

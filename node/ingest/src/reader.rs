@@ -565,6 +565,9 @@ impl PartitionReader {
 
     async fn admit(&self, class: RequestClass, offset: u64) -> AdmissionPermit {
         loop {
+            if class == RequestClass::Bulk {
+                self.environment.admission.record_catch_up();
+            }
             match self.environment.admission.admit(class, ADMISSION_TIMEOUT).await {
                 Ok(permit) => return permit,
                 Err(error) => {

@@ -4,6 +4,7 @@
 //! `replication` decide. A driver that branches on epochs, quorums or freshness takes a decision that
 //! belongs in one of those state machines.
 
+pub mod background_pace;
 pub mod backup;
 pub mod erasure;
 pub mod event_stream;

@@ -34,7 +34,10 @@ use runtime::BlockingExecutor;
 use sink::LookupSink;
 use std::{sync::Arc, time::Duration};
 use store::{ReadRequest, Store, StoredWatermark};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 /// How often a read that waits for a token checks the shards again.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -103,7 +106,10 @@ impl LocalReplicas for LocalShardReader {
             };
             let reader = self.clone();
             let fetch = Arc::clone(&request.fetch);
-            let read = self.blocking.run(move || reader.read_rows(&fetch, &selection)).await;
+            let started = Instant::now();
+            let (read, cold_rows) =
+                self.blocking.run(move || reader.read_rows(&fetch, &selection)).await;
+            self.table.background_pace().record_read(cold_rows, started.elapsed());
             if remaining_reads == 0 || self.table.reset_count() == reset_count {
                 return self.build_response(request, &status_before_read, read);
             }
@@ -166,12 +172,13 @@ impl LocalShardReader {
         Some(sink.finish(fetch, selection))
     }
 
-    fn read_rows(&self, fetch: &FetchRequest, selection: &KeySelection) -> StoreRows {
+    /// Also returns how many rows came from the device.
+    fn read_rows(&self, fetch: &FetchRequest, selection: &KeySelection) -> (StoreRows, usize) {
         let (requests, views) = new_requests(fetch, selection);
         let catalog = self.catalog();
         let mut sink = LookupSink::new(fetch, selection, &requests, &catalog, &self.aggregates);
-        self.store.read_batch(&requests, &views, &mut sink);
-        sink.finish(fetch, selection)
+        let cold_rows = self.store.read_batch(&requests, &views, &mut sink);
+        (sink.finish(fetch, selection), cold_rows)
     }
 
     async fn wait_for_token(&self, request: &NodeFetchRequest) {

@@ -485,6 +485,9 @@ pub struct StoreSection {
     /// the rows' size in memory. The minimum is 1 MiB. The value must exceed the write rate of the
     /// moving shards, or the new replicas never catch up.
     pub move_bytes_per_second: ByteSize,
+    /// How many times as long bulk loads, compaction, builds and archiving may take while they make
+    /// this node's lookups wait for the disk, from 1 to 100. With 1, they do not pause for the disk.
+    pub max_background_slowdown: u32,
     /// How much of the log is retained to detect retried requests. The settings file cannot change
     /// it, because it must cover the time during which clients may retry. Only tests whose clients
     /// give up sooner may shorten it.
@@ -498,6 +501,11 @@ impl StoreSection {
         anyhow::ensure!(
             self.move_bytes_per_second.0 >= 1 << 20,
             "store.move_bytes_per_second is too low for a replica to be copied; set at least \"1MiB\""
+        );
+        anyhow::ensure!(
+            (1..=100).contains(&self.max_background_slowdown),
+            "store.max_background_slowdown is {}; choose a number from 1 to 100",
+            self.max_background_slowdown
         );
         anyhow::ensure!(
             (2 << 20..=256 << 20).contains(&self.segment_bytes.0),
@@ -531,6 +539,7 @@ impl Default for StoreSection {
             sync_bytes: ByteSize(16 << 20),
             erase_within: ConfigDuration(limits::ERASE_WITHIN),
             move_bytes_per_second: ByteSize(128 << 20),
+            max_background_slowdown: 8,
             deduplication_window: ConfigDuration(limits::REQUEST_ID_WINDOW),
         }
     }

@@ -31,7 +31,10 @@ use crate::{
         catalog_feed::CatalogFeed,
         readiness::{self, ReadinessSources},
     },
-    membership::{gossip::liveness::Liveness, survey::Survey},
+    membership::{
+        gossip::{liveness::Liveness, usage},
+        survey::Survey,
+    },
     metrics,
     node::Node,
     start_error::StartError,
@@ -97,7 +100,7 @@ pub(super) fn start(
         },
         workers,
     );
-    let (guard, admin) = start_admin(node, liveness, survey, storage, workers)?;
+    let (guard, admin) = start_admin(node, liveness.clone(), survey, storage, workers)?;
     let hedges = HedgeMetrics::default();
     let remote_row_cache = new_remote_row_cache(node);
     let count_waiter = start_stream_followers(node, workers);
@@ -134,6 +137,7 @@ pub(super) fn start(
         settings: gateway_settings(&node.settings),
     }));
     admin.debug_bundle.set_gateway(&gateway);
+    workers.spawn("load-pace", (liveness, Arc::clone(gateway.admission())), usage::pace_loads);
     start_sources(node, &gateway, &admin, count_waiter, workers);
 
     let ClientListeners { grpc, http, max_connections, .. } = listeners;

@@ -217,16 +217,17 @@ impl Store {
         Some(locations)
     }
 
-    /// Reads all rows, and waits for the device where necessary.
+    /// Reads all rows, and waits for the device where necessary. Returns how many rows came from
+    /// the device.
     pub fn read_batch(
         &self,
         requests: &[ReadRequest<'_>],
         row_sets: &[RowSetId],
         sink: &mut impl RowSink,
-    ) {
+    ) -> usize {
         let batch = self.new_batch(requests, row_sets);
         let uncached = self.read_row_cache(&batch, sink);
-        self.read_segments(&batch, &uncached, sink);
+        self.read_segments(&batch, &uncached, sink).cold
     }
 
     /// Reads rows that are in memory, and returns the others for [`Self::read_cold`]. It stops at the first row that
@@ -288,7 +289,7 @@ impl Store {
         batch: &Batch<'_>,
         rows: &[(usize, RecordCandidates)],
         sink: &mut impl RowSink,
-    ) {
+    ) -> ReadCounts {
         let mut counts = ReadCounts::default();
         let mut buffer = Vec::new();
         let mut single = Vec::with_capacity(rows.len());
@@ -320,6 +321,7 @@ impl Store {
             }
         });
         self.counters.record_reads(&counts);
+        counts
     }
 
     /// Finds all keys in the index and passes on the records that are in the row cache. Returns the

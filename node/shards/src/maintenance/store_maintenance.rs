@@ -1,14 +1,14 @@
 //! Runs the store's maintenance: loads indexes after a start, prepares segments, writes hint files, compacts at a rate that
 //! follows the writes, and sweeps rows that are no longer needed.
 
-use crate::shard::ShardStatusTable;
+use crate::{background_pace::BackgroundPace, shard::ShardStatusTable};
 use runtime::{
     BlockingExecutor,
     workers::{Workers, as_part_of_worker, record_error},
 };
 use std::{sync::Arc, time::Duration};
 use store::{LoadProgress, MaintenanceError, Store};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The limit on bytes that one step of compaction copies, so that steps stay short.
 const COMPACT_STEP_BYTES: u64 = 4 << 20;
@@ -113,25 +113,29 @@ impl MaintenanceLoop {
     /// Runs one step, and returns the pause before the next one.
     fn step(&mut self) -> Duration {
         let appended_bytes = self.table.appended_bytes();
-        let (maintenance, had_work) = self.maintenance.step(&self.store, appended_bytes);
-        self.maintenance = maintenance;
+        let had_work =
+            self.maintenance.step(&self.store, appended_bytes, self.table.background_pace());
         let is_idle = appended_bytes == self.checked_bytes;
         self.checked_bytes = appended_bytes;
-        match (had_work, is_idle) {
+        let pause = match (had_work, is_idle) {
             (true, _) => Duration::ZERO,
             (false, false) => MAINTENANCE_PAUSE,
             (false, true) => IDLE_MAINTENANCE_PAUSE,
-        }
+        };
+        let until_turn = self.maintenance.next_turn.map(|turn| turn - Instant::now());
+        until_turn.map_or(pause, |until_turn| until_turn.min(pause))
     }
 }
 
 /// The state of the maintenance between two steps.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct StoreMaintenance {
+#[derive(Debug, Default)]
+struct StoreMaintenance {
     /// The total of appended bytes at the previous step.
     appended_bytes: u64,
     /// Bytes that compaction may copy now.
     compaction_budget: u64,
+    /// Set while compaction pauses for lookups.
+    next_turn: Option<Instant>,
     load_failures: FailureCount,
     prepare_failures: FailureCount,
     hint_failures: FailureCount,
@@ -141,13 +145,12 @@ pub struct StoreMaintenance {
 
 impl StoreMaintenance {
     /// Runs one step. `appended_bytes` is the total so far. Returns whether there was work.
-    pub fn step(mut self, store: &Store, appended_bytes: u64) -> (Self, bool) {
-        let had_work = self.load_index(store)
+    fn step(&mut self, store: &Store, appended_bytes: u64, pace: &BackgroundPace) -> bool {
+        self.load_index(store)
             | self.prepare_segment(store)
             | self.write_hint_file(store)
-            | self.compact(store, appended_bytes)
-            | self.sweep(store);
-        (self, had_work)
+            | self.compact_in_turn(store, appended_bytes, pace)
+            | self.sweep(store)
     }
 
     fn load_index(&mut self, store: &Store) -> bool {
@@ -185,6 +188,21 @@ impl StoreMaintenance {
     fn write_hint_file(&mut self, store: &Store) -> bool {
         let written = self.hint_failures.handle_result("write a hint file", store.hint_step());
         written.unwrap_or(false)
+    }
+
+    fn compact_in_turn(
+        &mut self,
+        store: &Store,
+        appended_bytes: u64,
+        pace: &BackgroundPace,
+    ) -> bool {
+        let started = Instant::now();
+        if self.next_turn.is_some_and(|turn| started < turn) && !store.is_compaction_urgent() {
+            return false;
+        }
+        let had_work = self.compact(store, appended_bytes);
+        self.next_turn = had_work.then(|| pace.next_turn(started));
+        had_work
     }
 
     fn compact(&mut self, store: &Store, appended_bytes: u64) -> bool {

@@ -1,7 +1,7 @@
 //! The state of this node's shards, for readers on other threads. The log thread replaces the table
 //! with each tick, and when a shard becomes readable.
 
-use crate::region_link::ReplicationCounters;
+use crate::{background_pace::BackgroundPace, region_link::ReplicationCounters};
 use datapath::lookup::replicas::replica_status::ReplicaStatusMap;
 use parking_lot::{Mutex, RwLock};
 use proto::id::{Incarnation, ShardId};
@@ -26,12 +26,23 @@ struct ShardStatusTableState {
     catch_up_bytes: AtomicU64,
     last_direct_write_millis: AtomicU64,
     replication_counters: ReplicationCounters,
+    background_pace: Arc<BackgroundPace>,
     ignored_messages: Mutex<BTreeMap<IgnoreReason, u64>>,
     /// For each shard that has lost data, the incarnation in which this node has restored its erasure lists.
     restored_erasures: Mutex<BTreeMap<ShardId, Incarnation>>,
 }
 
 impl ShardStatusTable {
+    pub fn new(background_pace: BackgroundPace) -> Self {
+        let background_pace = Arc::new(background_pace);
+        Self(Arc::new(ShardStatusTableState { background_pace, ..Default::default() }))
+    }
+
+    /// How much background work must yield to the lookups of these shards.
+    pub fn background_pace(&self) -> &Arc<BackgroundPace> {
+        &self.0.background_pace
+    }
+
     /// Returns the state of all shards of this node.
     pub fn read(&self) -> Arc<ReplicaStatusMap> {
         Arc::clone(&self.0.statuses.read())

@@ -231,9 +231,12 @@ impl StreamBuilder {
         let lacks_before_millis = events.lacks_before_millis;
         let mut reported_at = Instant::now();
         while !pending.is_empty() {
+            let mut started = Instant::now();
             let rows = events.next().await?.unwrap_or_default();
             for rows in rows.chunks(ROWS_PER_WRITE) {
                 self.write_rows(&view, rows, kind).await?;
+                self.admin.node.shard_status_table.background_pace().rest(started).await;
+                started = Instant::now();
             }
             let slices: BTreeSet<u8> =
                 pending.iter().copied().filter(|slice| events.has_passed_slice(*slice)).collect();

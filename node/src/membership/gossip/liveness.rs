@@ -73,6 +73,13 @@ impl Liveness {
             .collect()
     }
 
+    /// The largest [`NodeUsage::load_pause_percent`] of the nodes that are alive.
+    pub fn longest_load_pause_percent(&self) -> u64 {
+        let livenesses = self.0.borrow();
+        let alive = livenesses.values().filter(|liveness| liveness.is_alive);
+        alive.map(|liveness| liveness.info.usage.load_pause_percent).max().unwrap_or(0)
+    }
+
     /// Waits for the next update. Returns false if gossip has stopped.
     pub async fn wait_for_change(&mut self) -> bool {
         self.0.changed().await.is_ok()

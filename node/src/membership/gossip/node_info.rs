@@ -23,6 +23,8 @@ pub struct NodeUsage {
     pub staleness: Option<Duration>,
     /// Whether the disk is too full for new writes.
     pub is_nearly_full: bool,
+    /// How long bulk loads should pause for the node's lookups, in percent of their working time.
+    pub load_pause_percent: u64,
     /// The members that do not answer the node's own calls.
     pub unreachable_nodes: BTreeSet<NodeId>,
     /// What the node stores as a primary for the projects that have a quota on it.
@@ -113,6 +115,7 @@ impl NodeInfo {
                 },
                 staleness: number("age_ms").map(Duration::from_millis),
                 is_nearly_full: value("nearly_full") == Some(TRUE),
+                load_pause_percent: number("load_pause").unwrap_or(0),
                 projects: list("projects").filter_map(parse_project_usage).collect(),
                 rates: list("rates").filter_map(parse_quota_usage).collect(),
                 unreachable_nodes: list("unreachable")
@@ -125,7 +128,7 @@ impl NodeInfo {
 
 impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
-    pub fn to_pairs(&self) -> [(&'static str, String); 8] {
+    pub fn to_pairs(&self) -> [(&'static str, String); 9] {
         let staleness = self.staleness.map(|staleness| staleness.as_millis().to_string());
         let nearly_full = if self.is_nearly_full { TRUE } else { "" };
         let index_space = match self.index_space {
@@ -147,6 +150,7 @@ impl NodeUsage {
             ("index_space", index_space.to_owned()),
             ("age_ms", staleness.unwrap_or_default()),
             ("nearly_full", nearly_full.to_owned()),
+            ("load_pause", self.load_pause_percent.to_string()),
             ("projects", projects.collect::<Vec<_>>().join(",")),
             ("rates", rates.collect::<Vec<_>>().join(",")),
             ("unreachable", unreachable.collect::<Vec<_>>().join(",")),
@@ -211,6 +215,7 @@ mod tests {
                 index_space: IndexSpace::NearlyFull,
                 staleness: Some(Duration::from_millis(12)),
                 is_nearly_full: true,
+                load_pause_percent: 700,
                 rates: [(ProjectId(4), [250_000, 0, 7, 0])].into(),
                 unreachable_nodes: [NodeId(2), NodeId(0xf3)].into(),
                 projects: [1, 4]
@@ -229,6 +234,7 @@ mod tests {
         pairs.insert("rates".into(), "4:3".into());
         pairs.remove("index_space");
         pairs.remove("unreachable");
+        pairs.remove("load_pause");
         pairs.insert("index_bytes".into(), "many".into());
         node_info.usage = NodeUsage::default();
         assert_eq!(read(&pairs), node_info);

@@ -3,7 +3,10 @@
 
 use super::{liveness::Liveness, node_info::NodeUsage};
 use crate::membership::clock_offsets::ClockOffsets;
-use datapath::{admission::quota::QuotaLimiter, routing::region_view::RegionView};
+use datapath::{
+    admission::{AdmissionController, quota::QuotaLimiter},
+    routing::region_view::RegionView,
+};
 use proto::{environment::Clock as _, id::NodeId};
 use raft::placement::Placement;
 use registry::Catalog;
@@ -79,6 +82,7 @@ impl UsageMeter {
             staleness: staleness_base
                 .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
             is_nearly_full: self.store.check_disk().is_err(),
+            load_pause_percent: (100.0 * (self.table.background_pace().slowdown() - 1.0)) as u64,
             projects: self.measure_limited_projects(&placement),
             rates: self.quotas.measure_usage(now_micros).into_iter().take(MAX_PROJECTS).collect(),
             unreachable_nodes: unreachable.into_iter().take(MAX_UNREACHABLE_NODES).collect(),
@@ -156,6 +160,14 @@ pub async fn share_rate_quotas(
         let mut others = liveness.usages();
         others.remove(&own_node);
         quotas.share_with(&others.into_values().map(|usage| usage.rates).collect::<Vec<_>>());
+    }
+}
+
+/// Lets this node's gateway pause bulk loads for as long as the most disturbed node asks. A load
+/// writes to all shards, so it cannot spare only that node.
+pub async fn pace_loads((mut liveness, admission): (Liveness, Arc<AdmissionController>)) {
+    while liveness.wait_for_change().await {
+        admission.set_load_pause_percent(liveness.longest_load_pause_percent());
     }
 }
 

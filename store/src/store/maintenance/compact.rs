@@ -30,6 +30,10 @@ use std::{
 
 /// A segment is compacted if a smaller fraction of its bytes is live.
 pub(crate) const COMPACTION_LIVE_FRACTION: f64 = 0.8;
+/// From this share of dead bytes, compaction may copy as many bytes as are written.
+const URGENT_DEAD_FRACTION: f64 = 0.4;
+/// With the usual reserve, the disk is this full when a fifth of it is free.
+const URGENT_FULLNESS: f64 = 0.25;
 /// The largest number of segments in one job. Planning visits all segments for each of them, and
 /// thousands have no live rows after a large row set was dropped.
 const MAX_VICTIMS: usize = 32;
@@ -123,11 +127,22 @@ impl Store {
     /// The compaction budget for this number of appended bytes: 0.5 times as many at 20 % garbage,
     /// and up to 4 times on a nearly full disk.
     pub fn compaction_budget(&self, appended_bytes: u64) -> u64 {
-        let (used, live) = self.used_and_live_bytes();
-        let dead_fraction = if used == 0 { 0.0 } else { 1.0 - live as f64 / used as f64 };
-        let by_dead_rows = 0.5 * (dead_fraction / 0.2).min(2.0);
+        let by_dead_rows = (self.dead_fraction() / URGENT_DEAD_FRACTION).min(1.0);
         let by_disk_space = 4.0 * self.fullness();
         (appended_bytes as f64 * by_dead_rows.max(by_disk_space)) as u64
+    }
+
+    /// Whether compaction must not pause for lookups, because dead rows pile up, the disk gets full,
+    /// or the deadline of an erasure approaches.
+    pub fn is_compaction_urgent(&self) -> bool {
+        self.dead_fraction() >= URGENT_DEAD_FRACTION
+            || self.fullness() >= URGENT_FULLNESS
+            || self.has_overdue_segments()
+    }
+
+    fn dead_fraction(&self) -> f64 {
+        let (used, live) = self.used_and_live_bytes();
+        if used == 0 { 0.0 } else { 1.0 - live as f64 / used as f64 }
     }
 
     /// Whether some segments must be compacted even if that frees little space, because they

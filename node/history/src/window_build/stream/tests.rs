@@ -95,6 +95,7 @@ async fn store_events(catalog: &Catalog, kinds: &[Value]) -> StreamReader {
         region: RegionId(1),
         interrupted_origins: BTreeSet::new(),
         blocking: BlockingExecutor::Inline,
+        pace: Arc::default(),
     }
 }
 
