@@ -222,12 +222,15 @@ impl LocalShardReader {
         read: StoreRows,
     ) -> NodeFetchResponse {
         let now = self.now_micros();
+        let missed_switch = self.age_of_missed_switch(&request.fetch);
         let shard = |(index, coverage): (&u16, &TokenCoverage)| {
             let status = status_before_read.statuses.get(request.fetch.shards[usize::from(*index)]);
             ShardReadStatus {
                 is_read: read.has_shard[usize::from(*index)],
                 coverage: *coverage,
-                staleness: status.and_then(|status| status.staleness(now)),
+                staleness: status
+                    .and_then(|status| status.staleness(now))
+                    .map(|staleness| staleness.max(missed_switch)),
                 staleness_by_origin: status
                     .map_or_else(Vec::new, |status| status.staleness_by_region(now).collect()),
             }
@@ -238,6 +241,27 @@ impl LocalShardReader {
             token: self.applied_token(&read.watermarks),
             rows: read.rows,
         }
+    }
+
+    /// If the gateway reads rows that were replaced, because it has not heard of the switch yet,
+    /// returns how long ago that was. Its response is at least that stale.
+    fn age_of_missed_switch(&self, fetch: &FetchRequest) -> Duration {
+        let catalog = self.catalogs.borrow();
+        if catalog.definitions_revision() <= fetch.revision {
+            return Duration::ZERO;
+        }
+        let find_missed_switch = |layout: &Arc<RowLayout>| {
+            let generations = catalog.view(layout.row_set())?.generations.as_ref()?;
+            let retired = generations.retired.iter().map(|retired| &retired.switch);
+            let switches = generations.switches().chain(retired);
+            let missed = switches.filter(|switch| switch.revision > fetch.revision);
+            let is_replaced = generations.current.generation != layout.row_set();
+            missed.map(|switch| switch.at_millis).min().filter(|_| is_replaced)
+        };
+        let layouts = fetch.groups.iter().flat_map(|group| &group.views);
+        layouts.filter_map(find_missed_switch).min().map_or(Duration::ZERO, |at_millis| {
+            Duration::from_millis(self.clock.now().wall_millis().saturating_sub(at_millis))
+        })
     }
 
     /// Whether the applied entries of a shard cover a token. The worst result of all its streams

@@ -4,13 +4,18 @@
 use super::*;
 use bytes::Bytes;
 use datapath::{
-    admission::LookupMemory, deadline::Deadline, lookup::replicas::replica_status::ReplicaStatus,
+    admission::LookupMemory,
+    deadline::Deadline,
+    lookup::{fetch::EntityRead, replicas::replica_status::ReplicaStatus},
 };
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     environment::ClockReading,
     id::{Epoch, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision, Sequence},
     request::{RequestId, RequestPartNumber},
+};
+use registry::{
+    RegistryCommand, RegistryRequest, generation::GenerationChange, testing::catalog_with,
 };
 use replication::{
     MonotonicMicros, ReplicaRole,
@@ -24,12 +29,13 @@ const US: RegionId = RegionId(2);
 const AP: RegionId = RegionId(3);
 const RESIDENCY: ResidencyId = ResidencyId(0);
 const NOW_MICROS: u64 = 5_000_000;
+const WALL_MILLIS: u64 = 100_000;
 
 struct FrozenClock;
 
 impl Clock for FrozenClock {
     fn now(&self) -> ClockReading {
-        ClockReading::new(Duration::from_micros(NOW_MICROS), 0)
+        ClockReading::new(Duration::from_micros(NOW_MICROS), WALL_MILLIS * 1_000)
     }
 }
 
@@ -37,7 +43,7 @@ struct LocalShardTest {
     writer: StoreWriter,
     table: ShardStatusTable,
     reader: LocalShardReader,
-    _catalogs: watch::Sender<Arc<Catalog>>,
+    catalogs: watch::Sender<Arc<Catalog>>,
 }
 
 impl LocalShardTest {
@@ -58,7 +64,7 @@ impl LocalShardTest {
             ),
             writer,
             table,
-            _catalogs: sender,
+            catalogs: sender,
         }
     }
 
@@ -116,6 +122,22 @@ fn ended_incarnation(incarnation: u32, last_sequence: u64) -> EndedIncarnation {
     EndedIncarnation {
         incarnation: Incarnation(incarnation),
         last_sequence: Sequence(last_sequence),
+    }
+}
+
+fn new_fetch(revision: Revision, groups: Vec<EntityRead>) -> FetchRequest {
+    FetchRequest {
+        project: ProjectId(1),
+        revision,
+        shards: vec![SHARD, ShardId(4)],
+        groups,
+        token: Bytes::new(),
+        max_staleness: None,
+        deadline: Deadline(u64::MAX),
+        memory: LookupMemory::default(),
+        trace: None,
+        replacement_ages: Vec::new(),
+        time: Default::default(),
     }
 }
 
@@ -179,19 +201,7 @@ fn response_has_the_staleness_relative_to_each_region() {
         origins: vec![(US, Some(MonotonicMicros(NOW_MICROS - 200_000))), (AP, None)],
     };
     test.table.write([(SHARD, status)].into_iter().collect());
-    let fetch = Arc::new(FetchRequest {
-        project: ProjectId(1),
-        revision: Revision(1),
-        shards: vec![SHARD, ShardId(4)],
-        groups: Vec::new(),
-        token: Bytes::new(),
-        max_staleness: None,
-        deadline: Deadline(u64::MAX),
-        memory: LookupMemory::default(),
-        trace: None,
-        replacement_ages: Vec::new(),
-        time: Default::default(),
-    });
+    let fetch = Arc::new(new_fetch(Revision(1), Vec::new()));
     let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);
     let response = test.reader.fetch_cached(&request).unwrap();
     let micros = |micros| Some(Duration::from_micros(micros));
@@ -200,4 +210,50 @@ fn response_has_the_staleness_relative_to_each_region() {
     assert_eq!(response.shards[0].staleness_by_origin, expected);
     assert_eq!(response.shards[1].staleness, None);
     assert!(response.shards[1].staleness_by_origin.is_empty(), "this node does not hold the shard");
+}
+
+#[test]
+fn rows_that_were_replaced_are_as_stale_as_the_switch_that_the_gateway_missed() {
+    let test = LocalShardTest::new();
+    let status = ReplicaStatus {
+        role: ReplicaRole::Secondary,
+        is_readable: true,
+        complete_as_of: Some(MonotonicMicros(NOW_MICROS)),
+        origins: Vec::new(),
+    };
+    test.table.write([(SHARD, status)].into_iter().collect());
+    let known_to_gateway = catalog_with(
+        &["eu"],
+        "project: shop
+entities: [{ name: item, keys: [{ name: id, type: int64 }] }]
+views: [{ name: sales, entity: item, features: [{ name: units, type: int64 }] }]",
+    );
+    let view = known_to_gateway.project("shop").unwrap().view("sales").unwrap();
+    let read = EntityRead {
+        entity: view.entity.id,
+        keys: Default::default(),
+        hashes: Vec::new(),
+        shard_indexes: Vec::new(),
+        views: vec![Arc::new(RowLayout::new(Arc::clone(&view.features.schema), []))],
+    };
+    let fetch = Arc::new(new_fetch(known_to_gateway.definitions_revision(), vec![read]));
+    let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);
+
+    let mut registry = known_to_gateway.registry().clone();
+    let mut staleness_after = |at_millis, change| {
+        let change = RegistryRequest::ChangeGeneration { view: view.definition.id, change };
+        let author = "test".into();
+        registry.apply(RegistryCommand {
+            idempotency_key: None,
+            author,
+            at_millis,
+            request: change,
+        });
+        test.catalogs.send_replace(Arc::new(Catalog::from_registry(&registry, &known_to_gateway)));
+        test.reader.fetch_cached(&request).unwrap().shards[0].staleness.unwrap().as_secs()
+    };
+    assert_eq!(staleness_after(60_000, GenerationChange::Begin { lease_millis: 60_000 }), 0);
+    let complete = GenerationChange::Complete { generation: RowSetId(2), complete_at_millis: 0 };
+    assert_eq!(staleness_after(70_000, complete), 30);
+    assert_eq!(staleness_after(80_000, GenerationChange::Undo), 0, "the rows are current again");
 }
