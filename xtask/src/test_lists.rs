@@ -148,6 +148,7 @@ const LONG_TESTS: TestList = &[
         &["no_entry_is_skipped", "rows_are_merged_before", "timestamps_are_closed_before"],
     ),
     ("replication::protocols", "model", &["acknowledgement_of_old_epoch", "no_claim_is_wrong"]),
+    ("sim::simulations", "gateways", &["hundred_gateways"]),
     ("sim::simulations", "histories", &["histories_of_a_correct_cluster_pass"]),
     (
         "sim::simulations",

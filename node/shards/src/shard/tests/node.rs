@@ -165,6 +165,11 @@ impl TestNode {
         self.running.as_ref().expect("the node runs")
     }
 
+    pub fn new_mesh(&self, peers: &Arc<Dispatcher>) -> Arc<Mesh> {
+        let network: Arc<dyn Network> = Arc::new(self.network.clone());
+        Arc::new(Mesh::new(self.local_node(), network, peers.clone()))
+    }
+
     /// Starts the tasks that serve the node's shards.
     pub async fn start(&mut self, region: &TestRegionalGroup) {
         self.process_run = ProcessRunId(self.process_run.0 + 1);
@@ -178,7 +183,7 @@ impl TestNode {
         let peers = Arc::new(Dispatcher::default());
         crate::shard::peer_messages::register(&peers, event_sender.clone());
         let network: Arc<dyn Network> = Arc::new(self.network.clone());
-        let mesh = Arc::new(Mesh::new(local_node.clone(), Arc::clone(&network), peers.clone()));
+        let mesh = self.new_mesh(&peers);
         mesh.set_addresses(
             (1..=3)
                 .map(|id| (NodeId(id), address(NodeId(id)).to_string()))

@@ -4,11 +4,19 @@ use super::{
     cluster::TestCluster,
     node::{SHARD, TestNode},
 };
-use crate::move_pace::MovePace;
+use crate::{
+    move_pace::MovePace,
+    shard::{LogThreadEvent, SnapshotEvent, SnapshotId, SnapshotRequest},
+    snapshot_transfer,
+};
 use replication::{ReplicaRole, limits::MAX_MESSAGE_BYTES};
+use runtime::BlockingExecutor;
 use std::{sync::Arc, time::Duration};
 use store::{LogReadOutcome, RowState, ShardHealth, disk::DiskFault};
-use tokio::time::sleep;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 const CUSTOMERS: i64 = 3_000;
 
@@ -61,6 +69,42 @@ async fn replica_that_joins_from_the_log_is_as_limited_as_by_a_snapshot() {
     cluster.settle().await;
     assert!(table.catch_up_bytes() > limit(16), "the log is too short to show a limit");
     assert_eq!(cluster.role(1), Some(ReplicaRole::Secondary));
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_does_not_wait_for_the_snapshots_of_many_gateways() {
+    let cluster = TestCluster::new(1).await;
+    let peers = Arc::default();
+    let (shard_events, mut events) = mpsc::channel(1);
+    let (requests, request_queue) = mpsc::unbounded_channel();
+    tokio::spawn(snapshot_transfer::start(
+        cluster.nodes[1].new_mesh(&peers),
+        &peers,
+        shard_events,
+        request_queue,
+        snapshot_transfer::SnapshotProgressMap::default(),
+        MovePace::new(1 << 20),
+        BlockingExecutor::Inline,
+    ));
+    let fence = cluster.region.configuration().fence;
+    for session in 0..=100 {
+        let request = SnapshotRequest {
+            snapshot: SnapshotId { shard: SHARD, fence, session },
+            to: cluster.nodes[2].member(),
+            process_run: cluster.nodes[2].process_run,
+            is_for_read_replica: session < 100,
+        };
+        requests.send(request).unwrap();
+    }
+
+    // No snapshot ends, because nobody answers the requests to open them.
+    let mut begun = Vec::new();
+    while let Ok(Some(LogThreadEvent::Snapshot(SnapshotEvent::Open { request, reply }))) =
+        timeout(Duration::from_secs(1), events.recv()).await
+    {
+        begun.push((request.snapshot.session, reply));
+    }
+    assert_eq!(begun.iter().map(|(session, _)| *session).collect::<Vec<_>>(), [0, 1, 100]);
 }
 
 #[tokio::test(start_paused = true)]
