@@ -9,8 +9,9 @@ mod measurements;
 
 use datapath::admission::MAX_PENDING_RESPONSE_BYTES;
 use measurements::{
-    APPEND_SECONDS, EVENT_LINK_BYTES, EVENT_LOG_BYTES, EVENT_SECONDS, REMOTE_LOOKUP_FACTOR, REPORT,
-    STREAMS_REPORT, UPSERT_SECONDS, VOLUME_REPORT, WINDOWS_REPORT, lookup_seconds,
+    APPEND_SECONDS, EVENT_LINK_BYTES, EVENT_LOG_BYTES, EVENT_SECONDS, RANKER_FETCHED_BYTES,
+    RANKER_REPORT, REMOTE_LOOKUP_FACTOR, REPORT, STREAMS_REPORT, UPSERT_SECONDS, VOLUME_REPORT,
+    WINDOWS_REPORT, lookup_seconds, ranker_seconds,
 };
 use proto::plural::counted;
 use replication::limits::MAX_UNCOMMITTED_BYTES;
@@ -24,11 +25,22 @@ const EVENT_OVERHEAD_BYTES: usize = 24;
 /// How long the shards keep an event before it is archived: the default of `history.interval`.
 const ARCHIVE_MINUTES: f64 = 5.0;
 
+/// What a lookup reads for each of its rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum LookupKind {
+    /// Stored and windowed features from several views, with the items on every node
+    Ranker,
+    /// Stored features from one view
+    Stored,
+}
+
 /// The load of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SizingInput {
     /// Rows of all views together.
     pub rows: f64,
+    /// Further rows, of which every node has a copy.
+    pub item_rows: f64,
     /// Size of a row's values.
     pub row_bytes: usize,
     /// Size of a row's key.
@@ -46,6 +58,7 @@ pub struct SizingInput {
     pub lookups_per_second: f64,
     /// Rows per lookup, without the shared one.
     pub rows_per_lookup: f64,
+    pub lookup_kind: LookupKind,
     /// Keys of all aggregate views that have events in a window.
     pub event_keys: f64,
     /// What all regions together store for such a key.
@@ -103,7 +116,9 @@ pub fn estimate_requirements(
     machine: &MachineSpec,
 ) -> Result<Vec<ResourceRequirement>, MachineTooSmallError> {
     let mut needs = [memory(load), disk(load), cores(load), network(load)].concat();
-    for (subject, additions) in [("streams", streams(load)), ("aggregate views", views(load))] {
+    let subjects =
+        [("items", items(load)), ("streams", streams(load)), ("aggregate views", views(load))];
+    for (subject, additions) in subjects {
         for (name, amount, source) in additions.into_iter().filter(|(_, amount, _)| *amount > 0.0) {
             let need = needs.iter_mut().find(|need| need.name == name).expect("rows need it too");
             *need.amount.number_mut() += amount;
@@ -210,9 +225,19 @@ fn disk(load: &SizingInput) -> Vec<ResourceRequirement> {
 }
 
 fn cores(load: &SizingInput) -> Vec<ResourceRequirement> {
-    let lookup_time = lookup_seconds(load.rows_per_lookup);
-    let lookups =
-        load.lookups_per_second * lookup_time * REMOTE_LOOKUP_FACTOR / load.cpu_utilization;
+    let (lookup_time, workload, report) = match load.lookup_kind {
+        LookupKind::Ranker => (
+            ranker_seconds(load.rows_per_lookup),
+            "94 features from six views, with the items on every node (--item-rows), on 2 GHz Xeon cores",
+            RANKER_REPORT,
+        ),
+        LookupKind::Stored => (
+            lookup_seconds(load.rows_per_lookup) * REMOTE_LOOKUP_FACTOR,
+            "58 stored features, on AMD EPYC cores",
+            REPORT,
+        ),
+    };
+    let lookups = load.lookups_per_second * lookup_time / load.cpu_utilization;
     let writes = load.writes_per_second * load.copies * UPSERT_SECONDS / load.cpu_utilization;
     let busy = load.cpu_utilization * 100.0;
     vec![
@@ -221,8 +246,7 @@ fn cores(load: &SizingInput) -> Vec<ResourceRequirement> {
             "cores for lookups",
             Amount::Cores(lookups),
             format!(
-                "{:.0} µs per lookup with 58 features per row on an AMD EPYC core, {REMOTE_LOOKUP_FACTOR:.1} times that across nodes, \
-                 {busy:.0} % busy (--busy): {REPORT}",
+                "{:.0} µs per lookup of {workload} (--lookup), {busy:.0} % busy (--busy): {report}",
                 lookup_time * 1e6
             ),
         ),
@@ -241,14 +265,20 @@ fn cores(load: &SizingInput) -> Vec<ResourceRequirement> {
 
 fn network(load: &SizingInput) -> Vec<ResourceRequirement> {
     let replicas = load.writes_per_second * (load.copies - 1.0) * load.sent_row_bytes();
-    let fetched = (load.row_bytes + load.key_bytes) as f64;
-    let lookups = load.lookups_per_second * (load.rows_per_lookup + 1.0) * fetched;
+    let (fetched_bytes, fetched_rows) = match load.lookup_kind {
+        LookupKind::Ranker => (RANKER_FETCHED_BYTES, "the user's rows"),
+        LookupKind::Stored => {
+            let row_bytes = (load.row_bytes + load.key_bytes) as f64;
+            ((load.rows_per_lookup + 1.0) * row_bytes, "all looked-up rows")
+        }
+    };
+    let lookups = load.lookups_per_second * fetched_bytes;
     let requirement = ResourceRequirement::new(
         "node_network",
         "network between nodes",
         Amount::BytesPerSecond(replicas + lookups),
         format!(
-            "{} bytes per row to each other replica (store/src/sizing.rs), and all looked-up rows from other nodes",
+            "{} bytes per row to each other replica (store/src/sizing.rs), and {fetched_rows} from other nodes",
             load.sent_row_bytes()
         ),
     );
@@ -262,6 +292,17 @@ fn network(load: &SizingInput) -> Vec<ResourceRequirement> {
             .into(),
     );
     vec![requirement, cross_region]
+}
+
+/// What the entities with `copies: every_node` add to each node. Lookups read all of their rows often.
+fn items(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
+    let index_bytes = sizing::INDEX_ROW_BYTES as f64 / sizing::INDEX_FULL_FRACTION;
+    let disk_bytes = sizing::disk_row_bytes(load.key_bytes, load.row_bytes) as f64;
+    let source = || "a copy of all their rows (--item-rows)".to_owned();
+    vec![
+        ("node_memory", load.item_rows * (index_bytes + load.stored_row_bytes()), source()),
+        ("node_disk", load.item_rows * disk_bytes / sizing::COMPACTION_LIVE_FRACTION, source()),
+    ]
 }
 
 /// What streams add to each requirement. Every region stores and archives each event once.

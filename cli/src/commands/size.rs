@@ -3,7 +3,9 @@
 use super::{exit_status::UsageError, status::format_bytes};
 use crate::{
     output::{Output, format_table},
-    sizing::{Amount, MachineSpec, ResourceRequirement, SizingInput, estimate_requirements},
+    sizing::{
+        Amount, LookupKind, MachineSpec, ResourceRequirement, SizingInput, estimate_requirements,
+    },
 };
 use clap::{Args, value_parser};
 use node::config::{ByteSize, ItemCount};
@@ -23,6 +25,11 @@ pub struct SizeArguments {
     /// cluster
     #[arg(long, value_name = "N")]
     pub rows: ItemCount,
+
+    /// Number of rows of entities with `copies: every_node`, such as a ranker's items. Do not
+    /// include these rows in --rows
+    #[arg(long, value_name = "N", default_value = "0")]
+    pub item_rows: ItemCount,
 
     /// Size of one row's values. Count 8 bytes for an int64 or float64, and 4 bytes plus the length
     /// for a string
@@ -79,6 +86,10 @@ pub struct SizeArguments {
     #[arg(long, value_name = "N", default_value = "200")]
     pub rows_per_lookup: ItemCount,
 
+    /// What a lookup reads for each row
+    #[arg(long, value_name = "KIND", default_value = "ranker")]
+    pub lookup: LookupKind,
+
     /// Percentage of rows that are read often and should fit in memory
     #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = value_parser!(u8).range(0..=100))]
     pub hot: u8,
@@ -114,6 +125,7 @@ impl SizeArguments {
         };
         Ok(SizingInput {
             rows: self.rows.0 as f64,
+            item_rows: self.item_rows.0 as f64,
             row_bytes: check_limit("--row-bytes", self.row_bytes, ROW_BYTES)?,
             key_bytes: check_limit("--key-bytes", self.key_bytes, KEY_BYTES)?,
             hot_fraction: f64::from(self.hot) / 100.0,
@@ -123,6 +135,7 @@ impl SizeArguments {
             writes_per_second: self.writes_per_second.0 as f64,
             lookups_per_second: self.lookups_per_second.0 as f64,
             rows_per_lookup: self.rows_per_lookup.0 as f64,
+            lookup_kind: self.lookup,
             event_keys: self.event_keys.0 as f64,
             event_key_bytes: check_limit("--event-key-bytes", self.event_key_bytes, ROW_BYTES)?,
             events_per_second: self.events_per_second.0 as f64,

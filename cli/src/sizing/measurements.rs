@@ -11,6 +11,12 @@ pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 220e-6 / LOOKUP_OF_50_SECONDS;
 /// CPU time to write one row durably on one node, from the request to the disk.
 pub(super) const UPSERT_SECONDS: f64 = 12.3e-6;
 
+pub(super) const RANKER_REPORT: &str = "benches/results/2027-01-03-ranker.md";
+/// CPU time of all processes for a ranker's lookup of 500 candidates, in a cluster of twelve nodes.
+const RANKER_OF_500_SECONDS: f64 = 2_673e-6;
+/// What that lookup fetches from other nodes: 30 floats of the user, and 12 for each of 20 categories.
+pub(super) const RANKER_FETCHED_BYTES: f64 = 1_080.0;
+
 pub(super) const WINDOWS_REPORT: &str = "benches/results/2026-12-31-windows.md";
 /// CPU time of an event from Kafka on one node, with keys by Zipf's law.
 pub(super) const EVENT_SECONDS: f64 = 15.7e-6;
@@ -29,6 +35,12 @@ pub(super) const APPEND_SECONDS: f64 = 5.7e-6;
 pub(super) fn lookup_seconds(candidates: f64) -> f64 {
     let per_candidate = (LOOKUP_OF_500_SECONDS - LOOKUP_OF_50_SECONDS) / 450.0;
     LOOKUP_OF_50_SECONDS + (candidates - 50.0) * per_candidate
+}
+
+/// CPU time of a ranker's lookup in a cluster. It is never less than that of stored features.
+pub(super) fn ranker_seconds(candidates: f64) -> f64 {
+    let of_stored_features = lookup_seconds(candidates) * REMOTE_LOOKUP_FACTOR;
+    of_stored_features.max(RANKER_OF_500_SECONDS * candidates / 500.0)
 }
 
 #[cfg(test)]
@@ -55,6 +67,8 @@ mod tests {
         }
         let append = format!("| 1,000 | log alone | {:.1} |", APPEND_SECONDS * 1e6);
         assert!(read(STREAMS_REPORT).unwrap().contains(&append), "{append}");
+        let ranker = format!("| Gateway and 12 nodes | {:.0} |", ranker_seconds(500.0) * 1e6);
+        assert!(read(RANKER_REPORT).unwrap().contains(&ranker), "{ranker}");
         assert!(lookup_seconds(0.0) > 30e-6, "a lookup of one row is not free");
     }
 }

@@ -7,6 +7,7 @@ const GIB: f64 = (1_u64 << 30) as f64;
 fn load() -> SizingInput {
     SizingInput {
         rows: 500e6,
+        item_rows: 0.0,
         row_bytes: 200,
         key_bytes: 16,
         hot_fraction: 0.2,
@@ -16,6 +17,7 @@ fn load() -> SizingInput {
         writes_per_second: 50e3,
         lookups_per_second: 20e3,
         rows_per_lookup: 200.0,
+        lookup_kind: LookupKind::Stored,
         event_keys: 0.0,
         event_key_bytes: 1_200,
         events_per_second: 0.0,
@@ -51,6 +53,30 @@ fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
     check_about(requirement("write_cores"), 50e3 * 2.0 * 12.3e-6 / 0.5);
     check_about(requirement("region_network"), 50e3 / 3.0 * 2.0 * 352.0);
     assert!(needs.iter().all(|need| need.name != "nodes"));
+}
+
+#[test]
+fn ranker_needs_more_cores_but_fetches_only_the_rows_of_its_user() {
+    let estimate = |rows_per_lookup, name| {
+        let ranker = SizingInput { lookup_kind: LookupKind::Ranker, rows_per_lookup, ..load() };
+        amount(&estimate_requirements(&ranker, &MachineSpec::default()).unwrap(), name)
+    };
+    check_about(estimate(250.0, "lookup_cores"), 20e3 * ranker_seconds(500.0) / 2.0 / 0.5);
+    // A lookup of one row costs 48 µs on one node, and 2.78 times that in a cluster.
+    check_about(estimate(1.0, "lookup_cores"), 20e3 * 48.4e-6 * 2.78 / 0.5);
+    check_about(estimate(250.0, "node_network"), 50e3 * 352.0 + 20e3 * 1_080.0);
+}
+
+#[test]
+fn every_node_needs_room_for_all_items() {
+    let machine = MachineSpec { memory_bytes: Some(16.0 * GIB), ..MachineSpec::default() };
+    let estimate =
+        |item_rows| estimate_requirements(&SizingInput { item_rows, ..load() }, &machine);
+    let [without, with] = [0.0, 10e6].map(|item_rows| estimate(item_rows).unwrap());
+    let added = |name| amount(&with, name) - amount(&without, name);
+    check_about(added("node_memory"), 10e6 * (24.0 + 272.0));
+    check_about(added("node_disk"), 10e6 * 261.0 / 0.8);
+    assert!(estimate(100e6).unwrap_err().to_string().contains("GiB of memory"));
 }
 
 #[test]
