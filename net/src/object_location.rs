@@ -20,7 +20,7 @@ use std::{
     collections::BTreeMap,
     error::Error as _,
     fs::File,
-    io::Write as _,
+    io::{self, Write as _},
     iter,
     ops::Range,
     path::{Component, Path, PathBuf},
@@ -33,12 +33,18 @@ const PART_BYTES: usize = 8 << 20;
 /// How many parts of one object are uploaded at once.
 const PARTS_IN_FLIGHT: usize = 4;
 
+/// A file on this machine is synced whenever it has grown by this much. A device that gets tens of
+/// megabytes at once lets the reads of lookups wait until it has written them.
+const SYNC_STEP_BYTES: usize = 1 << 20;
+
 /// A folder or an object in an object store.
 #[derive(Debug, Clone)]
 pub struct ObjectLocation {
     store: Arc<dyn ObjectStore>,
     /// `None` for a folder.
     signer: Option<Arc<dyn Signer>>,
+    /// The same store again, if it is the file system of this machine.
+    files: Option<Arc<LocalFileSystem>>,
     path: ObjectPath,
     url: String,
 }
@@ -59,7 +65,7 @@ pub enum ObjectStoreError {
     UnusedKey { key: &'static str, kind: &'static str },
     /// A file on this machine could not be read or written.
     #[error("cannot copy {url} to this machine: {cause}")]
-    Io { url: String, cause: std::io::Error },
+    Io { url: String, cause: io::Error },
 }
 
 /// Describes an error with its innermost cause, such as an untrusted certificate, which the texts of
@@ -158,7 +164,10 @@ impl ObjectLocation {
             "az" => Self::in_cloud(azure(&root, endpoint).build().map_err(store_error)?, &root),
             // Like the other stores, this one returns from a write only when the object is durable,
             // with the folders that were created for it.
-            "file" => Self::in_store(Arc::new(LocalFileSystem::new().with_fsync(true)), &root),
+            "file" => {
+                let files = Arc::new(LocalFileSystem::new().with_fsync(true));
+                Self { files: Some(Arc::clone(&files)), ..Self::in_store(files, &root) }
+            }
             _ => return Err(invalid_url()),
         };
         let path = ObjectPath::parse(path.trim_matches('/'));
@@ -176,7 +185,7 @@ impl ObjectLocation {
 
     /// The root of a store that the caller provides, such as a simulated one.
     pub fn in_store(store: Arc<dyn ObjectStore>, url: &str) -> Self {
-        Self { store, signer: None, path: ObjectPath::default(), url: url.to_owned() }
+        Self { store, signer: None, files: None, path: ObjectPath::default(), url: url.to_owned() }
     }
 
     /// Opens the location that a user names by a URL or by a path on this machine.
@@ -215,6 +224,7 @@ impl ObjectLocation {
         Self {
             store: Arc::clone(&self.store),
             signer: self.signer.clone(),
+            files: self.files.clone(),
             path,
             url: format!("{}/{name}", self.url),
         }
@@ -226,6 +236,10 @@ impl ObjectLocation {
 
     /// Writes the object atomically: readers never see a part of it.
     pub async fn put(&self, bytes: Bytes) -> Result<(), ObjectStoreError> {
+        if let Some(files) = self.files.as_ref().filter(|_| bytes.len() > SYNC_STEP_BYTES) {
+            let result = put_file(files, &self.path, bytes).await;
+            return result.map_err(|error| self.store_error(error));
+        }
         if bytes.len() <= PART_BYTES {
             let put = self.store.put(&self.path, bytes.into()).await;
             return put.map(drop).map_err(|error| self.store_error(error));
@@ -373,6 +387,53 @@ fn is_without_tls(endpoint: &str) -> bool {
     endpoint.starts_with("http://")
 }
 
+/// Writes a large file like the library does, except that it syncs the file in steps.
+async fn put_file(
+    files: &LocalFileSystem,
+    path: &ObjectPath,
+    bytes: Bytes,
+) -> object_store::Result<()> {
+    let path = files.path_to_filesystem(path)?;
+    let written = tokio::task::spawn_blocking(move || write_in_steps(&path, &bytes)).await?;
+    written.map_err(|error| object_store::Error::Generic {
+        store: "LocalFileSystem",
+        source: error.into(),
+    })
+}
+
+/// Replaces a file atomically. When it returns, the file and all folders created for it are durable.
+fn write_in_steps(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let sync_folder = |folder: &Path| File::open(folder)?.sync_all();
+    let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let missing_count = folder.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    std::fs::create_dir_all(folder)?;
+    // This cannot wait for the end, because other writers take a folder that exists for a durable one.
+    path.ancestors().skip(2).take(missing_count).try_for_each(sync_folder)?;
+    let (staging_path, mut file) = create_staging_file(path)?;
+    let written = bytes.chunks(SYNC_STEP_BYTES).try_for_each(|step| {
+        file.write_all(step)?;
+        file.sync_data()
+    });
+    if let Err(error) = written.and_then(|()| std::fs::rename(&staging_path, path)) {
+        let _ = std::fs::remove_file(staging_path);
+        return Err(error);
+    }
+    sync_folder(folder)
+}
+
+/// The library does not list a file whose name ends with `#` and a number.
+fn create_staging_file(path: &Path) -> io::Result<(PathBuf, File)> {
+    for number in 1..=u16::MAX {
+        let mut name = path.as_os_str().to_owned();
+        name.push(format!("#{number}"));
+        match File::create_new(&name) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => return Ok((name.into(), created?)),
+        }
+    }
+    Err(io::ErrorKind::AlreadyExists.into())
+}
+
 /// Uploads all parts, or aborts the upload: the bucket would keep its parts, and charge for them.
 async fn upload_or_abort(
     upload: &mut dyn MultipartUpload,
@@ -411,6 +472,24 @@ mod tests {
             assert!(message.contains("write s3://BUCKET/PATH"), "{message}");
         }
         assert_eq!(local_path("file:///a/b"), Some(PathBuf::from("/a/b")));
+    }
+
+    #[tokio::test]
+    async fn large_file_replaces_its_predecessor_beside_an_abandoned_upload() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = ObjectLocation::in_folder(folder.path()).unwrap().join("new/folder/a b");
+        let parent = folder.path().join("new/folder");
+        for (byte, length) in [(1, 3 * SYNC_STEP_BYTES + 5), (2, SYNC_STEP_BYTES + 1)] {
+            let bytes = Bytes::from(vec![byte; length]);
+            location.put(bytes.clone()).await.unwrap();
+            assert!(location.get().await.unwrap() == Some(bytes));
+            std::fs::write(parent.join("a b#1"), "abandoned").unwrap();
+        }
+        assert_eq!(
+            parent.read_dir().unwrap().count(),
+            2,
+            "no staging file of these writes is left"
+        );
     }
 
     /// An upload to memory in which one part fails.

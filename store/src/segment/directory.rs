@@ -2,7 +2,7 @@
 //! log's writer and the background steps share it.
 
 use super::{Segment, SegmentDisposal, SegmentId, SegmentLogConfig, manifest::Manifest};
-use crate::disk::{Disk, is_resource_exhausted};
+use crate::disk::{Disk, SYNC_STEP_BYTES, is_resource_exhausted};
 use parking_lot::Mutex;
 use std::{
     fmt, io,
@@ -17,8 +17,6 @@ use std::{
 const LARGE_SYNC_BYTES: u64 = 32 << 10;
 /// About how many of the last syncs their average covers.
 const AVERAGED_SYNCS: u64 = 32;
-/// A spare file is filled with zeros in steps of this size.
-const ZEROS_BYTES: u64 = 1 << 20;
 
 /// A file for a future segment.
 struct SpareFile {
@@ -145,11 +143,12 @@ impl SegmentDirectory {
     fn fill_with_zeros(&self, path: &str) -> io::Result<()> {
         let file = self.disk.open(path)?;
         let size = self.settings.segment_bytes;
-        let zeros = vec![0; ZEROS_BYTES as usize];
+        let zeros = vec![0; SYNC_STEP_BYTES];
         for offset in (0..size).step_by(zeros.len()) {
-            file.write_at(offset, &zeros[..ZEROS_BYTES.min(size - offset) as usize])?;
+            file.write_at(offset, &zeros[..zeros.len().min((size - offset) as usize)])?;
+            file.sync()?;
         }
-        file.sync()
+        Ok(())
     }
 
     /// Records that a sync made this many bytes durable.
