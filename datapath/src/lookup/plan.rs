@@ -11,7 +11,7 @@ mod request_features;
 mod round;
 
 use super::{
-    select::{CategoryCodes, FeatureSelection, SelectedColumn, SuppliedKey},
+    select::{CategoryCodes, FeatureSelection, SelectedColumn},
     staging::{StagedColumn, StagedRows},
 };
 use crate::{
@@ -243,7 +243,7 @@ pub fn plan<'a>(
 ) -> Result<LookupPlan<'a>, ApiError> {
     let row_count = request_keys.row_count;
     check_value_count(selection, row_count)?;
-    check_no_supplied_keys(selection, request_keys)?;
+    selection.check_no_supplied_keys(|name| request_keys.get(name).is_some())?;
     let mut plan = LookupPlan {
         given_keys: Vec::with_capacity(selection.groups.len()),
         expression_keys: RequestColumns::default(),
@@ -299,22 +299,6 @@ pub fn plan<'a>(
         return Err(unused_rows_error(&column.name));
     }
     Ok(plan)
-}
-
-/// A caller who sends a key that a feature supplies would believe that the lookup used it.
-fn check_no_supplied_keys(
-    selection: &FeatureSelection,
-    request_keys: &RequestKeys<'_>,
-) -> Result<(), ApiError> {
-    let is_given = |key: &&SuppliedKey| request_keys.get(&key.name).is_some();
-    let Some(SuppliedKey { name, label }) = selection.supplied_keys.iter().find(is_given) else {
-        return Ok(());
-    };
-    let message = format!(
-        "the request gives {name}, but the service takes this join key from the feature {label}; \
-         leave {name} out of the request, or define a service that takes the key from the caller"
-    );
-    Err(ApiError::for_field(ErrorReason::InvalidRequest, name, message))
 }
 
 fn check_value_count(selection: &FeatureSelection, row_count: usize) -> Result<(), ApiError> {

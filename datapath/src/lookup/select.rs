@@ -51,7 +51,7 @@ pub struct FeatureSelection {
     /// The groups that each round reads. There is always a first round.
     pub(super) rounds: Vec<Range<usize>>,
     /// The join keys that come from features, and that a request therefore must not give.
-    pub(super) supplied_keys: Vec<SuppliedKey>,
+    supplied_keys: Vec<SuppliedKey>,
     /// The columns that a service reads, but does not return.
     pub inputs: Vec<SelectedColumn>,
     pub(super) program: Option<SelectedProgram>,
@@ -125,11 +125,11 @@ pub(super) enum ValueOrigin {
 
 /// A name under which a caller might send a join key that a feature supplies.
 #[derive(Debug)]
-pub(super) struct SuppliedKey {
+struct SuppliedKey {
     /// The name of the entity's join key, or that of the feature.
-    pub name: String,
+    name: String,
     /// The column that supplies the key.
-    pub label: Arc<str>,
+    label: Arc<str>,
 }
 
 /// The expressions of a service, and where their inputs come from.
@@ -336,6 +336,18 @@ impl FeatureSelection {
             self.rounds[round].end = index + 1;
         }
         Ok(())
+    }
+
+    /// Refuses a request that sends a key which a feature supplies, because its caller would believe
+    /// that the lookup used it. `is_given` says whether the request has a column with this name.
+    pub fn check_no_supplied_keys(&self, is_given: impl Fn(&str) -> bool) -> Result<(), ApiError> {
+        let given = self.supplied_keys.iter().find(|key| is_given(&key.name));
+        let Some(SuppliedKey { name, label }) = given else { return Ok(()) };
+        let message = format!(
+            "the request gives {name}, but the service takes this join key from the feature {label}; \
+             leave {name} out of the request, or define a service that takes the key from the caller"
+        );
+        Err(ApiError::for_field(ErrorReason::InvalidRequest, name, message))
     }
 
     /// Leaves out the names that the caller needs for another view, or for a request feature.

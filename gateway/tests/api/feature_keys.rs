@@ -210,3 +210,14 @@ async fn feast_endpoint_needs_only_the_keys_that_the_caller_gives() {
     assert_eq!(response["metadata"]["feature_names"], json!(["id", "fans"]), "{response}");
     assert_eq!(response["results"][1]["values"], json!([50, 7]));
 }
+
+#[tokio::test]
+async fn feast_endpoint_refuses_a_key_that_a_feature_supplies() {
+    let harness = with_service(AUTHOR).await;
+    for name in ["writer_id", "writer"] {
+        let body = json!({ "feature_service": "model", "entities": { "id": [1], name: ["bo"] } });
+        let (status, response) = harness.post("/get-online-features", &body.to_string()).await;
+        assert_eq!(status, 400, "{response}");
+        assert!(response.to_string().contains("from the feature content:writer"), "{response}");
+    }
+}

@@ -116,6 +116,14 @@ pub async fn get_online_features(
         None => referenced_features(project, &references)?,
     };
     let names = build_feature_names(&features, full_names)?;
+    // Feast ignores unknown columns, but the caller of such a service would take them for its keys.
+    if let Some(service) = features.first().and_then(|feature| feature.service.as_ref()) {
+        let selection =
+            gateway.select(&call.project, Some(&Select::Service(service.to_string())))?;
+        selection.check_no_supplied_keys(|key| {
+            entities.iter().any(|(name, _)| Name::from_foreign(name).as_str() == key)
+        })?;
+    }
     let keys =
         guard(|| RequestedEntities::from_request(project, &features, entities, call.compat))?;
     let (complete, partial) = keys.split_by_given_keys(&features, call.compat)?;
