@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import lru_cache
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
@@ -222,25 +222,36 @@ def _encode_shared(
 
 
 def _encode_plain_rows(rows: object) -> tuple[bytes, int] | None:
-    """Encodes the usual `rows`, one list of integers or of strings, without the cost of a table.
+    """Encodes the usual `rows`, a dict with lists of integers or of strings, without the cost of a table.
 
     Returns the field and the number of rows. Returns None in any other case, also if a key is invalid.
     """
-    if type(rows) is not dict or len(rows) != 1:
+    if type(rows) is not dict:
         return None
-    ((name, values),) = rows.items()
+    fields: list[bytes] = []
+    lengths: set[int] = set()
+    for name, values in rows.items():
+        field = _encode_plain_column(name, values)
+        if field is None:
+            return None
+        fields.append(field)
+        lengths.add(len(values))
+    return (b"".join(fields), lengths.pop()) if len(lengths) == 1 else None
+
+
+def _encode_plain_column(name: object, values: Any) -> bytes | None:
     if type(name) is not str:
         return None
     if type(values) is np.ndarray and values.ndim == 1 and values.dtype.str == "<i8" and len(values):
-        return _encode_column_prefix("rows", name, len(values)) + values.tobytes(), len(values)
+        return _encode_column_prefix("rows", name, len(values)) + values.tobytes()
     kinds = set(map(type, values)) if type(values) is list else None
     try:
         if kinds == {int}:
             count = len(values)
-            return _encode_column_prefix("rows", name, count) + struct.pack(f"<{count}q", *values), count
+            return _encode_column_prefix("rows", name, count) + struct.pack(f"<{count}q", *values)
         if kinds == {str}:
             column = messages.KeyColumn(name=name, strings=values)
-            return messages.LookupRequest(rows=[column]).SerializeToString(), len(values)
+            return messages.LookupRequest(rows=[column]).SerializeToString()
     except (struct.error, ValueError):
         pass
     return None
