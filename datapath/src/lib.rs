@@ -17,6 +17,7 @@ pub mod lookup;
 pub mod metrics;
 pub mod routing;
 pub mod scan;
+pub mod switches;
 pub mod trace;
 pub mod traffic;
 pub mod write;

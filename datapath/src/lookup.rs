@@ -19,6 +19,7 @@ use crate::{
     admission::{LookupMemory, PendingResponses},
     deadline::Deadline,
     error::{ApiError, guard},
+    switches,
     trace::TraceContext,
 };
 use assemble::{EncodedColumns, ValueCounts};
@@ -158,6 +159,11 @@ impl LookupExecutor {
         let keys = guard(|| plan::admit(request))?;
         let selection = self.select(catalog, &request.project, request.select.as_ref())?;
         let mut plan = guard(|| plan::plan(&selection, request, &keys))?;
+        let missed_switch = switches::find_missed_switch(&request.token, catalog);
+        if let Some(switch) = missed_switch.filter(|_| request.on_stale() == packed::OnStale::Fail)
+        {
+            return Err(switches::missed_switch_error(switch, catalog));
+        }
         let request_rows = mem::take(&mut plan.request_rows);
         let memory = LookupMemory::new(&self.pending_responses);
         memory.add(plan.count_added_bytes(request, &selection))?;
@@ -186,6 +192,8 @@ impl LookupExecutor {
             reader.read_all(start.monotonic_micros(), age_sample).await?;
         let RoundReader { mut profile, logged_keys, .. } = reader;
         staleness::add_lag_of_sources(&self.source_watermarks, &selection, &mut fetch_response);
+        fetch_response.is_stale |= missed_switch.is_some();
+        switches::record_last_switch(&mut fetch_response.token, catalog, selection.project);
 
         assembler.add_request_features(request_rows)?;
         let logged_group_count = assembler.groups.len();

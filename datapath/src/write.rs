@@ -14,7 +14,7 @@ pub mod rows;
 pub mod stream;
 pub mod writer;
 
-use crate::{deadline::Deadline, error::ApiError, trace::TraceContext};
+use crate::{deadline::Deadline, error::ApiError, switches, trace::TraceContext};
 use bytes::Bytes;
 use proto::{
     environment::{Clock, Entropy},
@@ -195,11 +195,12 @@ impl WriteExecutor {
             kind: BatchKind::Request,
             parts,
         });
-        let outcome = if batch.parts.is_empty() {
+        let mut outcome = if batch.parts.is_empty() {
             empty_outcome()
         } else {
             self.writer.write(Arc::clone(&batch)).await
         };
+        switches::record_last_switch(&mut outcome.token, catalog, project.id);
         let request = merge::SentRequest {
             id,
             parts: &batch.parts,

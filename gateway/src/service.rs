@@ -24,6 +24,7 @@ use datapath::{
     },
     metrics::GatewayMetrics,
     scan::ViewScanner,
+    switches::find_missed_switch,
     trace::TraceContext,
     traffic::TrafficLog,
     write::{CompletedWrite, WriteExecutor, writer::ShardWriter},
@@ -35,6 +36,7 @@ use futures::{
 use prost::Message;
 use proto::{
     environment::{Clock, Entropy},
+    id::Revision,
     injected_bug::BugInjection,
     reason::ErrorReason,
     request::RowRejection,
@@ -379,6 +381,10 @@ impl Gateway {
             Ok(catalog) => {
                 let deadline = self.deadline(caller, timeout);
                 let trace = caller.trace();
+                let catalog = match find_missed_switch(&request.token, &catalog) {
+                    Some(switch) => Box::pin(self.wait_for_revision(switch, deadline)).await,
+                    None => catalog,
+                };
                 self.lookup_within_quota(&catalog, request, deadline, trace).await
             }
             Err(failure) => Err(failure),
@@ -408,6 +414,16 @@ impl Gateway {
         let outcome = Ok((&profile, totals));
         self.slow_lookups.record_lookup(request, caller.trace(), elapsed, outcome);
         Ok(response)
+    }
+
+    /// Waits for a revision of the registry, and returns the newest catalog even if it is older. Half of
+    /// the time until the deadline remains for a lookup that accepts stale rows.
+    async fn wait_for_revision(&self, revision: Revision, deadline: Deadline) -> Arc<Catalog> {
+        let mut catalogs = self.catalogs.clone();
+        let arrival = async { drop(catalogs.wait_for(|known| known.revision() >= revision).await) };
+        let patience = deadline.remaining(&*self.clock) / 2;
+        let _ = tokio::time::timeout(patience, arrival).await;
+        Arc::clone(&self.catalogs.borrow())
     }
 
     /// Executes a write. The protocol handler has already rejected the rows `already_rejected`.

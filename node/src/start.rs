@@ -169,7 +169,7 @@ async fn run(
             global.catalogs(),
             Arc::clone(&clock),
             blocking,
-            memory.aggregate_cache(),
+            memory.key_cache(),
         ),
         writer: Arc::new(LocalShardWriter {
             shards: shard_events.clone(),
@@ -400,7 +400,7 @@ fn store_settings(settings: &NodeConfig, memory: &MemoryBudget) -> store::StoreC
         segment_bytes: settings.store.segment_bytes.0,
         max_bytes: settings.store.max_bytes.0,
         index_memory_bytes: memory.index,
-        row_cache_bytes: memory.row_cache - memory.aggregate_cache(),
+        row_cache_bytes: memory.row_cache - memory.key_cache(),
         deduplication_window: settings.store.deduplication_window.0,
         erase_within: settings.store.erase_within.0,
         ..store::StoreConfig::default()
@@ -572,6 +572,8 @@ async fn start_gossip(
     );
     let state = (liveness.clone(), node.me().node, Arc::clone(&node.quotas));
     workers.spawn("rate-quotas", state, usage::share_rate_quotas);
+    let state = (liveness.clone(), node.global.catalogs(), node.shard_status_table.clone());
+    workers.spawn("reported-switches", state, usage::report_switches);
     workers.spawn_consumer(
         "storage-quotas",
         usage::report_storage_quotas(

@@ -280,11 +280,28 @@ impl KeyHash {
     /// The hash under which the index stores this key's row in `view`. It is a bijection for each
     /// view, so two keys of one view collide only if their key hashes collide.
     pub const fn with_row_set(self, row_set: RowSetId) -> u64 {
-        let mut mixed = self.0 ^ (row_set.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
-        mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
-        mixed ^ (mixed >> 32)
+        mix(self.0 ^ salt_of(row_set), MIX_FACTOR)
     }
+
+    /// The inverse of [`Self::with_row_set`]: finds the hash of a key from that of one of its rows.
+    pub const fn from_row_hash(row_hash: u64, row_set: RowSetId) -> Self {
+        Self(mix(row_hash, INVERSE_MIX_FACTOR) ^ salt_of(row_set))
+    }
+}
+
+const MIX_FACTOR: u64 = 0xd6e8_feb8_6659_fd93;
+/// Its product with [`MIX_FACTOR`] is 1, modulo 2^64.
+const INVERSE_MIX_FACTOR: u64 = 0xcfee_444d_8b59_a89b;
+
+const fn salt_of(row_set: RowSetId) -> u64 {
+    (row_set.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Each shift undoes itself, so mixing again with the inverse factor restores the bits.
+const fn mix(mut bits: u64, factor: u64) -> u64 {
+    bits = (bits ^ (bits >> 32)).wrapping_mul(factor);
+    bits = (bits ^ (bits >> 32)).wrapping_mul(factor);
+    bits ^ (bits >> 32)
 }
 
 #[cfg(test)]
@@ -319,6 +336,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn hash_of_a_row_leads_back_to_the_hash_of_its_key(hash: u64, row_set: u32) {
+            let row_hash = KeyHash(hash).with_row_set(RowSetId(row_set));
+            prop_assert_eq!(KeyHash::from_row_hash(row_hash, RowSetId(row_set)), KeyHash(hash));
+        }
+
         #[test]
         fn hash_does_not_depend_on_the_pieces(seed: u64, key in prop::collection::vec(any::<u8>(), 0..260)) {
             let prefix = [1, 2, 3, 4];

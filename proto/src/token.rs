@@ -4,6 +4,10 @@
 //! and the largest HLC timestamp overall. Clients store it as opaque bytes and send it back
 //! unchanged; gateways merge tokens by maximum.
 //!
+//! A token also names the revision of the registry at which a view last switched to other rows. It
+//! is encoded as the position in a stream of a shard that cannot exist, so gateways of release 0.2.0
+//! accept such a token, and pass the revision on.
+//!
 //! ```text
 //! version 2 | cluster, the low 4 bytes of its id | largest timestamp 8 | groups + 1, or 0: too many streams
 //! per group, ascending: origin | residency | most common incarnation | streams
@@ -24,7 +28,7 @@
 use crate::{
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
-    id::{ClusterId, Incarnation, RegionId, ResidencyId, Sequence, ShardId, StreamId},
+    id::{ClusterId, Incarnation, RegionId, ResidencyId, Revision, Sequence, ShardId, StreamId},
     limits::TOKEN_BYTES,
 };
 use serde::{Deserialize, Serialize};
@@ -32,6 +36,13 @@ use serde::{Deserialize, Serialize};
 const VERSION: u8 = 2;
 /// The version, the cluster and the largest timestamp.
 const HEAD_BYTES: usize = 13;
+
+/// Its sequence is [`ConsistencyToken::last_switch`]. It comes last in the order of the encoding.
+const SWITCHES: StreamId = StreamId {
+    origin: RegionId(u16::MAX),
+    shard: ShardId(u16::MAX),
+    residency: ResidencyId(u16::MAX),
+};
 
 /// A stream and the position seen in it.
 type SeenStream = (StreamId, StreamPosition);
@@ -122,7 +133,20 @@ impl ConsistencyToken {
 
     /// The positions seen, ordered by origin, residency and shard.
     pub fn streams(&self) -> impl Iterator<Item = (StreamId, StreamPosition)> + '_ {
-        self.streams.iter().copied()
+        self.streams.iter().copied().filter(|(stream, _)| *stream != SWITCHES)
+    }
+
+    /// Records that the client has seen the rows to which a view switched at this revision.
+    pub fn record_switch(&mut self, revision: Revision) {
+        let position =
+            StreamPosition { incarnation: Incarnation::default(), sequence: Sequence(revision.0) };
+        self.advance(SWITCHES, position, self.hlc);
+    }
+
+    /// A gateway with an earlier revision of the registry may read rows that the client has seen replaced.
+    pub fn last_switch(&self) -> Option<Revision> {
+        let (stream, position) = self.streams.last()?;
+        (*stream == SWITCHES).then_some(Revision(position.sequence.0))
     }
 
     /// The largest timestamp seen.
@@ -345,6 +369,20 @@ mod tests {
         token.advance(stream(1), stream_position(2, 3), Hlc(4));
         assert_eq!(token.streams().collect::<Vec<_>>(), [(stream(1), stream_position(2, 3))]);
         assert_eq!(token.hlc(), Hlc(5));
+    }
+
+    #[test]
+    fn last_switch_is_no_stream_and_survives_merging_and_encoding() {
+        let mut token = ConsistencyToken::default();
+        assert_eq!(token.last_switch(), None);
+        token.record_switch(Revision(9));
+        let mut other = ConsistencyToken::default();
+        other.record_switch(Revision(4));
+        other.advance(stream(1), stream_position(1, 900), Hlc(5));
+        token.merge(&other);
+        let decoded = ConsistencyToken::decode(&token.encode(CLUSTER), CLUSTER).unwrap();
+        assert_eq!(decoded.last_switch(), Some(Revision(9)));
+        assert_eq!(decoded.streams().collect::<Vec<_>>(), [(stream(1), stream_position(1, 900))]);
     }
 
     #[test]

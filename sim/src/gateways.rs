@@ -153,7 +153,7 @@ impl Operator {
         self.check_all_gateways(&old_rows).await?;
 
         let project = PROJECT.to_owned();
-        let complete = v1::CompleteReplacementRequest { project, target, allow_smaller: false };
+        let complete = v1::CompleteReplacementRequest { project, target, ..Default::default() };
         let operator = &*self;
         let follow_switch = async |gateway| {
             let has_switched = async || match operator.look_up(gateway, &[]).await {

@@ -68,6 +68,7 @@ mod cache;
 mod hash_ranges;
 mod index;
 mod index_entry;
+mod key_writes;
 mod row_sets;
 mod segment_table;
 mod shard;
@@ -97,10 +98,11 @@ pub use catchup::LogReadOutcome;
 pub use config::StoreConfig;
 pub use error::{CommitError, EntryAppendError, StoreFullError, StoreOpenError, TruncateError};
 pub use hash_ranges::{HASH_RANGES, HashRangeSet, HashRangeWrites, hash_range_of};
+pub use key_writes::{KeyChanges, ShardVersion};
 pub use log_reader::{LogReadError, LogReader};
 pub use read::{
-    ColdRows, ReadRequest, RowLocation, RowPresence, RowSink, RowState, StagedRow, StagingBuffer,
-    UncachedRows,
+    ColdRows, ReadRequest, RowLocation, RowPresence, RowSelector, RowSink, RowState, StagedRow,
+    StagingBuffer, UncachedRows,
 };
 pub use recover::{LoadProgress, RecoveredShard, RecoveredStore};
 pub use scan::{RowSetScan, ScanError};

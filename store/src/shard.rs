@@ -6,11 +6,15 @@ use crate::{
     hint::HintRow,
     index::RowIndex,
     index_entry::RecordLocation,
+    key_writes::{KeyChanges, KeyWrites},
     state::{ShardHealth, ShardState},
     store::Store,
 };
 use parking_lot::RwLock;
-use proto::id::{Position, ShardId};
+use proto::{
+    id::{Position, ShardId},
+    key::KeyHash,
+};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 
@@ -36,6 +40,7 @@ pub(crate) struct ShardRows {
     /// records.
     pub(crate) shared_hashes: BTreeSet<u64>,
     pub(crate) range_writes: HashRangeWrites,
+    pub(crate) key_writes: KeyWrites,
     /// See [`Store::last_committed_erasure`].
     pub(crate) last_erasure: Position,
 }
@@ -70,6 +75,11 @@ impl ShardRows {
         self.state.health == ShardHealth::Complete && self.is_loaded()
     }
 
+    /// `None` unless the shard is usable, because rows can then enter the index without a write.
+    pub(crate) fn key_changes(&self) -> Option<KeyChanges<'_>> {
+        self.is_usable().then(|| KeyChanges::new(&self.state, &self.key_writes))
+    }
+
     pub(crate) fn has_erasure_list(&self) -> bool {
         self.index.row_sets().any(|(row_set, _)| row_set.is_erasure_list())
     }
@@ -90,6 +100,8 @@ impl ShardRows {
                     index.prefetch(later.hash);
                 }
                 self.range_writes.record_write(row.hash, row.position);
+                let key = KeyHash::from_row_hash(row.hash, row.row_set);
+                self.key_writes.record_write(key, row.position);
                 let is_same_key =
                     |old| !self.shared_hashes.contains(&row.hash) || store.has_key_at(row, old);
                 replaced.extend(index.upsert(row.entry(), is_same_key));

@@ -1,4 +1,4 @@
-"""Whatever happens between two lookups, cached windows equal those that plain Python computes."""
+"""Whatever happens between two lookups, cached rows equal those that plain Python computes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def compute(name: str, dwells: list[int | None]) -> float | None:
 def count_cache_hits(address: str) -> int:
     host, port = address.rsplit(":", 1)
     metrics = urlopen(f"http://{host}:{int(port) + 1}/metrics").read().decode()
-    return int(re.findall(r'atoll_cache_reads_total{cache="aggregates",result="hit"} (\d+)', metrics)[0])
+    return int(re.findall(r'atoll_cache_reads_total{cache="keys",result="hit"} (\d+)', metrics)[0])
 
 
 @pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
@@ -52,11 +52,13 @@ def test_lookups_between_random_events_and_erasures_equal_the_reference(address:
         "events": {"fields": [{"name": "dwell", "type": "int64"}]},
         "features": [{"name": name, "window": "10d"} | feature for name, feature in FEATURES.items()],
     }
+    scores: dict[int, int | None] = {}
+    stored_view = {"name": "rating", "entity": "page", "features": [{"name": "score", "type": "int64"}]}
     entity = {"name": "page", "keys": [{"name": "id", "type": "int64"}]}
     schema = pa.schema({"id": "int64", "dwell": "int64", "at": pa.timestamp("us", tz="UTC")})
     hits_before = count_cache_hits(address)
     with atoll.Client(address, project=f"cache_{uuid.uuid4().hex}") as client:
-        client.apply({"entities": [entity], "views": [view]})
+        client.apply({"entities": [entity], "views": [view, stored_view]})
         for step in range(1, 41):
             now = time.time_ns() // 1000
             events = [
@@ -70,18 +72,28 @@ def test_lookups_between_random_events_and_erasures_equal_the_reference(address:
             client.write("reads", pa.Table.from_pylist(events, schema), event_time="at", timeout=60)
             for event in events:
                 dwells[event["id"]].append(event["dwell"])
+            # The cache holds this stored row in one entry with the windows of its key.
+            rated = draw.choice([key for key in KEYS if key not in erased])
+            scores[rated] = draw.choice([None, step])
+            if scores[rated] is None:
+                client.delete("rating", {"id": [rated]}, timeout=60)
+            else:
+                client.write("rating", {"id": rated, "score": step}, timeout=60)
             if step % 10 == 0:
                 key = events[0]["id"]
                 client.erase("page", {"id": [key]}, timeout=60)
                 erased.add(key)
                 dwells[key].clear()
+                scores.pop(key, None)
 
             # Two selections of the same view have separate cached values.
             for names in list(FEATURES), ["peak", "mean"]:
                 keys = draw.choices(KEYS, k=60)
-                expected = [[compute(name, dwells[key]) for name in names] for key in keys]
+                expected = [
+                    [*(compute(name, dwells[key]) for name in names), scores.get(key)] for key in keys
+                ]
                 request: dict[str, Any] = {
-                    "features": [f"reads:{name}" for name in names],
+                    "features": [*(f"reads:{name}" for name in names), "rating:score"],
                     "rows": {"id": keys},
                 }
                 columns = client.lookup(**request, timeout=60).to_dict().values()

@@ -95,6 +95,17 @@ def test_training_sets_see_each_switch_at_its_time(shop: atoll.Client) -> None:
     assert trained[2::3] == [7, -1, 7, 7, 5]
 
 
+def test_token_of_a_replacement_names_its_switch(shop: atoll.Client) -> None:
+    token = shop.replace("item_sales", new_rows(a=3, b=4)).consistency_token
+    result = shop.lookup("ranking", rows={"code": ["a", "b"]}, consistency_token=token, timeout=30)
+    assert result.to_dict()["item_sales:units"] == [3, 4]
+
+    # A token ends with the revision of the last switch, which every lookup adds.
+    first = shop.lookup("ranking", rows=CODES, timeout=30).consistency_token
+    assert token[-8:] == first[-8:]
+    assert shop.replace("item_sales", new_rows(a=5, b=6)).consistency_token[-8:] != first[-8:]
+
+
 def test_job_that_fails_changes_nothing_and_blocks_nothing(shop: atoll.Client) -> None:
     def fail_later() -> Iterator[pa.RecordBatch]:
         yield from new_rows(a=8, b=8).to_batches()

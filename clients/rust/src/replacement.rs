@@ -66,7 +66,8 @@ impl<'a> Replacement<'a> {
     ) -> Result<v1::CompleteReplacementResponse, ClientError> {
         let project = self.project.clone();
         let target = self.target.clone();
-        let request = v1::CompleteReplacementRequest { project, target, allow_smaller };
+        let request =
+            v1::CompleteReplacementRequest { project, target, allow_smaller, ..Default::default() };
         let complete = || self.gateways.complete_replacement(request.clone(), COMPLETE_DEADLINE);
         retry_for(timeout, complete).await
     }

@@ -6,11 +6,13 @@
 //! which applies them with a single `now` for the whole lookup.
 
 mod aggregates;
+mod cached;
 mod cells;
 mod codec;
 mod copy;
 
 use aggregate::AggregateQuery;
+pub use cached::ImportedRow;
 use proto::{
     codec::DecodeError,
     id::{FeatureId, RowSetId},
@@ -25,7 +27,6 @@ use proto::{
 use registry::aggregation::ViewAggregates;
 use smallvec::SmallVec;
 use std::{ops::Range, sync::Arc};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A column in a staged row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,8 +83,6 @@ pub struct AggregateLayout {
     pub query: AggregateQuery,
     /// The id under which the view's overlays are stored.
     pub overlay: RowSetId,
-    /// A hash of the view and the features.
-    pub fingerprint: u64,
 }
 
 /// The bytes that a value of variable length takes in a staged row: its start and end in the
@@ -134,15 +133,8 @@ impl RowLayout {
     pub fn with_aggregates(self, aggregates: Option<&ViewAggregates>) -> Self {
         let aggregates = aggregates.map(|ViewAggregates { schema, overlay }| {
             let features = self.columns.iter().map(|column| column.feature);
-            let ids = features.clone().flat_map(|feature| feature.0.to_le_bytes());
-            AggregateLayout {
-                fingerprint: xxh3_64_with_seed(
-                    &ids.into_iter().collect::<Vec<_>>(),
-                    self.schema.row_set().0.into(),
-                ),
-                query: AggregateQuery::new(Arc::clone(schema), features),
-                overlay: *overlay,
-            }
+            let query = AggregateQuery::new(Arc::clone(schema), features);
+            AggregateLayout { query, overlay: *overlay }
         });
         Self { aggregates, ..self }
     }
@@ -607,12 +599,18 @@ impl StagedRows {
 
     fn add_exceptional_row(&mut self, row: usize, exception: ExceptionalRow) {
         // A malformed record may have left some values.
+        self.clear_row(row);
+        self.exceptional_rows.push((to_row_number(row), exception));
+    }
+
+    /// Removes the values of an ordinary row, so that it can be filled again.
+    pub fn clear_row(&mut self, row: usize) {
+        self.times[row] = EventTime::default();
         let row_bytes = self.layout.row_bytes();
         self.fixed_bytes[row * row_bytes..(row + 1) * row_bytes].fill(0);
         if !self.cell_states.is_empty() {
             self.states_of_mut(row).fill(CellState::Value);
         }
-        self.exceptional_rows.push((to_row_number(row), exception));
     }
 
     fn push_empty_row(&mut self) -> usize {

@@ -20,3 +20,4 @@ mod other_roles;
 mod registry;
 mod slow_callers;
 mod stream_views;
+mod switches;

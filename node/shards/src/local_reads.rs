@@ -2,10 +2,10 @@
 //! response has the applied positions and the staleness of each shard.
 
 mod aggregates;
+mod key_cache;
 mod sink;
 
 use crate::shard::{self, ShardStatusTable};
-use aggregates::AggregateCache;
 use async_trait::async_trait;
 use datapath::lookup::{
     cache_counts::CacheCounts,
@@ -18,10 +18,11 @@ use datapath::lookup::{
     },
     staging::RowLayout,
 };
+use key_cache::KeyCache;
 use proto::{
     environment::Clock,
     hlc::Hlc,
-    id::{RowSetId, ShardId, StreamId, StreamKey},
+    id::{ShardId, StreamId, StreamKey},
     time::EventTime,
     token::{ConsistencyToken, StreamPosition},
 };
@@ -33,7 +34,7 @@ use replication::{
 use runtime::BlockingExecutor;
 use sink::LookupSink;
 use std::{sync::Arc, time::Duration};
-use store::{ReadRequest, Store, StoredWatermark};
+use store::{Store, StoredWatermark};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -68,7 +69,7 @@ pub struct LocalShardReader {
     catalogs: watch::Receiver<Arc<Catalog>>,
     clock: Arc<dyn Clock>,
     blocking: BlockingExecutor,
-    aggregates: Arc<AggregateCache>,
+    key_cache: Arc<KeyCache>,
 }
 
 #[async_trait]
@@ -126,10 +127,10 @@ impl LocalShardReader {
         catalogs: watch::Receiver<Arc<Catalog>>,
         clock: Arc<dyn Clock>,
         blocking: BlockingExecutor,
-        aggregate_cache_bytes: u64,
+        key_cache_bytes: u64,
     ) -> Self {
-        let aggregates = Arc::new(AggregateCache::new(aggregate_cache_bytes));
-        Self { store, table, catalogs, clock, blocking, aggregates }
+        let key_cache = Arc::new(KeyCache::new(key_cache_bytes));
+        Self { store, table, catalogs, clock, blocking, key_cache }
     }
 
     /// The newest definitions that this node knows.
@@ -141,9 +142,9 @@ impl LocalShardReader {
         &self.store
     }
 
-    /// Counts how often the features of a key with events were cached.
-    pub fn aggregate_cache_counts(&self) -> &Arc<CacheCounts> {
-        &self.aggregates.counts
+    /// Counts how often the finished rows of a key with windows were cached.
+    pub fn key_cache_counts(&self) -> &Arc<CacheCounts> {
+        &self.key_cache.counts
     }
 
     /// Prepares a read of a shard. Returns `None` if the shard is not readable here now.
@@ -161,24 +162,21 @@ impl LocalShardReader {
         fetch: &FetchRequest,
         selection: &KeySelection,
     ) -> Option<StoreRows> {
-        let (requests, views) = new_requests(fetch, selection);
         let catalog = self.catalog();
-        let mut sink = LookupSink::new(fetch, selection, &requests, &catalog, &self.aggregates);
-        let cold = self.store.read_cached(&requests, &views, &mut sink);
-        if !cold.is_empty() {
+        let mut sink = LookupSink::new(fetch, selection, &self.store, &catalog, &self.key_cache);
+        if !self.store.read_selected_from_memory(&mut sink) {
             sink.discard();
             return None;
         }
-        Some(sink.finish(fetch, selection))
+        Some(sink.finish())
     }
 
     /// Also returns how many rows came from the device.
     fn read_rows(&self, fetch: &FetchRequest, selection: &KeySelection) -> (StoreRows, usize) {
-        let (requests, views) = new_requests(fetch, selection);
         let catalog = self.catalog();
-        let mut sink = LookupSink::new(fetch, selection, &requests, &catalog, &self.aggregates);
-        let cold_rows = self.store.read_batch(&requests, &views, &mut sink);
-        (sink.finish(fetch, selection), cold_rows)
+        let mut sink = LookupSink::new(fetch, selection, &self.store, &catalog, &self.key_cache);
+        let cold_rows = self.store.read_selected(&mut sink);
+        (sink.finish(), cold_rows)
     }
 
     async fn wait_for_token(&self, request: &NodeFetchRequest) {
@@ -247,7 +245,11 @@ impl LocalShardReader {
     /// returns how long ago that was. Its response is at least that stale.
     fn age_of_missed_switch(&self, fetch: &FetchRequest) -> Duration {
         let catalog = self.catalogs.borrow();
-        if catalog.definitions_revision() <= fetch.revision {
+        // If only other nodes know of a switch, it may concern any view.
+        let known_revision = catalog.revision().max(fetch.revision);
+        let unknown =
+            self.table.reported_switch().filter(|switch| switch.revision > known_revision);
+        if unknown.is_none() && catalog.definitions_revision() <= fetch.revision {
             return Duration::ZERO;
         }
         let find_missed_switch = |layout: &Arc<RowLayout>| {
@@ -259,9 +261,13 @@ impl LocalShardReader {
             missed.map(|switch| switch.at_millis).min().filter(|_| is_replaced)
         };
         let layouts = fetch.groups.iter().flat_map(|group| &group.views);
-        layouts.filter_map(find_missed_switch).min().map_or(Duration::ZERO, |at_millis| {
-            Duration::from_millis(self.clock.now().wall_millis().saturating_sub(at_millis))
-        })
+        let missed = layouts.filter_map(find_missed_switch);
+        missed.chain(unknown.map(|switch| switch.at_millis)).min().map_or(
+            Duration::ZERO,
+            |at_millis| {
+                Duration::from_millis(self.clock.now().wall_millis().saturating_sub(at_millis))
+            },
+        )
     }
 
     /// Whether the applied entries of a shard cover a token. The worst result of all its streams
@@ -338,40 +344,6 @@ struct ReadWatermark {
     shard: ShardId,
     stream: StreamKey,
     watermark: StoredWatermark,
-}
-
-/// Creates the reads for one fetch, ordered by group, view and key, and the list of their views. The
-/// overlays of an aggregate view follow its bases.
-fn new_requests<'a>(
-    fetch: &'a FetchRequest,
-    selection: &KeySelection,
-) -> (Vec<ReadRequest<'a>>, Vec<RowSetId>) {
-    let groups = || fetch.groups.iter().zip(selection.key_indexes());
-    let request_count = groups().map(|(group, keys)| group.views.len() * keys.len());
-    let mut requests = Vec::with_capacity(request_count.sum());
-    let mut views = Vec::new();
-    for (group, keys) in groups() {
-        let with_overlay = |layout: &RowLayout| {
-            [layout.row_set()]
-                .into_iter()
-                .chain(layout.aggregates().map(|aggregates| aggregates.overlay))
-        };
-        for view in group.views.iter().flat_map(|layout| with_overlay(layout)) {
-            let row_set_index =
-                u16::try_from(views.len()).expect("a lookup names at most 4,096 features");
-            views.push(view);
-            requests.extend(keys.iter().map(|key| {
-                let index = *key as usize;
-                ReadRequest {
-                    shard: fetch.shards[usize::from(group.shard_indexes[index])],
-                    row_set_index,
-                    hash: group.hashes[index].with_row_set(view),
-                    key: group.keys.get(index),
-                }
-            }));
-        }
-    }
-    (requests, views)
 }
 
 #[cfg(test)]

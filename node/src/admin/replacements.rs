@@ -3,7 +3,7 @@
 
 use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
 use async_trait::async_trait;
-use datapath::error::ApiError;
+use datapath::{error::ApiError, switches::record_last_switch};
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},
@@ -158,18 +158,24 @@ impl AdminHandler {
         let target = self.find_target(context, &request.project, &request.target)?;
         let generation = target.require_generation()?;
         let current = target.current.row_set;
+        let respond = |revision: Revision, rows, previous_rows| {
+            let mut token = request.token.clone();
+            let project = target.current.definition.project;
+            record_last_switch(&mut token, &self.node.global.catalog(), project);
+            v1::CompleteReplacementResponse { revision: revision.0, rows, previous_rows, token }
+        };
         if generation == current {
-            let revision = self.node.global.catalog().revision().0;
+            let revision = self.node.global.catalog().revision();
             let rows = self.count_rows(generation, RESPONSE_TIMEOUT).await;
-            return Ok(v1::CompleteReplacementResponse { revision, rows, previous_rows: None });
+            return Ok(respond(revision, rows, None));
         }
         // That also fails early if it has ended.
         self.change_generation(context, &target, None, GenerationChange::Renew { generation })
             .await?;
         if self.node.components.injected_bug.has(InjectedBug::SwitchBeforeArrival) {
             let change = GenerationChange::Complete { generation, complete_at_millis: 0 };
-            let revision = self.change_generation(context, &target, None, change).await?.0;
-            return Ok(v1::CompleteReplacementResponse { revision, ..Default::default() });
+            let revision = self.change_generation(context, &target, None, change).await?;
+            return Ok(respond(revision, None, None));
         }
         let complete_at_millis = self.wait_until_ready_to_switch(&target.current).await?;
 
@@ -179,8 +185,8 @@ impl AdminHandler {
             check_size(&target.current, rows, previous_rows)?;
         }
         let change = GenerationChange::Complete { generation, complete_at_millis };
-        let revision = self.change_generation(context, &target, None, change).await?.0;
-        Ok(v1::CompleteReplacementResponse { revision, rows, previous_rows })
+        let revision = self.change_generation(context, &target, None, change).await?;
+        Ok(respond(revision, rows, previous_rows))
     }
 
     pub(super) async fn cancel_replacement(

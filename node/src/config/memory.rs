@@ -94,9 +94,9 @@ impl MemoryBudget {
         Ok(())
     }
 
-    /// The part of the row cache that keeps the computed features of aggregate views.
-    pub const fn aggregate_cache(&self) -> u64 {
-        self.row_cache / 32
+    /// The part of the row cache that keeps the finished rows of keys with windows.
+    pub const fn key_cache(&self) -> u64 {
+        self.row_cache / 16
     }
 
     /// The bytes of the log in one batch of the history. They are part of the reserve.

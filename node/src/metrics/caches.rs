@@ -11,7 +11,7 @@ use store::Store;
 
 pub struct CacheMetrics {
     pub store: Arc<Store>,
-    pub aggregates: Arc<CacheCounts>,
+    pub keys: Arc<CacheCounts>,
     pub remote_rows: Arc<CacheCounts>,
 }
 
@@ -24,13 +24,13 @@ impl fmt::Debug for CacheMetrics {
 impl Collector for CacheMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let rows = self.store.counters();
-        let help = "Reads that hit or missed a cache: that of rows, of computed aggregates, or of \
-                    rows from other regions";
+        let help = "Reads that hit or missed a cache: that of rows, of keys with their finished \
+                    windows, or of rows from other regions";
         let mut family =
             encoder.encode_descriptor("atoll_cache_reads", help, None, MetricType::Counter)?;
         for (cache, hits, misses) in [
             ("rows", rows.rows_from_memory, rows.rows_from_page_cache + rows.rows_from_disk),
-            ("aggregates", self.aggregates.hits(), self.aggregates.misses()),
+            ("keys", self.keys.hits(), self.keys.misses()),
             ("remote_rows", self.remote_rows.hits(), self.remote_rows.misses()),
         ] {
             for (result, count) in [("hit", hits), ("miss", misses)] {

@@ -334,7 +334,7 @@ fn new_metrics(
     hedges.register(&mut metrics);
     metrics.register_collector(Box::new(metrics::CacheMetrics {
         store: Arc::clone(&node.store),
-        aggregates: Arc::clone(node.reader.aggregate_cache_counts()),
+        keys: Arc::clone(node.reader.key_cache_counts()),
         remote_rows: remote_row_cache.map(RemoteRowCache::counts).cloned().unwrap_or_default(),
     }));
     metrics::register_region_metrics(&mut metrics, Arc::clone(admin));

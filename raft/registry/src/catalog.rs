@@ -17,7 +17,7 @@ pub use features::{CatalogColumn, CatalogFeature, FeatureKeys, FeatureSource, Fe
 pub use project::CatalogProject;
 use proto::{
     erasure::Erasure,
-    id::{FeatureId, RegionId, Revision, RowSetId, SchemaVersion, ViewId},
+    id::{FeatureId, ProjectId, RegionId, Revision, RowSetId, SchemaVersion, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
     record::RecordView,
@@ -43,6 +43,31 @@ pub struct Catalog {
     views: BTreeMap<RowSetId, Arc<CatalogView>>,
     /// The view of each generation that was served earlier.
     owners: BTreeMap<RowSetId, ViewId>,
+    last_switches: BTreeMap<ProjectId, LastSwitch>,
+}
+
+/// The last time that one of some views switched to other rows, after a replacement, a build or an undo.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LastSwitch {
+    pub revision: Revision,
+    /// Milliseconds since 1970.
+    pub at_millis: u64,
+}
+
+fn find_last_switches(registry: &Registry) -> BTreeMap<ProjectId, LastSwitch> {
+    let mut last_switches = BTreeMap::new();
+    for (id, generations) in &registry.generations {
+        let current = generations.current;
+        // The switches of a restored view can have any revision of the cluster that made the backup.
+        if let Some(view) = registry.views.get(id)
+            && (Revision(1)..=registry.revision).contains(&current.revision)
+        {
+            let switch = LastSwitch { revision: current.revision, at_millis: current.at_millis };
+            let last = last_switches.entry(view.project).or_insert(switch);
+            *last = switch.max(*last);
+        }
+    }
+    last_switches
 }
 
 impl Catalog {
@@ -93,7 +118,18 @@ impl Catalog {
             let view = CatalogView::new(registry, &definition, &list.entity, list.row_set());
             views.insert(view.row_set, Arc::new(view));
         }
-        Self { projects, views, owners, registry: registry.clone() }
+        let last_switches = find_last_switches(registry);
+        Self { projects, views, owners, last_switches, registry: registry.clone() }
+    }
+
+    /// The last switch of a view of this project.
+    pub fn last_switch_in(&self, project: ProjectId) -> Option<LastSwitch> {
+        self.last_switches.get(&project).copied()
+    }
+
+    /// The last switch of any view.
+    pub fn last_switch(&self) -> Option<LastSwitch> {
+        self.last_switches.values().copied().max()
     }
 
     pub fn revision(&self) -> Revision {

@@ -71,8 +71,12 @@ pub async fn run_job(
             continue;
         };
         let mut admin = AdminServiceClient::new(gateway.clone());
-        let request =
-            v1::CompleteReplacementRequest { project: PROJECT.into(), target, allow_smaller: true };
+        let request = v1::CompleteReplacementRequest {
+            project: PROJECT.into(),
+            target,
+            allow_smaller: true,
+            ..Default::default()
+        };
         let mut is_confirmed = matches!(
             timeout(COMPLETE_TIMEOUT, admin.complete_replacement(request)).await,
             Ok(Ok(_))

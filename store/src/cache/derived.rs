@@ -2,7 +2,7 @@
 //!
 //! It has the row cache's memory layout, prefetching and eviction, but knows nothing about the
 //! values. To tell whether a value is still current, a reader stores the
-//! [locations](crate::RowLocation) of the records in it.
+//! [version](crate::ShardVersion) of the key's shard in it.
 
 use super::{RecordId, RowCache, ring::UNIT};
 use proto::codec::array_at;

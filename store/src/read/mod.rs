@@ -6,6 +6,9 @@
 //! segment is deleted meanwhile, so all rows of a shard reflect one applied position. Records that
 //! are not in memory are left for [`Store::read_cold`], which may wait for the device and therefore
 //! runs on another thread.
+//!
+//! Most callers list their rows in advance. A lookup has a cache of its own, and so is a
+//! [`RowSelector`], which requests only the rows that have changed.
 
 mod preload;
 pub(crate) mod records;
@@ -16,7 +19,9 @@ use crate::{
     config::ROWS_PER_LOCK,
     index::RowIndex,
     index_entry::RecordLocation,
+    key_writes::KeyChanges,
     segment_table::TrackedSegment,
+    shard::ShardRows,
     state::ShardState,
     store::{Store, counters::ReadCounts},
 };
@@ -29,7 +34,7 @@ use proto::{
 use records::{ReadSource, RecordAddress, read_records};
 use smallvec::SmallVec;
 pub use staging::{RowState, StagedRow, StagingBuffer};
-use std::{io, sync::Arc};
+use std::{io, ops::Range, sync::Arc};
 
 /// The largest number of rows of one shard whose index entries are prefetched.
 const MAX_PREFETCHED_ENTRIES: usize = 1_024;
@@ -50,21 +55,31 @@ pub struct ReadRequest<'a> {
 /// Receives the rows of a batch. A row for which it receives nothing does not exist, unless its
 /// shard is not in the store.
 pub trait RowSink {
-    /// A new batch with this number of requests begins.
-    fn start_batch(&mut self, request_count: usize);
     /// The store has this shard, and the shard's rows reflect `state`.
     fn add_shard(&mut self, shard: ShardId, state: &ShardState);
-    /// Whether [`Self::find_known_rows`] is called.
-    fn may_know_rows(&self) -> bool {
-        false
-    }
-    /// Gets the location of each requested row before any record, or `None` if several rows have its hash. Sets the flag
-    /// of each request whose record the sink knows already, and does not need.
-    fn find_known_rows(&mut self, _locations: &[Option<RowLocation>], _is_known: &mut [bool]) {}
     /// The record of a requested row, or its tombstone. Rows arrive in any order.
     fn add_record(&mut self, request_index: usize, record: &RecordView<'_>);
     /// A row cannot be read, or its shard waits for a new copy. It does not count as absent.
     fn add_damaged(&mut self, request_index: usize);
+}
+
+/// A sink that chooses the rows of each shard while that shard is locked. What it has cached and finds
+/// unchanged therefore reflects the same position as the rows that it requests.
+pub trait RowSelector<'a>: RowSink {
+    /// The shards to read, in ascending order.
+    fn shards(&self) -> &[ShardId];
+    /// The row sets to which the requests refer.
+    fn row_sets(&self) -> &[RowSetId];
+    /// The number of keys in all shards.
+    fn key_count(&self) -> usize;
+    /// Appends the requests for the shard with this index in [`Self::shards`]. `changes` is `None` if
+    /// the shard waits for a new copy, so that nothing is known about its keys.
+    fn select_rows(
+        &mut self,
+        shard_index: usize,
+        changes: Option<KeyChanges<'_>>,
+        requests: &mut Vec<ReadRequest<'a>>,
+    );
 }
 
 /// The locations of a row's possible records: nearly always one, and more where keys share a hash.
@@ -120,6 +135,26 @@ struct IndexedRow {
     location: RecordLocation,
 }
 
+/// One search in the index of a shard.
+struct IndexSearch {
+    request_index: usize,
+    row_set: RowSetId,
+    hash: u64,
+}
+
+impl IndexSearch {
+    fn new(request_index: usize, request: &ReadRequest<'_>, row_sets: &[RowSetId]) -> Self {
+        let row_set = row_sets[usize::from(request.row_set_index)];
+        Self { request_index, row_set, hash: request.hash }
+    }
+}
+
+/// The rows of a batch that the index has.
+struct FoundRows {
+    with_one_record: Vec<IndexedRow>,
+    with_candidates: Vec<(usize, RecordCandidates)>,
+}
+
 /// What the index shows about a row, without reading the row's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowPresence {
@@ -140,11 +175,6 @@ pub struct RowLocation(u64);
 impl RowLocation {
     /// That of a row without a record.
     pub const ABSENT: Self = Self(0);
-
-    /// Bytes that differ between any two records while the store is open.
-    pub const fn to_bytes(self) -> [u8; 8] {
-        self.0.to_le_bytes()
-    }
 }
 
 /// Returns the location of a row, if it has one. The outer `None` means that several rows of the
@@ -223,27 +253,54 @@ impl Store {
         &self,
         requests: &[ReadRequest<'_>],
         row_sets: &[RowSetId],
-        sink: &mut impl RowSink,
+        sink: &mut StagingBuffer,
     ) -> usize {
         let batch = self.new_batch(requests, row_sets);
-        let uncached = self.read_row_cache(&batch, sink);
+        let uncached = self.start_listed_read(&batch, sink);
         self.read_segments(&batch, &uncached, sink).cold
     }
 
-    /// Reads rows that are in memory, and returns the others for [`Self::read_cold`]. It stops at the first row that
-    /// is only on disk, because each such attempt costs as much as ten rows in the page cache.
+    /// Reads rows that are in memory, and returns the others for [`Self::read_cold`].
     pub fn read_cached(
         &self,
         requests: &[ReadRequest<'_>],
         row_sets: &[RowSetId],
-        sink: &mut impl RowSink,
+        sink: &mut StagingBuffer,
     ) -> ColdRows {
         let batch = self.new_batch(requests, row_sets);
-        let mut uncached = self.read_row_cache(&batch, sink);
+        let uncached = self.start_listed_read(&batch, sink);
+        self.read_page_cache(&batch, uncached, sink)
+    }
+
+    /// Like [`Self::read_batch`], for the rows that `selector` requests.
+    pub fn read_selected<'a>(&self, selector: &mut impl RowSelector<'a>) -> usize {
+        let row_sets = selector.row_sets().to_vec();
+        let mut requests = Vec::new();
+        let (batch, uncached) = self.start_selected_read(&mut requests, &row_sets, selector);
+        self.read_segments(&batch, &uncached, selector).cold
+    }
+
+    /// Like [`Self::read_selected`], but gives up at a row that is only on disk. Returns whether all
+    /// rows were in memory.
+    pub fn read_selected_from_memory<'a>(&self, selector: &mut impl RowSelector<'a>) -> bool {
+        let row_sets = selector.row_sets().to_vec();
+        let mut requests = Vec::new();
+        let (batch, uncached) = self.start_selected_read(&mut requests, &row_sets, selector);
+        self.read_page_cache(&batch, uncached, selector).is_empty()
+    }
+
+    /// Passes on the rows that are in the page cache. It stops at the first row that is only on disk,
+    /// because each such attempt costs as much as ten rows in the page cache.
+    fn read_page_cache(
+        &self,
+        batch: &Batch<'_>,
+        mut uncached: Vec<(usize, RecordCandidates)>,
+        sink: &mut impl RowSink,
+    ) -> ColdRows {
         let mut stored = Vec::new();
         let mut buffer = Vec::new();
         let mut read_row = |(request_index, candidates): &&(usize, RecordCandidates)| {
-            let mut row = RowReader::new(self, &batch, *request_index);
+            let mut row = RowReader::new(self, batch, *request_index);
             for &(ref tracked, location) in candidates {
                 let address = RecordAddress { tracked, location };
                 match address.read_cached(&mut stored) {
@@ -324,31 +381,62 @@ impl Store {
         counts
     }
 
-    /// Finds all keys in the index and passes on the records that are in the row cache. Returns the
+    /// Finds the rows of a batch in the index, and passes on those in the row cache. Returns the
     /// locations of the other rows that may exist.
+    fn start_listed_read(
+        &self,
+        batch: &Batch<'_>,
+        sink: &mut StagingBuffer,
+    ) -> Vec<(usize, RecordCandidates)> {
+        sink.start_batch(batch.requests.len());
+        let order = order_by_shard(batch.requests);
+        let by_shard: Vec<_> = order.chunk_by(|(one, _), (other, _)| one == other).collect();
+        let shards: Vec<_> = by_shard.iter().map(|same_shard| same_shard[0].0).collect();
+        // The segments must stay until the rows are read.
+        let _pin = self.segments.pin();
+        let found = self.look_up(&shards, order.len(), sink, |_, shard_index, _, searches| {
+            for &(_, index) in by_shard[shard_index] {
+                searches.push(IndexSearch::new(index, &batch.requests[index], batch.row_sets));
+            }
+        });
+        self.read_row_cache(batch, found, sink)
+    }
+
+    /// Like [`Self::start_listed_read`], but lets `selector` add the requests. Also returns their batch.
+    fn start_selected_read<'b, 'a: 'b>(
+        &self,
+        requests: &'b mut Vec<ReadRequest<'a>>,
+        row_sets: &'b [RowSetId],
+        selector: &mut impl RowSelector<'a>,
+    ) -> (Batch<'b>, Vec<(usize, RecordCandidates)>) {
+        let shards = selector.shards().to_vec();
+        let key_count = selector.key_count();
+        requests.reserve(key_count);
+        let _pin = self.segments.pin();
+        let found =
+            self.look_up(&shards, key_count, selector, |selector, shard_index, rows, searches| {
+                let first = requests.len();
+                selector.select_rows(shard_index, rows.key_changes(), requests);
+                for (index, request) in requests.iter().enumerate().skip(first) {
+                    searches.push(IndexSearch::new(index, request, row_sets));
+                }
+            });
+        let batch = self.new_batch(requests, row_sets);
+        let uncached = self.read_row_cache(&batch, found, selector);
+        (batch, uncached)
+    }
+
+    /// Passes on the records that are in the row cache, and returns the locations of the others.
     fn read_row_cache(
         &self,
         batch: &Batch<'_>,
+        found: FoundRows,
         sink: &mut impl RowSink,
     ) -> Vec<(usize, RecordCandidates)> {
         let requests = batch.requests;
-        sink.start_batch(requests.len());
-        // The segments must stay until the rows are read.
-        let _pin = self.segments.pin();
-        let (mut indexed_rows, mut uncached) = self.look_up(batch, sink);
+        let FoundRows { with_one_record: indexed_rows, with_candidates: mut uncached } = found;
         let segments = self.segments.lock_slots();
         let absent = requests.len() - indexed_rows.len() - uncached.len();
-        if sink.may_know_rows() {
-            let mut locations = vec![Some(RowLocation::ABSENT); requests.len()];
-            uncached.iter().for_each(|(index, _)| locations[*index] = None);
-            for IndexedRow { request_index, location } in &indexed_rows {
-                let segment = segments.get(location.slot()).segment.id;
-                locations[*request_index] = Some(RowLocation(location.address_in(segment)));
-            }
-            let mut is_known = vec![false; requests.len()];
-            sink.find_known_rows(&locations, &mut is_known);
-            indexed_rows.retain(|row| !is_known[row.request_index]);
-        }
         let mut cached = 0;
         let hash_of = |row: &IndexedRow| requests[row.request_index].hash;
         self.cache.read_each(&indexed_rows, hash_of, |row, cache| {
@@ -370,66 +458,77 @@ impl Store {
         uncached
     }
 
-    /// Finds all keys in the index, those of each shard under one lock. Returns the rows with one
-    /// possible record, and those with several.
-    fn look_up(
+    /// Finds rows in the index, those of each shard under one lock. `shards` is in ascending order, and
+    /// `list_searches` appends the searches for the shard with the given index in it.
+    fn look_up<Sink: RowSink>(
         &self,
-        batch: &Batch<'_>,
-        sink: &mut impl RowSink,
-    ) -> (Vec<IndexedRow>, Vec<(usize, RecordCandidates)>) {
-        let requests = batch.requests;
-        let order = order_by_shard(requests);
-        let mut shards = Vec::with_capacity(order.len().min(ROWS_PER_GROUP));
+        shards: &[ShardId],
+        key_count: usize,
+        sink: &mut Sink,
+        mut list_searches: impl FnMut(&mut Sink, usize, &ShardRows, &mut Vec<IndexSearch>),
+    ) -> FoundRows {
+        let mut stored_shards = Vec::with_capacity(shards.len());
         let shard_table = self.shards.read();
-        for same_shard in order.chunk_by(|(one, _), (other, _)| one == other) {
-            let shard = shard_table.get(usize::from(same_shard[0].0.0));
-            shards.extend(shard.and_then(Clone::clone).map(|shard| (shard, same_shard)));
+        for (index, id) in shards.iter().enumerate() {
+            let shard = shard_table.get(usize::from(id.0)).and_then(Clone::clone);
+            stored_shards.extend(shard.map(|shard| (index, shard)));
         }
         drop(shard_table);
-        let mut indexed_rows = Vec::with_capacity(requests.len());
-        let mut rows_with_candidates = Vec::new();
+        let mut found = FoundRows {
+            with_one_record: Vec::with_capacity(key_count),
+            with_candidates: Vec::new(),
+        };
+        let mut searches = Vec::with_capacity(key_count.min(ROWS_PER_GROUP));
         // Taking a lock stalls the CPU until its pending memory reads finish. So the shards of about
-        // `ROWS_PER_GROUP` rows are locked together, in ascending order. A writer locks only one shard.
-        let shards_per_group = (ROWS_PER_GROUP * shards.len() / order.len().max(1)).max(1);
-        for group in shards.chunks(shards_per_group) {
+        // `ROWS_PER_GROUP` keys are locked together, in ascending order. A writer locks only one shard.
+        let shards_per_group = (ROWS_PER_GROUP * stored_shards.len() / key_count.max(1)).max(1);
+        for group in stored_shards.chunks(shards_per_group) {
             let guards: SmallVec<[_; ROWS_PER_GROUP]> =
-                group.iter().map(|(shard, _)| shard.rows.read()).collect();
-            for ((_, same_shard), rows) in group.iter().zip(&guards) {
-                for (_, request_index) in same_shard.iter().take(MAX_PREFETCHED_ENTRIES) {
-                    if let Some(index) = rows.index.row_set(batch.row_set_of(*request_index)) {
-                        index.prefetch(requests[*request_index].hash);
+                group.iter().map(|(_, shard)| shard.rows.read()).collect();
+            let mut ranges = SmallVec::<[Range<usize>; ROWS_PER_GROUP]>::new();
+            searches.clear();
+            for ((shard_index, _), rows) in group.iter().zip(&guards) {
+                let first = searches.len();
+                list_searches(sink, *shard_index, rows, &mut searches);
+                for search in searches[first..].iter().take(MAX_PREFETCHED_ENTRIES) {
+                    if let Some(index) = rows.index.row_set(search.row_set) {
+                        index.prefetch(search.hash);
                     }
                 }
+                ranges.push(first..searches.len());
             }
-            for ((shard, _), rows) in group.iter().zip(&guards) {
+            for ((_, shard), rows) in group.iter().zip(&guards) {
                 sink.add_shard(shard.id, &rows.state);
             }
-            for ((_, same_shard), rows) in group.iter().zip(&guards) {
-                for &(_, request_index) in *same_shard {
-                    if !rows.is_usable() {
-                        sink.add_damaged(request_index);
-                        continue;
-                    }
-                    let Some(index) = rows.index.row_set(batch.row_set_of(request_index)) else {
-                        continue;
-                    };
-                    let mut locations = index.find(requests[request_index].hash).fuse();
-                    match (locations.next(), locations.next()) {
-                        (None, _) => {}
-                        (Some(location), None) => {
-                            indexed_rows.push(IndexedRow { request_index, location });
-                        }
-                        (Some(first), Some(second)) => {
-                            let all = [first, second].into_iter().chain(locations);
-                            let candidates =
-                                all.map(|location| (self.segments.get(location.slot()), location));
-                            rows_with_candidates.push((request_index, candidates.collect()));
-                        }
+            for (range, rows) in ranges.into_iter().zip(&guards) {
+                for search in &searches[range] {
+                    if rows.is_usable() {
+                        self.search_index(&rows.index, search, &mut found);
+                    } else {
+                        sink.add_damaged(search.request_index);
                     }
                 }
             }
         }
-        (indexed_rows, rows_with_candidates)
+        found
+    }
+
+    #[inline]
+    fn search_index(&self, index: &RowIndex, search: &IndexSearch, found: &mut FoundRows) {
+        let IndexSearch { request_index, row_set, hash } = *search;
+        let Some(index) = index.row_set(row_set) else { return };
+        let mut locations = index.find(hash).fuse();
+        match (locations.next(), locations.next()) {
+            (None, _) => {}
+            (Some(location), None) => {
+                found.with_one_record.push(IndexedRow { request_index, location });
+            }
+            (Some(first), Some(second)) => {
+                let all = [first, second].into_iter().chain(locations);
+                let candidates = all.map(|location| (self.segments.get(location.slot()), location));
+                found.with_candidates.push((request_index, candidates.collect()));
+            }
+        }
     }
 }
 

@@ -70,10 +70,9 @@ impl StagingBuffer {
     pub fn applied_positions(&self) -> &[(ShardId, Position)] {
         &self.applied
     }
-}
 
-impl RowSink for StagingBuffer {
-    fn start_batch(&mut self, request_count: usize) {
+    /// Empties the buffer for a new batch with this number of requests.
+    pub(super) fn start_batch(&mut self, request_count: usize) {
         let missing_row =
             StagedRow { state: RowState::Missing, position: Position(0), record: 0..0 };
         self.rows.clear();
@@ -81,7 +80,9 @@ impl RowSink for StagingBuffer {
         self.records.clear();
         self.applied.clear();
     }
+}
 
+impl RowSink for StagingBuffer {
     fn add_shard(&mut self, shard: ShardId, state: &ShardState) {
         self.applied.push((shard, state.commit.position));
     }

@@ -536,10 +536,17 @@ class Client:
                 write = self.load if is_stream(data) else self.write
                 result = write(target, data, event_time=event_time, timeout=timeout)
                 require_complete(result, view)
-                self._run(self._core.complete_replacement(target, wait_seconds, allow_smaller=allow_smaller))
+                token = result.consistency_token if isinstance(result, WriteResult) else b""
+                token = self._run(
+                    self._core.complete_replacement(
+                        target, wait_seconds, allow_smaller=allow_smaller, token=token
+                    )
+                )
         except BaseException:
             self._run(self._core.cancel_replacement(target))
             raise
+        if isinstance(result, WriteResult):
+            result.consistency_token = token
         return result
 
     def undo(self, view: str, *, break_readers: bool = False, timeout: float = 30.0) -> None:

@@ -485,17 +485,18 @@ class Core:
         yield from self._caller.call(RENEW_REPLACEMENT, request, REPLACEMENT_SECONDS)
 
     def complete_replacement(
-        self, target: str, wait_seconds: float, *, allow_smaller: bool
-    ) -> Operation[None]:
+        self, target: str, wait_seconds: float, *, allow_smaller: bool, token: bytes = b""
+    ) -> Operation[bytes]:
+        """Returns the token of the job's writes, extended by the switch. Release 0.2.0 cannot extend it."""
         self._schemas.pop(target, None)
         request = messages.CompleteReplacementRequest(
-            project=self.project, target=target, allow_smaller=allow_smaller
+            project=self.project, target=target, allow_smaller=allow_smaller, token=token
         )
         end = time.monotonic() + wait_seconds
         while True:
             try:
-                yield from self._caller.call(COMPLETE_REPLACEMENT, request, REPLACEMENT_SECONDS)
-                return
+                response = yield from self._caller.call(COMPLETE_REPLACEMENT, request, REPLACEMENT_SECONDS)
+                return response.token or token
             except (DeadlineExceeded, Unavailable):
                 if time.monotonic() >= end:
                     raise

@@ -1779,24 +1779,28 @@ class RenewReplacementRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ...) -> None: ...
 
 class CompleteReplacementRequest(_message.Message):
-    __slots__ = ("project", "target", "allow_smaller")
+    __slots__ = ("project", "target", "allow_smaller", "token")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     TARGET_FIELD_NUMBER: _ClassVar[int]
     ALLOW_SMALLER_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
     project: str
     target: str
     allow_smaller: bool
-    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., allow_smaller: _Optional[bool] = ...) -> None: ...
+    token: bytes
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., allow_smaller: _Optional[bool] = ..., token: _Optional[bytes] = ...) -> None: ...
 
 class CompleteReplacementResponse(_message.Message):
-    __slots__ = ("revision", "rows", "previous_rows")
+    __slots__ = ("revision", "rows", "previous_rows", "token")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_ROWS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
     revision: int
     rows: int
     previous_rows: int
-    def __init__(self, revision: _Optional[int] = ..., rows: _Optional[int] = ..., previous_rows: _Optional[int] = ...) -> None: ...
+    token: bytes
+    def __init__(self, revision: _Optional[int] = ..., rows: _Optional[int] = ..., previous_rows: _Optional[int] = ..., token: _Optional[bytes] = ...) -> None: ...
 
 class BackfillEventsRequest(_message.Message):
     __slots__ = ("project", "view", "fingerprint", "sent_with", "known_after_us")

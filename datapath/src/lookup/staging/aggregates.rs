@@ -1,9 +1,9 @@
-//! Stages the rows of aggregate views, which are computed from a key's totals or taken from a cache.
-//! Their values have the time at which their windows end.
+//! Stages the rows of aggregate views, which are computed from a key's totals. Their values
+//! have the time at which their windows end.
 
 use super::StagedRows;
 use aggregate::{AggregateReader, ReadError};
-use proto::{record::CellState, time::EventTime};
+use proto::record::CellState;
 use std::sync::Arc;
 
 impl StagedRows {
@@ -43,26 +43,5 @@ impl StagedRows {
             self.cell_states.copy_within(source * count..(source + 1) * count, row * count);
         }
         self.times[row] = self.times[source];
-    }
-
-    /// Appends the features that [`Self::set_aggregates`] has computed for a row: their bytes, and
-    /// unless all rows are complete, a flag for each that says whether it has a value. The layout
-    /// must have [only values of fixed width](super::RowLayout::has_only_runs).
-    pub fn export_aggregates(&self, row: usize, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.row(row));
-        out.extend(self.states_of(row).iter().map(|state| u8::from(*state == CellState::Value)));
-    }
-
-    /// Fills a row from the result of [`Self::export_aggregates`] for the same layout.
-    #[inline]
-    pub fn import_aggregates(&mut self, row: usize, exported: &[u8], now: EventTime) {
-        let (values, flags) = exported.split_at(self.layout.row_bytes());
-        self.replace_row(row, values);
-        self.times[row] = now;
-        if !flags.is_empty() {
-            for (state, flag) in self.states_of_mut(row).iter_mut().zip(flags) {
-                *state = if *flag == 0 { CellState::NotSet } else { CellState::Value };
-            }
-        }
     }
 }

@@ -69,7 +69,7 @@ impl StagedRows {
         rows.len() * self.layout.row_bytes() + values.map(<[u8]>::len).sum::<usize>()
     }
 
-    fn find_exception(&self, row: usize) -> Option<&ExceptionalRow> {
+    pub(super) fn find_exception(&self, row: usize) -> Option<&ExceptionalRow> {
         let found = self.exceptional_rows.binary_search_by_key(&row, |(row, _)| *row as usize);
         Some(&self.exceptional_rows[found.ok()?].1)
     }

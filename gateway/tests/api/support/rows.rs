@@ -379,7 +379,11 @@ impl ShardWriter for InMemoryReplicas {
             parts,
             regions: vec!["eu".into()],
             confirmed: vec!["eu".into()],
-            token: bytes::Bytes::from_static(b"written"),
+            token: if batch.token.is_empty() {
+                bytes::Bytes::from_static(b"written")
+            } else {
+                batch.token.clone()
+            },
             slowest: None,
         }
     }

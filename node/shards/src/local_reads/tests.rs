@@ -1,6 +1,8 @@
 //! Tests which tokens the applied streams cover, and the staleness of shards relative to each
 //! region.
 
+mod key_cache;
+
 use super::*;
 use bytes::Bytes;
 use datapath::{
@@ -11,11 +13,15 @@ use datapath::{
 use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     environment::ClockReading,
-    id::{Epoch, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision, Sequence},
+    id::{
+        Epoch, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision, RowSetId,
+        Sequence,
+    },
     request::{RequestId, RequestPartNumber},
 };
 use registry::{
-    RegistryCommand, RegistryRequest, generation::GenerationChange, testing::catalog_with,
+    RegistryCommand, RegistryRequest, catalog::LastSwitch, generation::GenerationChange,
+    testing::catalog_with,
 };
 use replication::{
     MonotonicMicros, ReplicaRole,
@@ -76,8 +82,18 @@ impl LocalShardTest {
         sequence: u64,
         ended_incarnations: &[EndedIncarnation],
     ) {
+        let header = self.next_header(kind, incarnation, sequence);
+        self.commit(match kind {
+            EntryKind::Start => {
+                EntryBuilder::with_extras(header, &encode_incarnations(ended_incarnations))
+            }
+            _ => EntryBuilder::new(header),
+        });
+    }
+
+    fn next_header(&self, kind: EntryKind, incarnation: u32, sequence: u64) -> EntryHeader {
         let position = self.writer.log_end(SHARD).position.next();
-        let header = EntryHeader {
+        EntryHeader {
             shard: SHARD,
             origin: US,
             kind,
@@ -91,16 +107,13 @@ impl LocalShardTest {
             hlc: Hlc(sequence),
             request: RequestId::NONE,
             transport_position: 9,
-        };
-        let entry = match kind {
-            EntryKind::Start => {
-                EntryBuilder::with_extras(header, &encode_incarnations(ended_incarnations))
-            }
-            _ => EntryBuilder::new(header),
-        };
+        }
+    }
+
+    fn commit(&mut self, entry: EntryBuilder) {
         self.writer.append(&[entry.finish()]).unwrap();
         self.writer.sync().unwrap();
-        self.writer.commit(SHARD, position).unwrap();
+        self.writer.commit(SHARD, self.writer.log_end(SHARD).position).unwrap();
     }
 
     fn coverage(&self, incarnation: u32, sequence: u64) -> TokenCoverage {
@@ -256,4 +269,31 @@ views: [{ name: sales, entity: item, features: [{ name: units, type: int64 }] }]
     let complete = GenerationChange::Complete { generation: RowSetId(2), complete_at_millis: 0 };
     assert_eq!(staleness_after(70_000, complete), 30);
     assert_eq!(staleness_after(80_000, GenerationChange::Undo), 0, "the rows are current again");
+}
+
+#[test]
+fn rows_are_as_stale_as_the_first_switch_that_only_other_nodes_know() {
+    let test = LocalShardTest::new();
+    let status = ReplicaStatus {
+        role: ReplicaRole::ReadReplica,
+        is_readable: true,
+        complete_as_of: Some(MonotonicMicros(NOW_MICROS)),
+        origins: Vec::new(),
+    };
+    test.table.write([(SHARD, status)].into_iter().collect());
+    let staleness_for = |gateway_revision| {
+        let fetch = Arc::new(new_fetch(Revision(gateway_revision), Vec::new()));
+        let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);
+        test.reader.fetch_cached(&request).unwrap().shards[0].staleness.unwrap().as_secs()
+    };
+    let report = |revision, at_millis, own_revision| {
+        let switch = LastSwitch { revision: Revision(revision), at_millis };
+        test.table.report_switch(Some(switch), Revision(own_revision));
+    };
+    report(5, 70_000, 0);
+    report(8, 90_000, 0);
+    assert_eq!(staleness_for(4), 30);
+    assert_eq!(staleness_for(8), 0, "the gateway has asked for the new rows");
+    report(8, 90_000, 5);
+    assert_eq!(staleness_for(5), 10);
 }

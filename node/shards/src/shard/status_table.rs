@@ -4,7 +4,8 @@
 use crate::{background_pace::BackgroundPace, region_link::ReplicationCounters};
 use datapath::lookup::replicas::replica_status::ReplicaStatusMap;
 use parking_lot::{Mutex, RwLock};
-use proto::id::{Incarnation, ShardId};
+use proto::id::{Incarnation, Revision, ShardId};
+use registry::catalog::LastSwitch;
 use replication::IgnoreReason;
 use std::{
     collections::BTreeMap,
@@ -27,6 +28,7 @@ struct ShardStatusTableState {
     last_direct_write_millis: AtomicU64,
     replication_counters: ReplicationCounters,
     background_pace: Arc<BackgroundPace>,
+    reported_switch: RwLock<Option<LastSwitch>>,
     ignored_messages: Mutex<BTreeMap<IgnoreReason, u64>>,
     /// For each shard that has lost data, the incarnation in which this node has restored its erasure lists.
     restored_erasures: Mutex<BTreeMap<ShardId, Incarnation>>,
@@ -41,6 +43,21 @@ impl ShardStatusTable {
     /// How much background work must yield to the lookups of these shards.
     pub fn background_pace(&self) -> &Arc<BackgroundPace> {
         &self.0.background_pace
+    }
+
+    /// A switch to a view's new rows that other nodes have reported. This node may not know it yet.
+    pub(crate) fn reported_switch(&self) -> Option<LastSwitch> {
+        *self.0.reported_switch.read()
+    }
+
+    /// Records the newest switch that any node of the region knows. An earlier report stays until
+    /// this node's registry has reached it, because the first missed switch determines the staleness.
+    pub fn report_switch(&self, newest: Option<LastSwitch>, own_revision: Revision) {
+        let mut reported = self.0.reported_switch.write();
+        let is_still_missed = |earlier: &LastSwitch| {
+            earlier.revision > own_revision && newest.is_some_and(|newest| newest >= *earlier)
+        };
+        *reported = reported.filter(is_still_missed).or(newest);
     }
 
     /// Returns the state of all shards of this node.

@@ -6,6 +6,7 @@
 
 use super::node_info::{NodeInfo, NodeUsage};
 use proto::id::NodeId;
+use registry::catalog::LastSwitch;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -78,6 +79,13 @@ impl Liveness {
         let livenesses = self.0.borrow();
         let alive = livenesses.values().filter(|liveness| liveness.is_alive);
         alive.map(|liveness| liveness.info.usage.load_pause_percent).max().unwrap_or(0)
+    }
+
+    /// The newest [`NodeUsage::last_switch`] of the nodes that are alive.
+    pub fn last_switch(&self) -> Option<LastSwitch> {
+        let livenesses = self.0.borrow();
+        let alive = livenesses.values().filter(|liveness| liveness.is_alive);
+        alive.filter_map(|liveness| liveness.info.usage.last_switch).max()
     }
 
     /// Waits for the next update. Returns false if gossip has stopped.

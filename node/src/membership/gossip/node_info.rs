@@ -1,8 +1,9 @@
 //! The information that a node publishes about itself, as key-value pairs for gossip. Pure.
 
 use datapath::admission::quota::{QuotaUsage, QuotaUsageMap};
-use proto::id::{NodeId, ProcessRunId, ProjectId};
+use proto::id::{NodeId, ProcessRunId, ProjectId, Revision};
 use raft::placement::RegisteredNode;
+use registry::catalog::LastSwitch;
 use shards::shard::storage_quota::ProjectUsageMap;
 use std::{collections::BTreeSet, time::Duration};
 use store::{IndexSpace, StorageUsage};
@@ -25,6 +26,8 @@ pub struct NodeUsage {
     pub is_nearly_full: bool,
     /// How long bulk loads should pause for the node's lookups, in percent of their working time.
     pub load_pause_percent: u64,
+    /// The last switch to a view's new rows that the node knows.
+    pub last_switch: Option<LastSwitch>,
     /// The members that do not answer the node's own calls.
     pub unreachable_nodes: BTreeSet<NodeId>,
     /// What the node stores as a primary for the projects that have a quota on it.
@@ -116,6 +119,7 @@ impl NodeInfo {
                 staleness: number("age_ms").map(Duration::from_millis),
                 is_nearly_full: value("nearly_full") == Some(TRUE),
                 load_pause_percent: number("load_pause").unwrap_or(0),
+                last_switch: value("switch").and_then(parse_switch),
                 projects: list("projects").filter_map(parse_project_usage).collect(),
                 rates: list("rates").filter_map(parse_quota_usage).collect(),
                 unreachable_nodes: list("unreachable")
@@ -128,7 +132,7 @@ impl NodeInfo {
 
 impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
-    pub fn to_pairs(&self) -> [(&'static str, String); 9] {
+    pub fn to_pairs(&self) -> [(&'static str, String); 10] {
         let staleness = self.staleness.map(|staleness| staleness.as_millis().to_string());
         let nearly_full = if self.is_nearly_full { TRUE } else { "" };
         let index_space = match self.index_space {
@@ -143,6 +147,8 @@ impl NodeUsage {
         let rates = self.rates.iter().map(|(project, usage)| {
             format!("{}:{}", project.0, usage.map(|part| part.to_string()).join(":"))
         });
+        let switch =
+            self.last_switch.map(|switch| format!("{}:{}", switch.revision.0, switch.at_millis));
         let unreachable = self.unreachable_nodes.iter().map(NodeId::to_string);
         [
             ("store_bytes", self.store_bytes.to_string()),
@@ -151,11 +157,21 @@ impl NodeUsage {
             ("age_ms", staleness.unwrap_or_default()),
             ("nearly_full", nearly_full.to_owned()),
             ("load_pause", self.load_pause_percent.to_string()),
+            ("switch", switch.unwrap_or_default()),
             ("projects", projects.collect::<Vec<_>>().join(",")),
             ("rates", rates.collect::<Vec<_>>().join(",")),
             ("unreachable", unreachable.collect::<Vec<_>>().join(",")),
         ]
     }
+}
+
+/// Parses `REVISION:MILLISECONDS`.
+fn parse_switch(text: &str) -> Option<LastSwitch> {
+    let (revision, at_millis) = text.split_once(':')?;
+    Some(LastSwitch {
+        revision: Revision(revision.parse().ok()?),
+        at_millis: at_millis.parse().ok()?,
+    })
 }
 
 /// Parses `PROJECT:ROWS:BYTES`.
@@ -216,6 +232,7 @@ mod tests {
                 staleness: Some(Duration::from_millis(12)),
                 is_nearly_full: true,
                 load_pause_percent: 700,
+                last_switch: Some(LastSwitch { revision: Revision(31), at_millis: 90_000 }),
                 rates: [(ProjectId(4), [250_000, 0, 7, 0])].into(),
                 unreachable_nodes: [NodeId(2), NodeId(0xf3)].into(),
                 projects: [1, 4]
@@ -235,6 +252,7 @@ mod tests {
         pairs.remove("index_space");
         pairs.remove("unreachable");
         pairs.remove("load_pause");
+        pairs.remove("switch");
         pairs.insert("index_bytes".into(), "many".into());
         node_info.usage = NodeUsage::default();
         assert_eq!(read(&pairs), node_info);

@@ -75,6 +75,7 @@ impl UsageMeter {
         // If the staleness of one shard is unknown, the maximum is unknown too.
         let staleness_base = complete_through.min().flatten();
         let unreachable = self.clocks.reachability().unreachable_nodes(&placement);
+        let last_switch = self.catalogs.borrow().last_switch();
         NodeUsage {
             store_bytes: self.store.used_bytes(),
             index_bytes: self.store.index_bytes(),
@@ -83,6 +84,7 @@ impl UsageMeter {
                 .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
             is_nearly_full: self.store.check_disk().is_err(),
             load_pause_percent: (100.0 * (self.table.background_pace().slowdown() - 1.0)) as u64,
+            last_switch,
             projects: self.measure_limited_projects(&placement),
             rates: self.quotas.measure_usage(now_micros).into_iter().take(MAX_PROJECTS).collect(),
             unreachable_nodes: unreachable.into_iter().take(MAX_UNREACHABLE_NODES).collect(),
@@ -168,6 +170,16 @@ pub async fn share_rate_quotas(
 pub async fn pace_loads((mut liveness, admission): (Liveness, Arc<AdmissionController>)) {
     while liveness.wait_for_change().await {
         admission.set_load_pause_percent(liveness.longest_load_pause_percent());
+    }
+}
+
+/// Tells lookups of the last switch that any node knows. A node whose registry lags behind then
+/// reports the old rows as stale, even if it answers from its own replicas.
+pub async fn report_switches(
+    (mut liveness, catalogs, table): (Liveness, watch::Receiver<Arc<Catalog>>, ShardStatusTable),
+) {
+    while liveness.wait_for_change().await {
+        table.report_switch(liveness.last_switch(), catalogs.borrow().revision());
     }
 }
 

@@ -1,0 +1,92 @@
+//! Consistency tokens cover the switch to a view's new rows.
+
+use crate::support::{
+    GatewayHarness, START_MICROS,
+    catalog::{after_applying, to_catalog},
+};
+use proto::{
+    conversion::value_text::encode_bytes,
+    id::{ClusterId, Revision, RowSetId, ViewId},
+    token::ConsistencyToken,
+};
+use registry::{Catalog, RegistryCommand, RegistryRequest, generation::GenerationChange};
+use serde_json::{Value, json};
+
+const DEFINITIONS: &str = "project: shop
+entities: [{ name: item, keys: [{ name: id, type: int64 }] }]
+views: [{ name: sales, entity: item, features: [{ name: units, type: int64 }] }]";
+
+/// A gateway in which item 1 has 7 units, and the catalog in which an empty generation has replaced that.
+async fn gateway_before_a_switch() -> (GatewayHarness, Catalog) {
+    let before = after_applying(&[DEFINITIONS]);
+    let mut registry = before.registry().clone();
+    for change in [
+        GenerationChange::Begin { lease_millis: 60_000 },
+        GenerationChange::Complete { generation: RowSetId(2), complete_at_millis: 0 },
+    ] {
+        registry.apply(RegistryCommand {
+            idempotency_key: None,
+            author: "test".into(),
+            at_millis: START_MICROS / 1_000,
+            request: RegistryRequest::ChangeGeneration { view: ViewId(1), change },
+        });
+    }
+    let harness = GatewayHarness::with_catalog(before);
+    harness.write_rows("sales", json!([{ "id": 1, "units": 7 }])).await;
+    (harness, to_catalog(&registry))
+}
+
+fn token_with(switch: Option<Revision>) -> Vec<u8> {
+    let mut token = ConsistencyToken::default();
+    if let Some(switch) = switch {
+        token.record_switch(switch);
+    }
+    token.encode(ClusterId(1))
+}
+
+async fn look_up(harness: &GatewayHarness, mut fields: Value) -> Value {
+    fields["project"] = "shop".into();
+    fields["features"] = json!(["sales:units"]);
+    fields["rows"] = json!({ "id": [1] });
+    harness.post("/v1/lookup", &fields.to_string()).await.1
+}
+
+#[tokio::test]
+async fn tokens_of_lookups_and_writes_name_the_last_switch() {
+    let (harness, after) = gateway_before_a_switch().await;
+    let expected = encode_bytes(&token_with(Some(after.revision())));
+    harness.set_catalog(after);
+    harness.rows.add_catalog_schemas();
+    harness.rows.on_next_read(|_, response| response.token = token_with(None).into());
+    assert_eq!(look_up(&harness, json!({})).await["token"], expected);
+
+    let writes = json!([{ "view": "sales", "rows": [{ "id": 1, "units": 8 }] }]);
+    let token = encode_bytes(&token_with(None));
+    let body = json!({ "project": "shop", "token": token, "writes": writes });
+    let (_, response) = harness.post("/v1/write", &body.to_string()).await;
+    assert_eq!(response["token"], expected, "{response}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateway_that_has_missed_the_switch_of_a_token_reports_the_old_rows_as_stale() {
+    let (harness, after) = gateway_before_a_switch().await;
+    let token = encode_bytes(&token_with(Some(after.revision())));
+    let refused = look_up(&harness, json!({ "token": token })).await;
+    assert_eq!(refused["error"]["reason"], "STALE", "{refused}");
+    assert!(refused.to_string().contains("switch to new rows"), "{refused}");
+
+    let served = look_up(&harness, json!({ "token": token, "on_stale": "serve" })).await;
+    assert_eq!(served["stale"], true, "{served}");
+    assert_eq!(served["features"][0]["values"], json!([7]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn lookup_waits_for_the_switch_of_its_token_and_then_reads_the_new_rows() {
+    let (harness, after) = gateway_before_a_switch().await;
+    let token = encode_bytes(&token_with(Some(after.revision())));
+    let mut lookup = Box::pin(look_up(&harness, json!({ "token": token })));
+    assert!(futures::poll!(&mut lookup).is_pending());
+    harness.set_catalog(after);
+    let response = lookup.await;
+    assert_eq!(response["features"][0]["values"], json!([null]), "{response}");
+}
