@@ -116,13 +116,16 @@ class Store:
     def read_cpu_seconds(self) -> float:
         return sum(map(read_cpu_seconds, self.pids))
 
-    def measure(self, requests: list[Request], background_cores: float = 0) -> None:
+    def measure(self, requests: list[Request], background_cores: float = 0) -> float:
+        """Adds a round, and returns how many seconds it took."""
         started, client_before, server_before = time.monotonic(), time.process_time(), self.read_cpu_seconds()
         for request in requests:
             self.rank(*request)
-        background = background_cores * (time.monotonic() - started)
+        seconds = time.monotonic() - started
+        server_seconds = self.read_cpu_seconds() - server_before - background_cores * seconds
         self.client_micros.append(1e6 * (time.process_time() - client_before) / len(requests))
-        self.server_micros.append(1e6 * (self.read_cpu_seconds() - server_before - background) / len(requests))
+        self.server_micros.append(1e6 * server_seconds / len(requests))
+        return seconds
 
     def measure_background_cores(self, seconds: float) -> float:
         before = self.read_cpu_seconds()
@@ -333,14 +336,20 @@ def run_cpu(stack: ExitStack, options: argparse.Namespace) -> None:
     builds = start_builds(benchmark, options)
     compare_cpu("Without writes", benchmark, [valkey, *builds], options)
 
-    for _ in range(options.rounds // 2 + 1):
-        requests = benchmark.draw_requests(2 * options.requests)
-        valkey.measure(requests)
-        for build in builds:
-            with writing_events(build, benchmark.catalog):
-                build.measure(requests, build.measure_background_cores(options.seconds))
-    title = f"While Atoll takes {EVENTS_PER_SECOND:,} events a second, without their own cost"
-    print_costs(title, [valkey, *builds])
+    for build in builds:
+        with writing_events(build, benchmark.catalog):
+            # The first events of a key cost more than later ones, so their cost is sampled around each round.
+            time.sleep(2 * options.seconds)
+            cores_before = build.measure_background_cores(options.seconds / 2)
+            for _ in range(options.rounds + 1):
+                requests = benchmark.draw_requests(2 * options.requests)
+                valkey.measure(requests)
+                seconds = build.measure(requests)
+                cores_after = build.measure_background_cores(options.seconds / 2)
+                build.server_micros[-1] -= 1e6 * (cores_before + cores_after) / 2 * seconds / len(requests)
+                cores_before = cores_after
+        title = f"While Atoll takes {EVENTS_PER_SECOND:,} events a second, without their own {cores_before:.2f} cores"
+        print_costs(title, [valkey, build])
 
 
 def run_catalog(stack: ExitStack, options: argparse.Namespace) -> None:

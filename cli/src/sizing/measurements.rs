@@ -13,7 +13,7 @@ pub(super) const UPSERT_SECONDS: f64 = 12.3e-6;
 
 pub(super) const RANKER_REPORT: &str = "benches/results/2027-01-03-ranker.md";
 /// CPU time of all processes for a ranker's lookup of 500 candidates, in a cluster of twelve nodes.
-const RANKER_OF_500_SECONDS: f64 = 2_673e-6;
+const RANKER_OF_500_SECONDS: f64 = 1_660e-6;
 /// What that lookup fetches from other nodes: 30 floats of the user, and 12 for each of 20 categories.
 pub(super) const RANKER_FETCHED_BYTES: f64 = 1_080.0;
 
