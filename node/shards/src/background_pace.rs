@@ -62,7 +62,7 @@ impl BackgroundPace {
     }
 
     /// Records how long a lookup took that read `cold_rows` rows from the device.
-    pub(crate) fn record_read(&self, cold_rows: usize, duration: Duration) {
+    pub fn record_read(&self, cold_rows: usize, duration: Duration) {
         let Some(size_class) = cold_rows.checked_ilog2() else { return };
         let seconds = duration.as_secs_f64();
         let mut state = self.state.lock();

@@ -258,3 +258,94 @@ impl FailureCount {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::{
+        entry::{EntryBuilder, EntryHeader, EntryKind},
+        hlc::Hlc,
+        id::{Epoch, FeatureId, Incarnation, Position, RegionId, ResidencyId, Sequence, ShardId},
+        key::EntityKey,
+        record::{self, RecordKind},
+        request::{RequestId, RequestPartNumber},
+        row::{Cell, CellValue, Row},
+        time::EventTime,
+        version::CellVersion,
+    };
+    use registry::testing::catalog_with;
+    use store::{StoreConfig, disk::FaultDisk};
+
+    const SHARD: ShardId = ShardId(0);
+    const KEY_COUNT: i64 = 300;
+    const DEFINITIONS: &str = "project: shop
+entities: [{ name: item, keys: [{ name: id, type: int64 }] }]
+views: [{ name: pictures, entity: item, features: [{ name: picture, type: bytes }] }]";
+
+    /// Fills several segments with rows, and then overwrites so many rows out of every ten.
+    fn store_with_dead_rows(overwritten_in_ten: i64) -> Arc<Store> {
+        let config = StoreConfig { segment_bytes: 2 << 20, ..StoreConfig::default() };
+        let (store, mut writer, _) = Store::open(Arc::new(FaultDisk::new(1)), config).unwrap();
+        let catalog = catalog_with(&["eu"], DEFINITIONS);
+        let schema = &catalog.project("shop").unwrap().view("pictures").unwrap().features.schema;
+        let overwritten = (0..KEY_COUNT).filter(|id| id % 10 < overwritten_in_ten);
+        for (number, id) in (1..).zip((0..KEY_COUNT).chain(overwritten)) {
+            let mut key = EntityKey::new();
+            key.push_number(id).unwrap();
+            let version = CellVersion {
+                event_time: EventTime::saturating(number),
+                write_time: Hlc(number),
+                origin: RegionId(1),
+            };
+            let content = CellValue::Value(vec![7; 60_000].into());
+            let mut row = Row::default();
+            row.set(FeatureId(0), Cell::Latest { version, content });
+            let mut encoded =
+                record::encode(&row, RecordKind::Image, key.as_bytes(), schema).unwrap();
+            record::seal(&mut encoded.bytes, Position(number));
+            let mut entry = EntryBuilder::new(header_of_entry(number));
+            entry.push(&encoded.bytes);
+            writer.append(&[entry.finish()]).unwrap();
+            writer.sync().unwrap();
+            writer.commit(SHARD, Position(number)).unwrap();
+            writer.log_commits().unwrap();
+        }
+        writer.sync().unwrap();
+        while store.hint_step().unwrap() {}
+        store
+    }
+
+    fn header_of_entry(number: u64) -> EntryHeader {
+        EntryHeader {
+            shard: SHARD,
+            origin: RegionId(1),
+            kind: EntryKind::Remote,
+            epoch: Epoch(1),
+            previous_epoch: Epoch(u32::from(number > 1)),
+            position: Position(number),
+            incarnation: Incarnation(1),
+            residency: ResidencyId(0),
+            part: RequestPartNumber(0),
+            sequence: Sequence(number),
+            hlc: Hlc(number),
+            request: RequestId::NONE,
+            transport_position: number,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn compaction_waits_for_its_turn_unless_dead_rows_pile_up() {
+        let pace = BackgroundPace::default();
+        let pause = Duration::from_secs(1);
+        for (overwritten_in_ten, is_urgent) in [(3, false), (9, true)] {
+            let store = store_with_dead_rows(overwritten_in_ten);
+            let next_turn = Some(Instant::now() + pause);
+            let mut maintenance = StoreMaintenance { next_turn, ..StoreMaintenance::default() };
+            let appended_bytes = store.used_bytes();
+            let mut compact = || maintenance.compact_in_turn(&store, appended_bytes, &pace);
+            assert_eq!(compact(), is_urgent);
+            sleep(pause).await;
+            assert!(compact(), "the turn has come");
+        }
+    }
+}

@@ -2,8 +2,9 @@
 
 use super::*;
 use peer::datagrams::{Envelope, ReceiveOutcome, SendOutcome};
-use proto::id::{ProcessRunId, RegionId, StoreId};
+use proto::id::{ProcessRunId, RegionId, Revision, StoreId};
 use raft::placement::{Placement, state::NodeAddresses};
+use registry::catalog::LastSwitch;
 use runtime::clock::SystemClock;
 use std::io;
 use tokio::sync::mpsc;
@@ -88,6 +89,10 @@ fn members(numbers: &[u16]) -> Arc<Placement> {
     })
 }
 
+const fn switch_at(revision: u64) -> LastSwitch {
+    LastSwitch { revision: Revision(revision), at_millis: 1_000 * revision }
+}
+
 /// A node that gossips until it is dropped.
 struct GossipingNode {
     liveness: Liveness,
@@ -113,6 +118,8 @@ impl GossipingNode {
                 index_bytes: 5,
                 staleness: Some(Duration::from_millis(8)),
                 is_nearly_full: number == 3,
+                load_pause_percent: 100 * u64::from(number),
+                last_switch: Some(switch_at(number.into())),
                 ..NodeUsage::default()
             }),
         };
@@ -171,6 +178,23 @@ async fn nodes_detect_each_other_and_notice_failure_and_restart() {
     let _restarted = GossipingNode::start(3, 23, &datagrams).await;
     sleep(Duration::from_secs(4)).await;
     assert_eq!(first.alive(), [(1, 11), (2, 12), (3, 23)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn longest_pause_and_newest_switch_reach_other_nodes_while_their_node_is_alive() {
+    let datagrams = MemoryDatagrams::default();
+    let first = GossipingNode::start(1, 11, &datagrams).await;
+    let _second = GossipingNode::start(2, 12, &datagrams).await;
+    let third = GossipingNode::start(3, 13, &datagrams).await;
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(first.liveness.longest_load_pause_percent(), 300);
+    assert_eq!(first.liveness.last_switch(), Some(switch_at(3)));
+
+    third.workers.stop().await;
+    datagrams.0.lock().remove(&address(3));
+    sleep(Duration::from_secs(8)).await;
+    assert_eq!(first.liveness.longest_load_pause_percent(), 200);
+    assert_eq!(first.liveness.last_switch(), Some(switch_at(2)));
 }
 
 #[tokio::test(start_paused = true)]

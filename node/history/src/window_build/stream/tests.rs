@@ -8,6 +8,7 @@ use crate::{
     table::TableDefinition,
     window_build::tests::{KEY_COUNT, NOW, Totals, finish, key_of},
 };
+use futures::FutureExt as _;
 use net::object_location::ObjectLocation;
 use object_store::memory::InMemory;
 use proto::{
@@ -21,7 +22,10 @@ use registry::{
 };
 use runtime::BlockingExecutor;
 use serde_json::{Value, json};
+use shards::background_pace::BackgroundPace;
+use std::time::Duration;
 use store::disk::FaultDisk;
+use tokio::time::{Instant, advance};
 
 const MINUTE: i64 = 60_000_000;
 const DEFINITIONS: &str = "project: lab
@@ -163,6 +167,29 @@ async fn shares_of_a_build_together_count_each_visible_event_once() {
     let expected: Totals =
         (0..KEY_COUNT).map(|id| (key_of(id).as_bytes().to_vec(), vec![111, 0])).collect();
     assert_eq!(totals, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scan_pauses_after_each_file_while_lookups_wait_for_the_disk() {
+    const READ_TIME: Duration = Duration::from_millis(100);
+    let (catalog, _) = begin_build();
+    let mut reader = store_events(&catalog, &[json!({}), json!({})]).await;
+    for (max_slowdown, expected) in [(1, 2 * READ_TIME), (2, 4 * READ_TIME)] {
+        reader.pace = Arc::new(BackgroundPace::new(max_slowdown));
+        reader.pace.record_read(51, Duration::from_millis(1));
+        reader.pace.record_read(51, Duration::from_millis(30));
+        advance(Duration::from_secs(1)).await;
+
+        let files = reader.list_files().await.unwrap();
+        let read_slowly = |(): &mut (), _, _| {
+            // The paused clock moves when this future is first polled.
+            advance(READ_TIME).now_or_never();
+            Ok(())
+        };
+        let started = Instant::now();
+        reader.scan(files, &["id".to_owned()], (), read_slowly).await.unwrap();
+        assert_eq!(started.elapsed(), expected);
+    }
 }
 
 #[tokio::test]
