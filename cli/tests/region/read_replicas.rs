@@ -43,6 +43,11 @@ fn check_values(response: &Json) {
     assert_eq!(column["values"], json!(expected), "{column}");
 }
 
+fn parse_staleness(response: &Json) -> Option<f64> {
+    let text = response["staleness"]["worst"].as_str()?;
+    text.strip_suffix('s')?.parse().ok()
+}
+
 /// Returns whether each shard of the entity has two in-sync replicas and a caught-up read replica,
 /// and no other shard has a read replica.
 fn has_read_replicas(cluster: &SingleRegionCluster) -> bool {
@@ -68,10 +73,6 @@ fn read_replica_serves_lookups_and_reports_its_staleness() {
     wait_for("a read replica of each shard of the entity", || {
         has_read_replicas(&cluster).then_some(())
     });
-    let parse_staleness = |response: &Json| {
-        let text = response["staleness"]["worst"].as_str()?;
-        text.strip_suffix('s')?.parse::<f64>().ok()
-    };
     wait_for("a known staleness", || {
         parse_staleness(&lookup(&cluster, 2, &Json::Null)).filter(|seconds| *seconds < 2.0)
     });
@@ -124,4 +125,27 @@ fn reference_gateway_answers_from_a_copy_that_no_file_keeps() {
     std::fs::create_dir(&store).unwrap();
     std::fs::write(store.join("segment"), "rows").unwrap();
     cluster[gateway].start_refused().expect_failure(1, &["the folder store/"]);
+}
+
+#[test]
+fn gateway_that_misses_an_erasure_does_not_return_the_row_as_fresh_after_the_receipt() {
+    let mut cluster = SingleRegionCluster::start_one_node();
+    write_places(&cluster);
+    let gateway = cluster.add_node(&["gateway", "reference"]);
+    for (row, code) in codes().iter().enumerate().take(3) {
+        wait_for("the gateway's copy", || has_read_replicas(&cluster).then_some(()));
+        cluster[gateway].signal(Signal::STOP);
+        let erasure = json!({ "project": "lab", "entity": "place", "keys": [{ "code": code }] });
+        let receipt = cluster.post(0, "/v1/erase", &erasure);
+        assert_eq!(receipt["complete"], true, "{receipt}");
+
+        // With the node frozen, only the copy can answer, and it reports its own staleness.
+        cluster[0].signal(Signal::STOP);
+        cluster[gateway].signal(Signal::CONT);
+        let response = lookup(&cluster, gateway, &Json::Null);
+        cluster[0].signal(Signal::CONT);
+        let is_erased = response["features"][0]["values"][row].is_null();
+        let is_too_stale = parse_staleness(&response).is_none_or(|seconds| seconds >= 2.0);
+        assert!(is_erased || is_too_stale, "{response}");
+    }
 }

@@ -52,7 +52,7 @@ use std::{sync::Arc, time::Duration};
 /// The maximum staleness at which the read replica in this process is preferred over other
 /// replicas. Closed timestamps arrive every 250 ms, so a read replica that keeps up stays well
 /// below it.
-const MAX_READ_REPLICA_STALENESS_MICROS: u128 = 2_000_000;
+pub const MAX_READ_REPLICA_STALENESS: Duration = Duration::from_secs(2);
 
 /// Fetches rows from the region's replicas, or from other regions.
 pub struct ReplicaFetcher {
@@ -281,7 +281,8 @@ fn is_preferred(
         ReplicaRole::Primary => true,
         ReplicaRole::Secondary | ReplicaRole::Idle | ReplicaRole::Stopped => is_fresh_enough(),
         ReplicaRole::ReadReplica => {
-            is_within(status.complete_as_of, MAX_READ_REPLICA_STALENESS_MICROS) && is_fresh_enough()
+            is_within(status.complete_as_of, MAX_READ_REPLICA_STALENESS.as_micros())
+                && is_fresh_enough()
         }
         ReplicaRole::Joining => false,
     }

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use datapath::{
     deadline::Deadline,
     error::ApiError,
+    lookup::replicas::MAX_READ_REPLICA_STALENESS,
     write::erase::{ErasedKeys, ListEntries},
 };
 use futures::future::{join_all, try_join_all};
@@ -32,7 +33,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use wire::v1;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -299,6 +300,9 @@ impl AdminHandler {
         report.last_erased_at = keys.iter().map(erased_at).max();
         report.first_incomplete_at = keys.iter().map(|key| key.entry.written_at.micros()).min();
         if !request.checks_files {
+            if report.unreadable >= request.entries.digests.len() as u64 {
+                self.wait_for_replicas(&keys).await;
+            }
             return Ok(());
         }
         // A receipt does not wait for builds, but names their views instead.
@@ -342,6 +346,16 @@ impl AdminHandler {
         }
         report.first_incomplete_at = incomplete.into_iter().min();
         Ok(())
+    }
+
+    /// The primaries have removed the rows of these keys, but lookups also read other replicas, and
+    /// no write waits for a read replica. One that does not catch up must not hold up the receipt.
+    /// By the end of this wait, it is so stale that lookups prefer the primary.
+    async fn wait_for_replicas(&self, keys: &[ListedKey]) {
+        let shards = keys.iter().map(|key| key.shard).collect();
+        let placement = self.node.region.placement();
+        let wait = self.position_collector.wait_for_replicas(&shards, &placement);
+        _ = timeout(MAX_READ_REPLICA_STALENESS, wait).await;
     }
 
     /// Returns those of the keys that this region's list has.
@@ -394,7 +408,12 @@ impl AdminHandler {
             return self.check_local_files(request.clone()).await;
         }
         let checks = self.node.mesh.call(node, request, NODE_TIMEOUT).await;
-        checks.context("a node could not check its disk; see `atoll status`")
+        checks.with_context(|| {
+            let placement = self.node.region.placement();
+            let member = placement.nodes.get(&node);
+            let name = member.map_or_else(|| node.to_string(), |member| member.name.clone());
+            format!("node {name} could not check its disk; see `atoll status`")
+        })
     }
 
     /// A key is off the disk if no file lists a record of it from before its erasure, and if the log up to the erasure and

@@ -3,9 +3,11 @@
 
 use super::REPORT_TIMEOUT;
 use async_trait::async_trait;
+use datapath::routing::region_view::read_replicas;
 use futures::future::join_all;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{Epoch, NodeId, Position, ShardId};
+use raft::placement::Placement;
 use serde::{Deserialize, Serialize};
 use shards::{
     shard::LogThreadEvent,
@@ -14,11 +16,15 @@ use shards::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 use tokio::{
     sync::{mpsc, oneshot},
-    time::timeout,
+    time::{sleep, timeout},
 };
+
+/// A replica that keeps up learns of a commit within about this time.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// The log positions of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +106,44 @@ impl PositionCollector {
             .into_iter()
             .map(|(node, report)| (node, validated(report)))
             .collect()
+    }
+
+    /// Waits until the in-sync replicas and the read replicas of these shards have committed all
+    /// that their primaries have now. It waits forever for a node that is down, so the caller must
+    /// limit the time.
+    pub(super) async fn wait_for_replicas(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        placement: &Placement,
+    ) {
+        let mut shards_by_node = BTreeMap::<NodeId, Vec<ShardId>>::new();
+        let mut primaries = BTreeMap::new();
+        for (shard, config) in placement.shards.iter().filter(|(shard, _)| shards.contains(shard)) {
+            primaries.insert(*shard, config.primary.node);
+            for replica in config.in_sync.iter().chain(&read_replicas(*shard, config, placement)) {
+                shards_by_node.entry(replica.node).or_default().push(*shard);
+            }
+        }
+        let mut log_ends = BTreeMap::new();
+        loop {
+            let reports = self.collect(shards_by_node.keys().copied().collect()).await;
+            let position_of = |node: &NodeId, shard| reports.get(node)?.replicas.get(&shard);
+            for (shard, primary) in &primaries {
+                if let Some(position) = position_of(primary, *shard) {
+                    log_ends.entry(*shard).or_insert(position.end);
+                }
+            }
+            let has_caught_up = |node: &NodeId, shard| {
+                let positions = position_of(node, shard).zip(log_ends.get(&shard));
+                positions.is_some_and(|(position, end)| position.committed >= *end)
+            };
+            shards_by_node
+                .retain(|node, shards| !shards.iter().all(|shard| has_caught_up(node, *shard)));
+            if shards_by_node.is_empty() {
+                return;
+            }
+            sleep(POLL_PAUSE).await;
+        }
     }
 
     async fn request_report(&self, node: NodeId) -> Option<PositionReport> {
