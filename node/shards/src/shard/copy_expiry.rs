@@ -17,11 +17,33 @@ pub(super) struct ReplicaProgress {
     pub complete_as_of: Option<MonotonicMicros>,
 }
 
-/// The read replicas that have rows, each with its progress and the time at which that last changed.
+/// What is known about a replica since it got its rows.
+#[derive(Debug, Clone, Copy)]
+struct ObservedCopy {
+    progress: ReplicaProgress,
+    first_seen_at: MonotonicMicros,
+    /// When the replica last heard from its primary.
+    heard_at: MonotonicMicros,
+}
+
+/// The read replicas that have rows.
 #[derive(Debug)]
 pub struct CopyExpiry {
     max_silence: MonotonicMicros,
-    replicas: BTreeMap<ShardId, (ReplicaProgress, MonotonicMicros)>,
+    replicas: BTreeMap<ShardId, ObservedCopy>,
+}
+
+impl ObservedCopy {
+    fn update(self, progress: ReplicaProgress, now: MonotonicMicros) -> Self {
+        let heard_at = match progress.complete_as_of {
+            // A process that was frozen finds old messages in its sockets, which must not count as new.
+            Some(complete_as_of) if complete_as_of >= self.first_seen_at => complete_as_of,
+            // A new copy is not complete until it has caught up, so any entry counts.
+            _ if progress != self.progress => now,
+            _ => self.heard_at,
+        };
+        Self { progress, heard_at, ..self }
+    }
 }
 
 impl CopyExpiry {
@@ -40,13 +62,13 @@ impl CopyExpiry {
         replicas: impl Iterator<Item = (ShardId, ReplicaProgress)>,
         now: MonotonicMicros,
     ) -> Vec<ShardId> {
-        let with_time = |(shard, progress)| {
-            let known = self.replicas.get(&shard).filter(|(known, _)| *known == progress);
-            (shard, known.copied().unwrap_or((progress, now)))
+        let observe = |(shard, progress)| {
+            let new = ObservedCopy { progress, first_seen_at: now, heard_at: now };
+            (shard, self.replicas.get(&shard).map_or(new, |copy| copy.update(progress, now)))
         };
-        self.replicas = replicas.map(with_time).collect();
+        self.replicas = replicas.map(observe).collect();
         let expired =
-            self.replicas.iter().filter(|(_, (_, since))| now.since(*since) >= self.max_silence);
+            self.replicas.iter().filter(|(_, copy)| now.since(copy.heard_at) >= self.max_silence);
         expired.map(|(shard, _)| *shard).collect()
     }
 }
@@ -55,10 +77,10 @@ impl CopyExpiry {
 mod tests {
     use super::*;
 
-    /// Takes the commit position and the completeness of shards 0, 1 and so on.
+    /// Takes the commit position and the second of completeness of shards 0, 1 and so on.
     fn find_expired(expiry: &mut CopyExpiry, seconds: u64, shards: &[(u64, u64)]) -> Vec<u16> {
         let replicas = (0..).zip(shards).map(|(shard, (committed, complete))| {
-            let complete_as_of = Some(MonotonicMicros(*complete));
+            let complete_as_of = Some(MonotonicMicros(complete * 1_000_000));
             (ShardId(shard), ReplicaProgress { committed: Position(*committed), complete_as_of })
         });
         let expired = expiry.find_expired(replicas, MonotonicMicros(seconds * 1_000_000));
@@ -69,10 +91,19 @@ mod tests {
     fn only_a_replica_without_entries_or_heartbeats_expires() {
         let mut expiry = CopyExpiry::new(Duration::from_hours(24));
         assert!(find_expired(&mut expiry, 100, &[(1, 1), (1, 1), (1, 1)]).is_empty());
-        assert!(find_expired(&mut expiry, 159, &[(1, 1), (2, 1), (1, 2)]).is_empty());
-        assert_eq!(find_expired(&mut expiry, 160, &[(1, 1), (2, 1), (1, 2)]), [0]);
+        assert!(find_expired(&mut expiry, 159, &[(1, 1), (2, 1), (1, 158)]).is_empty());
+        assert_eq!(find_expired(&mut expiry, 160, &[(1, 1), (2, 1), (1, 158)]), [0]);
         assert!(find_expired(&mut expiry, 161, &[]).is_empty());
         assert!(find_expired(&mut expiry, 162, &[(1, 1)]).is_empty(), "a new copy starts anew");
+    }
+
+    #[test]
+    fn old_messages_do_not_prolong_the_copy_of_a_process_that_was_frozen() {
+        let mut expiry = CopyExpiry::new(Duration::from_hours(24));
+        assert!(find_expired(&mut expiry, 100, &[(1, 99)]).is_empty());
+        assert!(find_expired(&mut expiry, 110, &[(1, 109)]).is_empty());
+        assert!(find_expired(&mut expiry, 160, &[(2, 110)]).is_empty());
+        assert_eq!(find_expired(&mut expiry, 170, &[(3, 110)]), [0]);
     }
 
     #[test]
