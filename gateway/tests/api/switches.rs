@@ -2,14 +2,16 @@
 
 use crate::support::{
     GatewayHarness, START_MICROS,
-    catalog::{after_applying, to_catalog},
+    catalog::{after_applying, new_registry, to_catalog},
 };
 use proto::{
     conversion::value_text::encode_bytes,
     id::{ClusterId, Revision, RowSetId, ViewId},
     token::ConsistencyToken,
 };
-use registry::{Catalog, RegistryCommand, RegistryRequest, generation::GenerationChange};
+use registry::{
+    Catalog, RegistryCommand, RegistryRequest, generation::GenerationChange, parse_yaml,
+};
 use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "project: shop
@@ -89,4 +91,37 @@ async fn lookup_waits_for_the_switch_of_its_token_and_then_reads_the_new_rows() 
     harness.set_catalog(after);
     let response = lookup.await;
     assert_eq!(response["features"][0]["values"], json!([null]), "{response}");
+}
+
+#[test]
+fn removal_and_new_version_of_a_view_are_switches_but_a_new_view_is_not() {
+    let last_switch = |files: &[&str]| {
+        let mut registry = new_registry();
+        for file in files {
+            let request = RegistryRequest::Apply {
+                definitions: parse_yaml("shop.yaml", file).unwrap(),
+                prune: true,
+                expect_revision: None,
+                breaking_changes: Default::default(),
+                keeps_removed_rows: true,
+            };
+            let author = "test".into();
+            registry.apply(RegistryCommand {
+                idempotency_key: None,
+                author,
+                at_millis: 1,
+                request,
+            });
+        }
+        to_catalog(&registry).last_switch().map(|switch| switch.revision.0)
+    };
+    let renamed = DEFINITIONS.replace("name: sales", "name: returns");
+    let next_version = DEFINITIONS.replace(
+        "views: [",
+        "views: [{ name: sales, version: 2, entity: item, features: [{ name: a, type: bool }] }, ",
+    );
+    assert_eq!(last_switch(&[DEFINITIONS]), None);
+    assert_eq!(last_switch(&[DEFINITIONS, &renamed]), Some(3));
+    assert_eq!(last_switch(&[DEFINITIONS, &renamed, DEFINITIONS]), Some(4));
+    assert_eq!(last_switch(&[DEFINITIONS, &next_version]), Some(3));
 }

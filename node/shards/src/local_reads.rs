@@ -241,7 +241,7 @@ impl LocalShardReader {
         }
     }
 
-    /// If the gateway reads rows that were replaced, because it has not heard of the switch yet,
+    /// If the gateway reads rows that were replaced or removed, because it has not heard of the switch yet,
     /// returns how long ago that was. Its response is at least that stale.
     fn age_of_missed_switch(&self, fetch: &FetchRequest) -> Duration {
         let catalog = self.catalogs.borrow();
@@ -260,8 +260,15 @@ impl LocalShardReader {
             let is_replaced = generations.current.generation != layout.row_set();
             missed.map(|switch| switch.at_millis).min().filter(|_| is_replaced)
         };
-        let layouts = fetch.groups.iter().flat_map(|group| &group.views);
-        let missed = layouts.filter_map(find_missed_switch);
+        let find_missed_removal = |layout: &Arc<RowLayout>| {
+            let view = catalog.view(layout.row_set())?.definition.id;
+            let removed = catalog.registry().removed_views.get(&view)?;
+            (catalog.revision() > fetch.revision).then(|| removed.removed_at_millis())
+        };
+        let layouts = || fetch.groups.iter().flat_map(|group| &group.views);
+        let missed = layouts()
+            .filter_map(find_missed_switch)
+            .chain(layouts().filter_map(find_missed_removal));
         missed.chain(unknown.map(|switch| switch.at_millis)).min().map_or(
             Duration::ZERO,
             |at_millis| {

@@ -11,7 +11,7 @@ mod view;
 
 use super::{
     region::ClusterSettings,
-    state::{ALL_REGIONS, Entity, Registry, View},
+    state::{ALL_REGIONS, Entity, PreviousObject, Registry, View},
 };
 pub use features::{CatalogColumn, CatalogFeature, FeatureKeys, FeatureSource, FeatureTable};
 pub use project::CatalogProject;
@@ -46,7 +46,8 @@ pub struct Catalog {
     last_switches: BTreeMap<ProjectId, LastSwitch>,
 }
 
-/// The last time that one of some views switched to other rows, after a replacement, a build or an undo.
+/// The last time that the name of one of some views began to lead to other rows. That happens after
+/// a replacement, a build or an undo, and when a view is removed or gets a new version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LastSwitch {
     pub revision: Revision,
@@ -56,15 +57,34 @@ pub struct LastSwitch {
 
 fn find_last_switches(registry: &Registry) -> BTreeMap<ProjectId, LastSwitch> {
     let mut last_switches = BTreeMap::new();
+    let mut record = |view: &View, revision, at_millis| {
+        let switch = LastSwitch { revision, at_millis };
+        let last = last_switches.entry(view.project).or_insert(switch);
+        *last = switch.max(*last);
+    };
     for (id, generations) in &registry.generations {
         let current = generations.current;
         // The switches of a restored view can have any revision of the cluster that made the backup.
         if let Some(view) = registry.views.get(id)
             && (Revision(1)..=registry.revision).contains(&current.revision)
         {
-            let switch = LastSwitch { revision: current.revision, at_millis: current.at_millis };
-            let last = last_switches.entry(view.project).or_insert(switch);
-            *last = switch.max(*last);
+            record(view, current.revision, current.at_millis);
+        }
+    }
+    for entry in &registry.history {
+        for object in &entry.previous_objects {
+            let switched_view = if let PreviousObject::View(before) = object {
+                // A rollback deprecates a version instead of removing it.
+                let is_unchanged = |view: &Arc<View>| view.precedence() == before.precedence();
+                Some(before).filter(|_| !registry.views.get(&before.id).is_some_and(is_unchanged))
+            } else if let PreviousObject::NoView(id) = object {
+                registry.views.get(id).filter(|view| view.version > 1)
+            } else {
+                None
+            };
+            if let Some(view) = switched_view {
+                record(view, entry.revision, entry.at_millis);
+            }
         }
     }
     last_switches

@@ -20,8 +20,8 @@ use proto::{
     request::{RequestId, RequestPartNumber},
 };
 use registry::{
-    RegistryCommand, RegistryRequest, catalog::LastSwitch, generation::GenerationChange,
-    testing::catalog_with,
+    BreakingChanges, RegistryCommand, RegistryRequest, catalog::LastSwitch,
+    generation::GenerationChange, testing::catalog_with,
 };
 use replication::{
     MonotonicMicros, ReplicaRole,
@@ -226,7 +226,7 @@ fn response_has_the_staleness_relative_to_each_region() {
 }
 
 #[test]
-fn rows_that_were_replaced_are_as_stale_as_the_switch_that_the_gateway_missed() {
+fn rows_that_were_replaced_or_removed_are_as_stale_as_the_switch_that_the_gateway_missed() {
     let test = LocalShardTest::new();
     let status = ReplicaStatus {
         role: ReplicaRole::Secondary,
@@ -253,8 +253,9 @@ views: [{ name: sales, entity: item, features: [{ name: units, type: int64 }] }]
     let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);
 
     let mut registry = known_to_gateway.registry().clone();
+    let to_request =
+        |change| RegistryRequest::ChangeGeneration { view: view.definition.id, change };
     let mut staleness_after = |at_millis, change| {
-        let change = RegistryRequest::ChangeGeneration { view: view.definition.id, change };
         let author = "test".into();
         registry.apply(RegistryCommand {
             idempotency_key: None,
@@ -265,10 +266,23 @@ views: [{ name: sales, entity: item, features: [{ name: units, type: int64 }] }]
         test.catalogs.send_replace(Arc::new(Catalog::from_registry(&registry, &known_to_gateway)));
         test.reader.fetch_cached(&request).unwrap().shards[0].staleness.unwrap().as_secs()
     };
-    assert_eq!(staleness_after(60_000, GenerationChange::Begin { lease_millis: 60_000 }), 0);
+    let begin = GenerationChange::Begin { lease_millis: 60_000 };
+    assert_eq!(staleness_after(60_000, to_request(begin)), 0);
     let complete = GenerationChange::Complete { generation: RowSetId(2), complete_at_millis: 0 };
-    assert_eq!(staleness_after(70_000, complete), 30);
-    assert_eq!(staleness_after(80_000, GenerationChange::Undo), 0, "the rows are current again");
+    assert_eq!(staleness_after(70_000, to_request(complete)), 30);
+    let undo = to_request(GenerationChange::Undo);
+    assert_eq!(staleness_after(80_000, undo), 0, "the rows are current again");
+
+    let without_views =
+        "project: shop\nentities: [{ name: item, keys: [{ name: id, type: int64 }] }]";
+    let removal = RegistryRequest::Apply {
+        definitions: registry::parse_yaml("test.yaml", without_views).unwrap(),
+        prune: true,
+        expect_revision: None,
+        breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
+    };
+    assert_eq!(staleness_after(90_000, removal), 10);
 }
 
 #[test]
