@@ -96,19 +96,21 @@ def test_training_sets_see_each_switch_at_its_time(shop: atoll.Client) -> None:
 
 
 def test_token_of_a_replacement_names_its_switch(shop: atoll.Client) -> None:
-    def replace(**units: int) -> bytes:
-        result = shop.replace("item_sales", new_rows(**units))
-        assert isinstance(result, atoll.WriteResult)
-        return result.consistency_token
-
-    token = replace(a=3, b=4)
+    token = shop.replace("item_sales", new_rows(a=3, b=4)).consistency_token
     result = shop.lookup("ranking", rows={"code": ["a", "b"]}, consistency_token=token, timeout=30)
     assert result.to_dict()["item_sales:units"] == [3, 4]
 
     # A token ends with the revision of the last switch, which every lookup adds.
     first = shop.lookup("ranking", rows=CODES, timeout=30).consistency_token
     assert token[-8:] == first[-8:]
-    assert replace(a=5, b=6)[-8:] != first[-8:]
+
+    streamed = shop.replace("item_sales", new_rows(a=5, b=6).to_reader())
+    assert isinstance(streamed, atoll.LoadResult)
+    second = shop.lookup(
+        "ranking", rows={"code": ["a"]}, consistency_token=streamed.consistency_token, timeout=30
+    )
+    assert second.to_dict()["item_sales:units"] == [5]
+    assert streamed.consistency_token[-8:] == second.consistency_token[-8:] != first[-8:]
 
 
 def test_job_that_fails_changes_nothing_and_blocks_nothing(shop: atoll.Client) -> None:

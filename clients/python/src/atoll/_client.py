@@ -519,7 +519,7 @@ class Client:
 
         Returns:
             A `LoadResult` if `data` is a Delta table, an Iceberg table or a stream, and otherwise a
-            `WriteResult`.
+            `WriteResult`. A lookup with the result's `consistency_token` never returns the old rows.
 
         Raises:
             RowsRejected: Atoll rejected at least one row.
@@ -536,17 +536,13 @@ class Client:
                 write = self.load if is_stream(data) else self.write
                 result = write(target, data, event_time=event_time, timeout=timeout)
                 require_complete(result, view)
-                token = result.consistency_token if isinstance(result, WriteResult) else b""
-                token = self._run(
-                    self._core.complete_replacement(
-                        target, wait_seconds, allow_smaller=allow_smaller, token=token
-                    )
+                complete = self._core.complete_replacement(
+                    target, wait_seconds, allow_smaller=allow_smaller, token=result.consistency_token
                 )
+                result.consistency_token = self._run(complete)
         except BaseException:
             self._run(self._core.cancel_replacement(target))
             raise
-        if isinstance(result, WriteResult):
-            result.consistency_token = token
         return result
 
     def undo(self, view: str, *, break_readers: bool = False, timeout: float = 30.0) -> None:

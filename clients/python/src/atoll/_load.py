@@ -47,6 +47,8 @@ class LoadResult:
         period: For a load of events, the start and the end of the period that the load replaced.
         hidden: For a load of events, the number of events that counted in that period before. None if the
             response with this number was lost, or if the files of those events could not be read.
+        consistency_token: For `Client.replace`, a token with which lookups never return the old rows. It is
+            empty for other loads, and if the cluster runs release 0.2.0.
     """
 
     accepted: int = 0
@@ -59,6 +61,7 @@ class LoadResult:
     restated: int | None = 0
     period: tuple[datetime, datetime] | None = None
     hidden: int | None = None
+    consistency_token: bytes = b""
 
     def __repr__(self) -> str:
         if self.period is not None:
