@@ -278,6 +278,8 @@ mod tests {
 
     const SHARD: ShardId = ShardId(0);
     const KEY_COUNT: i64 = 300;
+    /// A segment is not compacted while its requests may still be repeated.
+    const MILLIS_BETWEEN_ENTRIES: u64 = 60_000;
     const DEFINITIONS: &str = "project: shop
 entities: [{ name: item, keys: [{ name: id, type: int64 }] }]
 views: [{ name: pictures, entity: item, features: [{ name: picture, type: bytes }] }]";
@@ -309,6 +311,7 @@ views: [{ name: pictures, entity: item, features: [{ name: picture, type: bytes 
             writer.sync().unwrap();
             writer.commit(SHARD, Position(number)).unwrap();
             writer.log_commits().unwrap();
+            store.set_wall_time(number * MILLIS_BETWEEN_ENTRIES);
         }
         writer.sync().unwrap();
         while store.hint_step().unwrap() {}
@@ -327,7 +330,7 @@ views: [{ name: pictures, entity: item, features: [{ name: picture, type: bytes 
             residency: ResidencyId(0),
             part: RequestPartNumber(0),
             sequence: Sequence(number),
-            hlc: Hlc(number),
+            hlc: Hlc::from_millis(number * MILLIS_BETWEEN_ENTRIES),
             request: RequestId::NONE,
             transport_position: number,
         }
