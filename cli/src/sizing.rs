@@ -102,9 +102,12 @@ pub enum Amount {
     Nodes(f64),
 }
 
-/// A node has less of a resource than each node needs besides its rows.
+/// A node has less of a resource than each node needs besides its share of the sharded rows.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[error("each node needs {required_gib:.1} GiB of {resource} besides its rows; give it more")]
+#[error(
+    "each node needs {required_gib:.1} GiB of {resource} besides its share of --rows, for its buffers \
+     and for all of --item-rows; choose larger nodes, or shard the items and count them in --rows"
+)]
 pub struct MachineTooSmallError {
     resource: &'static str,
     required_gib: f64,

@@ -146,7 +146,7 @@ impl FrameHandler for Dispatcher {
     ) -> Result<Bytes, PeerHandlerError> {
         let unhandled = || {
             PeerHandlerError(format!(
-                "this node is still starting, or runs another release (it has no handler for call {method})"
+                "the called node is still starting, or runs another release (it has no handler for call {method})"
             ))
         };
         self.start(from, method, payload).ok_or_else(unhandled)?.await
