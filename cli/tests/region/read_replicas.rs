@@ -149,3 +149,26 @@ fn gateway_that_misses_an_erasure_does_not_return_the_row_as_fresh_after_the_rec
         assert!(is_erased || is_too_stale, "{response}");
     }
 }
+
+#[test]
+fn secondary_that_misses_an_erasure_does_not_return_the_row_as_fresh_after_the_receipt() {
+    let cluster = SingleRegionCluster::start();
+    let rows: Json = (0..ROWS).map(|id| json!({ "id": id, "a": 7 })).collect();
+    let token = cluster.write_rows(0, "state", &rows);
+    let ids: Vec<i64> = (0..).take(ROWS).collect();
+    cluster.lookup(2, &ids, &token);
+
+    // The erasure commits once the frozen node has been taken out of its shards.
+    cluster[2].signal(Signal::STOP);
+    let keys: Json = ids.iter().map(|id| json!({ "id": id })).collect();
+    let erasure = json!({ "project": "lab", "entity": "thing", "keys": keys });
+    wait_for("a complete receipt", || {
+        let (_, receipt) = cluster.try_post(0, "/v1/erase", &erasure)?;
+        (receipt["complete"] == true).then_some(())
+    });
+    cluster[2].signal(Signal::CONT);
+    let response = cluster.lookup(2, &ids, &Json::Null);
+    let values = response["features"][0]["values"].as_array().unwrap();
+    let is_too_stale = parse_staleness(&response).is_none_or(|seconds| seconds >= 2.0);
+    assert!(values.iter().all(Json::is_null) || is_too_stale, "{response}");
+}

@@ -1,7 +1,7 @@
 //! Collects the log positions of the replicas on the region's nodes, and the progress of the
 //! snapshots that each node sends.
 
-use super::REPORT_TIMEOUT;
+use super::{REPORT_TIMEOUT, nodes_with_store};
 use async_trait::async_trait;
 use datapath::routing::region_view::read_replicas;
 use futures::future::join_all;
@@ -108,38 +108,40 @@ impl PositionCollector {
             .collect()
     }
 
-    /// Waits until the in-sync replicas and the read replicas of these shards have committed all
-    /// that their primaries have now. It waits forever for a node that is down, so the caller must
-    /// limit the time.
+    /// Waits until all replicas of these shards have committed all that their primaries have now.
+    /// It waits forever for a node that is down, so the caller must limit the time.
     pub(super) async fn wait_for_replicas(
         &self,
         shards: &BTreeSet<ShardId>,
         placement: &Placement,
     ) {
-        let mut shards_by_node = BTreeMap::<NodeId, Vec<ShardId>>::new();
+        // A node that has just been taken out of a shard may not know that, and still serve its rows.
+        let mut waiting: BTreeSet<_> = nodes_with_store(placement).into_iter().collect();
         let mut primaries = BTreeMap::new();
         for (shard, config) in placement.shards.iter().filter(|(shard, _)| shards.contains(shard)) {
             primaries.insert(*shard, config.primary.node);
-            for replica in config.in_sync.iter().chain(&read_replicas(*shard, config, placement)) {
-                shards_by_node.entry(replica.node).or_default().push(*shard);
-            }
+            let read_replicas = read_replicas(*shard, config, placement);
+            waiting.extend(read_replicas.iter().map(|replica| replica.node));
         }
         let mut log_ends = BTreeMap::new();
         loop {
-            let reports = self.collect(shards_by_node.keys().copied().collect()).await;
-            let position_of = |node: &NodeId, shard| reports.get(node)?.replicas.get(&shard);
+            let reports = self.collect(waiting.iter().copied().collect()).await;
             for (shard, primary) in &primaries {
-                if let Some(position) = position_of(primary, *shard) {
+                if let Some(position) =
+                    reports.get(primary).and_then(|report| report.replicas.get(shard))
+                {
                     log_ends.entry(*shard).or_insert(position.end);
                 }
             }
-            let has_caught_up = |node: &NodeId, shard| {
-                let positions = position_of(node, shard).zip(log_ends.get(&shard));
-                positions.is_some_and(|(position, end)| position.committed >= *end)
+            let has_caught_up = |report: &PositionReport| {
+                log_ends.iter().all(|(shard, end)| {
+                    report.replicas.get(shard).is_none_or(|position| position.committed >= *end)
+                })
             };
-            shards_by_node
-                .retain(|node, shards| !shards.iter().all(|shard| has_caught_up(node, *shard)));
-            if shards_by_node.is_empty() {
+            if log_ends.len() == primaries.len() {
+                waiting.retain(|node| !reports.get(node).is_some_and(has_caught_up));
+            }
+            if waiting.is_empty() {
                 return;
             }
             sleep(POLL_PAUSE).await;

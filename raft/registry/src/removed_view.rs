@@ -24,13 +24,6 @@ pub struct RemovedView {
     pub drop_at_millis: u64,
 }
 
-impl RemovedView {
-    /// When the view was removed, in milliseconds since 1970.
-    pub const fn removed_at_millis(&self) -> u64 {
-        self.drop_at_millis.saturating_sub(UNDO_MILLIS)
-    }
-}
-
 impl Registry {
     /// Keeps the views that only `previous` has.
     pub(super) fn keep_removed_views(&mut self, previous: &Self, now_millis: u64) {
