@@ -241,8 +241,8 @@ impl LocalShardReader {
         }
     }
 
-    /// If the gateway reads rows that were replaced or removed, because it has not heard of the switch yet,
-    /// returns how long ago that was. Its response is at least that stale.
+    /// If the gateway reads replaced rows or a replaced version of a view, because it has not heard
+    /// of the switch yet, returns how long ago that was. Its response is at least that stale.
     fn age_of_missed_switch(&self, fetch: &FetchRequest) -> Duration {
         let catalog = self.catalogs.borrow();
         // If only other nodes know of a switch, it may concern any view.
@@ -260,15 +260,14 @@ impl LocalShardReader {
             let is_replaced = generations.current.generation != layout.row_set();
             missed.map(|switch| switch.at_millis).min().filter(|_| is_replaced)
         };
-        let find_missed_removal = |layout: &Arc<RowLayout>| {
-            let view = catalog.view(layout.row_set())?.definition.id;
-            let removed = catalog.registry().removed_views.get(&view)?;
-            (catalog.revision() > fetch.revision).then(|| removed.removed_at_millis())
+        let find_missed_version = |layout: &Arc<RowLayout>| {
+            let view = &catalog.view(layout.row_set())?.definition;
+            Some(catalog.find_version_switch(view, fetch.revision)?.at_millis)
         };
         let layouts = || fetch.groups.iter().flat_map(|group| &group.views);
         let missed = layouts()
             .filter_map(find_missed_switch)
-            .chain(layouts().filter_map(find_missed_removal));
+            .chain(layouts().filter_map(find_missed_version));
         missed.chain(unknown.map(|switch| switch.at_millis)).min().map_or(
             Duration::ZERO,
             |at_millis| {

@@ -44,6 +44,8 @@ pub struct Catalog {
     /// The view of each generation that was served earlier.
     owners: BTreeMap<RowSetId, ViewId>,
     last_switches: BTreeMap<ProjectId, LastSwitch>,
+    /// Oldest first, as far back as the registry's history goes.
+    version_switches: Vec<VersionSwitch>,
 }
 
 /// The last time that the name of one of some views began to lead to other rows. That happens after
@@ -55,10 +57,40 @@ pub struct LastSwitch {
     pub at_millis: u64,
 }
 
-fn find_last_switches(registry: &Registry) -> BTreeMap<ProjectId, LastSwitch> {
+/// A change after which the name of a view leads to another version, or to none.
+#[derive(Debug, Clone)]
+struct VersionSwitch {
+    view: Arc<View>,
+    switch: LastSwitch,
+}
+
+fn find_version_switches(registry: &Registry) -> Vec<VersionSwitch> {
+    let mut switches = Vec::new();
+    for entry in &registry.history {
+        for object in &entry.previous_objects {
+            let view = if let PreviousObject::View(before) = object {
+                // A rollback deprecates a version instead of removing it.
+                let is_unchanged = |view: &Arc<View>| view.precedence() == before.precedence();
+                Some(before).filter(|_| !registry.views.get(&before.id).is_some_and(is_unchanged))
+            } else if let PreviousObject::NoView(id) = object {
+                let removed = || registry.removed_views.get(id).map(|removed| &removed.view);
+                registry.views.get(id).or_else(removed).filter(|view| view.version > 1)
+            } else {
+                None
+            };
+            let switch = LastSwitch { revision: entry.revision, at_millis: entry.at_millis };
+            switches.extend(view.map(|view| VersionSwitch { view: Arc::clone(view), switch }));
+        }
+    }
+    switches
+}
+
+fn find_last_switches(
+    registry: &Registry,
+    version_switches: &[VersionSwitch],
+) -> BTreeMap<ProjectId, LastSwitch> {
     let mut last_switches = BTreeMap::new();
-    let mut record = |view: &View, revision, at_millis| {
-        let switch = LastSwitch { revision, at_millis };
+    let mut record = |view: &View, switch: LastSwitch| {
         let last = last_switches.entry(view.project).or_insert(switch);
         *last = switch.max(*last);
     };
@@ -68,24 +100,11 @@ fn find_last_switches(registry: &Registry) -> BTreeMap<ProjectId, LastSwitch> {
         if let Some(view) = registry.views.get(id)
             && (Revision(1)..=registry.revision).contains(&current.revision)
         {
-            record(view, current.revision, current.at_millis);
+            record(view, LastSwitch { revision: current.revision, at_millis: current.at_millis });
         }
     }
-    for entry in &registry.history {
-        for object in &entry.previous_objects {
-            let switched_view = if let PreviousObject::View(before) = object {
-                // A rollback deprecates a version instead of removing it.
-                let is_unchanged = |view: &Arc<View>| view.precedence() == before.precedence();
-                Some(before).filter(|_| !registry.views.get(&before.id).is_some_and(is_unchanged))
-            } else if let PreviousObject::NoView(id) = object {
-                registry.views.get(id).filter(|view| view.version > 1)
-            } else {
-                None
-            };
-            if let Some(view) = switched_view {
-                record(view, entry.revision, entry.at_millis);
-            }
-        }
+    for VersionSwitch { view, switch } in version_switches {
+        record(view, *switch);
     }
     last_switches
 }
@@ -138,8 +157,26 @@ impl Catalog {
             let view = CatalogView::new(registry, &definition, &list.entity, list.row_set());
             views.insert(view.row_set, Arc::new(view));
         }
-        let last_switches = find_last_switches(registry);
-        Self { projects, views, owners, last_switches, registry: registry.clone() }
+        let version_switches = find_version_switches(registry);
+        let last_switches = find_last_switches(registry, &version_switches);
+        Self {
+            projects,
+            views,
+            owners,
+            last_switches,
+            version_switches,
+            registry: registry.clone(),
+        }
+    }
+
+    /// The first change after `revision` that removed this view, or made its name lead to another version.
+    pub fn find_version_switch(&self, view: &View, revision: Revision) -> Option<LastSwitch> {
+        let newest_first = self.version_switches.iter().rev();
+        newest_first
+            .take_while(|later| later.switch.revision > revision)
+            .filter(|later| later.view.project == view.project && later.view.name == view.name)
+            .map(|later| later.switch)
+            .min()
     }
 
     /// The last switch of a view of this project.

@@ -226,7 +226,7 @@ fn response_has_the_staleness_relative_to_each_region() {
 }
 
 #[test]
-fn rows_that_were_replaced_or_removed_are_as_stale_as_the_switch_that_the_gateway_missed() {
+fn rows_that_were_replaced_are_as_stale_as_the_switch_that_the_gateway_missed() {
     let test = LocalShardTest::new();
     let status = ReplicaStatus {
         role: ReplicaRole::Secondary,
@@ -273,16 +273,23 @@ views: [{ name: sales, entity: item, features: [{ name: units, type: int64 }] }]
     let undo = to_request(GenerationChange::Undo);
     assert_eq!(staleness_after(80_000, undo), 0, "the rows are current again");
 
-    let without_views =
-        "project: shop\nentities: [{ name: item, keys: [{ name: id, type: int64 }] }]";
-    let removal = RegistryRequest::Apply {
-        definitions: registry::parse_yaml("test.yaml", without_views).unwrap(),
-        prune: true,
-        expect_revision: None,
-        breaking_changes: BreakingChanges::Allowed,
-        keeps_removed_rows: true,
+    let define_views = |views: &str| {
+        let entities = "entities: [{ name: item, keys: [{ name: id, type: int64 }] }]";
+        let file = format!("project: shop\n{entities}\nviews: [{views}]");
+        RegistryRequest::Apply {
+            definitions: registry::parse_yaml("test.yaml", &file).unwrap(),
+            prune: true,
+            expect_revision: None,
+            breaking_changes: BreakingChanges::Allowed,
+            keeps_removed_rows: true,
+        }
     };
-    assert_eq!(staleness_after(90_000, removal), 10);
+    let versions = [1, 2].map(|version| {
+        let features = "[{ name: units, type: int64 }]";
+        format!("{{ name: sales, version: {version}, entity: item, features: {features} }}")
+    });
+    assert_eq!(staleness_after(85_000, define_views(&versions.join(", "))), 15);
+    assert_eq!(staleness_after(90_000, define_views("")), 15, "the first switch counts");
 }
 
 #[test]
