@@ -1,4 +1,4 @@
-//! Decides when a gateway discards a read replica that no longer hears from its primary. Pure.
+//! Decides when a gateway discards a read replica that is too far behind its primary. Pure.
 //!
 //! A region forgets a gateway that is silent, and then no longer asks it whether erased rows are
 //! gone. So a gateway that is cut off must get rid of its rows by itself.
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn short_erasure_deadline_shortens_the_wait() {
         let mut expiry = CopyExpiry::new(Duration::from_secs(40));
-        assert!(find_expired(&mut expiry, 0, &[(1, 1)]).is_empty());
-        assert_eq!(find_expired(&mut expiry, 10, &[(1, 1)]), [0]);
+        assert!(find_expired(&mut expiry, 0, &[(1, 0)]).is_empty());
+        assert_eq!(find_expired(&mut expiry, 10, &[(1, 0)]), [0]);
     }
 }

@@ -35,7 +35,7 @@ impl ShardDriver {
             (committed > Position(0) && !replica.is_damaged()).then_some((*shard, progress))
         });
         for shard in expiry.find_expired(with_rows, now) {
-            tracing::warn!(%shard, "this gateway no longer hears from the shard's primary, so it discards its copy of the shard");
+            tracing::warn!(%shard, "this gateway's copy of the shard is too far behind the primary, so it discards the copy");
             self.step(shard, ReplicaEvent::StoreDamaged);
             // Lookups must know that the shard is unreadable before its rows disappear.
             self.publish_status();
