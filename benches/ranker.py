@@ -28,8 +28,9 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timezone
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -109,7 +110,7 @@ class Store:
     label: str
     address: str
     pids: list[int]
-    rank: Callable[[int, np.ndarray], np.ndarray]
+    rank: Callable[[int, np.ndarray], np.ndarray | None]
     client_micros: list[float] = field(default_factory=list)
     server_micros: list[float] = field(default_factory=list)
 
@@ -358,6 +359,40 @@ def run_catalog(stack: ExitStack, options: argparse.Namespace) -> None:
     compare_cpu(f"{options.articles:,} articles", benchmark, start_builds(benchmark, options)[::-1], options)
 
 
+def run_other_work(stack: ExitStack, options: argparse.Namespace) -> None:
+    """Compares builds on the work that a faster ranker must not make more expensive."""
+    benchmark = Benchmark(stack, Catalog(20_000, skew=1.0), options.events or 400_000)
+    builds = start_builds(benchmark, options)[::-1]
+    clients = [stack.enter_context(atoll.Client(build.address, project="feed")) for build in builds]
+    content = pa.table(benchmark.rows["content"])
+
+    def look_up_feed(client: atoll.Client, user: int, articles: np.ndarray) -> None:
+        rows = {"article_id": articles[:50]}
+        client.lookup(features=["profile:*", "content:*"], shared={"user_id": user}, rows=rows, timeout=10)
+
+    def write_rows(client: atoll.Client, _: int, articles: np.ndarray) -> None:
+        client.write("content", content.take(articles[-100:]), timeout=60)
+
+    def write_stream(client: atoll.Client, *_: object) -> None:
+        client.write("reads", benchmark.catalog.draw_events(100, now_micros() - 10**6, now_micros()), timeout=60)
+
+    def load_rows(client: atoll.Client, *_: object) -> None:
+        client.load("content", content.to_reader())
+
+    for title, work, count in [
+        ("A feed lookup of one user and 50 articles", look_up_feed, 5 * options.requests),
+        ("A write of 100 rows", write_rows, options.requests),
+        ("A write of 100 events", write_stream, options.requests),
+        (f"A bulk load of {len(content):,} rows", load_rows, 1 + options.requests // 50),
+    ]:
+        stores = [replace(build, rank=partial(work, client)) for build, client in zip(builds, clients)]
+        for _ in range(options.rounds + 1):
+            requests = benchmark.draw_requests(count)
+            for store in stores:
+                store.measure(requests)
+        print_costs(title, stores)
+
+
 def run_cluster(stack: ExitStack, options: argparse.Namespace) -> None:
     """Compares all processes of a cluster with one node."""
     benchmark = Benchmark(stack, Catalog(20_000, skew=1.0), options.events or 400_000)
@@ -507,7 +542,13 @@ def plot_curves(curves: dict[str, dict[int, np.ndarray]], file: Path) -> None:
 
 
 def main() -> None:
-    benchmarks = {"cpu": run_cpu, "catalog": run_catalog, "cluster": run_cluster, "latency": run_latency}
+    benchmarks = {
+        "cpu": run_cpu,
+        "catalog": run_catalog,
+        "cluster": run_cluster,
+        "latency": run_latency,
+        "other-work": run_other_work,
+    }
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("benchmark", choices=benchmarks)
     parser.add_argument("program")
