@@ -354,7 +354,10 @@ def run_cpu(stack: ExitStack, options: argparse.Namespace) -> None:
 
 
 def run_catalog(stack: ExitStack, options: argparse.Namespace) -> None:
-    """Compares builds on so many articles, all equally popular, that few of them repeat."""
+    """Compares builds on so many articles, all equally popular, that few of them repeat.
+
+    On a virtual machine, the node that starts first can be much slower. Run this in both orders.
+    """
     benchmark = Benchmark(stack, Catalog(options.articles, skew=0.0), options.events or options.articles)
     compare_cpu(f"{options.articles:,} articles", benchmark, start_builds(benchmark, options)[::-1], options)
 
