@@ -78,7 +78,7 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
     assert!(output.contains("the first admin token is in"), "{output}");
     check_restored(&nodes, node);
 
-    // The definitions cannot be read at first, so the restore stops.
+    // Without the definitions, the restore stops before it creates a cluster.
     let mut files = fs::read_dir(&backup).unwrap().map(|file| file.unwrap().path());
     let is_registry = |file: &Path| file.to_str().unwrap().contains("/registry-");
     let registry = files.find(|file| is_registry(file)).unwrap();
@@ -86,18 +86,22 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
     fs::rename(&registry, &moved).unwrap();
     let node = add_empty_node(&mut nodes, "interrupted");
     restore_at(&nodes, node, &backup, &[]).expect_failure(1, &["is missing"]);
-    // Without the old history, the restore needs the definitions only after it has created the cluster.
+    fs::rename(&moved, &registry).unwrap();
+
+    // The restore needs the rows only after it has created the cluster.
+    let rows = registry.with_file_name("rows");
+    fs::rename(&rows, &moved).unwrap();
     let skip = ["--skip-old-history"];
     let interrupted = restore_at(&nodes, node, &backup, &skip);
     interrupted.expect_failure(1, &["is missing", "continue on the new cluster's first node"]);
-    wait_for("the empty cluster to refuse traffic", || {
+    wait_for("the incomplete cluster to refuse traffic", || {
         let (status, reason) = read_readiness(&nodes, node)?;
         assert_eq!(status, 503, "{reason}");
-        reason.contains("is still empty").then_some(())
+        reason.contains("is being restored").then_some(())
     });
     restore_at(&nodes, node, &backup, &skip)
         .expect_failure(1, &["continue on that node with: atoll"]);
-    fs::rename(&moved, &registry).unwrap();
+    fs::rename(&moved, &rows).unwrap();
     let (_, command) = interrupted.stderr.trim().split_once("node with: ").unwrap();
     let atoll = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().unwrap();
     let path = format!("{}:{}", atoll.display(), std::env::var("PATH").unwrap());
