@@ -147,5 +147,9 @@ fn small_cluster_has_one_node_per_replica_plus_one_spare() {
 fn machine_without_capacity_for_rows_is_refused() {
     let machine = MachineSpec { memory_bytes: Some(GIB), ..MachineSpec::default() };
     let reason = estimate_requirements(&load(), &machine).unwrap_err().to_string();
-    assert!(reason.starts_with("each node needs 1.1 GiB of memory besides its share"), "{reason}");
+    assert_eq!(
+        reason,
+        "each node needs 1.1 GiB of memory besides its share of --rows, for its buffers and for all \
+         of --item-rows; choose larger nodes, or shard the items and count them in --rows"
+    );
 }
