@@ -28,7 +28,12 @@ use fetch::{FetchAttemptProfile, FetchResponse, ReplicaReader};
 use log::{LoggedLookup, LookupLog};
 use plan::response_too_large_error;
 use prost::Message as _;
-use proto::{environment::Clock, id::Revision, limits::MESSAGE_BYTES, time::EventTime};
+use proto::{
+    environment::Clock,
+    id::{ClusterId, Revision},
+    limits::MESSAGE_BYTES,
+    time::EventTime,
+};
 use registry::Catalog;
 use rounds::RoundReader;
 pub use select::{
@@ -193,7 +198,9 @@ impl LookupExecutor {
         let RoundReader { mut profile, logged_keys, .. } = reader;
         staleness::add_lag_of_sources(&self.source_watermarks, &selection, &mut fetch_response);
         fetch_response.is_stale |= missed_switch.is_some();
-        switches::record_last_switch(&mut fetch_response.token, catalog, selection.project);
+        if let Some(switch) = catalog.last_switch_in(selection.project) {
+            fetch_response.token.record_switch(switch.revision);
+        }
 
         assembler.add_request_features(request_rows)?;
         let logged_group_count = assembler.groups.len();
@@ -210,6 +217,7 @@ impl LookupExecutor {
         let end_micros = self.clock.now().monotonic_micros();
         let duration_micros = end_micros.saturating_sub(start.monotonic_micros());
         let context = ResponseContext {
+            cluster: catalog.cluster_settings().expect("the first round found its shards").id,
             region: &self.region,
             revision: selection.revision,
             row_count: plan.row_count,
@@ -284,6 +292,7 @@ impl EncodedResponse {
 /// The facts that a response reports in addition to its columns.
 #[derive(Debug)]
 struct ResponseContext<'a> {
+    cluster: ClusterId,
     /// The region of this gateway.
     region: &'a str,
     /// The revision of the plan.
@@ -326,7 +335,7 @@ fn respond(
         revision: context.revision.0,
         stale: is_stale,
         staleness: staleness::by_origin(fetch_response.complete_as_of, context.now_micros),
-        token: fetch_response.token,
+        token: fetch_response.token.encode(context.cluster).into(),
         fetched_from,
         excluded_regions: fetch_response.excluded_regions,
     };

@@ -21,7 +21,7 @@ fn decode(token: &[u8], catalog: &Catalog) -> Option<ConsistencyToken> {
     ConsistencyToken::decode(token, catalog.cluster_settings()?.id).ok()
 }
 
-/// Adds the last switch in a project to the token of a response.
+/// Adds the last switch in a project to the encoded token of a response.
 pub fn record_last_switch(token: &mut Bytes, catalog: &Catalog, project: ProjectId) {
     if let Some(switch) = catalog.last_switch_in(project)
         && let Some(cluster) = catalog.cluster_settings()

@@ -122,7 +122,9 @@ impl ConsistencyToken {
     /// Adds everything that another token has seen.
     pub fn merge(&mut self, other: &Self) {
         if self.streams.is_empty() {
-            self.streams.clone_from(&other.streams);
+            // The token of a response often gets the last switch as one more entry.
+            self.streams.reserve(other.streams.len() + 1);
+            self.streams.extend_from_slice(&other.streams);
         } else {
             for (stream, position) in &other.streams {
                 self.advance(*stream, *position, other.hlc);
@@ -307,6 +309,10 @@ fn put_group(out: &mut Vec<u8>, group: &[SeenStream]) {
 
 /// The incarnation that most streams of a group are in.
 fn most_common_incarnation(group: &[SeenStream]) -> Incarnation {
+    let (_, first) = group[0];
+    if group.iter().all(|(_, position)| position.incarnation == first.incarnation) {
+        return first.incarnation;
+    }
     let mut incarnations: Vec<Incarnation> =
         group.iter().map(|(_, position)| position.incarnation).collect();
     incarnations.sort_unstable();

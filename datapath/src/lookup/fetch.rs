@@ -16,6 +16,7 @@ use proto::{
     key::{EntityKey, KeyHash},
     reason::RequestError,
     time::EventTime,
+    token::ConsistencyToken,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -107,8 +108,8 @@ pub struct FetchResponse {
     /// Regions that may have written some of the data but are evacuated or lost. The response
     /// reports no staleness for them.
     pub excluded_regions: Vec<String>,
-    /// The consistency token of the response, for later requests.
-    pub token: Bytes,
+    /// What the request's token had seen, and what the rows reflect.
+    pub token: ConsistencyToken,
     /// The requests to nodes.
     pub attempts: Vec<FetchAttemptProfile>,
 }

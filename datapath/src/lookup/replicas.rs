@@ -98,7 +98,7 @@ impl ReplicaReader for ReplicaFetcher {
         let mut responses = try_join_all(responses).await?;
         match responses.len() {
             1 => Ok(responses.remove(0)),
-            _ => Ok(merge_fetch_responses(responses, self.cluster)),
+            _ => Ok(merge_fetch_responses(responses)),
         }
     }
 }
@@ -193,7 +193,7 @@ impl ReplicaFetcher {
                 merger.add(response, |index| best_attempts[usize::from(index)] == Some(attempt));
             }
         }
-        merger.finish(self.cluster)
+        merger.finish()
     }
 
     /// Reads views with the same residency. Rows that may be cached are looked up in the cache
@@ -220,7 +220,7 @@ impl ReplicaFetcher {
         }
         match responses.len() {
             1 => Ok(responses.remove(0)),
-            _ => Ok(merge_fetch_responses(responses, self.cluster)),
+            _ => Ok(merge_fetch_responses(responses)),
         }
     }
 

@@ -71,9 +71,7 @@ impl<'a> RoundReader<'a> {
             }
             let (groups, later_response) = self.read(round, key_columns, started_micros).await?;
             assembler.add_groups(groups)?;
-            let cluster =
-                self.catalog.cluster_settings().expect("the first round found its shards");
-            response = merge_fetch_responses(vec![response, later_response], cluster.id);
+            response = merge_fetch_responses(vec![response, later_response]);
         }
         Ok((assembler, response))
     }

@@ -3,15 +3,10 @@
 use crate::support::{
     SECOND, START_MICROS,
     news::{articles, check_columns, with_service},
+    rows::{encoded_token_of_shards, token_of_shards},
 };
 use datapath::deadline::MonotonicInstant;
-use proto::{
-    conversion::value_text::encode_bytes,
-    hlc::Hlc,
-    id::{ClusterId, RegionId, ResidencyId, Sequence, ShardId, StreamId},
-    limits::KEY_BYTES,
-    token::{ConsistencyToken, StreamPosition},
-};
+use proto::{conversion::value_text::encode_bytes, id::ShardId, limits::KEY_BYTES};
 use serde_json::json;
 use std::{collections::BTreeSet, sync::mpsc, time::Duration};
 
@@ -154,20 +149,6 @@ async fn result_equals_two_lookups_by_hand_whichever_shard_fails() {
     assert_eq!(failed_rounds.len(), 2);
 }
 
-fn token_of_shards(shards: &[u16]) -> Vec<u8> {
-    let mut token = ConsistencyToken::default();
-    for shard in shards {
-        let stream =
-            StreamId { origin: RegionId(1), shard: ShardId(*shard), residency: ResidencyId(0) };
-        token.advance(
-            stream,
-            StreamPosition { sequence: Sequence(7), ..Default::default() },
-            Hlc(1),
-        );
-    }
-    token.encode(ClusterId(1))
-}
-
 #[tokio::test]
 async fn staleness_and_token_cover_both_rounds() {
     let harness = with_service(AUTHOR).await;
@@ -177,18 +158,18 @@ async fn staleness_and_token_cover_both_rounds() {
     let rounds = [vec![age("eu", 3), age("us", 1)], vec![age("ap", 4), age("eu", 1), age("us", 2)]];
     for (shard, complete_as_of) in (1..).zip(rounds) {
         harness.rows.on_next_read(move |request, response| {
-            assert_eq!(request.token, token_of_shards(&[1]));
+            assert_eq!(request.token, encoded_token_of_shards(&[1]));
             assert_eq!(request.max_staleness, Some(Duration::from_secs(9)));
             response.complete_as_of = complete_as_of;
-            response.token = token_of_shards(&[shard]).into();
+            response.token = token_of_shards(&[shard]);
         });
     }
     let mut fields = articles(&[1]);
-    fields["token"] = encode_bytes(&token_of_shards(&[1])).into();
+    fields["token"] = encode_bytes(&encoded_token_of_shards(&[1])).into();
     fields["max_staleness"] = "9s".into();
     let response = harness.look_up_model(fields).await;
     assert_eq!(response["staleness"]["origins"], json!({ "ap": "4s", "eu": "3s", "us": "2s" }));
-    assert_eq!(response["token"], encode_bytes(&token_of_shards(&[1, 2])));
+    assert_eq!(response["token"], encode_bytes(&encoded_token_of_shards(&[1, 2])));
 }
 
 #[tokio::test]

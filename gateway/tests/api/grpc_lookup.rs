@@ -3,6 +3,7 @@
 use crate::support::{
     GatewayHarness, SECOND, START_MICROS, catalog,
     clients::{Client, check_refused, int64s, ints, lookup, statuses, texts, write},
+    rows::encoded_token_of_shards,
 };
 use proto::{id::ShardId, limits::ROWS_PER_LOOKUP, reason::ErrorReason};
 use tonic::Code;
@@ -75,7 +76,8 @@ async fn shared_customer_is_joined_with_every_row() {
             "popularity:price"
         ]
     );
-    assert_eq!((response.row_count, response.revision, &response.token[..]), (3, 2, &b"token"[..]));
+    assert_eq!((response.row_count, response.revision), (3, 2));
+    assert_eq!(response.token, encoded_token_of_shards(&[0]));
     let shared: Vec<bool> = response.columns.iter().map(|column| column.shared).collect();
     assert_eq!(shared, [true, false, false, true, false]);
     assert_eq!((&response.columns[0].i64[..], response.columns[0].statuses), (&[i64::MAX][..], 0));

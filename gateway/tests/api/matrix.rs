@@ -4,6 +4,7 @@ use crate::support::{
     self, GatewayHarness,
     catalog::{catalog, entity, feature, view},
     clients::{check_refused, ints, lookup, statuses, texts},
+    rows::encoded_token_of_shards,
 };
 use arrow_array::{Array, RecordBatch, cast::AsArray, types::*};
 use arrow_ipc::reader::StreamReader;
@@ -241,7 +242,8 @@ async fn http_returns_the_matrix_as_a_file_of_numpy() {
     assert_eq!(headers["content-type"], "application/x-npy");
     assert_eq!(headers["atoll-region"], "eu");
     assert_eq!(headers["atoll-stale"], "false");
-    assert_eq!(headers["atoll-token"], "dG9rZW4=");
+    let token = proto::conversion::value_text::encode_bytes(&encoded_token_of_shards(&[0]));
+    assert_eq!(headers["atoll-token"], token);
     assert_eq!(short.len(), 128 + 2 * 9 * 4);
     request["matrix"] = json!("float64");
     let (_, _, file) = post(&harness, "application/x-npy", &request).await;

@@ -59,7 +59,7 @@ async fn tokens_of_lookups_and_writes_name_the_last_switch() {
     let expected = encode_bytes(&token_with(Some(after.revision())));
     harness.set_catalog(after);
     harness.rows.add_catalog_schemas();
-    harness.rows.on_next_read(|_, response| response.token = token_with(None).into());
+    harness.rows.on_next_read(|_, response| response.token = ConsistencyToken::default());
     assert_eq!(look_up(&harness, json!({})).await["token"], expected);
 
     let writes = json!([{ "view": "sales", "rows": [{ "id": 1, "units": 8 }] }]);
@@ -124,4 +124,8 @@ fn removal_and_new_version_of_a_view_are_switches_but_a_new_view_is_not() {
     assert_eq!(last_switch(&[DEFINITIONS, &renamed]), Some(3));
     assert_eq!(last_switch(&[DEFINITIONS, &renamed, DEFINITIONS]), Some(4));
     assert_eq!(last_switch(&[DEFINITIONS, &next_version]), Some(3));
+
+    let (without_view, _) = DEFINITIONS.split_once("views:").unwrap();
+    assert_eq!(last_switch(&[DEFINITIONS, without_view]), Some(3));
+    assert_eq!(last_switch(&[DEFINITIONS, without_view, DEFINITIONS]), Some(4));
 }

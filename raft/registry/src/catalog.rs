@@ -49,7 +49,8 @@ pub struct Catalog {
 }
 
 /// The last time that the name of one of some views began to lead to other rows. That happens after
-/// a replacement, a build or an undo, and when a view is removed or gets a new version.
+/// a replacement, a build or an undo, and when a view is removed, is created again or gets a new
+/// version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LastSwitch {
     pub revision: Revision,
@@ -66,6 +67,8 @@ struct VersionSwitch {
 
 fn find_version_switches(registry: &Registry) -> Vec<VersionSwitch> {
     let mut switches = Vec::new();
+    // A view that is created with the name of a removed one starts at version 1 again.
+    let mut switched_names = BTreeSet::new();
     for entry in &registry.history {
         for object in &entry.previous_objects {
             let view = if let PreviousObject::View(before) = object {
@@ -74,12 +77,17 @@ fn find_version_switches(registry: &Registry) -> Vec<VersionSwitch> {
                 Some(before).filter(|_| !registry.views.get(&before.id).is_some_and(is_unchanged))
             } else if let PreviousObject::NoView(id) = object {
                 let removed = || registry.removed_views.get(id).map(|removed| &removed.view);
-                registry.views.get(id).or_else(removed).filter(|view| view.version > 1)
+                registry.views.get(id).or_else(removed).filter(|view| {
+                    view.version > 1 || switched_names.contains(&(view.project, &view.name))
+                })
             } else {
                 None
             };
-            let switch = LastSwitch { revision: entry.revision, at_millis: entry.at_millis };
-            switches.extend(view.map(|view| VersionSwitch { view: Arc::clone(view), switch }));
+            if let Some(view) = view {
+                let switch = LastSwitch { revision: entry.revision, at_millis: entry.at_millis };
+                switched_names.insert((view.project, &view.name));
+                switches.push(VersionSwitch { view: Arc::clone(view), switch });
+            }
         }
     }
     switches

@@ -93,6 +93,7 @@ impl Ring {
         self.find(RecordId { hash, address: 0 }).map(|found| self.read(found))
     }
 
+    #[inline]
     fn read(&self, found: Way) -> &[u8] {
         let flags = &self.read_flags[found.bucket];
         let flag = 1 << found.way;
@@ -116,6 +117,7 @@ impl Ring {
 
     /// Asks the CPU to load the record that has the row's tag. The search has no branches, because a
     /// wrongly predicted one would make the next rows wait for this bucket.
+    #[inline]
     pub(super) fn prefetch_record(&self, hash: u64) {
         let id = RecordId { hash, address: 0 };
         let entry = self.table[self.bucket(id)]

@@ -72,6 +72,8 @@ pub trait RowSelector<'a>: RowSink {
     fn row_sets(&self) -> &[RowSetId];
     /// The number of keys in all shards.
     fn key_count(&self) -> usize;
+    /// About how many rows will be requested in all shards.
+    fn expected_row_count(&self) -> usize;
     /// Appends the requests for the shard with this index in [`Self::shards`]. `changes` is `None` if
     /// the shard waits for a new copy, so that nothing is known about its keys.
     fn select_rows(
@@ -147,6 +149,13 @@ impl IndexSearch {
         let row_set = row_sets[usize::from(request.row_set_index)];
         Self { request_index, row_set, hash: request.hash }
     }
+}
+
+/// The estimated size of a read. A key can have rows in several row sets.
+#[derive(Clone, Copy)]
+struct ReadSize {
+    keys: usize,
+    rows: usize,
 }
 
 /// The rows of a batch that the index has.
@@ -394,7 +403,8 @@ impl Store {
         let shards: Vec<_> = by_shard.iter().map(|same_shard| same_shard[0].0).collect();
         // The segments must stay until the rows are read.
         let _pin = self.segments.pin();
-        let found = self.look_up(&shards, order.len(), sink, |_, shard_index, _, searches| {
+        let size = ReadSize { keys: order.len(), rows: order.len() };
+        let found = self.look_up(&shards, size, sink, |_, shard_index, _, searches| {
             for &(_, index) in by_shard[shard_index] {
                 searches.push(IndexSearch::new(index, &batch.requests[index], batch.row_sets));
             }
@@ -410,11 +420,11 @@ impl Store {
         selector: &mut impl RowSelector<'a>,
     ) -> (Batch<'b>, Vec<(usize, RecordCandidates)>) {
         let shards = selector.shards().to_vec();
-        let key_count = selector.key_count();
-        requests.reserve(key_count);
+        let size = ReadSize { keys: selector.key_count(), rows: selector.expected_row_count() };
+        requests.reserve(size.rows);
         let _pin = self.segments.pin();
         let found =
-            self.look_up(&shards, key_count, selector, |selector, shard_index, rows, searches| {
+            self.look_up(&shards, size, selector, |selector, shard_index, rows, searches| {
                 let first = requests.len();
                 selector.select_rows(shard_index, rows.key_changes(), requests);
                 for (index, request) in requests.iter().enumerate().skip(first) {
@@ -463,7 +473,7 @@ impl Store {
     fn look_up<Sink: RowSink>(
         &self,
         shards: &[ShardId],
-        key_count: usize,
+        size: ReadSize,
         sink: &mut Sink,
         mut list_searches: impl FnMut(&mut Sink, usize, &ShardRows, &mut Vec<IndexSearch>),
     ) -> FoundRows {
@@ -475,13 +485,13 @@ impl Store {
         }
         drop(shard_table);
         let mut found = FoundRows {
-            with_one_record: Vec::with_capacity(key_count),
+            with_one_record: Vec::with_capacity(size.rows),
             with_candidates: Vec::new(),
         };
-        let mut searches = Vec::with_capacity(key_count.min(ROWS_PER_GROUP));
+        let mut searches = Vec::with_capacity(size.rows.min(MAX_PREFETCHED_ENTRIES));
         // Taking a lock stalls the CPU until its pending memory reads finish. So the shards of about
         // `ROWS_PER_GROUP` keys are locked together, in ascending order. A writer locks only one shard.
-        let shards_per_group = (ROWS_PER_GROUP * stored_shards.len() / key_count.max(1)).max(1);
+        let shards_per_group = (ROWS_PER_GROUP * stored_shards.len() / size.keys.max(1)).max(1);
         for group in stored_shards.chunks(shards_per_group) {
             let guards: SmallVec<[_; ROWS_PER_GROUP]> =
                 group.iter().map(|(_, shard)| shard.rows.read()).collect();
@@ -490,12 +500,16 @@ impl Store {
             for ((shard_index, _), rows) in group.iter().zip(&guards) {
                 let first = searches.len();
                 list_searches(sink, *shard_index, rows, &mut searches);
-                for search in searches[first..].iter().take(MAX_PREFETCHED_ENTRIES) {
+                ranges.push(first..searches.len());
+            }
+            // Each prefetch first follows several pointers. In a short loop of its own, the CPU
+            // follows those of several shards at once.
+            for (range, rows) in ranges.iter().zip(&guards) {
+                for search in searches[range.clone()].iter().take(MAX_PREFETCHED_ENTRIES) {
                     if let Some(index) = rows.index.row_set(search.row_set) {
                         index.prefetch(search.hash);
                     }
                 }
-                ranges.push(first..searches.len());
             }
             for ((_, shard), rows) in group.iter().zip(&guards) {
                 sink.add_shard(shard.id, &rows.state);

@@ -261,7 +261,7 @@ impl RemoteRowCache {
                 .collect(),
             regions,
             excluded_regions: origins.excluded_regions.clone(),
-            token: applied_token.encode(self.0.cluster).into(),
+            token: applied_token,
             attempts: Vec::new(),
         }
     }
@@ -281,12 +281,10 @@ impl RemoteRowCache {
         let Some(cache) = self.open().await else {
             return;
         };
-        let applied_token =
-            ConsistencyToken::decode(&response.token, self.0.cluster).unwrap_or_default();
         let shard_tokens: Vec<Bytes> = fetch
             .shards
             .iter()
-            .map(|shard| self.encode_shard_token(&applied_token, *shard))
+            .map(|shard| self.encode_shard_token(&response.token, *shard))
             .collect();
         for part in &response.node_rows {
             for (group, rows) in fetch.groups.iter().zip(&part.groups) {

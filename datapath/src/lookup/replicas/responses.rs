@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use proto::{
-    id::{ClusterId, RegionId},
+    id::RegionId,
     reason::{ErrorReason, RequestError},
     token::ConsistencyToken,
 };
@@ -295,7 +295,7 @@ impl<'a> ResponseMerger<'a> {
 
     /// Builds the merged response. Its staleness is the largest one of all shards. It is unknown if
     /// a shard has no rows.
-    pub fn finish(self, cluster: ClusterId) -> FetchResponse {
+    pub fn finish(self) -> FetchResponse {
         let is_complete = self.is_read.iter().all(|is_read| *is_read);
         let complete_as_of = self
             .origins
@@ -317,7 +317,7 @@ impl<'a> ResponseMerger<'a> {
             complete_as_of: complete_as_of.collect(),
             regions: regions.cloned().collect(),
             excluded_regions: self.origins.excluded_regions.clone(),
-            token: self.applied_token.encode(cluster).into(),
+            token: self.applied_token,
             attempts: Vec::new(),
         }
     }
@@ -325,8 +325,7 @@ impl<'a> ResponseMerger<'a> {
 
 /// Merges the responses of different regions, or of the cache of remote rows. The staleness
 /// relative to an origin region is the largest one in any response.
-pub fn merge_fetch_responses(responses: Vec<FetchResponse>, cluster: ClusterId) -> FetchResponse {
-    let mut merged_token = ConsistencyToken::default();
+pub fn merge_fetch_responses(responses: Vec<FetchResponse>) -> FetchResponse {
     let mut merged = FetchResponse {
         node_rows: Vec::new(),
         failed_shards: Vec::new(),
@@ -334,7 +333,7 @@ pub fn merge_fetch_responses(responses: Vec<FetchResponse>, cluster: ClusterId) 
         complete_as_of: Vec::new(),
         regions: Vec::new(),
         excluded_regions: Vec::new(),
-        token: bytes::Bytes::new(),
+        token: ConsistencyToken::default(),
         attempts: Vec::new(),
     };
     for response in responses {
@@ -356,15 +355,7 @@ pub fn merge_fetch_responses(responses: Vec<FetchResponse>, cluster: ClusterId) 
         add_missing(&mut merged.regions, response.regions);
         add_missing(&mut merged.excluded_regions, response.excluded_regions);
         merged.attempts.extend(response.attempts);
-        match ConsistencyToken::decode(&response.token, cluster) {
-            Ok(token) => merged_token.merge(&token),
-            // The token is larger than a token may be. It is returned unchanged, so that the client
-            // gets an error when it sends the token.
-            Err(_) => merged.token = response.token,
-        }
-    }
-    if merged.token.is_empty() {
-        merged.token = merged_token.encode(cluster).into();
+        merged.token.merge(&response.token);
     }
     merged
 }

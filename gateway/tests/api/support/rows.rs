@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use proto::{
     environment::Clock,
     hlc::Hlc,
-    id::{RegionId, RowSetId, SchemaVersion, ShardId},
+    id::{ClusterId, RegionId, ResidencyId, RowSetId, SchemaVersion, Sequence, ShardId, StreamId},
     key::EntityKey,
     limits::MAX_FUTURE,
     merge::merge,
@@ -24,6 +24,7 @@ use proto::{
     row::{Cell, RegionalValue, Row},
     schema::{Combine, RowSchema},
     time::EventTime,
+    token::{ConsistencyToken, StreamPosition},
     version::CellVersion,
 };
 use registry::Catalog;
@@ -189,7 +190,7 @@ impl ReplicaReader for InMemoryReplicas {
             failed_shards: failed_shards.map(|shard| (*shard, error())).collect(),
             is_stale: state.is_stale,
             complete_as_of: complete_as_of.collect(),
-            token: bytes::Bytes::from_static(b"token"),
+            token: token_of_shards(&[0]),
             attempts: Vec::new(),
         };
         if let Some(hook) = state.read_hooks.pop_front() {
@@ -387,4 +388,20 @@ impl ShardWriter for InMemoryReplicas {
             slowest: None,
         }
     }
+}
+
+/// A token that has seen an entry of each of these shards. Lookups return that of shard 0.
+pub fn token_of_shards(shards: &[u16]) -> ConsistencyToken {
+    let mut token = ConsistencyToken::default();
+    for shard in shards {
+        let stream =
+            StreamId { origin: RegionId(1), shard: ShardId(*shard), residency: ResidencyId(0) };
+        let position = StreamPosition { sequence: Sequence(7), ..Default::default() };
+        token.advance(stream, position, Hlc(1));
+    }
+    token
+}
+
+pub fn encoded_token_of_shards(shards: &[u16]) -> Vec<u8> {
+    token_of_shards(shards).encode(ClusterId(1))
 }

@@ -37,6 +37,8 @@ pub(super) struct LookupSink<'a> {
     views: Vec<ViewSink<'a>>,
     row_sets: Vec<RowSetId>,
     keys: KeysByShard,
+    /// The number of records to read, unless some cached keys have changed.
+    expected_row_count: usize,
     /// For each request so far, where its record belongs.
     targets: Vec<RecordTarget>,
     /// For each shard of the fetch, the version that was read, unless the shard was unusable.
@@ -102,8 +104,9 @@ impl<'a> LookupSink<'a> {
         cache: &'a KeyCache,
     ) -> Self {
         let mut groups = Vec::with_capacity(fetch.groups.len());
-        let mut views = Vec::new();
-        let mut row_sets = Vec::new();
+        let view_count = fetch.groups.iter().map(|group| group.views.len()).sum();
+        let mut views = Vec::with_capacity(view_count);
+        let mut row_sets = Vec::with_capacity(2 * view_count);
         for (read, keys) in fetch.groups.iter().zip(selection.key_indexes()) {
             let first_view = views.len();
             for layout in &read.views {
@@ -120,15 +123,16 @@ impl<'a> LookupSink<'a> {
             group.stage_cached_rows(&mut views[first_view..], fetch.time);
             groups.push(group);
         }
-        let keys = KeysByShard::new(fetch, selection);
+        let expected_row_count = views.iter().map(ViewSink::count_records_to_read).sum();
         Self {
             fetch,
             catalog,
             groups,
             views,
             row_sets,
-            targets: Vec::with_capacity(keys.rows.len()),
-            keys,
+            keys: KeysByShard::new(fetch, selection),
+            expected_row_count,
+            targets: Vec::with_capacity(expected_row_count),
             versions: vec![None; fetch.shards.len()],
             stored_shards: Vec::with_capacity(fetch.shards.len()),
             watermarks: Vec::with_capacity(fetch.shards.len()),
@@ -197,6 +201,10 @@ impl<'a> RowSelector<'a> for LookupSink<'a> {
 
     fn key_count(&self) -> usize {
         self.keys.rows.len()
+    }
+
+    fn expected_row_count(&self) -> usize {
+        self.expected_row_count
     }
 
     fn select_rows(
@@ -378,6 +386,11 @@ impl<'a> ViewSink<'a> {
         }
     }
 
+    fn count_records_to_read(&self) -> usize {
+        let uncached = self.sources.iter().filter(|source| **source == RowSource::Nothing);
+        uncached.count() * row_sets_of(self.layout).count()
+    }
+
     /// Stages the rows that are left after all records have arrived.
     fn finish(&mut self) {
         let sources = self.sources.iter().enumerate();
@@ -438,10 +451,10 @@ impl KeysByShard {
                 range.end += 1;
             }
         }
-        let mut indexes_in_fetch: Vec<_> =
-            (0..counts.len()).filter(|index| counts[*index] > 0).collect();
-        indexes_in_fetch.sort_unstable_by_key(|index| fetch.shards[*index]);
-        let shards = indexes_in_fetch.iter().map(|index| fetch.shards[*index]).collect();
+        let mut order = Vec::with_capacity(counts.len());
+        order.extend(fetch.shards.iter().copied().zip(0..).filter(|(_, index)| counts[*index] > 0));
+        order.sort_unstable_by_key(|(shard, _)| *shard);
+        let (shards, indexes_in_fetch) = order.into_iter().unzip();
         Self { shards, indexes_in_fetch, ranges, rows }
     }
 

@@ -128,7 +128,7 @@ fn response_to(fetch: &FetchRequest, complete_as_of: Option<u64>) -> FetchRespon
         complete_as_of: vec![("eu".into(), complete_as_of.map(MonotonicInstant))],
         regions: vec!["eu".into()],
         excluded_regions: Vec::new(),
-        token: applied_token.encode(CLUSTER).into(),
+        token: applied_token,
         attempts: Vec::new(),
     }
 }

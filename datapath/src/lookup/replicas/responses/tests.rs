@@ -22,8 +22,6 @@ use proto::{
 };
 use std::sync::Arc;
 
-const CLUSTER: ClusterId = ClusterId(4);
-
 /// A lookup with one key in each of the shards 10, 11 and 12.
 fn fetch(max_staleness_micros: Option<u64>) -> Arc<FetchRequest> {
     let columns = vec![Column::new("int64".parse().unwrap())];
@@ -141,7 +139,7 @@ fn staleness_counts_from_the_request_and_is_the_maximum_of_all_shards() {
             true
         });
     merger.add(response_with(&fetch, &[1], &[with_staleness(50)], 2), |_| true);
-    let fetched = merger.finish(CLUSTER);
+    let fetched = merger.finish();
     let expected = [("eu".to_owned(), Some(MonotonicInstant(600)))];
     assert_eq!(fetched.complete_as_of, expected);
     assert!(!fetched.is_stale && fetched.failed_shards.is_empty());
@@ -155,7 +153,7 @@ fn staleness_is_unknown_if_that_of_one_shard_is() {
         let origins = single_region();
         let mut merger = ResponseMerger::new(&fetch, &origins, &ConsistencyToken::default());
         merger.add(response_with(&fetch, &[0, 1, 2], shards, 1), |_| true);
-        merger.finish(CLUSTER).complete_as_of[0].1
+        merger.finish().complete_as_of[0].1
     };
     assert_eq!(complete_as_of(&[READ; 3]), Some(MonotonicInstant(970)));
     assert_eq!(complete_as_of(&[READ, unknown, READ]), None);
@@ -170,13 +168,13 @@ fn merged_response_has_the_rows_of_the_selected_attempt_for_each_shard() {
     let mut merger = ResponseMerger::new(&fetch, &origins, &ConsistencyToken::default());
     merger.add(response_with(&fetch, &[0, 1, 2], &[READ; 3], 7), |index| index == 1);
     merger.add(response_with(&fetch, &[0, 2], &[READ; 2], 8), |index| index != 1);
-    let fetched = merger.finish(CLUSTER);
+    let fetched = merger.finish();
     let keys: Vec<_> = fetched.node_rows.iter().map(|part| &part.groups[0].keys).collect();
     assert_eq!(keys, [&vec![1], &vec![0, 2]]);
     let values: Vec<_> =
         fetched.node_rows.iter().map(|part| part.groups[0].views[0].fixed_bytes()[0]).collect();
     assert_eq!(values, [7, 8]);
-    assert_eq!(fetched.token, applied_token(10, 8).encode(CLUSTER));
+    assert_eq!(fetched.token, applied_token(10, 8));
 }
 
 #[test]
@@ -186,7 +184,7 @@ fn shard_that_does_not_cover_its_token_makes_the_response_stale() {
     let merge_statuses = |token: &ConsistencyToken, shards: &[ShardReadStatus; 3]| {
         let mut merger = ResponseMerger::new(&fetch, &origins, token);
         merger.add(response_with(&fetch, &[0, 1, 2], shards, 1), |_| true);
-        let fetched = merger.finish(CLUSTER);
+        let fetched = merger.finish();
         (fetched.is_stale, fetched.failed_shards.len())
     };
     let not_yet = ShardReadStatus { coverage: TokenCoverage::NotYet, ..READ };
@@ -230,7 +228,7 @@ fn staleness_relative_to_each_origin_is_the_maximum_of_all_shards() {
     let complete_as_of = |shards: &[ShardReadStatus; 3]| {
         let mut merger = ResponseMerger::new(&fetch, &origins, &ConsistencyToken::default());
         merger.add(response_with(&fetch, &[0, 1, 2], shards, 1), |_| true);
-        merger.finish(CLUSTER).complete_as_of
+        merger.finish().complete_as_of
     };
     let expected = |us: Option<u64>, ap: Option<u64>| {
         let instant = |at: Option<u64>| at.map(MonotonicInstant);
@@ -291,7 +289,7 @@ fn fetch_response(
             .collect(),
         regions: vec![region.to_owned()],
         excluded_regions: vec!["ap".to_owned()],
-        token: token_of_shards(&[shard]).encode(CLUSTER).into(),
+        token: token_of_shards(&[shard]),
         attempts: Vec::new(),
     }
 }
@@ -300,7 +298,7 @@ fn fetch_response(
 fn merged_response_has_the_largest_staleness_relative_to_each_origin() {
     let first = fetch_response(1, "us", &[("us", Some(9)), ("eu", Some(5)), ("sa", None)]);
     let second = fetch_response(2, "eu", &[("eu", Some(3)), ("sa", Some(8)), ("af", Some(1))]);
-    let merged = merge_fetch_responses(vec![first, second], CLUSTER);
+    let merged = merge_fetch_responses(vec![first, second]);
     let complete_as_of: Vec<_> =
         merged.complete_as_of.iter().map(|(origin, at)| (&**origin, at.map(|at| at.0))).collect();
     let expected = [("us", Some(9)), ("eu", Some(3)), ("sa", None), ("af", Some(1))];
@@ -308,7 +306,7 @@ fn merged_response_has_the_largest_staleness_relative_to_each_origin() {
     assert!(merged.is_stale);
     assert_eq!(merged.regions, ["us", "eu"]);
     assert_eq!(merged.excluded_regions, ["ap"]);
-    assert_eq!(merged.token, token_of_shards(&[1, 2]).encode(CLUSTER));
+    assert_eq!(merged.token, token_of_shards(&[1, 2]));
 }
 
 #[test]
