@@ -625,13 +625,14 @@ impl Gateway {
         )
     }
 
-    /// The caller's deadline, minus a reserve of at most 5 ms in which the response travels back. The
-    /// caller's own timeout includes the time that the call has waited in the gateway.
+    /// The caller's deadline, minus a reserve in which the response travels back. A response that
+    /// arrived too late would look like a timeout, and hide why the gateway gave up. The caller's own
+    /// timeout includes the time that the call has waited in the gateway.
     fn deadline(&self, caller: &Caller, timeout: Option<Duration>) -> Deadline {
         let arrived_at = timeout.and(caller.arrived_at);
         let start = arrived_at.unwrap_or_else(|| self.admission.now());
         let timeout = timeout.unwrap_or(self.settings.default_deadline);
-        let reserve = (timeout / 10).min(Duration::from_millis(5));
+        let reserve = (timeout / 10).min(Duration::from_millis(100));
         start.plus(timeout.saturating_sub(reserve))
     }
 

@@ -156,7 +156,7 @@ pub fn late_body(harness: &GatewayHarness, class: RequestClass, bytes: Vec<u8>) 
 /// of the other replicas would be lost too.
 #[tokio::test]
 async fn timeout_counts_from_the_arrival_of_a_call() {
-    let expected = Some(Deadline(support::START_MICROS + 60_000_000 - 5_000));
+    let expected = Some(Deadline(support::START_MICROS + 60_000_000 - 100_000));
 
     let harness = GatewayHarness::new();
     let message = lookup_request().encode_to_vec();

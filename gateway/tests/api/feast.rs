@@ -381,6 +381,6 @@ async fn timeout_of_a_part_counts_from_its_start() {
     let request = axum::http::Request::post("/push").body(body);
     let (status, text) = harness.send(request.unwrap()).await;
     assert_eq!(status, 200, "{text}");
-    let expected = Deadline(START_MICROS + 20_000_000 + 30_000_000 - 5_000);
+    let expected = Deadline(START_MICROS + 20_000_000 + 30_000_000 - 100_000);
     assert_eq!(harness.rows.last_deadline(), Some(expected));
 }
