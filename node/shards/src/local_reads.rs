@@ -14,7 +14,7 @@ use datapath::lookup::{
         node_fetch::{
             KeySelection, LocalReplicas, NodeFetchRequest, NodeFetchResponse, ShardReadStatus,
         },
-        replica_status::ReplicaStatusMap,
+        replica_status::{ReplicaStatus, ReplicaStatusMap},
     },
     staging::RowLayout,
 };
@@ -26,8 +26,9 @@ use proto::{
     time::EventTime,
     token::{ConsistencyToken, StreamPosition},
 };
-use registry::Catalog;
+use registry::{Catalog, catalog::LastSwitch};
 use replication::{
+    ReplicaRole,
     streams::StreamHead,
     token::{TokenCoverage, check_coverage},
 };
@@ -220,15 +221,22 @@ impl LocalShardReader {
         read: StoreRows,
     ) -> NodeFetchResponse {
         let now = self.now_micros();
-        let missed_switch = self.age_of_missed_switch(&request.fetch);
+        let reports = self.table.switch_reports();
+        let missed_switch = self.age_of_missed_switch(&request.fetch, reports.switch);
+        // After a pause, a gateway's own copy can catch up before its registry does, and no other node
+        // takes part in its lookups that could notice a switch.
+        let time_without_news = reports.time_without_news();
+        let least_staleness = |status: &ReplicaStatus| match status.role {
+            ReplicaRole::ReadReplica => missed_switch.max(time_without_news),
+            _ => missed_switch,
+        };
         let shard = |(index, coverage): (&u16, &TokenCoverage)| {
             let status = status_before_read.statuses.get(request.fetch.shards[usize::from(*index)]);
             ShardReadStatus {
                 is_read: read.has_shard[usize::from(*index)],
                 coverage: *coverage,
                 staleness: status
-                    .and_then(|status| status.staleness(now))
-                    .map(|staleness| staleness.max(missed_switch)),
+                    .and_then(|status| Some(status.staleness(now)?.max(least_staleness(status)))),
                 staleness_by_origin: status
                     .map_or_else(Vec::new, |status| status.staleness_by_region(now).collect()),
             }
@@ -243,12 +251,11 @@ impl LocalShardReader {
 
     /// If the gateway reads replaced rows or a replaced version of a view, because it has not heard
     /// of the switch yet, returns how long ago that was. Its response is at least that stale.
-    fn age_of_missed_switch(&self, fetch: &FetchRequest) -> Duration {
+    fn age_of_missed_switch(&self, fetch: &FetchRequest, reported: Option<LastSwitch>) -> Duration {
         let catalog = self.catalogs.borrow();
         // If only other nodes know of a switch, it may concern any view.
         let known_revision = catalog.revision().max(fetch.revision);
-        let unknown =
-            self.table.reported_switch().filter(|switch| switch.revision > known_revision);
+        let unknown = reported.filter(|switch| switch.revision > known_revision);
         if unknown.is_none() && catalog.definitions_revision() <= fetch.revision {
             return Duration::ZERO;
         }

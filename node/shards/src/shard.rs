@@ -20,6 +20,7 @@ pub mod runner;
 mod snapshot_event;
 mod status_table;
 pub mod storage_quota;
+mod switch_reports;
 pub(crate) mod write_preparer;
 
 pub use copy_expiry::CopyExpiry;

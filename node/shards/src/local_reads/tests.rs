@@ -318,3 +318,33 @@ fn rows_are_as_stale_as_the_first_switch_that_only_other_nodes_know() {
     report(8, 90_000, 5);
     assert_eq!(staleness_for(5), 10);
 }
+
+#[tokio::test(start_paused = true)]
+async fn read_replica_of_a_paused_process_is_stale_until_gossip_has_caught_up() {
+    const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
+    let test = LocalShardTest::new();
+    let stale_seconds = |role| {
+        let complete_as_of = Some(MonotonicMicros(NOW_MICROS));
+        let status = ReplicaStatus { role, is_readable: true, complete_as_of, origins: Vec::new() };
+        test.table.write([(SHARD, status)].into_iter().collect());
+        let fetch = Arc::new(new_fetch(Revision(0), Vec::new()));
+        let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);
+        test.reader.fetch_cached(&request).unwrap().shards[0].staleness.unwrap().as_secs()
+    };
+    let gossip = async |rounds| {
+        for _ in 0..rounds {
+            tokio::time::advance(GOSSIP_INTERVAL).await;
+            test.table.report_switch(None, Revision(0));
+        }
+    };
+    gossip(10).await;
+    assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 0);
+
+    tokio::time::advance(Duration::from_secs(60)).await;
+    assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 60);
+    assert_eq!(stale_seconds(ReplicaRole::Secondary), 0);
+    gossip(2).await;
+    assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 61);
+    gossip(5).await;
+    assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 0);
+}

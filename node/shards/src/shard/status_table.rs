@@ -1,6 +1,7 @@
 //! The state of this node's shards, for readers on other threads. The log thread replaces the table
 //! with each tick, and when a shard becomes readable.
 
+use super::switch_reports::SwitchReports;
 use crate::{background_pace::BackgroundPace, region_link::ReplicationCounters};
 use datapath::lookup::replicas::replica_status::ReplicaStatusMap;
 use parking_lot::{Mutex, RwLock};
@@ -28,7 +29,7 @@ struct ShardStatusTableState {
     last_direct_write_millis: AtomicU64,
     replication_counters: ReplicationCounters,
     background_pace: Arc<BackgroundPace>,
-    reported_switch: RwLock<Option<LastSwitch>>,
+    switch_reports: RwLock<SwitchReports>,
     ignored_messages: Mutex<BTreeMap<IgnoreReason, u64>>,
     /// For each shard that has lost data, the incarnation in which this node has restored its erasure lists.
     restored_erasures: Mutex<BTreeMap<ShardId, Incarnation>>,
@@ -45,19 +46,14 @@ impl ShardStatusTable {
         &self.0.background_pace
     }
 
-    /// A switch to a view's new rows that other nodes have reported. This node may not know it yet.
-    pub(crate) fn reported_switch(&self) -> Option<LastSwitch> {
-        *self.0.reported_switch.read()
+    pub(crate) fn switch_reports(&self) -> SwitchReports {
+        *self.0.switch_reports.read()
     }
 
-    /// Records the newest switch that any node of the region knows. An earlier report stays until
-    /// this node's registry has reached it, because the first missed switch determines the staleness.
+    /// Records the newest switch that any node of the region knows. Gossip calls this regularly, even
+    /// if nothing has changed.
     pub fn report_switch(&self, newest: Option<LastSwitch>, own_revision: Revision) {
-        let mut reported = self.0.reported_switch.write();
-        let is_still_missed = |earlier: &LastSwitch| {
-            earlier.revision > own_revision && newest.is_some_and(|newest| newest >= *earlier)
-        };
-        *reported = reported.filter(is_still_missed).or(newest);
+        self.0.switch_reports.write().add(newest, own_revision);
     }
 
     /// Returns the state of all shards of this node.
