@@ -5,6 +5,7 @@
 //! shard only avoids repeated work, and a secondary steps in for a primary that may lack entries.
 
 pub(crate) mod baseline;
+mod schedule;
 
 use crate::{
     History,
@@ -24,19 +25,15 @@ use raft::placement::{
     command::PlacementError,
 };
 use replication::ReplicaRole;
-use runtime::{wait_for_next_period, workers::record_error};
+use runtime::workers::record_error;
+use schedule::{Backlog, BatchSchedule};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// While a flush waits, the archiver checks this often whether the shards have closed its time.
-const FLUSH_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// After that long, a flush goes on with the shards that have.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a new primary that lacks entries waits for a secondary to archive them.
 const GAP_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -92,9 +89,7 @@ struct Archiver {
     /// Since when the log of a shard has not continued at its archive position.
     gaps_since: BTreeMap<ShardId, Instant>,
     paused_until: BTreeMap<ShardId, Instant>,
-    flush_waits_since: Option<Instant>,
-    /// Until then, the archiver yields to lookups, and begins no batch only because of its size.
-    next_turn: Instant,
+    schedule: BatchSchedule,
     /// The bytes that the node had appended to its log when the last batch began.
     appended_bytes: u64,
     /// How often the regional group had lost its state when this node last looked.
@@ -110,8 +105,7 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
         urgent: BTreeSet::new(),
         gaps_since: BTreeMap::new(),
         paused_until: BTreeMap::new(),
-        flush_waits_since: None,
-        next_turn: Instant::now(),
+        schedule: BatchSchedule::new(),
         group_losses: 0,
         forgotten_before_millis: 0,
         appended_bytes: history.shard_statuses.appended_bytes(),
@@ -131,20 +125,12 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
             }
             let started = Instant::now();
             archiver.archive(candidates).await?;
-            archiver.next_turn = archiver.history.background_pace().next_turn(started);
+            archiver.schedule.end_batch(started, archiver.history.background_pace());
         }
-        let pause = async {
-            match archiver.flush_waits_since {
-                Some(since) if since.elapsed() < FLUSH_PATIENCE => {
-                    sleep(FLUSH_CHECK_INTERVAL).await;
-                }
-                Some(_) | None => wait_for_next_period(CHECK_INTERVAL).await,
-            }
-        };
         tokio::select! {
             biased;
             changed = placements.changed() => changed?,
-            () = pause => {}
+            () = archiver.schedule.wait_for_next_check() => {}
         }
     }
 }
@@ -201,39 +187,17 @@ impl Archiver {
 
     fn is_due(&mut self, candidates: &[Candidate]) -> bool {
         let config = &self.history.config;
-        let interval = config.batch_interval().as_millis() as u64;
-        let is_overdue = |candidate: &Candidate| {
-            candidate.complete_through_millis.abs_diff(candidate.archived_through_millis())
-                >= interval
-        };
-        let new_bytes = self.history.shard_statuses.appended_bytes() - self.appended_bytes;
-
-        // One batch should satisfy a flush, so it waits a moment for the shards to close its time.
-        let flush = self.placement.archive.flush_through_millis;
-        let awaited =
-            candidates.iter().filter(|candidate| candidate.archived_through_millis() < flush);
-        let (ready, unready): (Vec<_>, Vec<_>) =
-            awaited.partition(|candidate| candidate.complete_through_millis >= flush);
-        self.flush_waits_since =
-            (!unready.is_empty()).then(|| self.flush_waits_since.unwrap_or_else(Instant::now));
-        let is_waiting =
-            self.flush_waits_since.is_some_and(|since| since.elapsed() < FLUSH_PATIENCE);
-
-        let has_full_batch = new_bytes >= config.batch_bytes as u64
-            || candidates.iter().any(|candidate| self.urgent.contains(&candidate.shard));
-
-        !ready.is_empty() && !is_waiting
-            || has_full_batch && !self.is_yielding()
-            || candidates
-                .iter()
-                .any(|candidate| is_overdue(candidate) || candidate.has_other_members())
-    }
-
-    /// A pause ends long before the store would drop the log that is not archived yet.
-    fn is_yielding(&self) -> bool {
         let store = self.history.shards.store();
-        Instant::now() < self.next_turn
-            && store.retained_log_bytes() < store.settings().log_retention_bytes / 4
+        let new_bytes = self.history.shard_statuses.appended_bytes() - self.appended_bytes;
+        self.schedule.is_due(&Backlog {
+            candidates,
+            batch_interval: config.batch_interval(),
+            flush_through_millis: self.placement.archive.flush_through_millis,
+            has_full_batch: new_bytes >= config.batch_bytes as u64
+                || candidates.iter().any(|candidate| self.urgent.contains(&candidate.shard)),
+            retained_log_bytes: store.retained_log_bytes(),
+            log_retention_bytes: store.settings().log_retention_bytes,
+        })
     }
 
     /// Writes and proposes one batch.
