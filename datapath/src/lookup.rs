@@ -162,13 +162,14 @@ impl LookupExecutor {
     ) -> Result<CompletedLookup, ApiError> {
         let start = self.clock.now();
         let keys = guard(|| plan::admit(request))?;
-        let selection = self.select(catalog, &request.project, request.select.as_ref())?;
-        let mut plan = guard(|| plan::plan(&selection, request, &keys))?;
+        // This comes first, because the switch may have created the view that is selected.
         let missed_switch = switches::find_missed_switch(&request.token, catalog);
         if let Some(switch) = missed_switch.filter(|_| request.on_stale() == packed::OnStale::Fail)
         {
             return Err(switches::missed_switch_error(switch, catalog));
         }
+        let selection = self.select(catalog, &request.project, request.select.as_ref())?;
+        let mut plan = guard(|| plan::plan(&selection, request, &keys))?;
         let request_rows = mem::take(&mut plan.request_rows);
         let memory = LookupMemory::new(&self.pending_responses);
         memory.add(plan.count_added_bytes(request, &selection))?;

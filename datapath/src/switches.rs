@@ -37,7 +37,8 @@ pub fn find_missed_switch(token: &[u8], catalog: &Catalog) -> Option<Revision> {
     decode(token, catalog)?.last_switch().filter(|switch| *switch > catalog.revision())
 }
 
-pub(crate) fn missed_switch_error(switch: Revision, catalog: &Catalog) -> ApiError {
+/// The error `STALE` for a lookup whose token names a switch that `catalog` lacks.
+pub fn missed_switch_error(switch: Revision, catalog: &Catalog) -> ApiError {
     let message = format!(
         "the consistency token has seen a view switch to new rows at revision {switch} of the \
          registry, but this gateway only knows revision {}; try again or ask another gateway, or \

@@ -24,7 +24,7 @@ use datapath::{
     },
     metrics::GatewayMetrics,
     scan::ViewScanner,
-    switches::find_missed_switch,
+    switches::{find_missed_switch, missed_switch_error},
     trace::TraceContext,
     traffic::TrafficLog,
     write::{CompletedWrite, WriteExecutor, writer::ShardWriter},
@@ -304,6 +304,21 @@ impl Gateway {
         self.lookups.select(&*self.catalog()?, project, select)
     }
 
+    /// Like [`Self::select`], for a lookup with a consistency token. If the token names a switch that
+    /// this gateway has missed, that switch may have created what is unknown here, so the error is `STALE`.
+    pub(crate) fn select_with_token(
+        &self,
+        project: &str,
+        select: &Select,
+        token: &[u8],
+    ) -> Result<Arc<FeatureSelection>, ApiError> {
+        let catalog = self.catalog()?;
+        self.lookups.select(&catalog, project, Some(select)).map_err(|error| {
+            let missed_switch = find_missed_switch(token, &catalog);
+            missed_switch.map_or(error, |switch| missed_switch_error(switch, &catalog))
+        })
+    }
+
     #[must_use]
     pub fn guard(&self) -> &AccessGuard {
         &self.guard
@@ -563,18 +578,48 @@ impl Gateway {
         trace: Option<TraceContext>,
     ) -> Result<CompletedLookup, ApiError> {
         let Some(project) = ProjectQuota::find(catalog, &request.project) else {
-            return self.lookups.lookup(catalog, request, deadline, trace).await;
+            return self.lookup_current_rows(catalog, request, deadline, trace).await;
         };
         let now = self.clock.now().monotonic_micros();
         let units = [QuotaUnit::Lookups, QuotaUnit::Bytes];
         self.quotas.check(project, &units, now)?;
         // A lookup counts even if it fails, because it costs as much.
         self.quotas.consume(project, &[(QuotaUnit::Lookups, 1)]);
-        let lookup = self.lookups.lookup(catalog, request, deadline, trace).await?;
+        let lookup = self.lookup_current_rows(catalog, request, deadline, trace).await?;
         // Hidden inputs cost the replicas as much as returned features do.
         let bytes = (lookup.response.message_bytes() + lookup.profile.input_bytes) as u64;
         self.quotas.consume(project, &[(QuotaUnit::Bytes, bytes)]);
         Ok(lookup)
+    }
+
+    /// Executes a lookup. One with a staleness limit starts again if a view switches meanwhile, since
+    /// the replaced rows only get staler while it waits for them.
+    async fn lookup_current_rows(
+        &self,
+        catalog: &Catalog,
+        request: &packed::LookupRequest,
+        deadline: Deadline,
+        trace: Option<TraceContext>,
+    ) -> Result<CompletedLookup, ApiError> {
+        let mut newer_catalog: Option<Arc<Catalog>> = None;
+        loop {
+            let catalog = newer_catalog.as_deref().unwrap_or(catalog);
+            let after_switch = tokio::select! {
+                biased;
+                result = self.lookups.lookup(catalog, request, deadline, trace) => return result,
+                Some(newer) = self.wait_for_switch(catalog), if request.max_staleness_us.is_some() => newer,
+            };
+            newer_catalog = Some(after_switch);
+        }
+    }
+
+    /// Returns the first catalog with a later switch than `known`, or `None` if the process stops.
+    async fn wait_for_switch(&self, known: &Catalog) -> Option<Arc<Catalog>> {
+        let mut catalogs = self.catalogs.clone();
+        let has_switched = |catalog: &Arc<Catalog>| {
+            catalog.last_switch().is_some_and(|switch| switch.revision > known.revision())
+        };
+        catalogs.wait_for(has_switched).await.ok().map(|catalog| Arc::clone(&catalog))
     }
 
     /// Executes a write and charges its rows and bytes to the quota of its project.

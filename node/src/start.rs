@@ -572,7 +572,8 @@ async fn start_gossip(
     );
     let state = (liveness.clone(), node.me().node, Arc::clone(&node.quotas));
     workers.spawn("rate-quotas", state, usage::share_rate_quotas);
-    let state = (liveness.clone(), node.global.catalogs(), node.shard_status_table.clone());
+    let table = node.shard_status_table.clone();
+    let state = (liveness.clone(), node.me().node, node.global.catalogs(), table);
     workers.spawn("reported-switches", state, usage::report_switches);
     workers.spawn_consumer(
         "storage-quotas",

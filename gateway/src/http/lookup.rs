@@ -171,7 +171,8 @@ fn parse_lookup(
             "only JSON responses have event times; accept application/json, or leave out event_times",
         ));
     }
-    let selection = gateway.select(&body.project, Some(&select))?;
+    let token = parse_optional_bytes("token", body.token.as_deref())?;
+    let selection = gateway.select_with_token(&body.project, &select, &token)?;
     let types = key_types(&selection);
     let mut new_column = |name: &str, values: &[&RawValue], location| {
         let ty = types.get(name).copied();
@@ -198,7 +199,7 @@ fn parse_lookup(
         select: Some(select),
         shared,
         rows: rows.collect::<Result<_, _>>()?,
-        token: parse_optional_bytes("token", body.token.as_deref())?.into(),
+        token: token.into(),
         max_staleness_us: max_staleness
             .map(|span| u64::try_from(span.as_micros()).unwrap_or(u64::MAX)),
         on_stale: match body.on_stale {

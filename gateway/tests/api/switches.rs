@@ -3,6 +3,7 @@
 use crate::support::{
     GatewayHarness, START_MICROS,
     catalog::{after_applying, new_registry, to_catalog},
+    clients::{ints, lookup},
 };
 use proto::{
     conversion::value_text::encode_bytes,
@@ -13,6 +14,7 @@ use registry::{
     Catalog, RegistryCommand, RegistryRequest, generation::GenerationChange, parse_yaml,
 };
 use serde_json::{Value, json};
+use wire::v1;
 
 const DEFINITIONS: &str = "project: shop
 entities: [{ name: item, keys: [{ name: id, type: int64 }] }]
@@ -89,6 +91,35 @@ async fn lookup_waits_for_the_switch_of_its_token_and_then_reads_the_new_rows() 
     let mut lookup = Box::pin(look_up(&harness, json!({ "token": token })));
     assert!(futures::poll!(&mut lookup).is_pending());
     harness.set_catalog(after);
+    let response = lookup.await;
+    assert_eq!(response["features"][0]["values"], json!([null]), "{response}");
+}
+
+#[tokio::test]
+async fn view_that_a_missed_switch_may_have_created_is_stale_instead_of_unknown() {
+    let before = after_applying(&[&DEFINITIONS.replace("name: sales", "name: returns")]);
+    let token = token_with(Some(Revision(before.revision().0 + 1)));
+    let harness = GatewayHarness::with_catalog(before);
+    let refused = look_up(&harness, json!({ "token": encode_bytes(&token) })).await;
+    assert_eq!(refused["error"]["reason"], "STALE", "{refused}");
+
+    let request = v1::LookupRequest {
+        token: token.into(),
+        ..lookup(&["sales:units"], vec![], vec![ints("id", &[1])])
+    };
+    let refused = harness.client().await.lookup(request).await.unwrap_err();
+    assert!(refused.message().contains("switch to new rows"), "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lookup_with_a_staleness_limit_starts_again_after_a_switch() {
+    let (harness, after) = gateway_before_a_switch().await;
+    harness.rows.block_reads();
+    let mut lookup = Box::pin(look_up(&harness, json!({ "max_staleness": "1s" })));
+    assert!(futures::poll!(&mut lookup).is_pending());
+    harness.set_catalog(after);
+    assert!(futures::poll!(&mut lookup).is_pending());
+    harness.rows.resume_reads();
     let response = lookup.await;
     assert_eq!(response["features"][0]["values"], json!([null]), "{response}");
 }

@@ -223,8 +223,8 @@ impl LocalShardReader {
         let now = self.now_micros();
         let reports = self.table.switch_reports();
         let missed_switch = self.age_of_missed_switch(&request.fetch, reports.switch);
-        // After a pause, a gateway's own copy can catch up before its registry does, and no other node
-        // takes part in its lookups that could notice a switch.
+        // After a pause or an outage, a gateway's own copy can catch up before its registry does, and no
+        // other node takes part in its lookups that could notice a switch.
         let time_without_news = reports.time_without_news();
         let least_staleness = |status: &ReplicaStatus| match status.role {
             ReplicaRole::ReadReplica => missed_switch.max(time_without_news),

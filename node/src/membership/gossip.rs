@@ -259,6 +259,8 @@ fn read_livenesses(chitchat: &Chitchat, placement: &Placement) -> BTreeMap<NodeI
         };
         let liveness = NodeLiveness {
             is_alive: alive_ids.contains(id),
+            heartbeat: state.heartbeat().into(),
+            has_new_heartbeat: false,
             alive_at_micros: None,
             known_since_micros: 0,
             info: Arc::new(NodeInfo::from_pairs(|name| state.get(name))),
@@ -273,7 +275,7 @@ fn read_livenesses(chitchat: &Chitchat, placement: &Placement) -> BTreeMap<NodeI
     livenesses
 }
 
-/// Records since when each node is known, and when it was last alive.
+/// Records since when each node is known, when it was last alive, and whether it was just heard.
 fn record_times(
     livenesses: &mut BTreeMap<NodeId, NodeLiveness>,
     previous: &BTreeMap<NodeId, NodeLiveness>,
@@ -281,6 +283,8 @@ fn record_times(
 ) {
     for (node, liveness) in livenesses {
         let previous = previous.get(node);
+        liveness.has_new_heartbeat =
+            previous.is_none_or(|previous| previous.heartbeat != liveness.heartbeat);
         liveness.known_since_micros =
             previous.map_or(now_micros, |previous| previous.known_since_micros);
         liveness.alive_at_micros = if liveness.is_alive {

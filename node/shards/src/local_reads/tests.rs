@@ -320,7 +320,7 @@ fn rows_are_as_stale_as_the_first_switch_that_only_other_nodes_know() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn read_replica_of_a_paused_process_is_stale_until_gossip_has_caught_up() {
+async fn read_replica_is_stale_after_a_silence_until_gossip_has_caught_up() {
     const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
     let test = LocalShardTest::new();
     let stale_seconds = |role| {
@@ -334,7 +334,7 @@ async fn read_replica_of_a_paused_process_is_stale_until_gossip_has_caught_up() 
     let gossip = async |rounds| {
         for _ in 0..rounds {
             tokio::time::advance(GOSSIP_INTERVAL).await;
-            test.table.report_switch(None, Revision(0));
+            test.table.record_gossip_contact();
         }
     };
     gossip(10).await;
@@ -343,8 +343,12 @@ async fn read_replica_of_a_paused_process_is_stale_until_gossip_has_caught_up() 
     tokio::time::advance(Duration::from_secs(60)).await;
     assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 60);
     assert_eq!(stale_seconds(ReplicaRole::Secondary), 0);
+    // Messages that were queued during a pause do not show that the other nodes are back.
     gossip(2).await;
     assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 61);
-    gossip(5).await;
+    tokio::time::advance(Duration::from_secs(10)).await;
+    gossip(3).await;
+    assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 72);
+    gossip(1).await;
     assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 0);
 }

@@ -50,10 +50,14 @@ impl ShardStatusTable {
         *self.0.switch_reports.read()
     }
 
-    /// Records the newest switch that any node of the region knows. Gossip calls this regularly, even
-    /// if nothing has changed.
+    /// Records the newest switch that any node of the region knows.
     pub fn report_switch(&self, newest: Option<LastSwitch>, own_revision: Revision) {
         self.0.switch_reports.write().add(newest, own_revision);
+    }
+
+    /// Records that the last [`Self::report_switch`] was based on new messages from other nodes.
+    pub fn record_gossip_contact(&self) {
+        self.0.switch_reports.write().record_contact();
     }
 
     /// Returns the state of all shards of this node.

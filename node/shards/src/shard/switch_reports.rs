@@ -8,19 +8,20 @@ use registry::catalog::LastSwitch;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Gossip reports twice a second, so a longer gap means that the process was paused.
-const MAX_GAP: Duration = Duration::from_secs(2);
-/// After a pause, reports repeat old news until the node has gossiped with others again.
-const CATCH_UP_TIME: Duration = Duration::from_secs(3);
+/// Nodes gossip every second. After a longer silence, this node was paused or cut off.
+const MAX_SILENCE: Duration = Duration::from_secs(2);
+/// The first messages after a silence may have waited in a queue, so their news can be old.
+const REPORTS_TO_CATCH_UP: u8 = 4;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SwitchReports {
     /// A switch that other nodes have reported. This node may not know it yet.
     pub(crate) switch: Option<LastSwitch>,
-    last_report: Option<Instant>,
-    /// When the last report arrived that was not held up by a pause.
-    last_timely_report: Option<Instant>,
-    catches_up_until: Option<Instant>,
+    last_heard: Option<Instant>,
+    /// When this node last had the current news of other nodes.
+    last_informed: Option<Instant>,
+    /// How many more reports it takes until the news is current again.
+    missing_reports: u8,
 }
 
 impl SwitchReports {
@@ -31,20 +32,24 @@ impl SwitchReports {
             earlier.revision > own_revision && newest.is_some_and(|newest| newest >= *earlier)
         };
         self.switch = self.switch.filter(is_still_missed).or(newest);
+    }
 
+    /// Records that the last report was based on new messages from other nodes.
+    pub(crate) fn record_contact(&mut self) {
         let now = Instant::now();
-        if self.last_report.is_some_and(|last_report| now - last_report > MAX_GAP) {
-            self.catches_up_until = Some(now + CATCH_UP_TIME);
+        if self.last_heard.is_some_and(|last_heard| now - last_heard > MAX_SILENCE) {
+            self.missing_reports = REPORTS_TO_CATCH_UP;
         }
-        self.last_report = Some(now);
-        if self.catches_up_until.is_none_or(|until| now >= until) {
-            self.last_timely_report = Some(now);
+        self.last_heard = Some(now);
+        self.missing_reports = self.missing_reports.saturating_sub(1);
+        if self.missing_reports == 0 {
+            self.last_informed = Some(now);
         }
     }
 
-    /// How long ago a pause began during which a view may have switched unnoticed. Usually zero.
+    /// How long ago a silence began during which a view may have switched unnoticed. Usually zero.
     pub(crate) fn time_without_news(&self) -> Duration {
-        let age = self.last_timely_report.map(|report| report.elapsed());
-        age.filter(|age| *age > MAX_GAP).unwrap_or_default()
+        let age = self.last_informed.map(|last_informed| last_informed.elapsed());
+        age.filter(|age| *age > MAX_SILENCE).unwrap_or_default()
     }
 }

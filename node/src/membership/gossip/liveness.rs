@@ -23,6 +23,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct NodeLiveness {
     /// Whether heartbeats arrived recently.
     pub is_alive: bool,
+    /// A counter that the node raises whenever it gossips.
+    pub heartbeat: u64,
+    /// Whether that counter has changed since the previous update of the liveness.
+    pub has_new_heartbeat: bool,
     /// When the node was last alive, by this node's monotonic clock. `None` if it never was.
     pub alive_at_micros: Option<u64>,
     /// When this node first saw the other one, as a member or by its heartbeat.
@@ -86,6 +90,13 @@ impl Liveness {
         let livenesses = self.0.borrow();
         let alive = livenesses.values().filter(|liveness| liveness.is_alive);
         alive.filter_map(|liveness| liveness.info.usage.last_switch).max()
+    }
+
+    /// Whether the last update has brought a new heartbeat of another node that is alive.
+    pub fn has_heard_of_others(&self, own_node: NodeId) -> bool {
+        let livenesses = self.0.borrow();
+        let mut others = livenesses.iter().filter(|(node, _)| **node != own_node);
+        others.any(|(_, liveness)| liveness.is_alive && liveness.has_new_heartbeat)
     }
 
     /// Waits for the next update. Returns false if gossip has stopped.

@@ -181,6 +181,31 @@ async fn nodes_detect_each_other_and_notice_failure_and_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_hears_of_another_every_second_but_not_once_that_is_silent() {
+    let datagrams = MemoryDatagrams::default();
+    let mut first = GossipingNode::start(1, 11, &datagrams).await;
+    let second = GossipingNode::start(2, 12, &datagrams).await;
+    let mut hears_within_two_updates = async || {
+        let mut has_heard = false;
+        for _ in 0..2 {
+            assert!(first.liveness.wait_for_change().await);
+            has_heard |= first.liveness.has_heard_of_others(NodeId(1));
+        }
+        has_heard
+    };
+    while !hears_within_two_updates().await {}
+    for _ in 0..10 {
+        assert!(hears_within_two_updates().await);
+    }
+
+    second.workers.stop().await;
+    datagrams.0.lock().remove(&address(2));
+    // This sees its last messages.
+    hears_within_two_updates().await;
+    assert!(!hears_within_two_updates().await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn longest_pause_and_newest_switch_reach_other_nodes_while_their_node_is_alive() {
     let datagrams = MemoryDatagrams::default();
     let first = GossipingNode::start(1, 11, &datagrams).await;

@@ -176,10 +176,18 @@ pub async fn pace_loads((mut liveness, admission): (Liveness, Arc<AdmissionContr
 /// Tells lookups of the last switch that any node knows. A node whose registry lags behind then
 /// reports the old rows as stale, even if it answers from its own replicas.
 pub async fn report_switches(
-    (mut liveness, catalogs, table): (Liveness, watch::Receiver<Arc<Catalog>>, ShardStatusTable),
+    (mut liveness, own_node, catalogs, table): (
+        Liveness,
+        NodeId,
+        watch::Receiver<Arc<Catalog>>,
+        ShardStatusTable,
+    ),
 ) {
     while liveness.wait_for_change().await {
         table.report_switch(liveness.last_switch(), catalogs.borrow().revision());
+        if liveness.has_heard_of_others(own_node) {
+            table.record_gossip_contact();
+        }
     }
 }
 
