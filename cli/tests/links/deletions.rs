@@ -68,9 +68,15 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
         let output = erase(&cluster, &["--deadline", "3s"]);
         output.stderr.contains("not confirmed").then_some(output)
     });
-    first_output.expect_failure(1, &["not confirmed by c", "--id"]);
     let receipt: Json = serde_json::from_str(&first_output.stdout).unwrap();
     assert_eq!(receipt["complete"], false);
+    let id = receipt["id"].as_str().unwrap();
+    // The election may have used up the time in which the running regions would have confirmed.
+    let output = wait_for("the running regions to confirm the erasure", || {
+        let output = erase(&cluster, &["--deadline", "3s", "--id", id]);
+        output.stderr.contains("not confirmed by c yet").then_some(output)
+    });
+    output.expect_failure(1, &["not confirmed by c", "--id"]);
     // This is three times the time after which tombstones are collected in a cluster without lag.
     thread::sleep(Duration::from_secs(15));
     // Each of the two running regions has two replicas. Each replica has tombstones of the deleted
@@ -78,7 +84,6 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
     assert_eq!(count_tombstones(&cluster, &[0, 1]), Some(4 * 20));
     cluster.restart_region(2);
     cluster.wait_until_fully_replicated(2);
-    let id = receipt["id"].as_str().unwrap();
     // The voters of region `c` join the global group again, so its leader may change.
     let receipt = wait_for("a complete receipt", || {
         let output = erase(&cluster, &["--id", id]);
