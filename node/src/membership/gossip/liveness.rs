@@ -92,11 +92,14 @@ impl Liveness {
         alive.filter_map(|liveness| liveness.info.usage.last_switch).max()
     }
 
-    /// Whether the last update has brought a new heartbeat of another node that is alive.
-    pub fn has_heard_of_others(&self, own_node: NodeId) -> bool {
+    /// Whether the last update has brought a new heartbeat of another node that stores rows and is
+    /// alive. Gateways do not count, because two that were cut off together still hear each other.
+    pub fn has_heard_of_stores(&self, own_node: NodeId) -> bool {
         let livenesses = self.0.borrow();
         let mut others = livenesses.iter().filter(|(node, _)| **node != own_node);
-        others.any(|(_, liveness)| liveness.is_alive && liveness.has_new_heartbeat)
+        others.any(|(_, liveness)| {
+            liveness.is_alive && liveness.has_new_heartbeat && liveness.info.stores_rows()
+        })
     }
 
     /// Waits for the next update. Returns false if gossip has stopped.

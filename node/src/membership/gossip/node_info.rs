@@ -58,6 +58,10 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
+    pub fn stores_rows(&self) -> bool {
+        self.roles.iter().any(|role| role == "node")
+    }
+
     /// Creates the information of a node at its start.
     pub fn from_member(member: &RegisteredNode) -> Self {
         let roles = roles(member).into_iter().map(str::to_owned);

@@ -65,12 +65,15 @@ fn address(number: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], number))
 }
 
+/// The number of the only member that stores no rows.
+const GATEWAY: u16 = 9;
+
 fn member(number: u16, process_run: u64) -> RegisteredNode {
     RegisteredNode {
         node: NodeId(u64::from(number)),
         name: format!("eu-{number}"),
         process_run: ProcessRunId(process_run),
-        store: Some(StoreId(1)),
+        store: (number != GATEWAY).then_some(StoreId(1)),
         zone: "a".into(),
         reference_store: None,
         can_vote: true,
@@ -181,15 +184,16 @@ async fn nodes_detect_each_other_and_notice_failure_and_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_hears_of_another_every_second_but_not_once_that_is_silent() {
+async fn node_hears_of_a_running_store_every_second_and_does_not_count_gateways() {
     let datagrams = MemoryDatagrams::default();
     let mut first = GossipingNode::start(1, 11, &datagrams).await;
     let second = GossipingNode::start(2, 12, &datagrams).await;
+    let _gateway = GossipingNode::start(GATEWAY, 19, &datagrams).await;
     let mut hears_within_two_updates = async || {
         let mut has_heard = false;
         for _ in 0..2 {
             assert!(first.liveness.wait_for_change().await);
-            has_heard |= first.liveness.has_heard_of_others(NodeId(1));
+            has_heard |= first.liveness.has_heard_of_stores(NodeId(1));
         }
         has_heard
     };
@@ -200,9 +204,10 @@ async fn node_hears_of_another_every_second_but_not_once_that_is_silent() {
 
     second.workers.stop().await;
     datagrams.0.lock().remove(&address(2));
-    // This sees its last messages.
+    // Its last messages may still arrive, also through the gateway.
     hears_within_two_updates().await;
     assert!(!hears_within_two_updates().await);
+    assert!(first.liveness.is_alive(NodeId(GATEWAY.into())));
 }
 
 #[tokio::test(start_paused = true)]

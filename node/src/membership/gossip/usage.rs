@@ -185,7 +185,7 @@ pub async fn report_switches(
 ) {
     while liveness.wait_for_change().await {
         table.report_switch(liveness.last_switch(), catalogs.borrow().revision());
-        if liveness.has_heard_of_others(own_node) {
+        if liveness.has_heard_of_stores(own_node) {
             table.record_gossip_contact();
         }
     }
