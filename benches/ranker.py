@@ -27,6 +27,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timezone
@@ -354,10 +355,7 @@ def run_cpu(stack: ExitStack, options: argparse.Namespace) -> None:
 
 
 def run_catalog(stack: ExitStack, options: argparse.Namespace) -> None:
-    """Compares builds on so many articles, all equally popular, that few of them repeat.
-
-    On a virtual machine, the node that starts first can be much slower. Run this in both orders.
-    """
+    """Compares builds on so many articles, all equally popular, that few of them repeat."""
     benchmark = Benchmark(stack, Catalog(options.articles, skew=0.0), options.events or options.articles)
     compare_cpu(f"{options.articles:,} articles", benchmark, start_builds(benchmark, options)[::-1], options)
 
@@ -413,9 +411,12 @@ def run_cluster(stack: ExitStack, options: argparse.Namespace) -> None:
 
 
 def start_builds(benchmark: Benchmark, options: argparse.Namespace) -> list[Store]:
-    builds = [benchmark.start_node("Atoll", options.program)]
+    # The nodes are filled at the same time. A virtual machine can reclaim the memory of a node that
+    # idles while the other is filled, which makes that node up to three times as slow.
+    programs = [options.program, *filter(None, [options.earlier])]
+    with ThreadPoolExecutor() as threads:
+        builds = list(threads.map(benchmark.start_node, ["Atoll", "Atoll, earlier build"], programs))
     if options.earlier:
-        builds.append(benchmark.start_node("Atoll, earlier build", options.earlier))
         benchmark.check_equal_values(*builds)
     return builds
 
