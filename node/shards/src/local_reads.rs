@@ -224,8 +224,10 @@ impl LocalShardReader {
         let reports = self.table.switch_reports();
         let missed_switch = self.age_of_missed_switch(&request.fetch, reports.switch);
         // After a pause or an outage, a gateway's own copy can catch up before its registry does, and no
-        // other node takes part in its lookups that could notice a switch.
-        let time_without_news = reports.time_without_news();
+        // other node takes part in its lookups that could notice a switch. Such a switch would be later
+        // than the replacements that the gateway knows, so their ages limit the staleness.
+        let replacement_ages = request.fetch.replacement_ages.iter().map(|(_, age)| *age);
+        let time_without_news = replacement_ages.fold(reports.time_without_news(), Duration::min);
         let least_staleness = |status: &ReplicaStatus| match status.role {
             ReplicaRole::ReadReplica => missed_switch.max(time_without_news),
             _ => missed_switch,

@@ -352,3 +352,24 @@ async fn read_replica_is_stale_after_a_silence_until_gossip_has_caught_up() {
     gossip(1).await;
     assert_eq!(stale_seconds(ReplicaRole::ReadReplica), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn silence_counts_only_since_the_last_replacement_that_the_gateway_knows() {
+    let test = LocalShardTest::new();
+    let status = ReplicaStatus {
+        role: ReplicaRole::ReadReplica,
+        is_readable: true,
+        complete_as_of: Some(MonotonicMicros(NOW_MICROS)),
+        origins: Vec::new(),
+    };
+    test.table.write([(SHARD, status)].into_iter().collect());
+    test.table.record_gossip_contact();
+    tokio::time::advance(Duration::from_secs(60)).await;
+
+    let age = Duration::from_secs(20);
+    let mut fetch = new_fetch(Revision(0), Vec::new());
+    fetch.replacement_ages.push((RowSetId(2), age));
+    let token = ConsistencyToken::default();
+    let request = NodeFetchRequest::all(&Arc::new(fetch), &token, Duration::ZERO);
+    assert_eq!(test.reader.fetch_cached(&request).unwrap().shards[0].staleness, Some(age));
+}
