@@ -65,7 +65,10 @@ pub(crate) use lag::OutboxBacklog;
 pub(crate) use lag::{NodeLagReport, ReportedLinkState};
 use lag_collector::LagCollector;
 use proto::id::{NodeId, ShardId};
-use raft::{group::RaftGroupStatus, placement::Placement};
+use raft::{
+    group::RaftGroupStatus,
+    placement::{Placement, RegisteredNode},
+};
 use registry_handler::RegistryHandler;
 use replica_positions::{PositionCollector, PositionReport};
 use shard_counts::ShardCounts;
@@ -150,6 +153,11 @@ fn nodes_with_store(placement: &Placement) -> Vec<NodeId> {
         .filter(|member| member.store.is_some())
         .map(|member| member.node)
         .collect()
+}
+
+/// The nodes that store rows, and the gateways that keep a copy of the reference shards.
+fn members_with_replicas(placement: &Placement) -> impl Iterator<Item = &Arc<RegisteredNode>> {
+    placement.nodes.values().filter(|member| member.store.or(member.reference_store).is_some())
 }
 
 impl AdminHandler {

@@ -264,7 +264,7 @@ impl Operator {
         Ok(rows)
     }
 
-    /// Waits until each gateway has the whole log of each reference shard, and knows that.
+    /// Waits until each gateway has the whole log of each reference shard, and can read it.
     async fn wait_for_copies(&self) -> Result<()> {
         let gateways: Vec<_> = self.gateways.clone().map(node::node_name).collect();
         let is_copied = |shard: &&v1::ShardStatus| {
@@ -281,9 +281,24 @@ impl Operator {
             (copied == usize::from(proto::limits::REFERENCE_SHARDS)).then_some(())
         };
         retry("all gateways have their copies", are_all_copied).await?;
-        // The primaries' next heartbeats say that these entries are committed and complete.
-        sleep(4 * RETRY_PAUSE).await;
-        Ok(())
+        let copied_at = shared_history::wall_micros();
+
+        // A copy is readable and complete only after later heartbeats of its primary.
+        let are_all_readable = async || {
+            let mut admin = AdminServiceClient::new(connect(0).ok()?);
+            let time_since_copy = shared_history::wall_micros() - copied_at;
+            let lag = timeout(STEP_TIMEOUT / 10, admin.lag(v1::LagRequest {})).await.ok()?.ok()?;
+            let is_complete = |lag: &v1::NodeStaleness| {
+                lag.staleness_us.is_some_and(|staleness| staleness <= time_since_copy)
+            };
+            let is_readable = |gateway: &&v1::NodeLag| {
+                gateways.contains(&gateway.node)
+                    && gateway.readable_shards == Some(proto::limits::REFERENCE_SHARDS.into())
+                    && gateway.staleness.iter().all(is_complete)
+            };
+            (lag.get_ref().nodes.iter().filter(is_readable).count() == gateways.len()).then_some(())
+        };
+        retry("all gateways can read their copies", are_all_readable).await
     }
 
     /// Partitions some hosts from others, and returns these faults.

@@ -41,7 +41,7 @@ fn format_lag(lag: &LagResponse) -> String {
         parts.push(format_table(header, rows));
     }
     let nodes = lag.nodes.iter().map(node_row);
-    parts.push(format_table(["node", "staleness, at most"], nodes));
+    parts.push(format_table(["node", "staleness, at most", "readable shards"], nodes));
     if !lag.excluded_regions.is_empty() {
         parts.push(format!(
             "not shown, because they send no more writes: {}",
@@ -80,7 +80,7 @@ fn outbox_row(outbox: &OutboxLag, region: &str) -> [String; 4] {
     ]
 }
 
-fn node_row(node: &NodeLag) -> [String; 2] {
+fn node_row(node: &NodeLag) -> [String; 3] {
     let origins =
         node.staleness.iter().map(|staleness| (staleness.origin.as_str(), staleness.staleness_us));
     let staleness = match (node.reachable, node.staleness.is_empty()) {
@@ -88,7 +88,8 @@ fn node_row(node: &NodeLag) -> [String; 2] {
         (true, true) => "has no readable shard".to_owned(),
         (true, false) => format_staleness_by_origin(origins, format_seconds),
     };
-    [node.node.clone(), staleness]
+    let shards = node.readable_shards.map_or_else(String::new, |shards| shards.to_string());
+    [node.node.clone(), staleness, shards]
 }
 
 #[cfg(test)]
@@ -127,6 +128,7 @@ mod tests {
                         node_staleness("eu", Some(104_200)),
                         node_staleness("us", None),
                     ],
+                    readable_shards: Some(64),
                 },
                 NodeLag { node: "eu-2".to_owned(), ..Default::default() },
             ],
@@ -153,7 +155,7 @@ mod tests {
             "! replication from us is blocked for 2 shards: set the clocks of the two regions",
             "! replication to us is blocked for 1 shard: start the brokers",
             "us 64 12 unknown",
-            "eu-1 eu 0.104s, us unknown",
+            "eu-1 eu 0.104s, us unknown 64",
             "eu-2 does not answer",
             "not shown, because they send no more writes: ap",
         ] {

@@ -45,6 +45,8 @@ pub struct NodeLagJson {
     node: String,
     /// Whether the node answered.
     reachable: bool,
+    /// The number of shards from which the node can answer lookups; null if it is unknown.
+    readable_shards: Option<u32>,
     /// The staleness relative to this region's own writes; null if it is unknown or the node has no
     /// shards.
     staleness: Option<String>,
@@ -94,6 +96,7 @@ impl NodeLagJson {
         Self {
             node: node.node.clone(),
             reachable: node.reachable,
+            readable_shards: node.readable_shards,
             staleness: origins.get(region).cloned().flatten(),
             origins,
         }
@@ -155,14 +158,18 @@ mod tests {
             origin: origin.into(),
             staleness_us: micros,
         };
-        let node =
-            |name: &str, ages| v1::NodeLag { node: name.into(), reachable: true, staleness: ages };
+        let node = |name: &str, shards, ages| v1::NodeLag {
+            node: name.into(),
+            reachable: true,
+            staleness: ages,
+            readable_shards: Some(shards),
+        };
         let lag = LagJson::from_response(&v1::LagResponse {
             region: "eu".into(),
             origins: vec![own_lag, other],
             nodes: vec![
-                node("eu-1", vec![age("eu", Some(104_000)), age("us", None)]),
-                node("eu-2", Vec::new()),
+                node("eu-1", 4, vec![age("eu", Some(104_000)), age("us", None)]),
+                node("eu-2", 0, Vec::new()),
             ],
             outboxes: vec![v1::OutboxLag {
                 regions: vec!["eu".into(), "us".into()],
@@ -184,9 +191,10 @@ mod tests {
                 "blocked": [{ "reason": "start the brokers", "shards": 4 }] }],
             "excluded_regions": ["ap"],
             "nodes": [
-                { "node": "eu-1", "reachable": true, "staleness": "0.104s",
+                { "node": "eu-1", "reachable": true, "readable_shards": 4, "staleness": "0.104s",
                     "origins": { "eu": "0.104s", "us": null } },
-                { "node": "eu-2", "reachable": true, "staleness": null, "origins": {} },
+                { "node": "eu-2", "reachable": true, "readable_shards": 0, "staleness": null,
+                    "origins": {} },
             ],
         });
         assert_eq!(serde_json::to_value(lag).unwrap(), expected);

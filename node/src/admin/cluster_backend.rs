@@ -1,8 +1,8 @@
 //! Answers the gateway's queries about the cluster, which it serves over gRPC and HTTP.
 
 use super::{
-    AdminHandler, failure_tolerance, nodes_with_store, replica_positions::LogValidity,
-    shard_counts::ShardCounts, shard_status,
+    AdminHandler, failure_tolerance, members_with_replicas, nodes_with_store,
+    replica_positions::LogValidity, shard_counts::ShardCounts, shard_status,
 };
 use datapath::{
     deadline::Deadline,
@@ -111,11 +111,7 @@ impl ClusterBackend for AdminHandler {
     async fn shards(&self, request: v1::ShardsRequest) -> Result<v1::ShardsResponse, ApiError> {
         let shard_numbers = request.shards;
         let placement = self.node.region.placement();
-        let with_replicas = placement
-            .nodes
-            .values()
-            .filter(|member| member.store.or(member.reference_store).is_some());
-        let nodes = with_replicas.map(|member| member.node).collect();
+        let nodes = members_with_replicas(&placement).map(|member| member.node).collect();
         let positions = self.position_collector.collect(nodes).await;
         let selected = placement.shards.iter().filter(|(shard, _)| {
             shard_numbers.is_empty() || shard_numbers.contains(&u32::from(shard.0))
@@ -132,7 +128,7 @@ impl ClusterBackend for AdminHandler {
 
     async fn lag(&self, _: v1::LagRequest) -> Result<v1::LagResponse, ApiError> {
         let placement = self.node.region.placement();
-        let nodes = nodes_with_store(&placement);
+        let nodes = members_with_replicas(&placement).map(|member| member.node).collect();
         Ok(self.collect_lag(nodes, &placement).await)
     }
 

@@ -8,6 +8,7 @@ mod node_report;
 
 pub(crate) use node_report::{NodeLagReport, OutboxBacklog, ReportedLinkState};
 
+use super::members_with_replicas;
 use proto::id::{NodeId, RegionId, ResidencyId, ShardId};
 use raft::placement::{Placement, RegisteredNode};
 use registry::Registry;
@@ -42,13 +43,8 @@ impl LagInputs<'_> {
         let excluded_regions = self.registry.regions.values().filter(|region| {
             region.id != self.own_region_id && !region.state.can_have_unreplicated_writes()
         });
-        let mut nodes: Vec<v1::NodeLag> = self
-            .placement
-            .nodes
-            .values()
-            .filter(|member| member.store.is_some())
-            .map(|member| self.node_lag(member))
-            .collect();
+        let mut nodes: Vec<v1::NodeLag> =
+            members_with_replicas(self.placement).map(|member| self.node_lag(member)).collect();
         nodes.sort_by(|one, other| one.node.cmp(&other.node));
         v1::LagResponse {
             region: self.region_name(self.own_region_id),
@@ -90,7 +86,7 @@ impl LagInputs<'_> {
     /// The largest staleness of any node relative to an origin region; `None` if it is unknown.
     fn max_staleness(&self, origin: RegionId) -> Option<Duration> {
         let readable: BTreeSet<ShardId> =
-            self.reports.values().flat_map(|report| &report.readable).copied().collect();
+            self.storage_reports().flat_map(|report| &report.readable).copied().collect();
         let shards = self.placement.policy.map_or(0, |policy| policy.shards);
         let is_every_shard_readable =
             shards > 0 && (0..shards).all(|shard| readable.contains(&ShardId(shard)));
@@ -101,12 +97,22 @@ impl LagInputs<'_> {
             return None;
         }
         let stalenesses: Option<Vec<Duration>> = self
-            .reports
-            .values()
+            .storage_reports()
             .filter(|report| !report.readable.is_empty())
             .map(|report| report.staleness_relative_to(origin))
             .collect();
         stalenesses?.into_iter().max().map(|staleness| staleness + self.collection_time)
+    }
+
+    /// The reports without those of gateways. A gateway's copy can be discarded at any time, so it
+    /// says nothing about which writes the region has.
+    fn storage_reports(&self) -> impl Iterator<Item = &NodeLagReport> {
+        let is_gateway_copy =
+            |node| self.placement.nodes.get(node).is_some_and(|member| member.store.is_none());
+        self.reports
+            .iter()
+            .filter(move |(node, _)| !is_gateway_copy(*node))
+            .map(|(_, report)| report)
     }
 
     /// The nodes with a replica of any shard, by the shard map.
@@ -211,6 +217,7 @@ impl LagInputs<'_> {
             node: member.name.clone(),
             reachable: report.is_some(),
             staleness: stalenesses.unwrap_or_default(),
+            readable_shards: report.map(|report| report.readable.len() as u32),
         }
     }
 }

@@ -2527,14 +2527,16 @@ class BlockedLinks(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., shards: _Optional[int] = ...) -> None: ...
 
 class NodeLag(_message.Message):
-    __slots__ = ("node", "reachable", "staleness")
+    __slots__ = ("node", "reachable", "staleness", "readable_shards")
     NODE_FIELD_NUMBER: _ClassVar[int]
     REACHABLE_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
+    READABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     node: str
     reachable: bool
     staleness: _containers.RepeatedCompositeFieldContainer[NodeStaleness]
-    def __init__(self, node: _Optional[str] = ..., reachable: _Optional[bool] = ..., staleness: _Optional[_Iterable[_Union[NodeStaleness, _Mapping]]] = ...) -> None: ...
+    readable_shards: int
+    def __init__(self, node: _Optional[str] = ..., reachable: _Optional[bool] = ..., staleness: _Optional[_Iterable[_Union[NodeStaleness, _Mapping]]] = ..., readable_shards: _Optional[int] = ...) -> None: ...
 
 class NodeStaleness(_message.Message):
     __slots__ = ("origin", "staleness_us")

@@ -115,12 +115,15 @@ fn node_report(
 /// The response for a region of two shards; the primary of the first is on node 1, that of the
 /// second on node 2.
 fn lag(reports: &[(u64, NodeLagReport)]) -> v1::LagResponse {
-    let placement = region(2, &[&[1, 2], &[2, 1]]);
+    lag_in(&region(2, &[&[1, 2], &[2, 1]]), reports)
+}
+
+fn lag_in(placement: &Placement, reports: &[(u64, NodeLagReport)]) -> v1::LagResponse {
     let reports = reports.iter().cloned().map(|(node, report)| (NodeId(node), report)).collect();
     let inputs = LagInputs {
         registry: &registry(),
         own_region_id: EU,
-        placement: &placement,
+        placement,
         alive: &[NodeId(1), NodeId(2)].into(),
         reports: &reports,
         collection_time: Duration::from_micros(5),
@@ -159,6 +162,22 @@ fn staleness_relative_to_an_origin_is_the_maximum_over_all_shards_and_nodes() {
             .collect::<Vec<_>>()
     };
     assert_eq!(node_stalenesses(1), [("eu", Some(30 + 6)), ("us", Some(60 + 6))]);
+}
+
+#[test]
+fn copy_on_a_gateway_is_listed_but_does_not_count_for_the_region() {
+    let mut placement = region(2, &[&[1, 2], &[2, 1]]);
+    let node = crate::admin::test_fixtures::member(3);
+    let gateway = RegisteredNode { store: None, reference_store: node.store, ..node };
+    placement.nodes.insert(NodeId(3), Arc::new(gateway));
+    let fresh = node_report(&both_shards(10, 10), None);
+    let stale = node_report(&[(0, status(900, None))], None);
+
+    let response = lag_in(&placement, &[(1, fresh.clone()), (2, fresh), (3, stale)]);
+    assert_eq!(staleness_micros(&response), [Some(10 + 6), Some(20 + 6)]);
+    let readable: Vec<_> = response.nodes.iter().map(|node| node.readable_shards).collect();
+    assert_eq!(readable, [Some(2), Some(2), Some(1)]);
+    assert_eq!(response.nodes[2].staleness[0].staleness_us, Some(900 + 6));
 }
 
 #[test]
