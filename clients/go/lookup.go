@@ -48,6 +48,9 @@ type LookupRequest struct {
 	ServeStale bool
 	// NoDefaults leaves values missing that features with a default would have.
 	NoDefaults bool
+	// RequestID is your name for this lookup, of at most 128 bytes. If the service logs the lookup, the log contains
+	// the name, so that you can join labels to the features later. Unlike the id of a write, it has no effect on retries.
+	RequestID string
 }
 
 // LookupResult has the features of all rows.
@@ -68,7 +71,12 @@ type LookupResult struct {
 
 // Lookup returns the features of one shared entity and of any number of rows. It ends at the deadline of ctx.
 func (c *Client) Lookup(ctx context.Context, request LookupRequest) (*LookupResult, error) {
-	message := &wire.LookupRequest{Project: c.project, Token: request.Token, NoDefaults: request.NoDefaults}
+	message := &wire.LookupRequest{
+		Project:    c.project,
+		Token:      request.Token,
+		NoDefaults: request.NoDefaults,
+		RequestId:  request.RequestID,
+	}
 	if request.Service != "" {
 		message.Select = &wire.LookupRequest_Service{Service: request.Service}
 	} else {

@@ -772,7 +772,10 @@ type LookupRequest struct {
 	Matrix MatrixType `protobuf:"varint,12,opt,name=matrix,proto3,enum=atoll.client.v1.MatrixType" json:"matrix,omitempty"`
 	// With `matrix`: strings, timestamps and lists also have their values in `columns`. So does a column
 	// of integers if the matrix has rounded one of them. On-demand functions need these exact values.
-	ExactValues   bool `protobuf:"varint,13,opt,name=exact_values,json=exactValues,proto3" json:"exact_values,omitempty"`
+	ExactValues bool `protobuf:"varint,13,opt,name=exact_values,json=exactValues,proto3" json:"exact_values,omitempty"`
+	// The caller's name for this lookup, of at most 128 bytes. If the service logs the lookup, the log contains it, so
+	// that labels can be joined to the features later. Unlike the id of a write, it has no effect on retries.
+	RequestId     string `protobuf:"bytes,14,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -907,6 +910,13 @@ func (x *LookupRequest) GetExactValues() bool {
 		return x.ExactValues
 	}
 	return false
+}
+
+func (x *LookupRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
 }
 
 type isLookupRequest_Select interface {
@@ -2519,7 +2529,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\bFeatures\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\x1f\n" +
 	"\x05Times\x12\x16\n" +
-	"\x06micros\x18\x01 \x03(\fR\x06micros\"\xb4\x04\n" +
+	"\x06micros\x18\x01 \x03(\fR\x06micros\"\xd3\x04\n" +
 	"\rLookupRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1a\n" +
 	"\aservice\x18\x02 \x01(\tH\x00R\aservice\x127\n" +
@@ -2537,7 +2547,9 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\n" +
 	"omit_names\x18\v \x01(\bR\tomitNames\x123\n" +
 	"\x06matrix\x18\f \x01(\x0e2\x1b.atoll.client.v1.MatrixTypeR\x06matrix\x12!\n" +
-	"\fexact_values\x18\r \x01(\bR\vexactValuesB\b\n" +
+	"\fexact_values\x18\r \x01(\bR\vexactValues\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x0e \x01(\tR\trequestIdB\b\n" +
 	"\x06selectB\x13\n" +
 	"\x11_max_staleness_us\"\xb0\x03\n" +
 	"\x0eLookupResponse\x121\n" +
