@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 from server import LISTENERS, find_binary, find_port, wait_for, wait_until_ready
@@ -15,6 +16,7 @@ from server import LISTENERS, find_binary, find_port, wait_for, wait_until_ready
 import atoll
 
 STORE_SCRIPT = Path(__file__).parents[3] / "deploy" / "dev" / "object-store.sh"
+CERTIFICATE_SCRIPT = Path(__file__).parent / "create-client-certificate.sh"
 CREDENTIALS = {
     "AWS_ACCESS_KEY_ID": "tester",
     "AWS_SECRET_ACCESS_KEY": "a-secret-of-a-test",
@@ -76,8 +78,40 @@ def run_object_store(folder: Path, kind: str) -> Iterator[str]:
 
 
 @contextmanager
+def run_mutual_tls_server(folder: Path) -> Iterator[dict[str, Any]]:
+    """Runs a node that requires client certificates, and yields the arguments with which to connect."""
+    subprocess.run([CERTIFICATE_SCRIPT, folder], check=True, capture_output=True)
+    with _start_node(folder, "folder", [f'tls.client_ca_file = "{folder}/client-ca.pem"']) as (_, port, _):
+        secrets = folder / "data" / "secrets"
+        wait_for("the admin token", lambda: any(secrets.glob("*admin*token*")))
+        wait_for("the CA certificate", (secrets / "authority.pem").exists)
+        yield {
+            "address": f"https://127.0.0.1:{port}",
+            "token_file": str(next(secrets.glob("*admin*token*"))),
+            "ca_file": str(secrets / "authority.pem"),
+            "client_certificate_file": str(folder / "client.pem"),
+            "client_key_file": str(folder / "client.key"),
+        }
+
+
+@contextmanager
 def run_secure_server(folder: Path, store: str, url_lifetime: str = "5m") -> Iterator[SecureServer]:
     """Runs one node whose history is in `folder / "objects"`. `store` is "folder", "s3" or "seaweedfs"."""
+    with _start_node(folder, store, [f'history.url_lifetime = "{url_lifetime}"']) as (
+        process,
+        port,
+        endpoint,
+    ):
+        wait_until_ready(process, port)
+        [token_file] = (folder / "data").rglob("*admin*token*")
+        yield SecureServer(f"127.0.0.1:{port}", token_file.read_text().strip(), folder, endpoint)
+
+
+@contextmanager
+def _start_node(
+    folder: Path, store: str, settings: list[str]
+) -> Iterator[tuple[subprocess.Popen[bytes], int, str | None]]:
+    """Starts a secure cluster of one node, and yields its process, gRPC port and object store endpoint."""
     with ExitStack() as cleanup:
         cluster = [
             "[cluster]",
@@ -98,7 +132,7 @@ def run_secure_server(folder: Path, store: str, url_lifetime: str = "5m") -> Ite
         port = find_port(len(LISTENERS))
         addresses = {listener: f"127.0.0.1:{number}" for number, listener in enumerate(LISTENERS, port)}
         node = ['node.name = "eu-0"', 'node.region = "eu"', f'node.data_dir = "{folder}/data"']
-        node += [f'cluster.seeds = ["{addresses["peer"]}"]', f'history.url_lifetime = "{url_lifetime}"']
+        node += [f'cluster.seeds = ["{addresses["peer"]}"]', *settings]
         node += [f'listen.{listener} = "{address}"' for listener, address in addresses.items()]
         (folder / "node.toml").write_text("\n".join(node))
 
@@ -106,6 +140,4 @@ def run_secure_server(folder: Path, store: str, url_lifetime: str = "5m") -> Ite
         process = cleanup.enter_context(_run_with_credentials(folder / "node.log", *serve))
         init = [find_binary(), "init", "--at", addresses["peer"], "--config", folder / "cluster.toml"]
         wait_for("the cluster", lambda: _succeeds(*init))
-        wait_until_ready(process, port)
-        [token_file] = (folder / "data").rglob("*admin*token*")
-        yield SecureServer(addresses["grpc"], token_file.read_text().strip(), folder, endpoint)
+        yield process, port, endpoint

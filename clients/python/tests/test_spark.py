@@ -25,7 +25,7 @@ import test_stream_sql
 import test_streams as streams
 from pyspark.sql import SparkSession
 from random_expressions import FEATURES, Program, new_largest_program, new_programs, new_rows
-from secure_server import run_secure_server
+from secure_server import run_mutual_tls_server, run_secure_server
 from shop import Shop, now
 from test_conformance import CASES, run_case
 from test_expressions import check_random_services
@@ -84,6 +84,16 @@ def test_executors_need_only_the_token(
             examples = spark.createDataFrame(pa.Table.from_pylist(sharing.EXAMPLES))
             rows = reader.training_set(examples, features=sharing.FEATURES).to_spark().collect()
     assert [[row["items:price"], *row["items:embedding"]] for row in rows] == sharing.EXPECTED
+
+
+def test_executors_present_the_client_certificate(spark: SparkSession, tmp_path: Path) -> None:
+    with run_mutual_tls_server(tmp_path) as connection, atoll.Client(project="lab", **connection) as client:
+        client.apply(Path(__file__).parent / "definitions", timeout=60)
+        frame = spark.sql("select 'a' as code, 7L as units, current_timestamp() as at")
+        options = connection | {"project": "lab", "view": "sales", "event_time": "at"}
+        frame.write.format("atoll").options(**options).mode("append").save()
+        result = client.lookup(features=["sales:units"], shared={"code": "a"}, timeout=60)
+    assert result.to_dict() == {"sales:units": [7]}
 
 
 def test_query_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:

@@ -65,6 +65,14 @@ class AtollOnlineStoreConfig(FeastConfigBaseModel):
     ca_file: str | None = None
     """The path of the cluster's CA certificate, for TLS. Default: the environment variable ATOLL_CA_FILE."""
 
+    client_certificate_file: str | None = None
+    """The path of a PEM file with a client certificate, for gateways that require mutual TLS. Default: the
+    environment variable ATOLL_CLIENT_CERTIFICATE_FILE."""
+
+    client_key_file: str | None = None
+    """The path of a PEM file with the client certificate's private key. Default: the environment variable
+    ATOLL_CLIENT_KEY_FILE."""
+
     project: str | None = None
     """The project in Atoll. Default: the name of the Feast project."""
 
@@ -378,6 +386,8 @@ def _connection(config: RepoConfig) -> dict[str, Any]:
         "token": settings.token,
         "token_file": settings.token_file,
         "ca_file": settings.ca_file,
+        "client_certificate_file": settings.client_certificate_file,
+        "client_key_file": settings.client_key_file,
     }
 
 

@@ -48,8 +48,12 @@ class AsyncClient:
         token: str | Callable[[], str] | None = None,
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | os.PathLike[str] | None = None,
+        client_certificate_file: str | os.PathLike[str] | None = None,
+        client_key_file: str | os.PathLike[str] | None = None,
     ) -> None:
-        config = ConnectionConfig.new(address, token, token_file, ca_file)
+        config = ConnectionConfig.new(
+            address, token, token_file, ca_file, client_certificate_file, client_key_file
+        )
         self._channels = Channels(config, grpc.aio)
         self._config = config
         self._core = Core(project, Caller(config.addresses))

@@ -74,6 +74,11 @@ class Client:
             `ATOLL_TOKEN_FILE`.
         ca_file: The path of the cluster's CA certificate (`authority.pem`), for TLS. Defaults to the
             environment variable `ATOLL_CA_FILE`, or else the certificate authorities that gRPC trusts.
+        client_certificate_file: The path of a PEM file with a client certificate and its chain, for gateways
+            that require mutual TLS. The client reads the file once. Defaults to the environment variable
+            `ATOLL_CLIENT_CERTIFICATE_FILE`.
+        client_key_file: The path of a PEM file with the client certificate's unencrypted private key.
+            Defaults to the environment variable `ATOLL_CLIENT_KEY_FILE`.
 
     Examples:
         with atoll.Client("localhost:6570", project="shop") as client:
@@ -88,8 +93,13 @@ class Client:
         token: str | Callable[[], str] | None = None,
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | os.PathLike[str] | None = None,
+        client_certificate_file: str | os.PathLike[str] | None = None,
+        client_key_file: str | os.PathLike[str] | None = None,
     ) -> None:
-        self._connect(ConnectionConfig.new(address, token, token_file, ca_file), project)
+        config = ConnectionConfig.new(
+            address, token, token_file, ca_file, client_certificate_file, client_key_file
+        )
+        self._connect(config, project)
 
     def _connect(self, config: ConnectionConfig, project: str) -> None:
         self._channels = Channels(config, grpc)
@@ -1258,16 +1268,15 @@ class _HistoryGateway:
     def for_executors(self) -> Callable[[], _HistoryGateway]:
         config = self._client._config
         token = config.token.get() if config.token else None
-        return partial(
-            self._connect, config.addresses, token, config.certificates, self.project, self._timeout
-        )
+        # A function that returns tokens may not work in another process, so executors get the present token.
+        return partial(self._connect, config.with_token(None), token, self.project, self._timeout)
 
     @classmethod
     def _connect(
-        cls, addresses: list[str], token: str | None, certificates: bytes | None, project: str, timeout: float
+        cls, config: ConnectionConfig, token: str | None, project: str, timeout: float
     ) -> _HistoryGateway:
         client = Client.__new__(Client)
-        client._connect(ConnectionConfig(addresses, TokenSource.new(token, None), certificates), project)
+        client._connect(config.with_token(TokenSource.new(token, None)), project)
         return cls(client, timeout)
 
     def close(self) -> None:

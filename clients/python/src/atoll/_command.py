@@ -12,10 +12,9 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from ._connection import ConnectionConfig
+from ._connection import CREDENTIAL_VARIABLES, ConnectionConfig
 from .errors import DeadlineExceeded, Error, InvalidArgument
 
-CONNECTION_VARIABLES = {"ATOLL_GATEWAY", "ATOLL_TOKEN", "ATOLL_TOKEN_FILE", "ATOLL_CA_FILE"}
 USAGE_ERROR = 2
 
 
@@ -24,15 +23,19 @@ def run_command(config: ConnectionConfig, arguments: list[str], timeout: float |
     # That module imports the client, which imports this one.
     from ._local import find_program
 
-    environment = {name: value for name, value in os.environ.items() if name not in CONNECTION_VARIABLES}
+    environment = {name: value for name, value in os.environ.items() if name not in CREDENTIAL_VARIABLES}
     environment["ATOLL_GATEWAY"] = ",".join(config.addresses)
     # Other users of the machine could read a token among the arguments.
     if config.token:
         environment["ATOLL_TOKEN"] = config.token.get()
+    files = {} if config.certificates is None else {"ATOLL_CA_FILE": config.certificates}
+    if own := config.client_certificate:
+        files |= {"ATOLL_CLIENT_CERTIFICATE_FILE": own.chain, "ATOLL_CLIENT_KEY_FILE": own.key}
+    # Only this user can open the folder, which protects the private key.
     with tempfile.TemporaryDirectory() as folder:
-        if config.certificates is not None:
-            environment["ATOLL_CA_FILE"] = os.path.join(folder, "authority.pem")
-            Path(environment["ATOLL_CA_FILE"]).write_bytes(config.certificates)
+        for variable, content in files.items():
+            environment[variable] = os.path.join(folder, f"{variable.lower()}.pem")
+            Path(environment[variable]).write_bytes(content)
         command = [find_program(), "--output=json", "--quiet", *arguments]
         try:
             result = subprocess.run(

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -19,6 +20,15 @@ from .errors import CallFailure, Error, InvalidArgument, parse_failure, require_
 FORK_WAIT_SECONDS = 5.0
 
 DEFAULT_ADDRESS = "127.0.0.1:6570"
+
+# The environment variables that say who a client is, and whom it trusts.
+CREDENTIAL_VARIABLES = (
+    "ATOLL_TOKEN",
+    "ATOLL_TOKEN_FILE",
+    "ATOLL_CA_FILE",
+    "ATOLL_CLIENT_CERTIFICATE_FILE",
+    "ATOLL_CLIENT_KEY_FILE",
+)
 
 CHANNEL_OPTIONS = [
     # The server's limit for a message.
@@ -39,6 +49,55 @@ CHANNEL_OPTIONS = [
 
 
 @dataclass(frozen=True)
+class ClientCertificate:
+    """The content of the PEM files with which a client proves its identity in mutual TLS."""
+
+    chain: bytes
+    key: bytes = field(repr=False)
+
+    @classmethod
+    def read(
+        cls, certificate_file: str | os.PathLike[str] | None, key_file: str | os.PathLike[str] | None
+    ) -> ClientCertificate | None:
+        chain = _read_pem_file("client_certificate_file", certificate_file, "the client certificate")
+        key = _read_pem_file("client_key_file", key_file, "the client certificate's private key")
+        if chain is None and key is None:
+            return None
+        if chain is None or key is None:
+            missing = "client_certificate_file" if chain is None else "client_key_file"
+            raise InvalidArgument(
+                f"a client certificate and its private key belong together; set {missing} or"
+                f" ATOLL_{missing.upper()} too",
+                argument=missing,
+            )
+        # gRPC would report these mistakes only as a failure to connect.
+        if b"CERTIFICATE-----" not in chain:
+            message = "client_certificate_file contains no certificate; give a file in PEM format"
+            raise InvalidArgument(message, argument="client_certificate_file")
+        if b"PRIVATE KEY-----" not in key or re.search(rb"BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", key):
+            message = "client_key_file contains no usable private key; give an unencrypted key in PEM format"
+            raise InvalidArgument(message, argument="client_key_file")
+        return cls(chain, key)
+
+
+def _read_pem_file(argument: str, path: str | os.PathLike[str] | None, content: str) -> bytes | None:
+    """Reads the file that an argument names, or else the file of the argument's environment variable."""
+    variable = f"ATOLL_{argument.upper()}"
+    if path is not None:
+        require_type(argument, path, (str, os.PathLike), f"give the path of {content}")
+    path = path or os.environ.get(variable)
+    if not path:
+        return None
+    advice = f"set {argument} or {variable} to the path of {content}"
+    if not Path(path).is_file():
+        raise InvalidArgument(f"there is no file {path}; {advice}", argument=argument)
+    try:
+        return Path(path).read_bytes()
+    except OSError as error:
+        raise InvalidArgument(f"cannot read {path}: {error.strerror}; {advice}", argument=argument) from None
+
+
+@dataclass(frozen=True)
 class ConnectionConfig:
     """Where and how to connect.
 
@@ -48,6 +107,7 @@ class ConnectionConfig:
     addresses: list[str]
     token: TokenSource | None = field(repr=False)
     certificates: bytes | None = field(repr=False)
+    client_certificate: ClientCertificate | None = field(default=None, repr=False)
 
     @classmethod
     def new(
@@ -56,25 +116,25 @@ class ConnectionConfig:
         token: str | Callable[[], str] | None,
         token_file: str | os.PathLike[str] | None,
         ca_file: str | os.PathLike[str] | None,
+        client_certificate_file: str | os.PathLike[str] | None,
+        client_key_file: str | os.PathLike[str] | None,
     ) -> ConnectionConfig:
         """Replaces missing arguments by the environment variables of the `atoll` command."""
         address = address or os.environ.get("ATOLL_GATEWAY") or DEFAULT_ADDRESS
-        if ca_file is not None:
-            require_type("ca_file", ca_file, (str, os.PathLike), "give the path of authority.pem")
-        ca_file = ca_file or os.environ.get("ATOLL_CA_FILE") or None
-        if ca_file is not None and not Path(ca_file).is_file():
-            raise InvalidArgument(
-                f"there is no file {ca_file}; set ca_file or ATOLL_CA_FILE to the path of the cluster's"
-                " authority.pem",
-                argument="ca_file",
-            )
-        certificates = None if ca_file is None else Path(ca_file).read_bytes()
-        return cls(parse_addresses(address), TokenSource.new(token, token_file), certificates)
+        certificates = _read_pem_file("ca_file", ca_file, "the cluster's authority.pem")
+        client_certificate = ClientCertificate.read(client_certificate_file, client_key_file)
+        tokens = TokenSource.new(token, token_file)
+        return cls(parse_addresses(address), tokens, certificates, client_certificate)
+
+    def with_token(self, token: TokenSource | None) -> ConnectionConfig:
+        return replace(self, token=token)
 
     def open_channel(self, library: Any, address: str) -> Any:
         """Opens a channel of `grpc` or `grpc.aio`. It connects with the first call."""
         if address.startswith("https://"):
-            credentials = grpc.ssl_channel_credentials(self.certificates)
+            own = self.client_certificate
+            key, chain = (own.key, own.chain) if own else (None, None)
+            credentials = grpc.ssl_channel_credentials(self.certificates, key, chain)
             target = address.removeprefix("https://")
             return library.secure_channel(target, credentials, options=CHANNEL_OPTIONS)
         target = address.removeprefix("http://")

@@ -33,7 +33,15 @@ from ._replacement import keep_alive, require_complete
 from ._stream_load import SentPart, StreamLoad
 from .errors import Error, InvalidArgument, RowsRejected
 
-CLIENT_OPTIONS = ("address", "project", "token", "token_file", "ca_file")
+CLIENT_OPTIONS = (
+    "address",
+    "project",
+    "token",
+    "token_file",
+    "ca_file",
+    "client_certificate_file",
+    "client_key_file",
+)
 LOAD_OPTIONS = ("view", "event_time", "ack", "nulls", "value_region", "timeout")
 OPTIONS = (*CLIENT_OPTIONS, *LOAD_OPTIONS, "on_rejected", "allow_smaller")
 EVENT_OPTIONS = (*CLIENT_OPTIONS, "event_time", "period", "known_after", "allow_smaller", "timeout")

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from ._client import Client
+from ._connection import CREDENTIAL_VARIABLES
 from ._local import LocalServer
 from .errors import Error
 
@@ -39,7 +40,7 @@ def atoll_client(
     same server.
     """
     monkeypatch.setenv("ATOLL_GATEWAY", atoll_address)
-    for name in "ATOLL_TOKEN", "ATOLL_TOKEN_FILE", "ATOLL_CA_FILE":
+    for name in CREDENTIAL_VARIABLES:
         monkeypatch.delenv(name, raising=False)
     with Client(atoll_address, project=pytestconfig.getini("atoll_project")) as client:
         client.apply({}, prune=True, break_readers=True)
