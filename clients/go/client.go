@@ -24,6 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -110,6 +111,10 @@ func (c *Client) call(ctx context.Context, method string, request, response prot
 			return fmt.Errorf("atoll: get a token: %w", err)
 		}
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
+	}
+	if span := trace.SpanContextFromContext(ctx); span.IsValid() {
+		header := fmt.Sprintf("00-%s-%s-%s", span.TraceID(), span.SpanID(), span.TraceFlags())
+		ctx = metadata.AppendToOutgoingContext(ctx, "traceparent", header)
 	}
 	_, hasDeadline := ctx.Deadline()
 	for {

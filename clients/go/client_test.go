@@ -28,7 +28,7 @@ const definitions = "../python/tests/definitions/lab.yaml"
 // A debug build on a busy machine needs a while.
 const startTimeout = time.Minute
 
-var address, binary string
+var address, binary, serverLog string
 
 func TestMain(m *testing.M) {
 	os.Exit(runWithServer(m))
@@ -55,6 +55,15 @@ func runWithServer(m *testing.M) int {
 	port := findPort()
 	address = fmt.Sprintf("127.0.0.1:%d", port)
 	server := exec.Command(binary, "serve", "--single", "--port", fmt.Sprint(port), "--data-dir", folder)
+	// The test of traces needs a server that logs each lookup as slow.
+	server.Env = append(os.Environ(), "ATOLL_LOG__SLOW_LOOKUP=1us")
+	output, err := os.CreateTemp("", "atoll-go-log-")
+	if err != nil {
+		panic(err)
+	}
+	defer os.Remove(output.Name())
+	defer output.Close()
+	serverLog, server.Stdout, server.Stderr = output.Name(), output, output
 	if err := server.Start(); err != nil {
 		panic(err)
 	}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -145,8 +146,21 @@ class ConnectionConfig:
 
     def metadata(self, call: Call) -> list[tuple[str, str]]:
         headers = [("authorization", f"Bearer {self.token.get()}")] if self.token else []
+        # A writer's stream carries the rows of many callers, so it belongs to no single span.
+        if not call.method.is_stream and (traceparent := _format_traceparent()):
+            headers.append(("traceparent", traceparent))
         # Bulk writes yield to lookups and to other writes.
         return [*headers, ("atoll-class", "bulk")] if call.is_bulk else headers
+
+
+def _format_traceparent() -> str | None:
+    """Returns the W3C header for the current OpenTelemetry span, if there is one."""
+    # An application that has not imported OpenTelemetry has no spans, so the client never imports it.
+    get_current_span = getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)
+    if get_current_span is None:
+        return None
+    span = get_current_span().get_span_context()
+    return f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}" if span.is_valid else None
 
 
 class ForkBarrier:
