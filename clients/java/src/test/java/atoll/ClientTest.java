@@ -1,0 +1,154 @@
+package atoll;
+
+import static atoll.TestServer.PATIENCE;
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.opentelemetry.api.trace.Span;
+import io.opentelemetry.sdk.trace.SdkTracerProvider;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.ExecutionException;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
+import org.junit.jupiter.api.io.TempDir;
+
+/** What the conformance cases leave out, because it differs between the clients. */
+class ClientTest {
+    private static TestServer server;
+    private static AtollClient client;
+
+    @BeforeAll
+    static void start(@TempDir Path folder) throws Exception {
+        server = TestServer.startSingle(folder, Map.of("ATOLL_LOG__SLOW_LOOKUP", "1us"));
+        client = server.connect();
+    }
+
+    @AfterAll
+    static void stop() {
+        client.close();
+        server.close();
+    }
+
+    private static LookupRequest.Builder lookUp(String feature, long... users) {
+        return LookupRequest.features(feature).rows("user_id", Column.ofLongs(users)).timeout(PATIENCE);
+    }
+
+    private static WriteRequest.Builder writeLevel(long user, int level) {
+        return WriteRequest.to("scalars").key("user_id", Column.ofLongs(user)).feature("level", Column.ofInts(level));
+    }
+
+    @Test
+    void futuresDeliverResultsAndTypedErrors() throws Exception {
+        LookupResult result = client.writeAsync(writeLevel(1, 7).ack(Ack.ALL).build())
+                .thenCompose(written -> client.lookupAsync(lookUp("scalars:level", 1)
+                        .consistencyToken(written.consistencyToken())
+                        .maxStaleness(Duration.ofMinutes(1))
+                        .serveStale()
+                        .requestId("page-1")
+                        .build()))
+                .get();
+        assertArrayEquals(new int[] {7}, result.ints("scalars:level"));
+        assertFalse(result.isStale());
+
+        var failed = client.lookupAsync(lookUp("scalars:height", 1).build());
+        Throwable cause = assertThrows(ExecutionException.class, failed::get).getCause();
+        AtollException error = assertInstanceOf(AtollException.NotFound.class, cause);
+        assertEquals(Optional.of("UNKNOWN_FEATURE"), error.reason());
+        assertEquals(Optional.of("scalars:height"), error.field());
+    }
+
+    @Test
+    void repeatedRequestCountsItsEventsOnce() {
+        WriteRequest.Builder builder = WriteRequest.to("purchases")
+                .key("user_id", Column.ofLongs(2))
+                .feature("amount", Column.ofDoubles(1))
+                .eventTimes(Instant.now().minusSeconds(60));
+        WriteRequest first = builder.build();
+        assertEquals(List.of(7, 2), List.of(first.requestId().version(), first.requestId().variant()));
+        WriteRequest second = builder.build();
+        for (WriteRequest request : List.of(first, first, second, builder.requestId(first.requestId()).build())) {
+            assertEquals(1, client.write(request).accepted());
+        }
+        assertEquals(2, client.lookup(lookUp("purchases:orders", 2).build()).longs("purchases:orders")[0]);
+    }
+
+    @Test
+    void deletedAndErasedRowsAreNotFound() {
+        for (long user = 3; user <= 5; user++) {
+            client.write(writeLevel(user, 1).build());
+        }
+        DeleteRequest deletion = DeleteRequest.from("scalars").key("user_id", Column.ofLongs(3)).build();
+        assertEquals(1, client.delete(deletion).accepted());
+        ErasureReceipt receipt = client.erase("user", Map.of("user_id", Column.ofLongs(4, 4)), PATIENCE);
+        assertEquals(1, receipt.keys());
+        assertTrue(receipt.regions().get(0).unreadableSince().isPresent());
+        assertArrayEquals(
+                new ValueStatus[] {ValueStatus.NOT_FOUND, ValueStatus.NOT_FOUND, ValueStatus.PRESENT},
+                client.lookup(lookUp("scalars:level", 3, 4, 5).build()).statuses("scalars:level"));
+    }
+
+    @Test
+    void lookupWithoutCandidatesHasNoRows() {
+        LookupResult result = client.lookup(lookUp("scalars:level").matrix(MatrixType.FLOAT32).build());
+        assertEquals(List.of(0, 0), List.of(result.rowCount(), result.floatMatrix().length));
+    }
+
+    @Test
+    void gatewayLogsTheSpanOfTheCallingThread() throws Exception {
+        try (SdkTracerProvider tracing = SdkTracerProvider.builder().build()) {
+            Span span = tracing.get("test").spanBuilder("rank").startSpan();
+            Runnable lookUp = () -> client.lookupAsync(lookUp("scalars:level", 1).build()).join();
+            String header = span.getSpanContext().getTraceId() + "-" + span.getSpanContext().getSpanId();
+            // The gateway logs only a few lookups in each second.
+            TestServer.waitFor("the trace in the log", () -> {
+                io.opentelemetry.context.Context.root().with(span).wrap(lookUp).run();
+                return server.readLog().contains(header);
+            });
+        }
+    }
+
+    @Test
+    void mistakesSayWhatToChange() {
+        LookupResult columns = client.lookup(lookUp("scalars:level", 1).build());
+        LookupResult matrix = client.lookup(lookUp("scalars:level", 1).matrix(MatrixType.FLOAT32).build());
+        expectMistake("has the type int32, not int64", () -> columns.longs("scalars:level"));
+        expectMistake("use one of [scalars:level]", () -> columns.ints("level"));
+        expectMistake("add matrix(MatrixType.FLOAT64)", matrix::doubleMatrix);
+        expectMistake("leave matrix() out", () -> matrix.ints("scalars:level"));
+        expectMistake("row 1 has 1 elements; give 2", () -> Column.ofFloatVectors(2, null, new float[1]));
+        expectMistake("scale the vector", () -> Column.ofFloat16Vectors(1, new float[] {65520}));
+        expectMistake("row 0 contains null", () -> Column.ofStringLists(new String[] {"a", null}));
+        expectMistake("give one for each row", () -> Column.ofInts(1, 2).withNulls(true));
+        expectMistake("pass it to rows()", () -> LookupRequest.service("a").shared("id", Column.ofInts(1, 2)));
+        expectMistake("give more than 0 seconds", () -> LookupRequest.service("a").timeout(Duration.ZERO));
+        expectMistake("use HOST:PORT", () -> AtollClient.builder("eu:6570,us", "shop"));
+        expectMistake("token.strip()", () -> AtollClient.builder("eu:6570", "shop").token("secret\n"));
+        expectMistake("write https://", () -> AtollClient.builder("eu:1", "shop").caFile(Path.of("pom.xml")).build());
+    }
+
+    private static void expectMistake(String advice, Executable call) {
+        String message = assertThrows(RuntimeException.class, call).getMessage();
+        assertTrue(message.contains(advice), message);
+    }
+
+    @Test
+    void everyFloat16SurvivesTheConversionToFloat() {
+        for (int bits = 0; bits <= 0xffff; bits++) {
+            float value = Float16.toFloat((short) bits);
+            if (!Float.isNaN(value)) {
+                assertEquals((short) bits, Float16.fromFloat(value));
+            }
+        }
+    }
+}
