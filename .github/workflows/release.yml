@@ -19,6 +19,7 @@ jobs:
           for file in Cargo.toml clients/*/pyproject.toml; do
             grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" "$file"
           done
+          grep -Fx "  <version>${GITHUB_REF_NAME#v}</version>" clients/java/pom.xml
       - uses: ./.github/actions/ci
         with:
           arguments: --full

@@ -3,13 +3,13 @@
 use crate::{
     cargo::{WORKSPACE, cargo, kafka_tls_argument},
     crate_edges, shared_build,
-    steps::{self, APT_OR_GO, BackgroundStep, GO, NPM, PYTHON, Steps, Tool, program},
+    steps::{self, APT_OR_GO, BackgroundStep, GO, JDK, MAVEN, NPM, PYTHON, Steps, Tool, program},
 };
 use anyhow::Result;
 use std::path::Path;
 
 /// The name of each linter, its shell command, and what it needs.
-const OTHER_LINTERS: [(&str, &str, &[Tool]); 11] = [
+const OTHER_LINTERS: [(&str, &str, &[Tool]); 12] = [
     ("typos", "deploy/dev/tool.sh typos", &[]),
     // The tests of the console follow the links of its templates.
     (
@@ -24,6 +24,7 @@ const OTHER_LINTERS: [(&str, &str, &[Tool]); 11] = [
     ("clients/python", "clients/python/check.sh lint", &[PYTHON]),
     ("clients/feast-atoll", "clients/feast-atoll/check.sh lint", &[PYTHON]),
     ("clients/go", "clients/go/check.sh lint", &[GO]),
+    ("clients/java", "clients/java/check.sh lint", &[JDK, MAVEN]),
     (
         "alert rules",
         "deploy/observability/check.sh install && deploy/observability/check.sh rules",

@@ -160,6 +160,8 @@ pub struct Tool {
 }
 
 pub const JAVA: Tool = Tool { probe: &["java", "-version"], remedy: "install Java 17 or later" };
+pub const JDK: Tool =
+    Tool { probe: &["javac", "-version"], remedy: "install a JDK of Java 17 or later" };
 pub const MAVEN: Tool = Tool { probe: &["mvn", "--version"], remedy: "install Maven" };
 pub const GO: Tool = Tool { probe: &["go", "version"], remedy: "install Go" };
 pub const APT_OR_GO: Tool =

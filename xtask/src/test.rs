@@ -4,8 +4,8 @@ use crate::{
     cargo::{WORKSPACE, cargo, kafka_tls_argument},
     docs::REWRITE_VARIABLE,
     steps::{
-        self, APT_OR_GO, BackgroundStep, CHROMIUM, GO, JAVA, MAVEN, MICROMAMBA, NPM, PYTHON, Steps,
-        Tool, program,
+        self, APT_OR_GO, BackgroundStep, CHROMIUM, GO, JAVA, JDK, MAVEN, MICROMAMBA, NPM, PYTHON,
+        Steps, Tool, program,
     },
     test_lists::{self, TestLevel},
 };
@@ -149,6 +149,7 @@ fn list_other_suites(root: &Path, level: TestLevel, atoll: &Path) -> Vec<Backgro
         suite("console", arguments, &[PYTHON, NPM, CHROMIUM]),
         suite("clients/feast-atoll", &["test"], &[PYTHON]),
         suite("site", &["test"], &[NPM, CHROMIUM]),
+        suite("clients/java", &["test"], &[JDK, MAVEN, PYTHON]),
         suite("clients/go", &["test"], &[GO]),
         suite("deploy/helm", arguments, &[PYTHON, MICROMAMBA]),
         BackgroundStep { name: "Rust doctests".to_owned(), command: doctests, tools: &[] },
@@ -165,7 +166,7 @@ fn print_omissions(level: TestLevel, test_levels: &[TestLevel]) {
     if level < TestLevel::All {
         println!(
             "- {} tests with real processes, Kafka and object stores, the doctests, and the tests of Spark,\n  \
-             model libraries, Feast, the Go client, the console, the site and the Helm chart: cargo xtask test --all",
+             model libraries, Feast, the Go and Java clients, the console, the site and the Helm chart: cargo xtask test --all",
             count(TestLevel::All)
         );
     }

@@ -14,7 +14,8 @@ runs:
         path: |
           ~/.cache/atoll
           ~/.cargo/registry
-        key: ci-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'deploy/dev/*.sh', 'clients/*/pyproject.toml') }}
+          ~/.m2/repository
+        key: ci-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'deploy/dev/*.sh', 'clients/*/pyproject.toml', 'clients/java/pom.xml') }}
         restore-keys: ci-
     - uses: mamba-org/setup-micromamba@v2
     - run: rustup toolchain install
