@@ -410,9 +410,9 @@ pub const LAGS: &[&str] = &[r#"{
     "outboxes": [{ "regions": ["eu", "us", "ap"], "shards": 64, "entries": 12, "bytes": 3480, "blocked": [] }],
     "excluded_regions": [],
     "nodes": [
-        { "node": "eu-1", "reachable": true, "staleness": "0.104s",
+        { "node": "eu-1", "reachable": true, "readable_shards": 64, "staleness": "0.104s",
             "origins": { "eu": "0.104s", "us": "0.412s", "ap": null } },
-        { "node": "eu-2", "reachable": false, "staleness": null, "origins": {} }
+        { "node": "eu-2", "reachable": false, "readable_shards": null, "staleness": null, "origins": {} }
     ] }"#];
 
 /// Generates the OpenAPI document.
