@@ -47,5 +47,5 @@ fi
 options=(-q -rfEs -p no:cacheprovider --durations=5)
 case "$command" in
 both | test) "$venv/bin/pytest" "${options[@]}" "${@:2}" ;;
-test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_{spark,models}.py "${@:2}" ;;
+test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_{spark,models,span_export}.py "${@:2}" ;;
 esac

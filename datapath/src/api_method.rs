@@ -60,7 +60,7 @@ pub const LOOKUP_ERRORS: &[ErrorReason] = body_reasons!(
 pub const WRITE_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownEntity WrongType MissingKey UnequalLengths TooManyRows
     EventTimeInFuture EventTimeTooOld Stale TokenUnknown NotHeldHere NotAGateway RequestIdExpired RequestIdReused
-    BeingReplaced NearlyFull NoPrimary
+    BeingReplaced NearlyFull NoPrimary CheckFailed
     UnderReplicated Damaged
 );
 pub const DEFINITION_CHANGE_ERRORS: &[ErrorReason] = body_reasons!(
@@ -74,4 +74,5 @@ pub const CLUSTER_ERRORS: &[ErrorReason] = reasons!(Deadline);
 pub const ADMIN_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownService UnknownEntity UnknownNode UnknownProposal WrongType MissingKey InvalidDefinition RevisionChanged
     IncompatibleChange NotHeldHere StillNeeded CannotRecover BeingReplaced ManagedByFiles NoPrimary NoGlobalQuorum RequestIdReused HistoryUnavailable
+    UnknownModel CheckFailed
 );

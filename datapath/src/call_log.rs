@@ -158,7 +158,7 @@ impl SlowLog {
         let took_ms = in_millis(elapsed);
         let trace = format_trace(trace);
         match write {
-            Ok(CompletedWrite { response, slowest }) => tracing::warn!(
+            Ok(CompletedWrite { response, slowest, .. }) => tracing::warn!(
                 target: "atoll::slow_write",
                 project, took_ms,
                 accepted = response.accepted, superseded = response.superseded, expired = response.expired,

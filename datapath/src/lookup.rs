@@ -10,6 +10,7 @@ pub mod log;
 pub mod plan;
 pub mod replicas;
 mod rounds;
+pub mod samples;
 mod select;
 pub mod source_watermarks;
 pub mod staging;
@@ -36,6 +37,7 @@ use proto::{
 };
 use registry::Catalog;
 use rounds::RoundReader;
+use samples::{LookupSamples, SampledRow};
 pub use select::{
     EntityGroup, FeatureSelection, LookupCounts, SelectedColumn, SelectedView, SelectionCache,
     ServedValues, check_feature_count, type_number,
@@ -99,6 +101,7 @@ pub struct LookupExecutor {
     pending_responses: Arc<PendingResponses>,
     lookup_count: AtomicUsize,
     log: Option<Arc<LookupLog>>,
+    samples: Option<Arc<LookupSamples>>,
     source_watermarks: Arc<SourceWatermarks>,
 }
 
@@ -122,6 +125,7 @@ impl LookupExecutor {
             pending_responses,
             lookup_count: AtomicUsize::new(0),
             log: None,
+            samples: None,
             source_watermarks: Arc::default(),
         }
     }
@@ -134,6 +138,11 @@ impl LookupExecutor {
     /// Lets services with `log` add their lookups to this log.
     pub fn with_log(self, log: Option<Arc<LookupLog>>) -> Self {
         Self { log, ..self }
+    }
+
+    /// Adds samples of what services serve to this queue.
+    pub fn with_samples(self, samples: Option<Arc<LookupSamples>>) -> Self {
+        Self { samples, ..self }
     }
 
     /// Counts the lookups of each view there.
@@ -175,7 +184,9 @@ impl LookupExecutor {
         memory.add(plan.count_added_bytes(request, &selection))?;
         let lookup_number = self.lookup_count.fetch_add(1, Ordering::Relaxed);
         let is_sampled = selection.log.includes(lookup_number as u64);
-        let log = self.log.as_ref().filter(|log| is_sampled && log.is_enabled());
+        // A lookup with an empty list of candidates feeds no model.
+        let has_result = request.rows.is_empty() || plan.row_count > 0;
+        let log = self.log.as_ref().filter(|log| is_sampled && has_result && log.is_enabled());
         let age_sample = lookup_number
             .is_multiple_of(VALUE_AGE_SAMPLE_INTERVAL)
             .then_some(lookup_number / VALUE_AGE_SAMPLE_INTERVAL);
@@ -210,6 +221,10 @@ impl LookupExecutor {
         }
         profile.input_bytes = assembler.count_input_bytes();
         let input_statuses = assembler.input_statuses();
+        let sampler = selection.sampler.as_ref().filter(|_| has_result && self.samples.is_some());
+        let sample = sampler
+            .and_then(|sampler| sampler.choose(start.wall_micros))
+            .map(|choice| SampledRow::new(&assembler, &selection, choice, plan.row_count));
         let mut columns = assembler.encode(&input_statuses)?;
         let value_counts = mem::take(&mut columns.value_counts);
         selection.count_lookup(&value_counts, start.wall_millis());
@@ -228,12 +243,16 @@ impl LookupExecutor {
             now_micros: end_micros,
         };
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
+        if let Some((samples, sample)) = self.samples.as_ref().zip(sample) {
+            samples.push(sample);
+        }
         if let Some((log, keys)) = log.zip(logged_keys)
             && let Some(Select::Service(service)) = &request.select
         {
             assembler.groups.truncate(logged_group_count);
             log.push(LoggedLookup {
                 service: service.clone(),
+                request_id: request.request_id.clone(),
                 time: assembler.now,
                 end_time: EventTime::saturating(self.clock.now().wall_micros),
                 selection: Arc::clone(&selection),

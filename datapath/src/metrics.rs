@@ -126,7 +126,7 @@ impl GatewayMetrics {
             "atoll_requests",
             "API calls that this node answered, by method and result code. The method named other \
              counts only calls that access control refused",
-            calls.0.clone(),
+            calls.calls.clone(),
         );
         registry.register_collector(Box::new(FamilyOfDefinitions {
             name: "atoll_lookup_duration_seconds",

@@ -1,8 +1,8 @@
 //! The W3C trace context (`traceparent`) of a call, which Atoll passes on to the other nodes that
 //! take part in the call.
 //!
-//! Atoll exports no spans, but its log lines contain the trace. Someone who sees a slow call in a
-//! tracing tool can search for its trace id in the logs of every node.
+//! The spans that a gateway exports belong to this trace, and log lines contain it too. Someone who
+//! sees a slow call in a tracing tool can search for its trace id in the logs of every node.
 
 use axum::http::HeaderMap;
 use std::fmt;
@@ -59,6 +59,19 @@ impl TraceContext {
         bytes[..Self::PARENT_OFFSET].copy_from_slice(&trace);
         bytes[Self::PARENT_OFFSET..Self::FLAGS_OFFSET].copy_from_slice(&parent);
         Some(Self(bytes))
+    }
+
+    pub fn trace_id(&self) -> &[u8] {
+        &self.0[..Self::PARENT_OFFSET]
+    }
+
+    pub fn parent_span_id(&self) -> &[u8] {
+        &self.0[Self::PARENT_OFFSET..Self::FLAGS_OFFSET]
+    }
+
+    /// Whether the caller records this trace.
+    pub const fn is_sampled(self) -> bool {
+        self.0[Self::FLAGS_OFFSET] & 1 == 1
     }
 
     /// The encoding that nodes send each other.

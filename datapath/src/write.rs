@@ -3,6 +3,7 @@
 //! The admit step is in this file. It checks that the request is well formed and within the limits.
 
 pub mod backfill;
+pub mod checks;
 mod column;
 mod delete;
 pub mod erase;
@@ -14,8 +15,14 @@ pub mod rows;
 pub mod stream;
 pub mod writer;
 
-use crate::{deadline::Deadline, error::ApiError, switches, trace::TraceContext};
+use crate::{
+    deadline::{Deadline, MonotonicInstant},
+    error::ApiError,
+    switches,
+    trace::TraceContext,
+};
 use bytes::Bytes;
+use checks::ViolationCounts;
 use proto::{
     environment::{Clock, Entropy},
     id::RegionId,
@@ -30,7 +37,7 @@ use registry::{
     catalog::{CatalogProject, CatalogView},
 };
 use rows::{ParsedRows, RowParser, count_deleted_rows, count_written_rows};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use wire::packed::{self, delete_request::What as DeleteTarget};
 use writer::{AckLevel, BatchKind, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome};
 
@@ -40,6 +47,7 @@ pub struct WriteExecutor {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     region: String,
+    violations: Arc<ViolationCounts>,
     injected_bug: BugInjection,
 }
 
@@ -61,6 +69,8 @@ pub struct CompletedWrite {
     pub response: packed::WriteResponse,
     /// The shard that took longest.
     pub slowest: Option<SlowestShard>,
+    /// How long the rows were on their way to the replicas. The time before that was spent parsing them.
+    pub replication_time: Duration,
 }
 
 impl WriteExecutor {
@@ -71,7 +81,19 @@ impl WriteExecutor {
         entropy: Arc<dyn Entropy>,
         region: String,
     ) -> Self {
-        Self { writer, clock, entropy, region, injected_bug: BugInjection::NONE }
+        Self {
+            writer,
+            clock,
+            entropy,
+            region,
+            violations: Arc::default(),
+            injected_bug: BugInjection::NONE,
+        }
+    }
+
+    /// Counts the values that fail their checks there.
+    pub fn with_violation_counts(self, violations: Arc<ViolationCounts>) -> Self {
+        Self { violations, ..self }
     }
 
     #[must_use]
@@ -120,6 +142,7 @@ impl WriteExecutor {
             let parse = parser.parse_writes(Some(routing_id), write_index, view_rows, &mut rows);
             catch_async_decoder_panic(parse).await??;
         }
+        self.violations.add(&rows.violations);
         self.execute(catalog, project, rows, context).await
     }
 
@@ -195,11 +218,13 @@ impl WriteExecutor {
             kind: BatchKind::Request,
             parts,
         });
+        let sent_at = MonotonicInstant(self.clock.now().monotonic_micros());
         let mut outcome = if batch.parts.is_empty() {
             empty_outcome()
         } else {
             self.writer.write(Arc::clone(&batch)).await
         };
+        let replication_time = sent_at.age(self.clock.now().monotonic_micros());
         switches::record_last_switch(&mut outcome.token, catalog, project.id);
         let request = merge::SentRequest {
             id,
@@ -210,7 +235,7 @@ impl WriteExecutor {
         };
         let slowest = outcome.slowest;
         let response = merge::build_response(request, outcome)?;
-        Ok(CompletedWrite { response, slowest })
+        Ok(CompletedWrite { response, slowest, replication_time })
     }
 }
 

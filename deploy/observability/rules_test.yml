@@ -635,6 +635,26 @@ tests:
         exp_samples:
           - { labels: '{alertname="AtollViewNotFresh", view="empty@1"}', value: 1 }
           - { labels: '{alertname="AtollViewNotFresh", view="late@1"}', value: 1 }
+  - name: a model drifts, values go missing in one of two views, and data fails its checks
+    interval: 1m
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x240' }
+      - { series: 'atoll_model_drifted_columns{cluster="c",instance="a",project="shop",service="feed",model="ranker",version="1"}', values: '0x119 2x120' }
+      - { series: 'atoll_service_missing_ratio{cluster="c",instance="a",project="shop",service="feed",view="users@1"}', values: '0.01x119 0.6x120' }
+      - { series: 'atoll_service_missing_ratio{cluster="c",instance="a",project="shop",service="feed",view="sparse@1"}', values: '0.9x240' }
+      - { series: 'atoll_check_violations_total{cluster="c",instance="a",project="shop",view="users@1",feature="age",check="max"}', values: '3x119 3+1x120' }
+      - { series: 'atoll_check_failing_features{cluster="c",instance="a",project="shop",view="users@1"}', values: '0x119 1x120' }
+    promql_expr_test:
+      - expr: count by (alertname, view) (ALERTS{alertstate="firing"})
+        eval_time: 119m
+        exp_samples: []
+      - expr: count by (alertname, view) (ALERTS{alertstate="firing"})
+        eval_time: 140m
+        exp_samples:
+          - { labels: '{alertname="AtollModelDrift"}', value: 1 }
+          - { labels: '{alertname="AtollValuesMissing", view="users@1"}', value: 1 }
+          - { labels: '{alertname="AtollCheckViolations", view="users@1"}', value: 1 }
+          - { labels: '{alertname="AtollViewFailsChecks", view="users@1"}', value: 1 }
   - name: a source lags, and some of its records cannot be used
     interval: 15s
     input_series:

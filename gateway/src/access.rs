@@ -149,6 +149,11 @@ impl AccessGuard {
         &self.calls
     }
 
+    /// The numbers of calls by their result, including those that were refused.
+    pub fn call_counts(&self) -> &RejectionMetrics {
+        self.calls().counts()
+    }
+
     pub(crate) fn wall_millis(&self) -> u64 {
         self.clock.now().wall_millis()
     }

@@ -124,6 +124,8 @@ pub(crate) fn max_request_bytes(method: &AdminMethod) -> usize {
     match requirement {
         Some(AccessRequirement::InCluster(Permission::Administer)) => MESSAGE_BYTES,
         Some(AccessRequirement::Open) => 1 << 10,
+        // The summary of a column takes about 250 bytes, and a service can have 4,096 columns.
+        _ if method.name == "RegisterModel" => 2 << 20,
         _ => 256 << 10,
     }
 }

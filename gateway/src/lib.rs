@@ -14,10 +14,11 @@ pub mod cluster;
 mod erasure_receipt;
 pub mod registry;
 mod service;
+pub mod traces;
 
 pub use service::{
     ClientTraffic, FeastCompatibility, FeastConfig, Gateway, GatewayConfig, GatewayDependencies,
-    Readiness,
+    Observers, Readiness,
 };
 
 mod body_time_limit;

@@ -10,14 +10,14 @@ use datapath::{
     error::ApiError,
     lookup::{
         FeatureSelection,
-        assemble::{EventTimeLimits, LookupOptions, assemble_rows},
+        assemble::{EventTimeLimits, LookupOptions, assemble_rows, has_value},
         staging::StagedRows,
     },
     scan::{RecordStream, ViewScanner},
 };
 use proto::{
     conversion::value_json,
-    id::ShardId,
+    id::{FeatureId, ShardId},
     key::read_values,
     reason::ErrorReason,
     record::{self, RecordView},
@@ -52,7 +52,7 @@ pub struct ShardScan {
 }
 
 /// Returns the shards that hold an entity's rows, in order. Each is one part of a scan.
-fn find_shards(sharding: &Sharding, distribution: EntityDistribution) -> Vec<ShardId> {
+pub fn find_shards(sharding: &Sharding, distribution: EntityDistribution) -> Vec<ShardId> {
     let is_reference = distribution == EntityDistribution::EveryNode;
     let all = sharding.shard_ids();
     all.filter(|shard| sharding.is_reference(*shard) == is_reference).collect()
@@ -119,7 +119,7 @@ impl ShardScan {
     }
 
     fn build_page(&self, records: &[u8]) -> Result<packed::ScanPage, ApiError> {
-        let (keys, page) =
+        let ReadRows { keys, page, .. } =
             read_rows(records, &self.selection, &*self.scanner.schemas(), self.limits, self.since)?;
         let names = self.view.entity.keys.iter().map(|key| key.name.as_str());
         let packed::ScanPage { row_count, columns, statuses, times, event_times_us, .. } = page;
@@ -148,7 +148,8 @@ pub fn to_json_columns(
 ) -> Result<Vec<Vec<Json>>, ApiError> {
     let selection = select_features(catalog, project, view, features)?;
     let limits = EventTimeLimits::for_view(catalog, view, now);
-    let (keys, page) = read_rows(records, &selection, schemas, limits, EventTime::default())?;
+    let ReadRows { keys, page, .. } =
+        read_rows(records, &selection, schemas, limits, EventTime::default())?;
     let mut columns: Vec<_> =
         keys.iter().map(|values| values.iter().map(value_json::render).collect()).collect();
     for column in &page.columns {
@@ -163,14 +164,49 @@ pub fn to_json_columns(
     Ok(columns)
 }
 
-/// Returns the values of each join key, and a page with the rest of the rows.
+/// Calls `visit` with each value that lookups without defaults would get from these records, feature
+/// by feature. A value has the stored bytes of the feature's type, and is `None` if it is missing.
+pub fn visit_values(
+    records: &[u8],
+    catalog: &Catalog,
+    view: &Arc<CatalogView>,
+    now: EventTime,
+    mut visit: impl FnMut(FeatureId, Option<&[u8]>),
+) -> Result<(), ApiError> {
+    let project =
+        catalog.project(catalog.registry().projects[&view.definition.project].as_str())?;
+    let selection = select_features(catalog, project, view, 0..view.features.count())?;
+    let limits = EventTimeLimits::for_view(catalog, view, now);
+    let ReadRows { page, staging, .. } =
+        read_rows(records, &selection, catalog, limits, EventTime::default())?;
+    for (column, selected) in page.columns.iter().zip(&selection.columns) {
+        let staged = &selection.views[0].layout.columns()[selected.column];
+        let statuses = (column.statuses as usize).checked_sub(1).map(|index| &page.statuses[index]);
+        for row in 0..page.row_count as usize {
+            let is_present = statuses.is_none_or(|statuses| has_value(statuses[row]));
+            visit(staged.feature, staging.value(row, staged).filter(|_| is_present));
+        }
+    }
+    Ok(())
+}
+
+/// The rows that lookups would return.
+struct ReadRows {
+    /// The values of each join key.
+    keys: Vec<Vec<TypedValue>>,
+    /// The rest of the rows.
+    page: packed::ScanPage,
+    /// The same values, row by row.
+    staging: StagedRows,
+}
+
 fn read_rows(
     records: &[u8],
     selection: &FeatureSelection,
     schemas: &dyn SchemaProvider,
     limits: EventTimeLimits,
     since: EventTime,
-) -> Result<(Vec<Vec<TypedValue>>, packed::ScanPage), ApiError> {
+) -> Result<ReadRows, ApiError> {
     let selected = &selection.views[0];
     let view = selected.source.view().expect("a scan selects the features of one view");
     let earliest_time = limits.earliest_served_time().max(since);
@@ -213,7 +249,7 @@ fn read_rows(
         event_times_us: vec![encode_integers(times.iter().map(|time| time.micros().cast_signed()))],
         ..Default::default()
     };
-    Ok((keys, page))
+    Ok(ReadRows { keys, page, staging })
 }
 
 /// Selects all features of the view, including deprecated ones: an export must be complete.

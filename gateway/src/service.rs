@@ -8,6 +8,7 @@ use crate::{
     erasure_receipt,
     registry::RegistryBackend,
     scan::ShardScan,
+    traces::{CallOutcome, CallTraces, TracedCall},
 };
 use datapath::{
     admission::{
@@ -20,14 +21,15 @@ use datapath::{
     error::ApiError,
     lookup::{
         CompletedLookup, EncodedResponse, FeatureSelection, LookupCounts, LookupExecutor,
-        fetch::ReplicaReader, log::LookupLog, source_watermarks::SourceWatermarks,
+        fetch::ReplicaReader, log::LookupLog, samples::LookupSamples,
+        source_watermarks::SourceWatermarks,
     },
     metrics::GatewayMetrics,
     scan::ViewScanner,
     switches::{find_missed_switch, missed_switch_error},
     trace::TraceContext,
     traffic::TrafficLog,
-    write::{CompletedWrite, WriteExecutor, writer::ShardWriter},
+    write::{CompletedWrite, WriteExecutor, checks::ViolationCounts, writer::ShardWriter},
 };
 use futures::{
     StreamExt as _,
@@ -156,8 +158,20 @@ impl Default for GatewayConfig {
     }
 }
 
+/// Where a gateway leaves what the node's background workers report on.
+#[derive(Debug, Clone, Default)]
+pub struct Observers {
+    /// Takes samples of what services serve. `None` if statistics are turned off.
+    pub samples: Option<Arc<LookupSamples>>,
+    /// Counts the written values that fail their checks.
+    pub violations: Arc<ViolationCounts>,
+    /// Takes the timings of sampled calls. `None` if the node exports no spans.
+    pub traces: Option<Arc<CallTraces>>,
+}
+
 /// The components that a gateway uses.
 pub struct GatewayDependencies {
+    pub observers: Observers,
     /// Takes the lookups of services with `log`. `None` if the region has no history.
     pub lookup_log: Option<Arc<LookupLog>>,
     /// Takes the number of lookups of each view.
@@ -216,6 +230,7 @@ pub struct Gateway {
     readiness: watch::Receiver<Readiness>,
     metrics: GatewayMetrics,
     traffic: Arc<TrafficLog>,
+    traces: Option<Arc<CallTraces>>,
     all_metrics: prometheus_client::registry::Registry,
     settings: GatewayConfig,
 }
@@ -255,12 +270,14 @@ impl Gateway {
             Arc::clone(admission.pending_responses()),
         )
         .with_log(dependencies.lookup_log)
+        .with_samples(dependencies.observers.samples)
         .with_counts(dependencies.lookup_counts)
         .with_source_watermarks(dependencies.source_watermarks);
         Self {
             catalogs,
             lookups,
             writes: WriteExecutor::new(writer, Arc::clone(&clock), entropy, region)
+                .with_violation_counts(dependencies.observers.violations)
                 .with_injected_bug(dependencies.injected_bug),
             scanner,
             registry,
@@ -275,6 +292,7 @@ impl Gateway {
             readiness,
             metrics,
             traffic: dependencies.traffic,
+            traces: dependencies.observers.traces,
             all_metrics,
             settings,
         }
@@ -410,6 +428,9 @@ impl Gateway {
         let CompletedLookup { response, value_counts, selection, profile, ages } = completed_lookup
             .inspect_err(|failure| {
                 self.slow_lookups.record_lookup(request, caller.trace(), elapsed, Err(failure));
+                self.trace(ApiMethod::Lookup, caller, "", elapsed, || {
+                    CallOutcome::Failed(failure.reason)
+                });
             })?;
         // Only service names of the registry become metric labels: callers could invent any number
         // of other names.
@@ -428,6 +449,8 @@ impl Gateway {
         self.metrics.record_value_ages(&request.project, &selection, &ages);
         let outcome = Ok((&profile, totals));
         self.slow_lookups.record_lookup(request, caller.trace(), elapsed, outcome);
+        let to_outcome = || CallOutcome::Lookup { service: service.to_owned(), profile };
+        self.trace(ApiMethod::Lookup, caller, &request.project, elapsed, to_outcome);
         Ok(response)
     }
 
@@ -466,9 +489,13 @@ impl Gateway {
             }
             Err(failure) => Err(failure),
         };
-        let calls = self.guard.calls();
-        calls.record_call(ApiMethod::Write, caller, &completed_write);
-        self.record_write(&request.project, caller.trace(), started_micros, completed_write)
+        self.record_write(
+            ApiMethod::Write,
+            caller,
+            &request.project,
+            started_micros,
+            completed_write,
+        )
     }
 
     /// Executes a deletion. The protocol handler has already rejected the rows `already_rejected`.
@@ -491,9 +518,7 @@ impl Gateway {
             }
             Err(failure) => Err(failure),
         };
-        let calls = self.guard.calls();
-        calls.record_call(ApiMethod::Delete, caller, &write);
-        self.record_write(&request.project, caller.trace(), started_micros, write)
+        self.record_write(ApiMethod::Delete, caller, &request.project, started_micros, write)
     }
 
     /// Erases keys of an entity in all views. The response says for each region when the data is
@@ -645,20 +670,57 @@ impl Gateway {
         Ok(completed)
     }
 
-    /// Records the metrics of a write, and logs it if it was slow.
+    /// Records the metrics and the trace of a write or a deletion, and logs it if it was slow.
     fn record_write(
         &self,
+        method: ApiMethod,
+        caller: &Caller,
         project: &str,
-        trace: Option<TraceContext>,
         started_micros: u64,
         result: Result<CompletedWrite, ApiError>,
     ) -> Result<packed::WriteResponse, ApiError> {
+        self.guard.calls().record_call(method, caller, &result);
         let (elapsed, now_millis) = self.elapsed_since(started_micros);
-        self.slow_writes.record_write(project, trace, elapsed, result.as_ref());
-        let CompletedWrite { response, .. } = result?;
+        self.slow_writes.record_write(project, caller.trace(), elapsed, result.as_ref());
+        let CompletedWrite { response, slowest, replication_time } =
+            result.inspect_err(|failure| {
+                self.trace(method, caller, "", elapsed, || CallOutcome::Failed(failure.reason));
+            })?;
         self.metrics.record_write(&response, elapsed);
         self.traffic.record_write(now_millis, elapsed, response.accepted);
+        self.trace(method, caller, project, elapsed, || CallOutcome::Write {
+            accepted: response.accepted,
+            rejected: response.rejected.len(),
+            replication_time,
+            slowest,
+        });
         Ok(response)
+    }
+
+    /// Queues a call that has just ended for the export of its spans, if it is sampled.
+    fn trace(
+        &self,
+        method: ApiMethod,
+        caller: &Caller,
+        project: &str,
+        elapsed: Duration,
+        to_outcome: impl FnOnce() -> CallOutcome,
+    ) {
+        let parent = caller.trace();
+        let Some(traces) = self.traces.as_ref().filter(|traces| traces.is_sampled(parent)) else {
+            return;
+        };
+        let now = self.clock.now();
+        let since_arrival = caller.arrived_at.map(|arrival| arrival.age(now.monotonic_micros()));
+        traces.push(TracedCall {
+            method,
+            parent,
+            project: project.to_owned(),
+            ended_at_micros: now.wall_micros,
+            waited: since_arrival.unwrap_or_default().saturating_sub(elapsed),
+            elapsed,
+            outcome: to_outcome(),
+        });
     }
 
     /// The time since the start of a call, and the present time in milliseconds since 1970.

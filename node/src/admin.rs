@@ -1,5 +1,6 @@
 //! Reports the state of the cluster and carries out operators' commands. `calls` has the handler of each call.
 
+pub mod activity;
 mod authority;
 mod backups;
 mod calls;
@@ -10,12 +11,14 @@ pub mod erased_events;
 pub mod erasures;
 mod failure_impact;
 mod failure_tolerance;
+mod feature_statistics;
 mod flush_limit;
 pub mod freshness;
 pub mod history;
 pub mod history_sharing;
 mod lag;
 pub mod lag_collector;
+pub mod models;
 mod node_actions;
 mod node_operations;
 mod nodes;
@@ -26,6 +29,7 @@ pub mod region_health;
 mod region_operations;
 mod regions;
 pub mod registry_handler;
+mod replacement_checks;
 pub mod replacements;
 mod replica_moves;
 pub mod replica_positions;
@@ -55,6 +59,7 @@ use crate::{
         gossip::{liveness::Liveness, usage::check_storage_quotas},
         survey::Survey,
     },
+    monitoring::{Monitor, node_load::NodeLoad},
     node::Node,
 };
 use datapath::{lookup::LookupCounts, traffic::TrafficLog};
@@ -126,6 +131,10 @@ pub struct AdminHandler {
     pub flush_limit: flush_limit::FlushLimit,
     pub load_checks: stream_loads::LoadChecks,
     pub conversions: conversions::ConversionState,
+    pub replacement_checks: replacement_checks::ReplacementChecks,
+    /// This node's part of the statistics of features.
+    pub monitor: Arc<Monitor>,
+    pub load: Arc<NodeLoad>,
 }
 
 /// Answers other nodes. The node owns its handlers, so they must not own it.
@@ -138,7 +147,7 @@ impl AdminPeerHandler {
 }
 
 impl AdminHandler {
-    fn live_nodes_with_store(&self) -> Vec<NodeId> {
+    pub(crate) fn live_nodes_with_store(&self) -> Vec<NodeId> {
         let placement = self.node.regional.latest();
         let alive = self.alive_members(&placement);
         nodes_with_store(&placement).into_iter().filter(|node| alive.contains(node)).collect()
@@ -331,7 +340,7 @@ impl AdminHandler {
 }
 
 /// The node's name; its id if it is not a member of this region.
-fn node_name(node: NodeId, placement: &Placement) -> String {
+pub(crate) fn node_name(node: NodeId, placement: &Placement) -> String {
     let member = placement.nodes.get(&node);
     member.map_or_else(|| node.to_string(), |member| member.name.clone())
 }

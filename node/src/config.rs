@@ -11,6 +11,7 @@ mod credentials;
 mod kubernetes;
 mod loader;
 mod memory;
+mod monitoring;
 mod node;
 mod oidc;
 #[cfg(test)]
@@ -25,6 +26,7 @@ pub use credentials::{BrokerConfigError, CredentialFileError, broker_config};
 pub use kubernetes::{KubernetesSection, StatefulSetSection};
 pub use loader::{ConfigError, load, override_settings, print_with_sources};
 pub use memory::MemoryBudget;
+pub use monitoring::{StatisticsSection, TracingSection};
 pub use node::{
     AdvertiseSection, ClusterJoinSection, CredentialsSection, CutOffReadiness, FeastCompat,
     FeastSection, HistorySection, ListenSection, LogFormat, LogSection, NodeConfig, NodeRole,

@@ -10,6 +10,7 @@ mod endpoints;
 mod kubernetes;
 mod membership;
 mod metrics;
+mod monitoring;
 mod node;
 mod shard_list;
 mod start;

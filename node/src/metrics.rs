@@ -4,12 +4,14 @@ mod caches;
 mod erasure;
 mod freshness;
 mod history;
+mod monitoring;
 mod region;
 mod replication;
 mod workers;
 
 use crate::admin::AdminHandler;
 pub use caches::CacheMetrics;
+pub use monitoring::MonitoringMetrics;
 use peer::security::PeerSecurity;
 use prometheus_client::{
     collector::Collector,

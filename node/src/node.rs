@@ -21,7 +21,7 @@ use runtime::workers::WorkerTable;
 use shards::{
     local_reads::LocalShardReader,
     region_link::stream_status::StreamStatusCache,
-    scans::ScanHandler,
+    scans::{ScanHandler, ShardScanner},
     shard::{LocalShardWriter, LogThreadEvent, ShardStatusTable},
     snapshot_transfer::SnapshotProgressMap,
 };
@@ -81,6 +81,17 @@ impl Node {
 
     pub fn clock(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.components.clock)
+    }
+
+    /// Creates a reader for all rows of a view, on whichever nodes of the region they are.
+    pub fn new_scanner(&self) -> ShardScanner {
+        ShardScanner::new(
+            Arc::clone(&self.store),
+            self.reader.clone(),
+            self.region.clone(),
+            Arc::clone(&self.mesh),
+            self.components.blocking,
+        )
     }
 
     /// Creates a handler for scans of this node's shards, with sessions of its own.

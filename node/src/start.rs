@@ -5,6 +5,7 @@ mod gateway_startup;
 mod history_startup;
 mod membership_startup;
 mod metadata_startup;
+mod monitoring_startup;
 mod probes;
 pub mod running_node;
 mod shard_startup;
@@ -318,6 +319,10 @@ pub fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
     for (name, brokers) in &settings.kafka {
         let result = brokers.check();
         result.map_err(|error| StartError::Setting(anyhow!("[kafka.{name}]: {error}")))?;
+    }
+    settings.statistics.check().map_err(StartError::Setting)?;
+    if let Some(tracing) = &settings.tracing {
+        tracing.traces_url().map_err(StartError::Setting)?;
     }
     OidcSection::to_issuers(&settings.oidc).map_err(StartError::Setting)?;
     let unsecured_address = settings.listen.unsecured_client_address();

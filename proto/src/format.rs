@@ -33,6 +33,8 @@ impl ClusterFormat {
     pub const CELL_STATES: Self = Self::ERASURE_LISTS;
     /// Adds gateways with read replicas of the reference shards, in the same release.
     pub const REFERENCE_GATEWAYS: Self = Self::ERASURE_LISTS;
+    /// Adds checks on data, registered models and statistics over time, in the same release.
+    pub const MONITORING: Self = Self::ERASURE_LISTS;
 
     /// For `skip_serializing_if`: such metadata is stored without the field.
     pub fn is_unnamed(&self) -> bool {

@@ -10,6 +10,8 @@ use std::time::Duration;
 pub const ROWS_PER_LOOKUP: usize = 10_000;
 /// Features of one lookup.
 pub const FEATURES_PER_LOOKUP: usize = 4_096;
+/// The size of a lookup's `request_id`, which each of its logged rows repeats.
+pub const LOOKUP_ID_BYTES: usize = 128;
 /// Rows times features of one lookup: 32 MB of 8-byte values, half of a message.
 pub const VALUES_PER_LOOKUP: usize = 4_000_000;
 /// Bytes of a request or response. The RPC library's default of 4 MiB is too small.

@@ -108,6 +108,8 @@ reasons! {
     UnknownEntity = 5, "UNKNOWN_ENTITY", NotFound, 404, Correct;
     /// No node of that id or name in the region, or several of that name.
     UnknownNode = 6, "UNKNOWN_NODE", NotFound, 404, Correct;
+    /// The service has no registered model with this name and version.
+    UnknownModel = 8, "UNKNOWN_MODEL", NotFound, 404, Correct;
     /// No proposal of that number in a project that the caller may see.
     UnknownProposal = 7, "UNKNOWN_PROPOSAL", NotFound, 404, Correct;
     /// A value does not have its feature's or key's type.
@@ -132,6 +134,8 @@ reasons! {
     TooSlow = 19, "BODY_TIMEOUT", DeadlineExceeded, 408, Retry;
     /// The server has no response in a format that the request accepts.
     NotAcceptable = 25, "NOT_ACCEPTABLE", InvalidArgument, 406, Correct;
+    /// A row, or the data of a replacement, fails the `checks` of a feature.
+    CheckFailed = 26, "CHECK_FAILED", InvalidArgument, 400, Correct;
     /// The request id was given to other rows before.
     RequestIdReused = 24, "REQUEST_ID_REUSED", InvalidArgument, 400, Correct;
     /// No replica with data as fresh as requested could answer before the deadline.

@@ -14,9 +14,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("wire", &["proto"]),
     ("aggregate", &["proto"]),
     ("expression", &["proto"]),
+    ("statistics", &["proto"]),
     ("store", &["proto"]),
     ("replication", &["proto"]),
-    ("registry", &["aggregate", "expression"]),
+    ("registry", &["aggregate", "expression", "statistics"]),
     ("runtime", &["replication"]),
     ("raft", &["runtime", "store"]),
     ("peer", &["net", "registry"]),
@@ -40,8 +41,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates without an async runtime: production and simulation step through the same synchronous code.
-const SYNCHRONOUS: [&str; 6] =
-    ["proto", "aggregate", "expression", "store", "replication", "registry"];
+const SYNCHRONOUS: [&str; 7] =
+    ["proto", "aggregate", "expression", "statistics", "store", "replication", "registry"];
 
 pub fn check(root: &Path) -> Result<()> {
     let mut tree = cargo(

@@ -18,11 +18,12 @@ const MAX_PARALLEL_TESTS: usize = 12;
 /// A real server that tests use: its name, the command that installs it once, and what that needs.
 type Server = (&'static str, &'static [&'static str], &'static [Tool]);
 
-const SERVERS: [Server; 5] = [
+const SERVERS: [Server; 6] = [
     ("Kafka", &["deploy/dev/kafka.sh", "install"], &[JAVA, MAVEN]),
     ("a schema registry", &["deploy/dev/schema_registry.sh", "install"], &[JAVA, MAVEN]),
     ("an S3 server", &["deploy/dev/object-store.sh", "install", "s3"], &[GO]),
     ("an Azure server", &["deploy/dev/object-store.sh", "install", "azure"], &[NPM]),
+    ("an OpenTelemetry Collector", &["deploy/dev/collector.sh", "install"], &[GO]),
     ("promtool", &["deploy/observability/check.sh", "install"], &[APT_OR_GO]),
 ];
 const SERVERS_OF_LONG_TESTS: [Server; 4] = [

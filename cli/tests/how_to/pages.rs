@@ -7,7 +7,7 @@ const BLOCK_BEGIN: &str = "```sh";
 /// Pages with tests of their own. The checks of the clients, the console and the chart run those that need Python, and
 /// `cli/tests/ingest.rs` runs the one that needs Kafka. The commands of the last page are tests
 /// themselves.
-const PAGES_WITH_OWN_TESTS: [&str; 17] = [
+const PAGES_WITH_OWN_TESTS: [&str; 19] = [
     "compute-features.md",
     "kubernetes.md",
     "single-sign-on.md",
@@ -21,6 +21,8 @@ const PAGES_WITH_OWN_TESTS: [&str; 17] = [
     "train-a-model.md",
     "backfill.md",
     "detect-skew.md",
+    "monitor-a-model.md",
+    "check-your-data.md",
     "from-chronon.md",
     "from-feast-and-redis.md",
     "read-kafka-topics.md",

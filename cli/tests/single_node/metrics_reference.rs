@@ -8,10 +8,20 @@ use test_harness::{
 };
 
 /// The sections of the page. A metric is in the first one that has a part of its name.
-const SECTIONS: [(&str, &[&str]); 8] = [
+const SECTIONS: [(&str, &[&str]); 9] = [
+    ("Models and data", &["_model_", "atoll_service_", "atoll_check_"]),
     (
         "Calls",
-        &["_requests", "_lookup_", "_served_", "_write_", "_calls", "_admission_", "_pending_"],
+        &[
+            "_requests",
+            "_lookup_",
+            "_served_",
+            "_write_",
+            "_calls",
+            "_admission_",
+            "_pending_",
+            "_traces_",
+        ],
     ),
     ("Store", &["_store_", "_cache_", "atoll_view_", "_backup_", "_background_"]),
     ("History", &["_history_", "_erasure_", "_window_"]),
@@ -23,8 +33,13 @@ const SECTIONS: [(&str, &[&str]); 8] = [
 ];
 
 /// Only a series shows labels. These metrics may have none on a single node: they need other nodes,
-/// other regions, a topic, a certificate, a backup, a window build or a `freshness`.
-const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 18] = [
+/// other regions, a topic, a certificate, a backup, a window build, a `freshness`, checks or a model.
+const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 23] = [
+    ("atoll_check_failing_features", &["project", "view"]),
+    ("atoll_check_violations", &["project", "view", "feature", "check"]),
+    ("atoll_model_drift", &["project", "service", "model", "version"]),
+    ("atoll_model_drifted_columns", &["project", "service", "model", "version"]),
+    ("atoll_service_missing_ratio", &["project", "service", "view"]),
     ("atoll_certificate_expiry_timestamp_seconds", &[]),
     ("atoll_clock_offset_seconds", &["peer"]),
     ("atoll_ingest_lag_seconds", &["source"]),

@@ -81,3 +81,12 @@ def run_server(folder: Path) -> Iterator[str]:
         finally:
             process.terminate()
             process.wait(30)
+
+
+def read_metrics(address: str) -> dict[str, float]:
+    """Returns the value of each series of a server, by its name with its labels."""
+    host, _, port = address.rpartition(":")
+    with urllib.request.urlopen(f"http://{host}:{int(port) + 1}/metrics") as response:
+        lines = response.read().decode().splitlines()
+    series = (line.rpartition(" ") for line in lines if not line.startswith("#"))
+    return {name: float(value) for name, _, value in series}

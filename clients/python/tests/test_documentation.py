@@ -28,6 +28,8 @@ PAGES = [
     "docs/how-to/train-a-model.md",
     "docs/how-to/backfill.md",
     "docs/how-to/detect-skew.md",
+    "docs/how-to/monitor-a-model.md",
+    "docs/how-to/check-your-data.md",
     "docs/how-to/count-events.md",
     "docs/how-to/from-chronon.md",
 ]

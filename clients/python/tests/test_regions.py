@@ -23,7 +23,7 @@ from test_training_set import DAY, PROFILE, define
 
 import atoll
 from atoll._history import COMPLETE_THROUGH
-from atoll._skew import MARGIN_MICROS
+from atoll._lookup_log import MARGIN_MICROS
 from atoll._training_sql import ViewRead
 
 # Two regions share their tables.

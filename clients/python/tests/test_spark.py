@@ -160,6 +160,7 @@ def test_request_features_and_functions_equal_those_of_duckdb(spark: SparkSessio
         )
         features = remote.to_spark().toArrow().select(remote.columns)
         assert features.to_pylist() == local.to_arrow().select(local.columns).to_pylist()
+        assert remote.manifest["summary"] == local.manifest["summary"]
 
 
 def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_path: Path) -> None:

@@ -78,13 +78,17 @@ pub(crate) struct RequestLabels {
 
 /// Counts calls by method and result code, wherever they end. Clones share the counters.
 #[derive(Debug, Clone)]
-pub struct RejectionMetrics(pub(crate) Family<RequestLabels, Counter>);
+pub struct RejectionMetrics {
+    pub(crate) calls: Family<RequestLabels, Counter>,
+    /// The lookups, writes and deletions that failed, for whatever reason.
+    failures: Counter,
+}
 
 impl Default for RejectionMetrics {
     /// Creates the counters, with the value 0 for each usual result. Otherwise Prometheus would not
     /// see the first call of a kind as an increase.
     fn default() -> Self {
-        let metrics = Self(Family::default());
+        let metrics = Self { calls: Family::default(), failures: Counter::default() };
         let access_errors = [ErrorReason::Unauthenticated, ErrorReason::Forbidden];
         for method in ApiMethod::ALL {
             let errors = method.usual_errors().iter().chain(&access_errors);
@@ -108,6 +112,14 @@ impl RejectionMetrics {
         self.counter(method, reason.as_str(), |counter| {
             counter.inc();
         });
+        if method != ApiMethod::Other {
+            self.failures.inc();
+        }
+    }
+
+    /// The number of lookups, writes and deletions that have failed.
+    pub fn failure_count(&self) -> u64 {
+        self.failures.get()
     }
 
     /// Counts a call that succeeded.
@@ -119,6 +131,6 @@ impl RejectionMetrics {
 
     fn counter(&self, method: ApiMethod, code: &'static str, change: impl FnOnce(&Counter)) {
         let method = method.as_str();
-        change(&self.0.get_or_create(&RequestLabels { method, code }));
+        change(&self.calls.get_or_create(&RequestLabels { method, code }));
     }
 }

@@ -21,6 +21,8 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub struct LoggedLookup {
     pub service: String,
+    /// The caller's name for the lookup. Empty if it gave none.
+    pub request_id: String,
     /// When the lookup began. Windows, TTLs and expressions used this time.
     pub time: EventTime,
     /// When the lookup ended. It may have read writes that were made after `time`.
@@ -55,6 +57,7 @@ impl LoggedLookup {
         let rows = views.map(|rows| size_of::<StagedRows>() + rows.estimate_encoded_bytes());
         let statuses = self.input_statuses.iter().map(Bytes::len);
         size_of::<Self>()
+            + self.request_id.len()
             + self.response.message_bytes()
             + keys.chain(rows).chain(statuses).sum::<usize>()
     }

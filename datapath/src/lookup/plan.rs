@@ -20,7 +20,7 @@ use crate::{
 };
 use proto::{
     key::EntityKey,
-    limits::{MESSAGE_BYTES, ROWS_PER_LOOKUP, TOKEN_BYTES, VALUES_PER_LOOKUP},
+    limits::{LOOKUP_ID_BYTES, MESSAGE_BYTES, ROWS_PER_LOOKUP, TOKEN_BYTES, VALUES_PER_LOOKUP},
     name::Name,
     plural::counted,
     reason::ErrorReason,
@@ -88,6 +88,13 @@ pub fn admit(request: &packed::LookupRequest) -> Result<RequestKeys<'_>, ApiErro
              earlier response unchanged, or none"
         );
         return Err(ApiError::for_field(ErrorReason::TooLarge, "token", message));
+    }
+    if request.request_id.len() > LOOKUP_ID_BYTES {
+        let message = format!(
+            "the request_id has {} bytes, but may have at most {LOOKUP_ID_BYTES}; use a shorter one",
+            request.request_id.len()
+        );
+        return Err(ApiError::for_field(ErrorReason::TooLarge, "request_id", message));
     }
     if packed::OnStale::try_from(request.on_stale).is_err() {
         return Err(ApiError::for_field(

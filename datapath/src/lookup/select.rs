@@ -5,7 +5,7 @@
 
 mod counts;
 
-use super::{staging::RowLayout, staleness::may_lack_events};
+use super::{samples::ServiceSampler, staging::RowLayout, staleness::may_lack_events};
 use crate::error::ApiError;
 use counts::ServedCounts;
 pub use counts::{LookupCounts, ServedValues};
@@ -71,6 +71,8 @@ pub struct FeatureSelection {
     lookup_counts: Vec<Arc<HourlyCount>>,
     /// For a service: count what it serves of each of `views`.
     served_counts: Vec<Arc<ServedCounts>>,
+    /// Set for a service.
+    pub(super) sampler: Option<ServiceSampler>,
 }
 
 /// The index of each category of a feature.
@@ -214,6 +216,7 @@ impl FeatureSelection {
         let read_columns = [&service.columns[..], &service.inputs].concat();
         let mut selection = Self::new(catalog, project, &read_columns)?;
         selection.log = service.log;
+        selection.sampler = Some(ServiceSampler::new(service.id));
         if let Some(program) = &service.program {
             selection.program = Some(selection.select_program(program)?);
         }
@@ -262,6 +265,7 @@ impl FeatureSelection {
             log: Percentage::default(),
             lookup_counts: vec![],
             served_counts: vec![],
+            sampler: None,
             complete_at_millis: views()
                 .filter_map(|view| Some((view.row_set, view.complete_at_millis()?)))
                 .collect(),

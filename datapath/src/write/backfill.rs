@@ -6,7 +6,7 @@ use super::{
     merge::encode_rejection,
     rows::{ParsedRows, RoutedRow, RowParser, count_written_rows},
 };
-use crate::error::ApiError;
+use crate::{deadline::MonotonicInstant, error::ApiError};
 use proto::{
     id::RegionId,
     limits::MAX_FUTURE,
@@ -73,6 +73,7 @@ impl WriteExecutor {
         }
         let mut parsed = ParsedRows::with_deletions(&backfill.deleted_rows);
         catch_async_decoder_panic(parser.parse_writes(None, 0, &view_rows, &mut parsed)).await??;
+        self.violations.add(&parsed.violations);
 
         let now = EventTime::saturating(self.clock.now().wall_micros);
         let began_at = backfill.backfill_time_us.map_or(now, EventTime::saturating);
@@ -105,8 +106,10 @@ impl WriteExecutor {
         let value_region = self.value_region(catalog, &request.value_region)?;
         let run = BackfillRun { began_at, replaces: backfill.replace };
         let batch = BackfillBatch { rows, value_region, sequence: backfill.sequence, run };
+        let sent_at = MonotonicInstant(self.clock.now().monotonic_micros());
         response.superseded = store(batch).await?;
-        Ok(CompletedWrite { response, slowest: None })
+        let replication_time = sent_at.age(self.clock.now().monotonic_micros());
+        Ok(CompletedWrite { response, slowest: None, replication_time })
     }
 }
 

@@ -2,6 +2,7 @@
 //! rejected alone, with its reason.
 
 use super::{
+    checks::{Enforcement, Violations},
     column::{self, FeatureValues},
     stream,
     writer::{EventWrite, RowChange, WriteContent, WriteRow},
@@ -50,6 +51,7 @@ pub struct ParsedRows {
     /// The valid rows, in the request's order.
     pub rows: Vec<RoutedRow>,
     pub rejected: Vec<RowRejection>,
+    pub violations: Violations,
     /// Rows that were rejected before their columns were read, as (write, row).
     skipped: BTreeSet<(u32, u32)>,
     /// The rows of a backfill that delete their key, whatever their features are.
@@ -117,10 +119,13 @@ impl RowParser<'_> {
         columns.sort_unstable_by_key(|column| column.feature);
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;
+        let first = out.rows.len();
         let stream = match &target.kind {
             ViewKind::Rows => {
                 let changes = RowChanges::Set(columns, count);
-                return self.parse_rows(write, view, &rows.keys, &times, &changes, out).await;
+                self.parse_rows(write, view, &rows.keys, &times, &changes, out).await?;
+                self.apply_checks(view, &rows.view, first, out);
+                return Ok(());
             }
             ViewKind::Aggregate(_) => match request {
                 Some(request) => stream::find_private_stream(view, request, self.catalog)?,
@@ -132,9 +137,9 @@ impl RowParser<'_> {
             .map(|_| stream::find_destination(view, &rows.view, &columns, request))
             .transpose()?;
 
-        let first = out.rows.len();
         let events = RowChanges::Add(columns, count);
         self.parse_rows(write, view, &rows.keys, &times, &events, out).await?;
+        self.apply_checks(view, &rows.view, first, out);
         let events = &mut out.rows[first..];
         match stream.zip(destination) {
             Some((stream, key)) => {
@@ -144,6 +149,28 @@ impl RowParser<'_> {
             None => events.sort_by_key(|routed| routed.row.hash.0),
         }
         Ok(())
+    }
+
+    /// Checks the rows from index `first` on, and rejects those that their checks do not allow.
+    fn apply_checks(
+        &self,
+        view: &CatalogView,
+        reference: &str,
+        first: usize,
+        out: &mut ParsedRows,
+    ) {
+        let Some(enforcement) = Enforcement::for_write(view, reference) else {
+            return;
+        };
+        for routed in out.rows.split_off(first) {
+            let WriteRow { write, row, ref content, .. } = routed.row;
+            let schema = view.newest_schema();
+            let check = |cells| out.violations.check_row(view, schema, cells, enforcement);
+            match content.cells().map_or(Ok(()), check) {
+                Ok(()) => out.rows.push(routed),
+                Err(error) => out.rejected.push(RowRejection { write, row, error }),
+            }
+        }
     }
 
     /// Parses the keys of rows to delete from one view.

@@ -85,6 +85,10 @@ pub struct LookupBody<'a> {
     /// The type of the numbers in a response as `application/x-npy`. Other formats ignore it.
     #[serde(default)]
     matrix: MatrixNumbers,
+    /// Your name for this lookup, of at most 128 bytes. If the service logs the lookup, you can
+    /// join labels to its features by this name.
+    #[serde(default)]
+    request_id: String,
 }
 
 const fn default_true() -> bool {
@@ -210,6 +214,7 @@ fn parse_lookup(
         event_times: body.event_times,
         no_defaults: !body.defaults,
         exact_values: false,
+        request_id: body.request_id,
         matrix: match format {
             LookupFormat::Npy => match body.matrix {
                 MatrixNumbers::Float32 => packed::MatrixType::Float32,

@@ -43,7 +43,7 @@ mod disk_share;
 mod erasure_list;
 mod gap;
 mod log_hold;
-mod lookups;
+pub mod lookups;
 mod maintenance;
 mod publisher;
 mod reading;

@@ -55,7 +55,7 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
 }
 
 /// Returns when all lookups that this node has logged so far are in an accepted batch, or were dropped.
-pub(crate) async fn archive_buffered(history: &History) -> anyhow::Result<()> {
+pub async fn archive_buffered(history: &History) -> anyhow::Result<()> {
     let _turn = history.lookup_archiving.lock().await;
     let lookups = history.lookup_log.take();
     let count = lookups.len() as u64;
@@ -247,8 +247,8 @@ struct TableWriter {
     definition: TableDefinition,
     file: DataFileWriter,
     keys: KeyColumns,
-    /// From `_lookup_time` to `_has_defaults`.
-    own: [ColumnBuilder; 14],
+    /// From `_lookup_time` to `_request_id`.
+    own: [ColumnBuilder; 15],
     statuses: ColumnBuilder,
     features: Vec<ColumnBuilder>,
     /// The approximate size of the rows in the builders, and that of a row's fixed part.
@@ -267,7 +267,7 @@ impl TableWriter {
             keys: KeyColumns::new(view),
             own: [
                 Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64, String,
-                Timestamp, Int32, Int32, Bool,
+                Timestamp, Int32, Int32, Bool, String,
             ]
             .map(|ty| ColumnBuilder::new(FeatureType::Scalar(ty))),
             statuses: ColumnBuilder::new(FeatureType::Vector(ElementType::Int8, 1)),
@@ -319,6 +319,7 @@ impl TableWriter {
                 row_counts,
                 column_counts,
                 has_defaults,
+                request_ids,
             ] = &mut self.own;
             times.push(&lookup.time.micros().to_le_bytes())?;
             ids.push(&part.id.to_le_bytes())?;
@@ -334,6 +335,7 @@ impl TableWriter {
             row_counts.push(&response.row_count.to_le_bytes())?;
             column_counts.push(&(lookup.selection.columns.len() as u32).to_le_bytes())?;
             has_defaults.push(&[u8::from(lookup.includes_defaults)])?;
+            request_ids.push_optional(Some(&lookup.request_id).filter(|id| !id.is_empty()))?;
             for ((column, source), status) in
                 self.features.iter_mut().zip(&sources).zip(&mut row_statuses)
             {
@@ -351,7 +353,8 @@ impl TableWriter {
                 }
             }
             self.statuses.push(&row_statuses)?;
-            self.bytes += self.row_bytes + request.map_or(0, |json| json.len());
+            self.bytes +=
+                self.row_bytes + lookup.request_id.len() + request.map_or(0, |json| json.len());
             if self.bytes >= CHUNK_BYTES {
                 self.flush()?;
             }

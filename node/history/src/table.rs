@@ -18,6 +18,7 @@ pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
 pub(crate) const LOOKUP_ID: &str = "_lookup_id";
 pub(crate) const LOOKUP_ROW: &str = "_row";
 pub(crate) const REQUEST: &str = "_request";
+pub(crate) const REQUEST_ID: &str = "_request_id";
 pub(crate) const WRITE_TIME: &str = "_write_time";
 pub(crate) const ORIGIN: &str = "_origin";
 pub(crate) const SHARD: &str = "_shard";
@@ -233,6 +234,7 @@ impl TableDefinition {
             ("_row_count", DataType::Int32),
             ("_column_count", DataType::Int32),
             ("_has_defaults", DataType::Boolean),
+            (REQUEST_ID, DataType::Utf8),
             ("_statuses", list_type(DataType::Int8)),
         ];
         let path = lookups_path(view, catalog);

@@ -16,6 +16,7 @@ use crate::{
 use aggregate::Event;
 use anyhow::bail;
 use datapath::write::{
+    checks::{Enforcement, Violations},
     event_time_limits::check_event_time,
     primaries::rpc::shard_of,
     rows::{RoutedRow, measure_row},
@@ -135,6 +136,7 @@ pub struct DecodedBatch {
     pub partly_refused: BTreeSet<usize>,
     /// What becomes of each record if all its rows are written.
     pub results: Vec<RecordResult>,
+    pub violations: Violations,
 }
 
 impl SourceDecoder {
@@ -505,6 +507,7 @@ impl DecodedBatch {
         let record = self.results.len() - 1;
         let to_row = |change| WriteContent::Row(RowWrite { change, position: Some(position) });
         let mut add = |key, event_time, content, result| {
+            apply_checks(view, schema, &content, &mut self.violations)?;
             let row = route_row(view, schema, catalog, key, event_time, content)?;
             let order = view.definition.order_by;
             self.changes.push(RecordChange { record, order, row });
@@ -574,6 +577,7 @@ fn check_row(
         }
     };
     let uses_event_time = content.is_event() || view.definition.order_by == OrderBy::EventTime;
+    apply_checks(view, schema, &content, &mut Violations::default())?;
     route_row(view, schema, catalog, row.key, row.event_time, content)?;
     match row.event_time.filter(|_| uses_event_time) {
         Some(time) => {
@@ -581,6 +585,17 @@ fn check_row(
         }
         None => Ok(()),
     }
+}
+
+/// Counts the checks that a record fails, and refuses the record if one of them says so.
+fn apply_checks(
+    view: &CatalogView,
+    schema: &RowSchema,
+    content: &WriteContent,
+    violations: &mut Violations,
+) -> Result<(), RequestError> {
+    let cells = content.cells().filter(|_| view.written_columns().has_checks);
+    cells.map_or(Ok(()), |cells| violations.check_row(view, schema, cells, Enforcement::AsDeclared))
 }
 
 /// Validates an event, and sends it to the partition of the stream that takes its Kafka partition.

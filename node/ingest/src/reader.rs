@@ -23,9 +23,12 @@ use datapath::{
     admission::{AdmissionController, AdmissionPermit, RequestClass},
     deadline::Deadline,
     traffic::TrafficLog,
-    write::writer::{
-        AckLevel, BatchKind, EventBatch, EventOrigin, EventTopic, EventWrite, ShardWriter,
-        WriteBatch, WriteContent, WritePart,
+    write::{
+        checks::ViolationCounts,
+        writer::{
+            AckLevel, BatchKind, EventBatch, EventOrigin, EventTopic, EventWrite, ShardWriter,
+            WriteBatch, WriteContent, WritePart,
+        },
     },
 };
 use proto::{
@@ -69,6 +72,8 @@ pub struct ReaderEnvironment {
     pub admission: Arc<AdmissionController>,
     /// Counts the written rows.
     pub traffic: Arc<TrafficLog>,
+    /// Counts the values that fail their checks.
+    pub violations: Arc<ViolationCounts>,
     pub catalogs: watch::Receiver<Arc<Catalog>>,
     pub clock: Arc<dyn Clock>,
     /// Creates request ids.
@@ -272,6 +277,7 @@ impl PartitionReader {
         self.progress.begin_batch(self.partition, &self.assignment, first_timestamp(&records));
         let offset = records.first().map_or(position.next_offset(), |first| first.offset);
         let mut decoded = self.decode(&records, offset).await;
+        self.environment.violations.add(&decoded.violations);
         let rows = decoded
             .changes
             .iter()

@@ -112,6 +112,7 @@ fn start_node(
     let environment = ReaderEnvironment {
         injected_bug: Default::default(),
         traffic: Arc::default(),
+        violations: Arc::default(),
         writer: Arc::new(SimulatedWriter { region: Arc::clone(region), node }),
         admission: AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default()),
         catalogs: catalogs.clone(),

@@ -604,6 +604,93 @@ impl AdminCallHandler<v1::ServiceStatsRequest> for AdminHandler {
     }
 }
 
+impl AdminCallHandler<v1::FeatureStatisticsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::FeatureStatisticsRequest,
+    ) -> Result<v1::FeatureStatisticsResponse> {
+        context.caller.require_in_project(Permission::Read, &request.project)?;
+        self.feature_statistics(&request).await
+    }
+}
+
+impl AdminCallHandler<v1::RegisterModelRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RegisterModelRequest,
+    ) -> Result<v1::RegisteredModel> {
+        context.caller.require_in_project(Permission::Write, &request.project)?;
+        self.register_model(context, request).await
+    }
+}
+
+impl AdminCallHandler<v1::UnregisterModelRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::UnregisterModelRequest,
+    ) -> Result<v1::UnregisterModelResponse> {
+        context.caller.require_in_project(Permission::Write, &request.project)?;
+        self.unregister_model(context, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListModelsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListModelsRequest,
+    ) -> Result<v1::ListModelsResponse> {
+        context.caller.require_in_project(Permission::See, &request.project)?;
+        self.list_models(&request)
+    }
+}
+
+impl AdminCallHandler<v1::DriftRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::DriftRequest,
+    ) -> Result<v1::DriftResponse> {
+        context.caller.require_in_project(Permission::Read, &request.project)?;
+        self.drift(&request).await
+    }
+}
+
+impl AdminCallHandler<v1::RecordSkewReportRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RecordSkewReportRequest,
+    ) -> Result<v1::RecordSkewReportResponse> {
+        context.caller.require_in_project(Permission::Write, &request.project)?;
+        self.record_skew_report(context, request).await?;
+        Ok(v1::RecordSkewReportResponse {})
+    }
+}
+
+impl AdminCallHandler<v1::ListActivityRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListActivityRequest,
+    ) -> Result<v1::ListActivityResponse> {
+        self.list_activity(&context.caller, &request.project).await
+    }
+}
+
+impl AdminCallHandler<v1::NodeLoadRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::NodeLoadRequest,
+    ) -> Result<v1::NodeLoadResponse> {
+        self.report_load(request).await
+    }
+}
+
 impl AdminCallHandler<v1::ListReplacementsRequest> for AdminHandler {
     async fn handle(
         &self,

@@ -2,13 +2,13 @@
 
 use super::{AdminHandler, nodes_with_store, training_plan::list_archiving_regions};
 use crate::{membership::gossip::usage::check_storage_quotas, node::Node};
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use async_trait::async_trait;
 use datapath::{
     error::ApiError,
     write::{backfill::BackfillBatch, rows::RoutedRow},
 };
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use gateway::{
     access::{Caller, Permission},
     admin::AdminContext,
@@ -19,24 +19,30 @@ use history::{
 };
 use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;
-use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
+use peer::{Call, Handler, PeerCallError, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     duration::format_in_words,
     id::{Incarnation, NodeId, RegionId, RowSetId, ShardId},
     reason::ErrorReason,
     time::EventTime,
 };
-use raft::placement::archive::CopyState;
+use raft::placement::{RegisteredNode, archive::CopyState};
 use registry::{
     Catalog, RegistryRequest, catalog::CatalogView, earlier_history::HistoryFolder, region::Region,
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Weak, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, timeout};
 use wire::v1;
 
 /// How long one call waits for a flush. Callers repeat it, and can show why it takes long.
 const FLUSH_WAIT: Duration = Duration::from_secs(5);
+/// How long a flush waits for the gateways' logged lookups before that.
+const LOOKUPS_WAIT: Duration = Duration::from_millis(1_500);
 /// How much longer another region may take. It asks its own nodes for their errors.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// An older error of a worker does not explain why the archive is behind now. An object store's client
@@ -128,6 +134,17 @@ impl Call for ReportWholeArchive {
     type Encoding = Postcard;
 }
 
+/// Asks a gateway to archive the lookups that it has logged so far.
+#[derive(Serialize, Deserialize)]
+pub struct ArchiveLookups;
+
+impl Call for ArchiveLookups {
+    const NUMBER: u8 = 79;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = ();
+    type Encoding = Postcard;
+}
+
 /// Asks a primary up to which event time each of some keys is erased, in microseconds since 1970.
 #[derive(Serialize, Deserialize)]
 pub struct FindErasures {
@@ -190,6 +207,14 @@ impl Handler<ReportWholeArchive> for ArchiveReporter {
         )
         .await?;
         Ok((report.url, report.complete_through_millis, report.problem.text))
+    }
+}
+
+#[async_trait]
+impl Handler<ArchiveLookups> for ArchiveReporter {
+    async fn call(&self, _: NodeId, _: ArchiveLookups) -> Result<(), PeerHandlerError> {
+        let node = self.0.upgrade().ok_or_else(|| PeerHandlerError("it is stopping".into()))?;
+        node.archive_own_lookups().await.map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
 
@@ -281,18 +306,26 @@ impl Node {
             Err(problem) => return ArchiveReport::with_problem(problem),
         };
         let mut problem = None;
+        // Logged lookups can be missing although all writes of their time are archived.
+        let mut may_lack_lookups = false;
         if let Some(millis) = request.flush_through_millis {
-            problem = history
-                .flush(millis, &request.tables, FLUSH_WAIT)
-                .await
-                .err()
-                .map(|error| Problem::public(format!("{error:#}")));
+            let needs_lookups = request.tables.iter().any(|path| path.starts_with("lookups/"));
+            let flushed = if needs_lookups {
+                self.flush_with_lookups(history, &request.tables).await
+            } else {
+                history.flush(millis, &request.tables, FLUSH_WAIT).await
+            };
+            may_lack_lookups = needs_lookups && !matches!(flushed, Ok(true));
+            problem = flushed.err().map(|error| Problem::public(format!("{error:#}")));
         }
         let archive = &self.regional.latest().archive;
         // The archive may describe a later store than `url` by now.
         let is_closed = archive.first_open_store_epoch > history.store_epoch;
-        let complete_through_millis =
-            if is_closed { 0 } else { archive.complete_through_millis(&request.tables) };
+        let complete_through_millis = if is_closed || may_lack_lookups {
+            0
+        } else {
+            archive.complete_through_millis(&request.tables)
+        };
         let store_move = history.store_move();
         problem = problem.or_else(|| {
             let (path, table) = archive.list_stuck(&request.tables).next()?;
@@ -313,6 +346,42 @@ impl Node {
         let has_kept_all_writes =
             self.regional.latest().shards.values().all(|shard| shard.incarnation <= Incarnation(1));
         ArchiveReport { url, complete_through_millis, problem, is_copying, has_kept_all_writes }
+    }
+
+    /// Lets all gateways archive their logged lookups, and then flushes the history through now.
+    async fn flush_with_lookups(
+        &self,
+        history: &History,
+        tables: &[String],
+    ) -> anyhow::Result<bool> {
+        let placement = self.regional.latest();
+        let me = self.region.node_id();
+        // Nodes of release 0.2.0 do not know the call.
+        let can_ask = self.global.catalog().registry().has_monitoring();
+        let others = placement.nodes.values().filter(|member| can_ask && member.node != me);
+        let ask = async |member: &Arc<RegisteredNode>| {
+            // A gateway that does not answer must not hold up every reader. If it is down, the
+            // lookups in its memory are lost anyway.
+            match self
+                .mesh
+                .call(member.node, &ArchiveLookups, LOOKUPS_WAIT + LOOKUPS_WAIT / 2)
+                .await
+            {
+                Err(PeerCallError::Failed(error)) => Err(anyhow!("node {}: {error}", member.name)),
+                Ok(()) | Err(_) => Ok(()),
+            }
+        };
+        tokio::try_join!(self.archive_own_lookups(), try_join_all(others.map(ask)))?;
+        history.flush(self.clock().now().wall_millis() + 1, tables, FLUSH_WAIT).await
+    }
+
+    /// The work continues if the caller gives up, because the lookups have left their buffer by then.
+    async fn archive_own_lookups(&self) -> anyhow::Result<()> {
+        let Some(history) = self.history.current() else { return Ok(()) };
+        let task = tokio::spawn(async move { history::lookups::archive_buffered(&history).await });
+        timeout(LOOKUPS_WAIT, task)
+            .await
+            .context("its logged lookups are still being archived")??
     }
 
     pub(super) async fn confirms_that_no_writes_were_lost(&self, region: &Region) -> bool {

@@ -204,7 +204,7 @@ impl RegistryBackend for RegistryHandler {
             self.plan_definitions(&definitions, omitted, reads_records).await;
         let mut response = responses::plan_response(plan, &request.files, catalog.registry());
         response.mappings = mappings;
-        response.warnings = warnings;
+        response.warnings.extend(warnings);
         response.warnings.extend(self.warn_of_shorter_ttls(&definitions, omitted).await);
         Ok(response)
     }
@@ -400,7 +400,10 @@ impl RegistryBackend for RegistryHandler {
             plan.refusals.extend(self.check_not_managed_by_files(projects).err());
         }
         let response = responses::plan_response(plan, &[], catalog.registry());
-        Ok(v1::PlanResponse { warnings: of_streams.warnings, ..response })
+        Ok(v1::PlanResponse {
+            warnings: [response.warnings, of_streams.warnings].concat(),
+            ..response
+        })
     }
 
     fn watch(&self, request: v1::WatchRequest) -> BoxStream<'static, v1::RevisionNotice> {

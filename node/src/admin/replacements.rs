@@ -184,6 +184,7 @@ impl AdminHandler {
         if !request.allow_smaller {
             check_size(&target.current, rows, previous_rows)?;
         }
+        self.check_replacement(&target.current, generation).await?;
         let change = GenerationChange::Complete { generation, complete_at_millis };
         let revision = self.change_generation(context, &target, None, change).await?;
         Ok(respond(revision, rows, previous_rows))

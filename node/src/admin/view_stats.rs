@@ -44,7 +44,7 @@ pub struct CountRows(RowSetId);
 pub struct ShardCount {
     pub(super) rows: u64,
     bytes: u64,
-    newest_event_micros: Option<u64>,
+    pub(super) newest_event_micros: Option<u64>,
 }
 
 impl Call for CountRows {
@@ -177,11 +177,8 @@ impl AdminHandler {
         );
         let shards = shards?;
         let now = EventTime::saturating(self.node.clock().now().wall_micros);
-        let ttl_micros =
-            view.definition.settings.ttl.span().map_or(u64::MAX, |ttl| ttl.millis() * 1_000);
-        let records = self
-            .sample_rows(view.row_set, now.micros().saturating_sub(ttl_micros), &shards)
-            .await?;
+        let records =
+            self.sample_rows(view.row_set, oldest_served_micros(view, now), &shards).await?;
         let mut columns =
             to_json_columns(&records, &catalog, project, view, described.clone(), &*catalog, now)?;
         columns.iter_mut().for_each(|column| column.truncate(SAMPLE_ROWS));
@@ -230,6 +227,16 @@ impl AdminHandler {
                 .map(to_object)
                 .collect(),
         })
+    }
+
+    /// Returns the concatenated records of some rows that are within their TTL.
+    pub(crate) async fn sample_view(
+        &self,
+        view: &CatalogView,
+        now: EventTime,
+    ) -> Result<Vec<u8>, ApiError> {
+        let shards = self.count_shards(view.row_set, REPORT_TIMEOUT).await?;
+        self.sample_rows(view.row_set, oldest_served_micros(view, now), &shards).await
     }
 
     /// The count of each shard, and the node that gave it: the primary, if that answered.
@@ -317,20 +324,27 @@ impl AdminHandler {
         let statuses = self.node.reader.replica_statuses();
         let catalog = self.node.global.catalog();
         let overlay = catalog.view(view).and_then(|view| view.overlay());
-        let count = |(shard, _)| {
-            let contents = self.node.store.row_set_contents(shard, view);
-            let rows = contents.usage.rows - contents.tombstones;
-            let mut bytes = contents.usage.bytes;
-            let mut newest = contents.newest_event_time;
-            if let Some(overlays) =
-                overlay.map(|overlay| self.node.store.row_set_contents(shard, overlay))
-            {
-                bytes += overlays.usage.bytes;
-                newest = newest.max(overlays.newest_event_time);
-            }
-            (shard, ShardCount { rows, bytes, newest_event_micros: newest.map(EventTime::micros) })
-        };
+        let count = |(shard, _)| (shard, self.count_local_shard(shard, view, overlay));
         statuses.iter().filter(|(_, status)| status.is_readable).map(count).collect()
+    }
+
+    pub(super) fn count_local_shard(
+        &self,
+        shard: ShardId,
+        view: RowSetId,
+        overlay: Option<RowSetId>,
+    ) -> ShardCount {
+        let contents = self.node.store.row_set_contents(shard, view);
+        let rows = contents.usage.rows - contents.tombstones;
+        let mut bytes = contents.usage.bytes;
+        let mut newest = contents.newest_event_time;
+        if let Some(overlays) =
+            overlay.map(|overlay| self.node.store.row_set_contents(shard, overlay))
+        {
+            bytes += overlays.usage.bytes;
+            newest = newest.max(overlays.newest_event_time);
+        }
+        ShardCount { rows, bytes, newest_event_micros: newest.map(EventTime::micros) }
     }
 
     /// Takes from each shard in proportion to its rows, so that the sample has all rows of a small view.
@@ -455,6 +469,10 @@ impl AdminHandler {
             )
         })
     }
+}
+
+fn oldest_served_micros(view: &CatalogView, now: EventTime) -> u64 {
+    view.definition.settings.ttl.span().map_or(0, |ttl| now.minus(ttl.duration()).micros())
 }
 
 fn find_last_write_millis(mut records: &[u8]) -> Option<u64> {

@@ -1,7 +1,7 @@
 //! The settings file of a node, and the defaults.
 
 use super::{
-    KubernetesSection, OidcSection,
+    KubernetesSection, OidcSection, StatisticsSection, TracingSection,
     region::KafkaSecurity,
     units::{ByteSize, ConfigDuration},
 };
@@ -37,6 +37,10 @@ pub struct NodeConfig {
     pub feast: FeastSection,
     #[serde(default)]
     pub log: LogSection,
+    #[serde(default)]
+    pub statistics: StatisticsSection,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tracing: Option<TracingSection>,
     /// A Kafka cluster from which Atoll reads topics into views. A source's definition refers to
     /// the Kafka cluster by NAME. Add the section to every node in the region that reads the
     /// source.
@@ -72,6 +76,8 @@ impl NodeConfig {
             remote_read_cache: RemoteReadCacheSection::default(),
             feast: FeastSection::default(),
             log: LogSection::default(),
+            statistics: StatisticsSection::default(),
+            tracing: None,
             kafka: BTreeMap::new(),
             schema_registry: BTreeMap::new(),
             credentials: BTreeMap::new(),

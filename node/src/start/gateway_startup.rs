@@ -1,6 +1,6 @@
 //! Starts the gateway with its listeners, the administrative calls, and the readers of the region's sources.
 
-use super::bound_listeners::ClientListeners;
+use super::{bound_listeners::ClientListeners, monitoring_startup};
 use crate::{
     admin::{
         AdminHandler, AdminPeerHandler,
@@ -9,7 +9,9 @@ use crate::{
         erased_events::BlankingWriter,
         erasures::{CheckErasedFiles, FindListEntries, ReportErasures},
         freshness::FindNewestEventTimes,
-        history::{ArchiveReporter, ErasureFinder, ReportArchive, ReportWholeArchive},
+        history::{
+            ArchiveLookups, ArchiveReporter, ErasureFinder, ReportArchive, ReportWholeArchive,
+        },
         history_sharing::AccessTable,
         lag_collector::LagCollector,
         object_store::ProbeStore,
@@ -36,6 +38,7 @@ use crate::{
         survey::Survey,
     },
     metrics,
+    monitoring::Monitor,
     node::Node,
     start_error::StartError,
     storage::NodeStorage,
@@ -57,7 +60,7 @@ use datapath::{
 };
 use gateway::{
     ClientTraffic, FeastCompatibility, FeastConfig, Gateway, GatewayConfig, GatewayDependencies,
-    Readiness, access::AccessGuard,
+    Observers, Readiness, access::AccessGuard,
 };
 use ingest::{
     IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceConnector, SourceMetrics,
@@ -70,7 +73,7 @@ use shards::{
     erasure::Eraser,
     event_stream::{CountWaiter, FollowerEnvironment, StreamFollowers, StreamWriter},
     maintenance::consistency_check::ConsistencyChecker,
-    scans::{BackupReader, ShardScanner},
+    scans::BackupReader,
 };
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
@@ -104,26 +107,22 @@ pub(super) fn start(
     let hedges = HedgeMetrics::default();
     let remote_row_cache = new_remote_row_cache(node);
     let count_waiter = start_stream_followers(node, workers);
+    let observers = monitoring_startup::start(&admin, guard.call_counts(), workers)?;
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
+        observers: observers.clone(),
         lookup_log: Some(Arc::clone(&node.history.lookup_log)),
         lookup_counts: Arc::clone(&admin.lookup_counts),
         source_watermarks: start_source_watermarks(node, &admin, workers),
         traffic: Arc::clone(&admin.traffic),
         region: node.region.name(),
         catalogs: admin.catalog_feed.subscribe(),
-        metrics: new_metrics(&admin, &hedges, remote_row_cache.as_ref()),
+        metrics: new_metrics(&admin, &observers, &hedges, remote_row_cache.as_ref()),
         replicas: start_lookups(node, hedges, remote_row_cache),
         writer: Arc::new(StreamWriter {
             inner: BlankingWriter::wrap(node, start_writes(node)),
             waiter: count_waiter.clone(),
         }),
-        scanner: Arc::new(ShardScanner::new(
-            Arc::clone(&node.store),
-            node.reader.clone(),
-            node.region.clone(),
-            Arc::clone(&node.mesh),
-            node.components.blocking,
-        )),
+        scanner: Arc::new(node.new_scanner()),
         registry: admin.registry.clone(),
         cluster: admin.clone(),
         admin: admin.calls(),
@@ -138,7 +137,7 @@ pub(super) fn start(
     }));
     admin.debug_bundle.set_gateway(&gateway);
     workers.spawn("load-pace", (liveness, Arc::clone(gateway.admission())), usage::pace_loads);
-    start_sources(node, &gateway, &admin, count_waiter, workers);
+    start_sources(node, &gateway, &admin, &observers, count_waiter, workers);
 
     let ClientListeners { grpc, http, max_connections, .. } = listeners;
     let services = gateway::grpc::services(&gateway);
@@ -205,6 +204,9 @@ fn start_admin(
         flush_limit: Default::default(),
         load_checks: Default::default(),
         conversions: Default::default(),
+        replacement_checks: Default::default(),
+        monitor: Arc::new(Monitor::new(Arc::clone(&node.disk))),
+        load: Arc::default(),
         traffic: Arc::default(),
         started_at_millis: node.clock().now().wall_millis(),
         registry: Arc::new(RegistryHandler::new(
@@ -291,6 +293,7 @@ fn start_history_readers(admin: &Arc<AdminHandler>, workers: &Workers) {
     let node = &admin.node;
     node.peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
     node.peers.register::<ReportWholeArchive>(ArchiveReporter(Arc::downgrade(node)));
+    node.peers.register::<ArchiveLookups>(ArchiveReporter(Arc::downgrade(node)));
     node.peers.register(ErasureFinder(Arc::downgrade(node)));
     node.peers.register::<ProbeStore>(AdminPeerHandler(Arc::downgrade(admin)));
     node.peers.register::<AccessTable>(AdminPeerHandler(Arc::downgrade(admin)));
@@ -320,6 +323,7 @@ fn start_erasure(admin: &Arc<AdminHandler>, workers: &Workers) {
 
 fn new_metrics(
     admin: &Arc<AdminHandler>,
+    observers: &Observers,
     hedges: &HedgeMetrics,
     remote_row_cache: Option<&RemoteRowCache>,
 ) -> prometheus_client::registry::Registry {
@@ -338,6 +342,10 @@ fn new_metrics(
         remote_rows: remote_row_cache.map(RemoteRowCache::counts).cloned().unwrap_or_default(),
     }));
     metrics::register_region_metrics(&mut metrics, Arc::clone(admin));
+    metrics.register_collector(Box::new(metrics::MonitoringMetrics {
+        admin: Arc::clone(admin),
+        observers: observers.clone(),
+    }));
     metrics.register_collector(Box::new(SourceMetrics(Arc::clone(&admin.source_operator))));
     metrics
 }
@@ -500,6 +508,7 @@ fn start_sources(
     node: &Arc<Node>,
     gateway: &Gateway,
     admin: &AdminHandler,
+    observers: &Observers,
     waiter: CountWaiter,
     workers: &Workers,
 ) {
@@ -511,6 +520,7 @@ fn start_sources(
         }),
         admission: Arc::clone(gateway.admission()),
         traffic: Arc::clone(&admin.traffic),
+        violations: Arc::clone(&observers.violations),
         catalogs: node.global.catalogs(),
         clock: node.clock(),
         entropy: Arc::clone(&node.components.entropy),

@@ -104,6 +104,7 @@ proptest! {
             max_staleness_us: staleness, on_stale: 1, event_times: which, no_defaults: !which, omit_names: which,
             matrix: 2,
             exact_values: true,
+            request_id: "r-17".into(),
         });
         check_wire_format::<packed::LookupResponse>(&v1::LookupResponse {
             columns, statuses, times: vec![v1::Times { micros: times }], row_count: 3, region: "eu".into(),

@@ -4,6 +4,7 @@
 //! [`AggregateSchema`]. A later version of the schema can add to what such a view stores.
 
 use super::{
+    checks::Checks,
     definition::{FeatureDefinition, ViewDefinition},
     duration::HumanDuration,
     event_condition::{FieldCondition, is_float},
@@ -114,6 +115,9 @@ pub struct EventField {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::optional_name")]
     pub erase_with: Option<Name>,
+    /// In a stream: what its values must be like. A load that fails the checks is refused; `{}` removes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checks: Option<Checks>,
 }
 
 pub(super) fn sources_schema(generator: &mut SchemaGenerator) -> Schema {

@@ -4,6 +4,7 @@
 use super::{
     command::{RegistryCommand, RegistryOutcome, RegistryRequest},
     generation::GenerationChange,
+    model::ModelChange,
     plan::{OmittedObjects, RegistryPlan},
     quota::Quota,
     region::{ClusterSettings, Region, RegionConfig, RegionState, RegionalGroup},
@@ -39,6 +40,7 @@ impl Registry {
             command.request,
             RegistryRequest::RecordRestoreProgress { .. }
                 | RegistryRequest::RecordBackup { .. }
+                | RegistryRequest::ChangeModel { change: ModelChange::RecordSkewReport { .. } }
                 | RegistryRequest::ConvertView {
                     step: ConversionStep::Prepare { .. } | ConversionStep::Cancel,
                     ..
@@ -67,6 +69,7 @@ impl Registry {
                 next.revision = next.next_revision();
                 if changes_definitions || changes_streams {
                     next.definitions_revision = next.revision;
+                    next.forget_removed_services();
                     next.add_erasure_lists(self.next_ids.entity);
                     next.record_changed_settings(self, command.at_millis);
                     let sources = next.sources.values_mut();
@@ -234,6 +237,7 @@ impl Registry {
             RegistryRequest::ConvertView { view, step } => {
                 self.take_conversion_step(view, step, at_millis)
             }
+            RegistryRequest::ChangeModel { change } => self.change_model(change),
             RegistryRequest::RecordInheritedErasures => Ok(self.record_inherited_erasures()),
             RegistryRequest::RecordInheritedDeletions { region, views } => {
                 Ok(self.record_inherited_deletions(region, &views))

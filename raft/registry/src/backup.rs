@@ -249,6 +249,8 @@ impl Registry {
         self.views = backup_registry.views;
         self.generations = backup_registry.generations;
         self.services = backup_registry.services;
+        self.models = backup_registry.models;
+        self.skew_reports = backup_registry.skew_reports;
         self.quotas = backup_registry.quotas;
         self.project_files = backup_registry.project_files;
         // Objects name the revisions that created them, so the numbering continues.

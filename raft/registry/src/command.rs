@@ -7,6 +7,7 @@ use super::{
     access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange},
     definition::{DefinitionFile, ServiceDefinition, ViewDefinition},
     generation::GenerationChange,
+    model::ModelChange,
     plan::RegistryPlan,
     proposal::{Person, ProposedChange, ReviewDecision},
     quota::Quota,
@@ -223,6 +224,8 @@ pub enum RegistryRequest {
     ChangeBuild { view: ViewId, generation: RowSetId, change: BuildChange },
     /// Takes a step in the conversion of an aggregate view of release 0.2.0. Since version 13.
     ConvertView { view: ViewId, step: ConversionStep },
+    /// Registers or unregisters a model, or records a skew report. Since version 13.
+    ChangeModel { change: ModelChange },
 }
 
 impl RegistryRequest {
@@ -247,6 +250,7 @@ impl RegistryRequest {
             Self::ReviewProposal { decision, .. } => *decision != ReviewDecision::Reject,
             Self::CreateProposal { .. }
             | Self::ManageProject { .. }
+            | Self::ChangeModel { .. }
             | Self::RecordInheritedErasures
             | Self::RecordInheritedDeletions { .. }
             | Self::ChangeStore { .. }
@@ -328,6 +332,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
             | RegistryRequest::RecordInheritedDeletions { .. }
             | RegistryRequest::ChangeBuild { .. }
             | RegistryRequest::ConvertView { .. } => ClusterFormat::EVENT_STREAMS,
+            RegistryRequest::ChangeModel { .. } => ClusterFormat::MONITORING,
             RegistryRequest::RecordInheritedErasures
             | RegistryRequest::ChangeStore { .. }
             | RegistryRequest::RecordBackup { .. } => ClusterFormat::ERASURE_LISTS,
@@ -359,6 +364,9 @@ impl state_machine::VersionedCommand for RegistryCommand {
 }
 
 fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
+    if file.views.iter().flat_map(|view| &view.features).any(|feature| feature.checks.is_some()) {
+        return ClusterFormat::MONITORING;
+    }
     if file.services.iter().any(ServiceDefinition::has_extension)
         || file.views.iter().any(ViewDefinition::has_new_aggregates)
     {
@@ -384,6 +392,12 @@ fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
 
 /// The format that a cluster needs to restore the definitions of a backup.
 pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
+    if !registry.models.is_empty()
+        || !registry.skew_reports.is_empty()
+        || registry.views.values().any(|view| view.has_checks())
+    {
+        return ClusterFormat::MONITORING;
+    }
     if registry.services.values().any(|service| service.extension().is_some())
         || registry.views.values().any(|view| view.has_new_aggregates())
     {

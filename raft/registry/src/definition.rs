@@ -6,6 +6,7 @@
 
 use super::{
     aggregation::EventsDefinition,
+    checks::Checks,
     computed::ComputedFeature,
     duration::{DurationLimit, HumanDuration},
     event_condition::FieldCondition,
@@ -230,6 +231,9 @@ pub struct FeatureDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::categories")]
     pub categories: Option<Vec<String>>,
+    /// What its values must be like. A replacement that fails the checks is refused; `{}` removes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checks: Option<Checks>,
     /// How values that several regions wrote are combined; `latest` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::combine")]

@@ -55,6 +55,7 @@ impl ErasureList {
             default: None,
             default_for_null: false,
             categories: Vec::new(),
+            checks: Default::default(),
             deprecated: false,
             is_omitted: false,
             description: String::new(),

@@ -220,6 +220,7 @@ fn feature_definition(feature: &Feature) -> FeatureDefinition {
         default: feature.default.clone(),
         default_for_null: feature.default_for_null.then_some(true),
         categories: unless_default(&feature.categories, &Vec::new()),
+        checks: unless_default(&feature.checks, &Default::default()),
         combine: unless_default(&feature.combine, &Combine::Latest),
         deprecated: feature.deprecated.then_some(true),
         description: unless_default(&feature.description, &String::new()),

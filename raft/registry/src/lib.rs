@@ -12,6 +12,7 @@ pub mod reference;
 pub mod regions;
 
 pub mod aggregation;
+pub mod checks;
 pub mod computed;
 pub mod definition;
 pub mod deletion_list;
@@ -26,6 +27,7 @@ pub mod erasure_list;
 pub mod expiry;
 pub mod generation;
 pub mod history;
+pub mod model;
 pub mod object;
 pub mod plan;
 pub mod proposal;

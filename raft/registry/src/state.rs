@@ -8,6 +8,7 @@
 use super::{
     access::AccessControl,
     aggregation::{Aggregation, Computation},
+    checks::Checks,
     computed::ComputedFeature,
     definition::{RemoteReads, RequestFeature},
     duration::{DurationLimit, HumanDuration},
@@ -16,6 +17,7 @@ use super::{
     expiry::{EarlierSettings, Purge},
     generation::Generations,
     literal::Literal,
+    model::{Model, SkewReport},
     object::{ObjectInfo, ObjectRevisions},
     percentage::Percentage,
     plan::RegistryPlan,
@@ -91,6 +93,12 @@ pub struct Registry {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<ViewId, Arc<Generations>>,
     pub services: BTreeMap<ServiceId, Arc<Service>>,
+    /// The registered models of all services, by the revision that registered them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub models: BTreeMap<Revision, Arc<Model>>,
+    /// The latest skew report of each service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub skew_reports: BTreeMap<ServiceId, Arc<SkewReport>>,
     pub access: AccessControl,
     /// Request limits; a project without an entry has none.
     #[serde(default)]
@@ -348,6 +356,8 @@ pub struct Feature {
     /// The expected values of a string, each of which is its index in a matrix.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub categories: Vec<String>,
+    #[serde(default, skip_serializing_if = "Checks::is_empty")]
+    pub checks: Checks,
     /// Asks readers to stop using the feature.
     pub deprecated: bool,
     /// Whether it is deprecated only because a prune or a rollback omitted it. A file that lists it ends that.
@@ -513,6 +523,13 @@ impl View {
             settings: ViewOptions::default(),
             revisions: ObjectRevisions::default(),
         }
+    }
+
+    /// Whether one of its features or fields has checks.
+    pub fn has_checks(&self) -> bool {
+        let mut fields = self.events().into_iter().flat_map(|events| &events.fields);
+        self.features.iter().any(|feature| !feature.checks.is_empty())
+            || fields.any(|field| field.checks.is_some())
     }
 
     /// `name@version`.

@@ -164,6 +164,7 @@ impl StateMachine for Registry {
             &next.proposals,
             &mut changes,
         );
+        self.collect_model_changes(next, &mut changes);
         self.collect_access_changes(next, &mut changes);
         self.collect_history_changes(next, &mut changes);
         changes
@@ -192,6 +193,10 @@ impl StateMachine for Registry {
             removed_views: decode_family(entries, "removed_view", |id| convert_id(id).map(ViewId))?,
             generations: decode_family(entries, "generations", |id| convert_id(id).map(ViewId))?,
             services: decode_family(entries, "service", |id| convert_id(id).map(ServiceId))?,
+            models: decode_family(entries, "model", |id| Some(Revision(id)))?,
+            skew_reports: decode_family(entries, "skew_report", |id| {
+                convert_id(id).map(ServiceId)
+            })?,
             access: AccessControl {
                 authority: head.authority,
                 removed_nodes: head.removed_nodes,
@@ -217,6 +222,12 @@ impl StateMachine for Registry {
 }
 
 impl Registry {
+    fn collect_model_changes(&self, next: &Self, changes: &mut StateEntryChanges) {
+        collect_changes("model", |id: &Revision| id.0, &self.models, &next.models, changes);
+        let to_number = |id: &ServiceId| id.0.into();
+        collect_changes("skew_report", to_number, &self.skew_reports, &next.skew_reports, changes);
+    }
+
     /// Collects the changed tokens and quotas.
     fn collect_access_changes(&self, next: &Self, changes: &mut StateEntryChanges) {
         collect_changes(

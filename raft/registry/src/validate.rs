@@ -6,6 +6,7 @@ mod service;
 
 use super::{
     aggregation::EventField,
+    checks::Checks,
     definition::{
         DefinitionFile, EntityDefinition, FeatureDefinition, RemoteReads, ViewDefinition,
         ViewResidency,
@@ -302,6 +303,9 @@ impl DefinitionValidator {
             if events.fields.iter().any(|field| field.erase_with.is_some()) {
                 self.add_error_at("fields", "only the fields of a stream can have `erase_with`");
             }
+            if events.fields.iter().any(|field| field.checks.is_some()) {
+                self.add_error_at("fields", "only the fields of a stream can have `checks`");
+            }
             self.path.pop();
         }
         self.validate_list("features", &view.features, FEATURES_PER_VIEW, |validator, feature| {
@@ -347,6 +351,26 @@ impl DefinitionValidator {
         match view.type_of(feature) {
             Ok(ty) => self.validate_feature(feature, ty),
             Err(error) => self.add_error(error.to_string()),
+        }
+        if feature.checks.is_some() && (view.stream.is_some() || view.events.is_some()) {
+            let message = "an aggregate is computed and not written, so it cannot have `checks`; \
+                           declare them on the fields of its stream";
+            self.add_error_at("checks", message);
+        }
+    }
+
+    fn validate_checks(&mut self, checks: Option<&Checks>, ty: FeatureType) {
+        if let Some(problem) = checks.and_then(|checks| checks.find_problem(ty)) {
+            self.add_error_at("checks", problem);
+        }
+    }
+
+    fn validate_field(&mut self, field: &EventField) {
+        self.validate_checks(field.checks.as_ref(), FeatureType::Scalar(field.ty));
+        if field.checks.as_ref().is_some_and(|checks| checks.max_null_share.is_some()) {
+            let message = "`max_null_share` is about the rows of a view, and a stream has none; \
+                           leave it out";
+            self.add_error_at("checks", message);
         }
     }
 
@@ -416,7 +440,7 @@ impl DefinitionValidator {
     fn validate_events(&mut self, sources: &[Name], fields: &[EventField]) {
         self.validate_list("sources", sources, SOURCES, |_, _| {});
         self.check_unique("sources", "source", sources.iter().map(Name::to_string));
-        self.validate_list("fields", fields, FIELDS, |_, _| {});
+        self.validate_list("fields", fields, FIELDS, Self::validate_field);
         self.check_unique("fields", "field", fields.iter().map(|field| field.name.to_string()));
     }
 
@@ -465,6 +489,7 @@ impl DefinitionValidator {
         }
         self.validate_description(&feature.description);
         self.validate_categories(feature.categories.as_deref(), ty);
+        self.validate_checks(feature.checks.as_ref(), ty);
         if feature.renamed_from.len() > MAX_FORMER_NAMES {
             self.add_error_at(
                 "renamed_from",

@@ -29,6 +29,8 @@ pub fn single_node_config() -> (NodeConfig, ClusterConfig) {
     // If the run has an archive, it gets many batches, and files are merged and deleted.
     node.history.interval.0 = Duration::from_secs(1);
     node.history.compact_every.0 = Duration::from_secs(8);
+    // Statistics take part in no guarantee, and would only slow the runs down.
+    node.statistics.enabled = false;
     config.cluster.shards = SHARDS;
     (node, config)
 }

@@ -19,6 +19,7 @@ from ._feature_table import Features
 from ._load import LoadResult
 from ._local import LocalClient, local
 from ._lookup_result import LookupResult, Status
+from ._monitoring import RegisteredModel
 from ._registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
 from ._skew_report import SkewReport
 from ._training_set import TrainingSet
@@ -67,6 +68,7 @@ __all__ = [
     "PermissionDenied",
     "Plan",
     "RegionErasureStatus",
+    "RegisteredModel",
     "RejectedRow",
     "RowsRejected",
     "SkewReport",

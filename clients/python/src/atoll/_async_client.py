@@ -33,7 +33,7 @@ class AsyncClient:
 
     `AsyncClient` omits the methods for batch jobs and maintenance. Use a `Client` for `load`, `replace`,
     `undo`, `restore`, `export`, `explain`, `backfill`, `training_set`, `skew_report`, `history` and
-    `rollback`.
+    `rollback`, and for logged features, models, drift and statistics over time.
 
     Examples:
         async with atoll.AsyncClient("localhost:6570", project="shop") as client:
@@ -73,6 +73,7 @@ class AsyncClient:
         defaults: bool = True,
         event_times: bool = False,
         matrix: Matrix | None = None,
+        request_id: str | None = None,
         token: bytes | None = None,
     ) -> LookupResult:
         """Reads the current feature values from the online store. See `Client.lookup`."""
@@ -90,6 +91,7 @@ class AsyncClient:
             defaults=defaults,
             event_times=event_times,
             matrix=matrix,
+            request_id=request_id,
         )
         return await self._run(self._core.lookup(request, timeout))
 

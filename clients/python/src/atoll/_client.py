@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -15,6 +16,7 @@ import grpc
 from google.protobuf.message import Message
 
 from . import _messages as messages
+from . import _monitoring
 from ._builds import BuildStatus
 from ._calls import Call, Caller, Method, Operation, Result
 from ._command import format_key, format_time, run_command
@@ -26,9 +28,12 @@ from ._features import ViewSchema, datetime_to_micros
 from ._history import list_paths, select_regions, select_store
 from ._history_access import Access, HistoryAccess, StorageOptions
 from ._load import ChangeLoader, Loader, LoadResult, is_stream, read_batches
+from ._logged_features import read_logged_features
+from ._lookup_log import MARGIN_MICROS, LookupLog
 from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
 from ._manifest import Manifest
+from ._monitoring import RegisteredModel
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from ._replacement import LEASE_SECONDS, keep_alive, require_complete
 from ._restatements import count_restated_rows
@@ -46,6 +51,7 @@ from ._writer import Writer, WriterSet
 from .errors import Error, InvalidArgument, require_type
 
 if TYPE_CHECKING:
+    import pyarrow
     from deltalake import DeltaTable
 
 
@@ -122,6 +128,7 @@ class Client:
         defaults: bool = True,
         event_times: bool = False,
         matrix: Matrix | None = None,
+        request_id: str | None = None,
         token: bytes | None = None,
     ) -> LookupResult:
         """Reads the current feature values from the online store.
@@ -155,6 +162,8 @@ class Client:
             matrix: Set this to "float64" or "float32" to let the server build the model's input matrix. This
                 is the fastest way to feed a model, because `to_numpy` then only copies the matrix. All
                 features must be numeric. `LookupResult.to_numpy` explains when rounding to float32 is safe.
+            request_id: Your name for this lookup, of at most 128 bytes. If the service logs the lookup,
+                `Client.logged_features` returns its values under this name, so that you can join labels.
             token: The deprecated name of `consistency_token`.
 
         Returns:
@@ -194,6 +203,7 @@ class Client:
             defaults=defaults,
             event_times=event_times,
             matrix=matrix,
+            request_id=request_id,
         )
         return self._run(self._core.lookup(request, timeout))
 
@@ -533,8 +543,8 @@ class Client:
 
         Raises:
             RowsRejected: Atoll rejected at least one row.
-            InvalidArgument: The new data lacks a column, contains only expired rows, or would shrink the view
-                too much (see `allow_smaller`).
+            InvalidArgument: The new data lacks a column, fails the `checks` of a feature, contains only
+                expired rows, or would shrink the view too much (see `allow_smaller`).
             DeadlineExceeded: A region did not receive the rows in time.
             Error: The view cannot be replaced, for example because a Kafka source feeds it or another
                 replacement is running.
@@ -1014,20 +1024,15 @@ class Client:
             A skew report loads all logged lookups from the two periods that it compares, so they must fit
             into memory.
 
-            A skew report may miss lookups from the last few seconds. This affects only lookups that were
-            answered by a node that is not the primary of any shard.
+            The console shows the counts of the latest report on the service's page, if your access token has
+            the role writer.
         """
         status = self._run(self._core.history_status(timeout))
-        if isinstance(since, datetime) and since.tzinfo is not None:
-            period = status.now_us - datetime_to_micros(since)
-        elif isinstance(since, datetime):
-            raise InvalidArgument("since has no time zone; add one, or give a duration", argument="since")
-        else:
-            period = round(parse_seconds(since, "since") * 1e6)
+        period = _to_period(since, status.now_us)
         earlier = period if baseline is None else round(parse_seconds(baseline, "baseline") * 1e6)
         described = self._run(self._core.describe_training_set(service, None, timeout))
         with self._access_history(access, storage_options, timeout) as tables:
-            return SkewCheck(
+            report = SkewCheck(
                 service,
                 described,
                 status,
@@ -1037,6 +1042,161 @@ class Client:
                 flush=self._new_flush(list_paths(described.views, with_lookups=True), timeout),
                 access=tables,
             ).run()
+        request = messages.RecordSkewReportRequest(
+            project=self._core.project, service=service, report=report._to_summary()
+        )
+        try:
+            self._run(self._core.call(_monitoring.RECORD_SKEW_REPORT, request, min(timeout, 10.0)))
+        except Error as error:
+            logging.getLogger("atoll").info("the console will not show this skew report: %s", error)
+        return report
+
+    def logged_features(
+        self,
+        service: str,
+        *,
+        since: str | float | timedelta | datetime = "1d",
+        access: Access | None = None,
+        storage_options: StorageOptions = None,
+        timeout: float = 300.0,
+    ) -> pyarrow.Table:
+        """Returns the features that a service has really served, so that you can train on them.
+
+        The service must log lookups, for example with `log: 100%` in its definition. The result covers all
+        regions, and includes the logged lookups that were answered before this call. A lookup whose join
+        keys are all null reads no view, and is never logged. Lookups of erased keys are left out.
+
+        Args:
+            service: The name of the feature service.
+            since: The period to read, which ends now. See `Client.skew_report`. Its lookups must fit into
+                memory.
+            access, storage_options, timeout: See `Client.training_set`.
+
+        Returns:
+            An Arrow table with one row for each row that was looked up, oldest lookup first. Its columns are
+            `request_id`, `lookup_time`, `lookup_region`, `lookup_row` (the index in the lookup's `rows`), the
+            join keys, and then the features as in `LookupResult.to_arrow`. A join key that is named like one
+            of the first four gets the prefix "key:". The table is empty if no lookup was logged.
+
+        Raises:
+            Error: Any error that `Client.training_set` raises.
+
+        Examples:
+            client.lookup("feed_v2", shared={"user_id": 7}, rows={"article_id": ids}, request_id="r-17")
+            served = client.logged_features("feed_v2", since="1d").to_pandas()
+            examples = served.merge(clicks, on=["request_id", "article_id"], how="left")
+        """
+        status = self._run(self._core.history_status(timeout))
+        start = max(status.now_us - _to_period(since, status.now_us), 0)
+        plan = self._run(self._core.describe_training_set(service, None, timeout))
+        _, service_revision = self._run(self._core.read_revisions(service, timeout))
+        flush = self._new_flush(list_paths(plan.views, with_lookups=True), timeout)
+        with self._access_history(access, storage_options, timeout) as tables:
+            # The clock of another gateway may be ahead.
+            log = LookupLog(service, start, status.now_us + MARGIN_MICROS, tables)
+            return read_logged_features(log, plan, status, service_revision, flush)
+
+    def register_model(
+        self,
+        name: str,
+        *,
+        version: str | int,
+        manifest: Mapping[str, Any],
+        service: str | None = None,
+        timeout: float = 30.0,
+    ) -> RegisteredModel:
+        """Tells Atoll what a model was trained on, so that it can watch the model's features for drift.
+
+        Atoll stores only the summary in the manifest, and not the model. From then on, it compares what the
+        service serves with that summary, and plans name the model if they affect its service. You need the
+        role writer. Registering the same version with the same data again changes nothing.
+
+        Args:
+            name: The name of the model, such as "ranker".
+            version: The version of the model. The drift metric covers the most recently registered version.
+            manifest: The `TrainingSet.manifest` of the model's training set.
+            service: The service that feeds the model. Defaults to the service of the training set.
+            timeout: The time limit in seconds.
+
+        Returns:
+            The `RegisteredModel`.
+
+        Raises:
+            InvalidArgument: The version exists with other training data, the service does not return one of
+                the training set's features, or the service already has 20 registered versions.
+
+        Examples:
+            training = client.training_set(clicks, "feed_v2", time="shown_at")
+            client.register_model("ranker", version="7", manifest=training.manifest)
+        """
+        return self._run(_monitoring.register_model(self._core, name, version, manifest, service, timeout))
+
+    def unregister_model(self, name: str, *, version: str | int, service: str, timeout: float = 30.0) -> None:
+        """Removes one version of a model from its service.
+
+        Raises:
+            NotFound: The service has no such model or version.
+        """
+        self._run(_monitoring.unregister_model(self._core, service, name, version, timeout))
+
+    def models(self, service: str, *, timeout: float = 30.0) -> list[RegisteredModel]:
+        """Returns a `RegisteredModel` for each version of a service's models, the newest first."""
+        return self._run(_monitoring.list_models(self._core, service, timeout))
+
+    def drift(
+        self,
+        service: str,
+        *,
+        model: str | None = None,
+        version: str | int | None = None,
+        since: str | float | timedelta = "1d",
+        timeout: float = 30.0,
+    ) -> pyarrow.Table:
+        """Compares what a service has served in this client's region with a model's training data.
+
+        Gateways sample the lookups of every service, so the service needs no `log`.
+
+        Args:
+            service: The name of the feature service.
+            model: The name of a registered model. You can omit it if the service has only one.
+            version: The model's version. Defaults to the most recently registered one.
+            since: The period to compare, up to "30d". It is extended to begin at a full hour.
+            timeout: The time limit in seconds.
+
+        Returns:
+            An Arrow table with one row for each `column` of the model. The `state` is "stable", "drifted" if
+            the population stability index `psi` is 0.25 or more, or "too_few_samples". The other columns are
+            described in the guide to monitoring a model.
+
+        Raises:
+            NotFound: The service has no such model or version.
+
+        Examples:
+            drift = client.drift("feed_v2", model="ranker").to_pandas()
+            print(drift[drift.state == "drifted"])
+        """
+        return self._run(_monitoring.read_drift(self._core, service, model, version, since, timeout))
+
+    def feature_statistics(
+        self,
+        *,
+        view: str | None = None,
+        service: str | None = None,
+        since: str | float | timedelta = "7d",
+        timeout: float = 30.0,
+    ) -> pyarrow.Table:
+        """Returns hourly summaries of a view's stored rows, or of what a service has served in this region.
+
+        Args:
+            view, service: What to describe. Pass one of them.
+            since: The period to return, up to "30d". Days before the last week have one summary each.
+            timeout: The time limit of each request, in seconds.
+
+        Returns:
+            An Arrow table with one row for each `column` and period. It has the shares of nulls, defaults and
+            non-finite values, the quartiles and a histogram, as the guide to monitoring a model describes.
+        """
+        return self._run(_monitoring.read_statistics(self._core, view, service, since, timeout))
 
     def history(
         self,
@@ -1247,6 +1407,15 @@ class Client:
                 return method(call.request, timeout=call.timeout, metadata=self._config.metadata(call))
         except grpc.RpcError as error:
             return read_failure(error)
+
+
+def _to_period(since: str | float | timedelta | datetime, now_micros: int) -> int:
+    """Returns the microseconds from the beginning of a period until now."""
+    if not isinstance(since, datetime):
+        return round(parse_seconds(since, "since") * 1e6)
+    if since.tzinfo is None:
+        raise InvalidArgument("since has no time zone; add one, or give a duration", argument="since")
+    return now_micros - datetime_to_micros(since)
 
 
 def _refuse_arguments(target: str, **is_given: bool) -> None:

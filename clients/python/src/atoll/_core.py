@@ -120,6 +120,7 @@ OUTDATED_SCHEMA_REASONS = {"WRONG_TYPE", "MISSING_KEY", "UNKNOWN_FEATURE", "UNKN
 
 # The reasons for which a row is rejected because of its own content.
 ROW_FAULTS = {
+    "CHECK_FAILED",
     "EVENT_TIME_IN_FUTURE",
     "EVENT_TIME_TOO_OLD",
     "INVALID_REQUEST",

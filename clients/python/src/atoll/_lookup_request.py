@@ -112,6 +112,7 @@ def new_lookup_request(
     defaults: bool,
     event_times: bool,
     matrix: Matrix | None,
+    request_id: str | None = None,
 ) -> LookupRequest:
     """Builds the request of a lookup.
 
@@ -131,6 +132,13 @@ def new_lookup_request(
     if consistency_token is not None:
         check_token(consistency_token)
         encoded += messages.LookupRequest(token=consistency_token).SerializeToString()
+    if request_id is not None:
+        require_type("request_id", request_id, str, "convert it with str()")
+        if not request_id:
+            raise InvalidArgument(
+                "request_id is empty; pass None for a lookup without one", argument="request_id"
+            )
+        encoded += messages.LookupRequest(request_id=request_id).SerializeToString()
     if shared is not None and type(shared) is not dict:
         require_type("shared", shared, Mapping, 'give a dict, such as {"customer_id": 17850}')
     time_keys: set[str] = set()

@@ -233,7 +233,7 @@ class Times(_message.Message):
     def __init__(self, micros: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class LookupRequest(_message.Message):
-    __slots__ = ("project", "service", "features", "shared", "rows", "token", "max_staleness_us", "on_stale", "event_times", "no_defaults", "omit_names", "matrix", "exact_values")
+    __slots__ = ("project", "service", "features", "shared", "rows", "token", "max_staleness_us", "on_stale", "event_times", "no_defaults", "omit_names", "matrix", "exact_values", "request_id")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -247,6 +247,7 @@ class LookupRequest(_message.Message):
     OMIT_NAMES_FIELD_NUMBER: _ClassVar[int]
     MATRIX_FIELD_NUMBER: _ClassVar[int]
     EXACT_VALUES_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     project: str
     service: str
     features: Features
@@ -260,7 +261,8 @@ class LookupRequest(_message.Message):
     omit_names: bool
     matrix: MatrixType
     exact_values: bool
-    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Union[Features, _Mapping]] = ..., shared: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., rows: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., token: _Optional[bytes] = ..., max_staleness_us: _Optional[int] = ..., on_stale: _Optional[_Union[OnStale, str]] = ..., event_times: _Optional[bool] = ..., no_defaults: _Optional[bool] = ..., omit_names: _Optional[bool] = ..., matrix: _Optional[_Union[MatrixType, str]] = ..., exact_values: _Optional[bool] = ...) -> None: ...
+    request_id: str
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Union[Features, _Mapping]] = ..., shared: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., rows: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., token: _Optional[bytes] = ..., max_staleness_us: _Optional[int] = ..., on_stale: _Optional[_Union[OnStale, str]] = ..., event_times: _Optional[bool] = ..., no_defaults: _Optional[bool] = ..., omit_names: _Optional[bool] = ..., matrix: _Optional[_Union[MatrixType, str]] = ..., exact_values: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class LookupResponse(_message.Message):
     __slots__ = ("columns", "statuses", "times", "row_count", "region", "revision", "stale", "staleness", "token", "fetched_from", "excluded_regions", "matrix")
@@ -870,6 +872,353 @@ class ServedView(_message.Message):
     defaults: int
     missing: int
     def __init__(self, name: _Optional[str] = ..., values: _Optional[int] = ..., defaults: _Optional[int] = ..., missing: _Optional[int] = ...) -> None: ...
+
+class FeatureStatisticsRequest(_message.Message):
+    __slots__ = ("project", "view", "service", "hours", "offset", "histograms")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    HOURS_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    HISTOGRAMS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    service: str
+    hours: int
+    offset: int
+    histograms: bool
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., service: _Optional[str] = ..., hours: _Optional[int] = ..., offset: _Optional[int] = ..., histograms: _Optional[bool] = ...) -> None: ...
+
+class FeatureStatisticsResponse(_message.Message):
+    __slots__ = ("columns", "total", "unreachable_nodes")
+    COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_NODES_FIELD_NUMBER: _ClassVar[int]
+    columns: _containers.RepeatedCompositeFieldContainer[ColumnHistory]
+    total: int
+    unreachable_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, columns: _Optional[_Iterable[_Union[ColumnHistory, _Mapping]]] = ..., total: _Optional[int] = ..., unreachable_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ColumnHistory(_message.Message):
+    __slots__ = ("name", "measure", "periods")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MEASURE_FIELD_NUMBER: _ClassVar[int]
+    PERIODS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    measure: str
+    periods: _containers.RepeatedCompositeFieldContainer[PeriodSummary]
+    def __init__(self, name: _Optional[str] = ..., measure: _Optional[str] = ..., periods: _Optional[_Iterable[_Union[PeriodSummary, _Mapping]]] = ...) -> None: ...
+
+class PeriodSummary(_message.Message):
+    __slots__ = ("start_us", "hours", "samples", "null_share", "default_share", "non_finite_share", "lower_quartile", "median", "upper_quartile", "histogram")
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    HOURS_FIELD_NUMBER: _ClassVar[int]
+    SAMPLES_FIELD_NUMBER: _ClassVar[int]
+    NULL_SHARE_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_SHARE_FIELD_NUMBER: _ClassVar[int]
+    NON_FINITE_SHARE_FIELD_NUMBER: _ClassVar[int]
+    LOWER_QUARTILE_FIELD_NUMBER: _ClassVar[int]
+    MEDIAN_FIELD_NUMBER: _ClassVar[int]
+    UPPER_QUARTILE_FIELD_NUMBER: _ClassVar[int]
+    HISTOGRAM_FIELD_NUMBER: _ClassVar[int]
+    start_us: int
+    hours: int
+    samples: int
+    null_share: float
+    default_share: float
+    non_finite_share: float
+    lower_quartile: float
+    median: float
+    upper_quartile: float
+    histogram: _containers.RepeatedCompositeFieldContainer[SummaryBin]
+    def __init__(self, start_us: _Optional[int] = ..., hours: _Optional[int] = ..., samples: _Optional[int] = ..., null_share: _Optional[float] = ..., default_share: _Optional[float] = ..., non_finite_share: _Optional[float] = ..., lower_quartile: _Optional[float] = ..., median: _Optional[float] = ..., upper_quartile: _Optional[float] = ..., histogram: _Optional[_Iterable[_Union[SummaryBin, _Mapping]]] = ...) -> None: ...
+
+class SummaryBin(_message.Message):
+    __slots__ = ("low", "high", "count")
+    LOW_FIELD_NUMBER: _ClassVar[int]
+    HIGH_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    low: float
+    high: float
+    count: int
+    def __init__(self, low: _Optional[float] = ..., high: _Optional[float] = ..., count: _Optional[int] = ...) -> None: ...
+
+class RegisterModelRequest(_message.Message):
+    __slots__ = ("project", "service", "name", "version", "columns")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    name: str
+    version: str
+    columns: _containers.RepeatedCompositeFieldContainer[BaselineColumn]
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., columns: _Optional[_Iterable[_Union[BaselineColumn, _Mapping]]] = ...) -> None: ...
+
+class BaselineColumn(_message.Message):
+    __slots__ = ("name", "measure", "nulls", "non_finite", "histogram", "samples")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MEASURE_FIELD_NUMBER: _ClassVar[int]
+    NULLS_FIELD_NUMBER: _ClassVar[int]
+    NON_FINITE_FIELD_NUMBER: _ClassVar[int]
+    HISTOGRAM_FIELD_NUMBER: _ClassVar[int]
+    SAMPLES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    measure: str
+    nulls: int
+    non_finite: int
+    histogram: _containers.RepeatedCompositeFieldContainer[SummaryBin]
+    samples: int
+    def __init__(self, name: _Optional[str] = ..., measure: _Optional[str] = ..., nulls: _Optional[int] = ..., non_finite: _Optional[int] = ..., histogram: _Optional[_Iterable[_Union[SummaryBin, _Mapping]]] = ..., samples: _Optional[int] = ...) -> None: ...
+
+class RegisteredModel(_message.Message):
+    __slots__ = ("service", "name", "version", "author", "registered_at_us", "columns", "examples")
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    AUTHOR_FIELD_NUMBER: _ClassVar[int]
+    REGISTERED_AT_US_FIELD_NUMBER: _ClassVar[int]
+    COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    service: str
+    name: str
+    version: str
+    author: str
+    registered_at_us: int
+    columns: int
+    examples: int
+    def __init__(self, service: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., author: _Optional[str] = ..., registered_at_us: _Optional[int] = ..., columns: _Optional[int] = ..., examples: _Optional[int] = ...) -> None: ...
+
+class UnregisterModelRequest(_message.Message):
+    __slots__ = ("project", "service", "name", "version", "request_id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    name: str
+    version: str
+    request_id: bytes
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class UnregisterModelResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListModelsRequest(_message.Message):
+    __slots__ = ("project", "service")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ...) -> None: ...
+
+class ListModelsResponse(_message.Message):
+    __slots__ = ("models", "skew_report")
+    MODELS_FIELD_NUMBER: _ClassVar[int]
+    SKEW_REPORT_FIELD_NUMBER: _ClassVar[int]
+    models: _containers.RepeatedCompositeFieldContainer[RegisteredModel]
+    skew_report: SkewSummary
+    def __init__(self, models: _Optional[_Iterable[_Union[RegisteredModel, _Mapping]]] = ..., skew_report: _Optional[_Union[SkewSummary, _Mapping]] = ...) -> None: ...
+
+class DriftRequest(_message.Message):
+    __slots__ = ("project", "service", "model", "version", "hours")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    MODEL_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    HOURS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    model: str
+    version: str
+    hours: int
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., model: _Optional[str] = ..., version: _Optional[str] = ..., hours: _Optional[int] = ...) -> None: ...
+
+class DriftResponse(_message.Message):
+    __slots__ = ("model", "columns", "unreachable_nodes")
+    MODEL_FIELD_NUMBER: _ClassVar[int]
+    COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_NODES_FIELD_NUMBER: _ClassVar[int]
+    model: RegisteredModel
+    columns: _containers.RepeatedCompositeFieldContainer[ColumnDrift]
+    unreachable_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, model: _Optional[_Union[RegisteredModel, _Mapping]] = ..., columns: _Optional[_Iterable[_Union[ColumnDrift, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ColumnDrift(_message.Message):
+    __slots__ = ("name", "measure", "state", "psi", "served", "baseline", "classes")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MEASURE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    PSI_FIELD_NUMBER: _ClassVar[int]
+    SERVED_FIELD_NUMBER: _ClassVar[int]
+    BASELINE_FIELD_NUMBER: _ClassVar[int]
+    CLASSES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    measure: str
+    state: str
+    psi: float
+    served: PeriodSummary
+    baseline: PeriodSummary
+    classes: _containers.RepeatedCompositeFieldContainer[DriftClass]
+    def __init__(self, name: _Optional[str] = ..., measure: _Optional[str] = ..., state: _Optional[str] = ..., psi: _Optional[float] = ..., served: _Optional[_Union[PeriodSummary, _Mapping]] = ..., baseline: _Optional[_Union[PeriodSummary, _Mapping]] = ..., classes: _Optional[_Iterable[_Union[DriftClass, _Mapping]]] = ...) -> None: ...
+
+class DriftClass(_message.Message):
+    __slots__ = ("label", "baseline_share", "served_share")
+    LABEL_FIELD_NUMBER: _ClassVar[int]
+    BASELINE_SHARE_FIELD_NUMBER: _ClassVar[int]
+    SERVED_SHARE_FIELD_NUMBER: _ClassVar[int]
+    label: str
+    baseline_share: float
+    served_share: float
+    def __init__(self, label: _Optional[str] = ..., baseline_share: _Optional[float] = ..., served_share: _Optional[float] = ...) -> None: ...
+
+class RecordSkewReportRequest(_message.Message):
+    __slots__ = ("project", "service", "report")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    REPORT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    report: SkewSummary
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., report: _Optional[_Union[SkewSummary, _Mapping]] = ...) -> None: ...
+
+class RecordSkewReportResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SkewSummary(_message.Message):
+    __slots__ = ("start_us", "end_us", "values", "differences", "unexplained", "features", "author")
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    END_US_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    DIFFERENCES_FIELD_NUMBER: _ClassVar[int]
+    UNEXPLAINED_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    AUTHOR_FIELD_NUMBER: _ClassVar[int]
+    start_us: int
+    end_us: int
+    values: int
+    differences: int
+    unexplained: int
+    features: _containers.RepeatedCompositeFieldContainer[SkewedFeature]
+    author: str
+    def __init__(self, start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., values: _Optional[int] = ..., differences: _Optional[int] = ..., unexplained: _Optional[int] = ..., features: _Optional[_Iterable[_Union[SkewedFeature, _Mapping]]] = ..., author: _Optional[str] = ...) -> None: ...
+
+class SkewedFeature(_message.Message):
+    __slots__ = ("name", "values", "causes")
+    class CausesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    CAUSES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    values: int
+    causes: _containers.ScalarMap[str, int]
+    def __init__(self, name: _Optional[str] = ..., values: _Optional[int] = ..., causes: _Optional[_Mapping[str, int]] = ...) -> None: ...
+
+class ListActivityRequest(_message.Message):
+    __slots__ = ("project",)
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    def __init__(self, project: _Optional[str] = ...) -> None: ...
+
+class ListActivityResponse(_message.Message):
+    __slots__ = ("views", "services")
+    VIEWS_FIELD_NUMBER: _ClassVar[int]
+    SERVICES_FIELD_NUMBER: _ClassVar[int]
+    views: _containers.RepeatedCompositeFieldContainer[ViewActivity]
+    services: _containers.RepeatedCompositeFieldContainer[ServiceActivity]
+    def __init__(self, views: _Optional[_Iterable[_Union[ViewActivity, _Mapping]]] = ..., services: _Optional[_Iterable[_Union[ServiceActivity, _Mapping]]] = ...) -> None: ...
+
+class ViewActivity(_message.Message):
+    __slots__ = ("project", "view", "is_aggregate", "rows", "newest_event_time_us", "freshness", "lookups_last_hour", "failing_features")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    IS_AGGREGATE_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_EVENT_TIME_US_FIELD_NUMBER: _ClassVar[int]
+    FRESHNESS_FIELD_NUMBER: _ClassVar[int]
+    LOOKUPS_LAST_HOUR_FIELD_NUMBER: _ClassVar[int]
+    FAILING_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    is_aggregate: bool
+    rows: int
+    newest_event_time_us: int
+    freshness: str
+    lookups_last_hour: int
+    failing_features: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., is_aggregate: _Optional[bool] = ..., rows: _Optional[int] = ..., newest_event_time_us: _Optional[int] = ..., freshness: _Optional[str] = ..., lookups_last_hour: _Optional[int] = ..., failing_features: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ServiceActivity(_message.Message):
+    __slots__ = ("project", "service", "lookups_last_hour", "missing_share", "models")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    LOOKUPS_LAST_HOUR_FIELD_NUMBER: _ClassVar[int]
+    MISSING_SHARE_FIELD_NUMBER: _ClassVar[int]
+    MODELS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    lookups_last_hour: int
+    missing_share: float
+    models: _containers.RepeatedCompositeFieldContainer[ModelHealth]
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., lookups_last_hour: _Optional[int] = ..., missing_share: _Optional[float] = ..., models: _Optional[_Iterable[_Union[ModelHealth, _Mapping]]] = ...) -> None: ...
+
+class ModelHealth(_message.Message):
+    __slots__ = ("name", "version", "psi", "drifted_columns")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    PSI_FIELD_NUMBER: _ClassVar[int]
+    DRIFTED_COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    version: str
+    psi: float
+    drifted_columns: int
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[str] = ..., psi: _Optional[float] = ..., drifted_columns: _Optional[int] = ...) -> None: ...
+
+class NodeLoadRequest(_message.Message):
+    __slots__ = ("seconds",)
+    SECONDS_FIELD_NUMBER: _ClassVar[int]
+    seconds: int
+    def __init__(self, seconds: _Optional[int] = ...) -> None: ...
+
+class NodeLoadResponse(_message.Message):
+    __slots__ = ("nodes", "step_seconds")
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    STEP_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    nodes: _containers.RepeatedCompositeFieldContainer[NodeLoadHistory]
+    step_seconds: int
+    def __init__(self, nodes: _Optional[_Iterable[_Union[NodeLoadHistory, _Mapping]]] = ..., step_seconds: _Optional[int] = ...) -> None: ...
+
+class NodeLoadHistory(_message.Message):
+    __slots__ = ("node", "steps")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    steps: _containers.RepeatedCompositeFieldContainer[NodeLoadStep]
+    def __init__(self, node: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[NodeLoadStep, _Mapping]]] = ...) -> None: ...
+
+class NodeLoadStep(_message.Message):
+    __slots__ = ("at_seconds", "cores", "memory_bytes", "errors_per_second")
+    AT_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    CORES_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ERRORS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    at_seconds: int
+    cores: float
+    memory_bytes: int
+    errors_per_second: float
+    def __init__(self, at_seconds: _Optional[int] = ..., cores: _Optional[float] = ..., memory_bytes: _Optional[int] = ..., errors_per_second: _Optional[float] = ...) -> None: ...
 
 class ListReplacementsRequest(_message.Message):
     __slots__ = ("project",)

@@ -15,8 +15,9 @@ from ._evidence import StepEvidence
 from ._examples import Examples
 from ._features import FeatureType, format_micros
 from ._frames import require_package
-from ._history import Gap, select_regions, to_lookups_path
+from ._history import Gap, select_regions
 from ._in_flight import can_explain_combination, can_explain_window
+from ._lookup_log import MARGIN_MICROS, LookupLog, copy_column, to_logged_form
 from ._plan import Primitive, check_plan, list_fields
 from ._skew_derived import DerivedCheck, has_derived_features
 from ._skew_report import FeatureSkew, SkewReport, new_histogram, select_measure
@@ -34,10 +35,6 @@ if TYPE_CHECKING:
     import pyarrow
 
     from ._history_access import HistoryAccess, HistoryTable
-
-# How far the known time of a change can be from the moment at which lookups begin to return it, besides
-# their staleness: the offset of two clocks, and a clock that starts ahead after a restart.
-MARGIN_MICROS = 2_000_000
 
 # A gateway that is cut off from the registry can serve the rows before a replacement for this long.
 GRACE_MICROS = 86_400_000_000
@@ -105,20 +102,11 @@ class SkewCheck:
 
 class _ViewCheck:
     def __init__(self, check: SkewCheck, number: int) -> None:
-        self._check, self._view = check, deepcopy(check.described.views[number])
+        self._check = check
+        self._view, self._columns = to_logged_form(check.described, number)
         # The logged rows with their trained values, if other features are derived from them.
         self._kept: list[pyarrow.Table] | None = [] if has_derived_features(check.described) else None
-        # The log has the join keys under their own names, also those of a role.
-        for key in self._view.keys:
-            key.name = key.table_column
-            key.feature = ""
         self.regions = select_regions(check.status, self._view, check.access, allow_gaps=True)
-        # The log has the values as they were before a service narrowed them.
-        self._columns = [
-            _copy(column, view=0, type=column.stored_type)
-            for column in check.described.columns
-            if column.view == number
-        ]
         region_ids = sorted(region.id for region in check.status.regions)
         # This is known="served", except that it includes backfills, so that the report can point them out.
         self._visibility = Visibility("available", 0, region_ids, sees_early_arrivals=True)
@@ -132,7 +120,9 @@ class _ViewCheck:
     def run(self) -> tuple[list[FeatureSkew], list[pyarrow.Table]]:
         with open_database() as self._database:
             self._database.execute("SET TimeZone = 'UTC'")
-            self._read_logged_lookups()
+            check = self._check
+            log = LookupLog(check.service, check.baseline_start, check.status.now_us, check.access)
+            log.load(self._database, self._read, self.regions, is_joined=self._kept is not None)
             history = ViewHistory(self._open(self._view.path), gaps=self._open("gaps"))
             self._history = note_stream_files(history, self._view, self.regions)
             undelayed = replace(self._read, visibility=replace(self._visibility, has_delays=False))
@@ -181,48 +171,6 @@ class _ViewCheck:
     def _open(self, path: str, regions: list[messages.HistoryRegion] | None = None) -> list[HistoryTable]:
         return self._check.access.open_tables(regions or self.regions, path)
 
-    def _read_logged_lookups(self) -> None:
-        """Fills the table `logged`, with `_servedN` and `_statusN` for the Nth column."""
-        import pyarrow as pa
-
-        # A table begins with its first lookup.
-        path = to_lookups_path(self._view)
-        tables = self._check.access.open_tables(self.regions, path, may_be_missing=True)
-        schemas = ([column.name for column in table.delta.schema().fields] for table in tables)
-        features = max((names[names.index("_statuses") + 1 :] for names in schemas), key=len, default=[])
-
-        stored = new_changes_schema(self._read)
-        own = dict.fromkeys(["_region", "_revision", "_staleness_us", "_ttl_us"], pa.int64())
-        own |= {"_lookup_time": pa.timestamp("us", tz="UTC"), "_statuses": pa.list_(pa.int8())}
-        own |= {"_role": pa.string(), "_end_time": own["_lookup_time"]}
-        joined = {}
-        if self._kept is not None:
-            joined = dict.fromkeys(["_lookup_id", "_row", "_row_count", "_column_count"], pa.int64())
-            joined |= {"_has_defaults": pa.bool_(), "_request": pa.string()}
-        own |= joined
-        keys = {key.name: stored.field(key.name).type for key in self._view.keys}
-        values = {column.table_column: to_stored_type(column) for column in self._columns}
-        since = format_micros(self._check.baseline_start)
-        predicate = f"_service = '{self._check.service}' AND _lookup_time >= '{since}'"
-        self._database.register("log", Source(tables, pa.schema(keys | values | own), predicate).to_stream())
-        served = []
-        for number, column in enumerate(self._columns):
-            name = column.table_column
-            status = f"coalesce(_statuses[{features.index(name) + 1}], 0)" if name in features else "0"
-            served.append(f'"{name}" AS _served{number}, {status} AS _status{number}')
-        # Release 0.2.0 logged no end, but its time was taken after all reads.
-        end = "epoch_us(coalesce(_end_time, _lookup_time))"
-        self._database.execute(f"""
-            CREATE TABLE logged AS
-            SELECT {"".join(f"{name}, " for name in [*self._keys, *joined])} row_number() OVER () AS _entry,
-              {end} + {MARGIN_MICROS} AS _until,
-              epoch_us(_lookup_time) AS _t, _region, _revision, _ttl_us,
-              coalesce(epoch_us(_lookup_time) - _staleness_us - {MARGIN_MICROS}, 0) AS _settled,
-              {", ".join(served)}
-            FROM log
-            WHERE {end} <= {self._check.status.now_us}
-              AND coalesce(_role, '') = '{self._view.role}'""")
-
     def _compare(self, region: messages.HistoryRegion, gaps: list[Gap]) -> list[pyarrow.Table]:
         """Returns the differences of each column among the lookups of one region."""
         visibility = self._enter_region(region)
@@ -245,7 +193,7 @@ class _ViewCheck:
         time = "_t" if self._read.has_events else "_settled"
         rows = self._add_features(rows, "_undelayed", self._columns, undelayed, time)
 
-        without_defaults = [_copy(column, default_json=None) for column in self._columns]
+        without_defaults = [copy_column(column, default_json=None) for column in self._columns]
         served = replace(visibility, known="served")
         rows = self._add_features(rows, "_stored", without_defaults, served)
         accepted = replace(served, has_delays=False)
@@ -531,11 +479,6 @@ class _ViewCheck:
 
     def _select(self, query: str) -> pyarrow.Table:
         return self._database.sql(query).to_arrow_table()
-
-
-def _copy(column: messages.TrainingColumn, **changes: Any) -> messages.TrainingColumn:
-    fields = {field.name: value for field, value in column.ListFields()}
-    return messages.TrainingColumn(**fields | changes)
 
 
 def _differs(number: int) -> str:

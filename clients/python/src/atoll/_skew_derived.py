@@ -22,7 +22,7 @@ from ._features import FeatureType
 from ._frames import to_arrow_type
 from ._lookup_result import Status
 from ._skew_report import CAUSES, FeatureSkew, new_histogram, select_measure
-from ._skew_rows import Flags, JoinedLookups, LoggedView, find_indexes, to_flags
+from ._skew_rows import Flags, JoinedLookups, LoggedView, choose, find_indexes, to_flags
 from ._sources import to_stored_type
 from ._training_sql import narrow
 
@@ -51,7 +51,7 @@ class _Side:
     is_unavailable: Flags
 
     def withhold(self, is_withheld: Flags) -> _Side:
-        return _Side(_choose(is_withheld, None, self.values), self.is_unavailable | is_withheld)
+        return _Side(choose(is_withheld, None, self.values), self.is_unavailable | is_withheld)
 
 
 @dataclass(frozen=True)
@@ -85,7 +85,7 @@ class DerivedCheck:
         self._plan = check.described
         self._views = views
         self._region_names = {region.id: region.name for region in check.status.regions}
-        self._lookups = JoinedLookups(self._plan, views)
+        self._lookups = JoinedLookups(self._plan, [view.rows for view in views])
         self._is_recent = self._lookups.times >= check.start
         self._nowhere = np.zeros(len(self._lookups), bool)
         columns = [*self._plan.columns, *self._plan.request, *self._plan.computed]
@@ -184,7 +184,7 @@ class DerivedCheck:
             source = self._compare(key.feature or key.name)
             logged = self._lookups.read(view, key.table_column)
             expected = source.served.values.cast(kind)
-            served[key.table_column] = _choose(self._lookups.has_row(view), logged, expected)
+            served[key.table_column] = choose(self._lookups.has_row(view), logged, expected)
             trained[key.table_column] = source.trained.values.cast(kind)
         return _Keys(served, trained, self._any(self._differ(served[name], trained[name]) for name in served))
 
@@ -226,7 +226,7 @@ class DerivedCheck:
         for column in self._plan.computed:
             names = sorted(list_dependencies(self._plan, column))
             own = [inputs[name] for name in names]
-            values = _choose(lookups.has_defaults, with_defaults[column.name], without_defaults[column.name])
+            values = choose(lookups.has_defaults, with_defaults[column.name], without_defaults[column.name])
             served = self._to_result(values, [source.served for source in own])
             trained = self._to_result(in_training[column.name], [source.trained for source in own])
             causes = self._inherit_causes(own, served, trained)
@@ -322,16 +322,6 @@ class DerivedCheck:
         return np.asarray(np.any([self._nowhere, *flags], axis=0))
 
 
-def _choose(condition: Flags, chosen: pyarrow.Array | None, other: pyarrow.Array) -> pyarrow.Array:
-    import pyarrow as pa
-    import pyarrow.compute as pc
-
-    if not condition.any():
-        return other
-    values = pa.scalar(None, other.type) if chosen is None else chosen
-    return pc.call_function("if_else", [pa.array(condition), values, other])
-
-
 def _choose_side(condition: Flags, chosen: _Side, other: _Side) -> _Side:
     is_unavailable = np.where(condition, chosen.is_unavailable, other.is_unavailable)
-    return _Side(_choose(condition, chosen.values, other.values), is_unavailable)
+    return _Side(choose(condition, chosen.values, other.values), is_unavailable)

@@ -26,7 +26,15 @@ if TYPE_CHECKING:
 Flags = npt.NDArray[np.bool_]
 
 # These columns are equal in all logged rows of one lookup.
-LOOKUP_COLUMNS = ["_lookup_id", "_t", "_region", "_row_count", "_column_count", "_has_defaults"]
+LOOKUP_COLUMNS = [
+    "_lookup_id",
+    "_t",
+    "_region",
+    "_row_count",
+    "_column_count",
+    "_has_defaults",
+    "_request_id",
+]
 
 
 @dataclass(frozen=True)
@@ -48,12 +56,13 @@ class LoggedView:
 class JoinedLookups:
     """All lookups of which at least one view has logged a row."""
 
-    def __init__(self, plan: messages.DescribeTrainingSetResponse, views: list[LoggedView]) -> None:
+    def __init__(self, plan: messages.DescribeTrainingSetResponse, views: list[pyarrow.Table]) -> None:
+        """`views` has the logged rows of each view of the plan."""
         import pyarrow as pa
 
         self._plan = plan
         self._views = views
-        logged = pa.concat_tables(view.rows.select(LOOKUP_COLUMNS) for view in views)
+        logged = pa.concat_tables(rows.select(LOOKUP_COLUMNS) for rows in views)
         self._ids, first_rows = np.unique(logged["_lookup_id"].to_numpy(), return_index=True)
         sizes = logged["_row_count"].to_numpy()[first_rows] + 1
         self._starts = np.cumsum(sizes) - sizes
@@ -61,16 +70,20 @@ class JoinedLookups:
         slots = logged.take(np.repeat(first_rows, sizes))
         self.times = slots["_t"].to_numpy()
         self.regions = slots["_region"].to_numpy()
+        self.request_ids = slots["_request_id"]
+        self.row_counts = slots["_row_count"].to_numpy()
+        # The index of each slot among the rows of its lookup, or -1 for a shared slot.
+        self.row_numbers = np.arange(len(slots)) - self._shared_slots - 1
         self.column_counts = slots["_column_count"].to_numpy()
         self.has_defaults = to_flags(slots["_has_defaults"])
-        self._indexes = [self._find_rows(view.rows) for view in views]
+        self._indexes = [self._find_rows(rows) for rows in views]
 
     def __len__(self) -> int:
         return len(self.times)
 
     def read(self, view: int, column: str) -> pyarrow.ChunkedArray:
         """Returns a column of a view's rows, with nulls where the view has logged none."""
-        return self._views[view].rows[column].take(self._indexes[view])
+        return self._views[view][column].take(self._indexes[view])
 
     def has_row(self, view: int) -> Flags:
         return to_flags(self._indexes[view].is_valid())
@@ -112,8 +125,10 @@ class JoinedLookups:
     def _requests(self) -> list[dict[str, Any]]:
         """The request features that the log contains for each slot."""
         logged: dict[int, dict[str, Any]] = {}
-        for view in self._views:
-            for slot, text in zip(self._find_slots(view.rows).tolist(), view.rows["_request"].to_pylist()):
+        for logged_rows in self._views:
+            for slot, text in zip(
+                self._find_slots(logged_rows).tolist(), logged_rows["_request"].to_pylist()
+            ):
                 request = json.loads(text or "{}")
                 rows = enumerate(request, slot + 1) if isinstance(request, list) else [(slot, request)]
                 for row_slot, features in rows:
@@ -163,3 +178,14 @@ def _parse(value: Any, element: str) -> object:
         number, is_beyond_calendar, _ = value.partition(" microseconds")
         return int(number) if is_beyond_calendar else parse_micros(value)
     return base64.b64decode(value) if element == "bytes" else float(value)
+
+
+def choose(condition: Flags, chosen: Any, other: pyarrow.Array) -> pyarrow.Array:
+    """Returns `chosen` where the condition holds, which can be an array, a scalar, or None for null."""
+    import pyarrow as pa
+    import pyarrow.compute as pc
+
+    if not condition.any():
+        return other
+    values = pa.scalar(None, other.type) if chosen is None else chosen
+    return pc.call_function("if_else", [pa.array(condition), values, other])

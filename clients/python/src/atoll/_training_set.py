@@ -6,6 +6,7 @@ import copy
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -36,6 +37,7 @@ from ._frames import (
 from ._manifest import Manifest
 from ._plan import type_of
 from ._spark_engine import SparkEngine
+from ._summary import SUMMARIZED_EXAMPLES, Sample, summarize
 from ._tables import read_column
 from .errors import InvalidArgument, NotFound
 
@@ -100,10 +102,36 @@ class TrainingSet:
         """The definitions that this training set was built with, as a JSON-serializable dict.
 
         Store the manifest with your model. `client.training_set(examples, manifest=…)` then reproduces the
-        values, even after defaults, TTLs or categories have changed. The manifest contains neither your data
-        nor the functions that you passed to `with_features`.
+        values, even after defaults, TTLs or categories have changed.
+
+        The manifest's `summary` has a small histogram of each feature, which `Client.register_model` uses to
+        watch for drift. The manifest contains no keys, no strings from your data, and none of the functions
+        that you passed to `with_features`.
         """
-        return self._manifest.to_dict()
+        return self._manifest.to_dict() | {"summary": copy.deepcopy(self._summary)}
+
+    @cached_property
+    def _summary(self) -> dict[str, Any]:
+        return summarize(self._plan, self._take_sample())
+
+    def _take_sample(self) -> Sample:
+        engine = self._examples
+        keys = list_keys(self._plan)
+        if isinstance(engine, SparkEngine):
+            places = [*keys, *self._locate_columns()]
+            values = (place if isinstance(place, str) else engine.select_input(place) for place in places)
+            named = (f"{value} AS _sampled{number}" for number, value in enumerate(values))
+            frame = self._result.sample(min(1.0, SUMMARIZED_EXAMPLES / max(engine.example_count, 1)), seed=0)
+            *arrays, times = frame.selectExpr(*named, "_time").toArrow().columns
+            key_arrays = {name: array for (name, _), array in zip(keys, arrays)}
+            return Sample(arrays[len(keys) :], key_arrays, times.to_numpy())
+        count = min(len(engine), SUMMARIZED_EXAMPLES)
+        rows = np.random.default_rng(0).choice(len(engine), count, replace=False)
+        return Sample(
+            [array.take(rows) for array in self._read_service_arrays()],
+            {name: engine.inputs[name, kind].take(rows) for name, kind in keys},
+            np.asarray(engine.times)[rows],
+        )
 
     @property
     def matrix_columns(self) -> list[str]:
@@ -299,15 +327,22 @@ class TrainingSet:
             )
         return self._examples
 
+    def _read_service_arrays(self) -> list[pyarrow.ChunkedArray]:
+        """Returns the values of each column that a lookup returns."""
+        import pyarrow as pa
+
+        inputs = self._local_examples().inputs
+        return [
+            self._result[place] if isinstance(place, str) else pa.chunked_array([inputs[place]])
+            for place in self._locate_columns()
+        ]
+
     def _read_arrays(self) -> list[pyarrow.ChunkedArray]:
         """Returns the values of each of `columns`."""
         import pyarrow as pa
 
         inputs = self._local_examples().inputs
-        arrays = [
-            self._result[place] if isinstance(place, str) else pa.chunked_array([inputs[place]])
-            for place in self._locate_columns()
-        ]
+        arrays = self._read_service_arrays()
         computed_count = len(self.columns) - len(arrays)
         if not computed_count:
             return arrays

@@ -61,6 +61,22 @@ class Entity(_Described):
 
 
 @dataclass(frozen=True)
+class Checks:
+    """What the values of a feature, or of a stream's field, must be like.
+
+    A replacement or a stream's load that fails the checks is refused. Other writes only count their
+    violations, unless you set `on_violation="reject"`. `Checks()` removes all checks.
+    """
+
+    min: float | None = None
+    max: float | None = None
+    allowed: Sequence[str] | Sequence[int] | None = None
+    finite: bool | None = None
+    max_null_share: float | None = None
+    on_violation: Literal["count", "reject"] | None = None
+
+
+@dataclass(frozen=True)
 class Feature:
     """One feature in a view.
 
@@ -102,6 +118,7 @@ class Feature:
     ratio: tuple[str, str] | None = None
     p: float | None = None
     half_life: Duration | None = None
+    checks: Checks | None = None
 
 
 @dataclass(frozen=True)
@@ -112,6 +129,7 @@ class EventField:
     type: Literal["bool", "int32", "int64", "float32", "float64", "string", "bytes", "timestamp"]
     field: str | None = None
     erase_with: str | Entity | None = None
+    checks: Checks | None = None
 
 
 @dataclass(frozen=True)

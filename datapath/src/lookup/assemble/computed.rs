@@ -64,6 +64,12 @@ impl<'a> ServedColumn<'a> {
         self.staged_rows.iter().map(move |row| Some(&bytes[*row as usize * row_bytes..][..WIDTH]))
     }
 
+    /// The status and the value of one row, modulo their number. `None` if there are no rows.
+    pub fn sample(&self, row: usize) -> Option<(u8, Option<&'a [u8]>)> {
+        let index = row.checked_rem(self.staged_rows.len())?;
+        Some((self.statuses.get(index).copied().unwrap_or(PRESENT), self.value(index)))
+    }
+
     pub fn is_unavailable(&self, row: usize) -> bool {
         self.statuses.get(self.index_of(row)) == Some(&UNAVAILABLE)
     }

@@ -300,6 +300,31 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "View {{ $labels.project }}/{{ $labels.view }} of {{ $labels.cluster }} is stale: it contains no event from the last {{ $value | humanizeDuration }}"
+      - alert: AtollModelDrift
+        expr: max by (cluster, project, service, model, version) (atoll_model_drifted_columns) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Model {{ $labels.model }} {{ $labels.version }} gets other values than it was trained on, in {{ $value }} of the columns of service {{ $labels.project }}/{{ $labels.service }} in {{ $labels.cluster }}"
+      - alert: AtollValuesMissing
+        expr: |
+          avg by (cluster, project, service, view) (atoll_service_missing_ratio)
+            - avg by (cluster, project, service, view) (avg_over_time(atoll_service_missing_ratio[1d])) > 0.2
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "In service {{ $labels.project }}/{{ $labels.service }} of {{ $labels.cluster }}, {{ $value | humanizePercentage }} more of the values of {{ $labels.view }} are missing or defaults than usual"
+      - alert: AtollCheckViolations
+        expr: sum by (cluster, project, view, feature, check) (increase(atoll_check_violations_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Values that are written to {{ $labels.project }}/{{ $labels.view }}:{{ $labels.feature }} of {{ $labels.cluster }} fail the check {{ $labels.check }}"
+      - alert: AtollViewFailsChecks
+        expr: max by (cluster, project, view) (atoll_check_failing_features) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The stored rows of view {{ $labels.project }}/{{ $labels.view }} in {{ $labels.cluster }} fail the checks of {{ $value }} of its features"
       - alert: AtollReplicasDiffered
         expr: increase(atoll_divergent_rows_total[1h]) > 0
         labels: { severity: critical }

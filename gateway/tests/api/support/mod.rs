@@ -296,6 +296,7 @@ impl GatewayHarness {
         let rows = Arc::new(InMemoryReplicas::new(catalogs.subscribe(), Arc::clone(&clock)));
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
+            observers: Default::default(),
             injected_bug: BugInjection::NONE,
             quotas: Arc::default(),
             source_watermarks: Arc::default(),

@@ -8,7 +8,7 @@ use crate::{
     gap::Baselines,
     table::{
         BACKFILL, BACKFILL_TIME, DELETED, DELETED_THROUGH, ERASED, LOOKUP_ID, LOOKUP_ROW, NULLS,
-        ORIGIN, REPLACES, REQUEST, TableDefinition, VALUE_REGION, WRITE_TIME,
+        ORIGIN, REPLACES, REQUEST, REQUEST_ID, TableDefinition, VALUE_REGION, WRITE_TIME,
     },
 };
 use arrow_array::{
@@ -158,7 +158,7 @@ impl Erasures {
     }
 
     /// Adds the ids of the logged lookups whose rows in other tables tell of an erased person too. That is so if
-    /// the whole lookup was made for that person, or if it has request features.
+    /// the whole lookup was made for that person, or if it has request features or a request id.
     pub fn find_personal_lookups(&self, batch: &RecordBatch, ids: &mut BTreeSet<i64>) {
         if self.are_deletions {
             return;
@@ -166,6 +166,7 @@ impl Erasures {
         for row in 0..batch.num_rows() {
             let is_personal = batch[LOOKUP_ROW].is_null(row)
                 || batch[REQUEST].is_valid(row)
+                || batch[REQUEST_ID].is_valid(row)
                 || !self.owner_columns.is_empty();
             if is_personal && self.find_listed(batch, row).is_some() {
                 ids.insert(batch[LOOKUP_ID].as_primitive::<Int64Type>().value(row));

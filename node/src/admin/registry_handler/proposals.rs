@@ -107,13 +107,12 @@ impl RegistryHandler {
             unlisted: Vec::new(),
             refusals: Vec::new(),
         };
+        let mut plan = responses::plan_response(plan, &[], registry);
+        plan.warnings.extend(of_streams.warnings.clone());
         Ok(v1::Proposal {
             files: files_of(change),
             prune: change.omitted_objects == OmittedObjects::Remove,
-            plan: Some(v1::PlanResponse {
-                warnings: of_streams.warnings.clone(),
-                ..responses::plan_response(plan, &[], registry)
-            }),
+            plan: Some(plan),
             obstacle: is_open
                 .then(check_approval)
                 .and_then(Result::err)

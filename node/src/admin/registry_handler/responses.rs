@@ -65,12 +65,18 @@ pub fn plan_response(
             message: error.message,
         }
     };
-    let affected =
-        registry.affected_services(&plan.changes).into_iter().map(|service| v1::AffectedService {
-            project: registry.projects[&service.project].to_string(),
-            name: service.name.to_string(),
-            owner: service.info.owner.clone(),
-        });
+    let services = registry.affected_services(&plan.changes);
+    let warnings = services.iter().filter_map(|service| {
+        let models: Vec<_> = registry.models_of(service.id).map(|model| model.label()).collect();
+        (!models.is_empty()).then(|| {
+            format!("this affects the models of service {}: {}", service.name, models.join(", "))
+        })
+    });
+    let affected = services.iter().map(|service| v1::AffectedService {
+        project: registry.projects[&service.project].to_string(),
+        name: service.name.to_string(),
+        owner: service.info.owner.clone(),
+    });
     v1::PlanResponse {
         affected_services: affected.collect(),
         base_revision: plan.base_revision.0,
@@ -79,7 +85,7 @@ pub fn plan_response(
         errors: plan.refusals.into_iter().map(refused_change).collect(),
         breaks_readers,
         mappings: Vec::new(),
-        warnings: Vec::new(),
+        warnings: warnings.collect(),
     }
 }
 
@@ -104,6 +110,10 @@ pub fn history_entry(
             entry.changes.len(),
             stored.map(|change| registry::plan::correct_plurals(change)).collect(),
         )
+    } else if entry.plan.is_none() {
+        let changes: Vec<_> =
+            entry.changes.iter().filter(|change| is_about(change, request)).collect();
+        (changes.len(), changes.into_iter().skip(offset).take(limit).cloned().collect())
     } else {
         (selected.len(), page().map(|change| change.for_display().to_string()).collect())
     };
@@ -115,6 +125,24 @@ pub fn history_entry(
         change_count: change_count as u32,
         diff: page().take_while(|_| request.diff).map(|change| change_response(change)).collect(),
     })
+}
+
+/// Whether the text of a change names the requested object, or else any object of the requested
+/// project, as in "replace the rows of view shop/item@1". Replacements, builds, loads, undos and
+/// models have no plan that would say so.
+fn is_about(change: &str, request: &v1::HistoryRequest) -> bool {
+    let is_requested = |(kind, qualified_name): (&str, &str)| {
+        let Some((project, name)) = qualified_name.split_once('/') else { return false };
+        let is_object = match request.object.split_once(' ') {
+            Some(object) => object == (kind, name),
+            None => request.object.is_empty() && ["view", "stream", "service"].contains(&kind),
+        };
+        project == request.project && is_object
+    };
+    // The system repeats these changes all the time, and they would hide the others.
+    let is_routine = change.starts_with("drop the expired rows");
+    let words = change.split(' ');
+    !is_routine && words.clone().zip(words.skip(1)).any(is_requested)
 }
 
 pub fn to_micros(millis: u64) -> i64 {

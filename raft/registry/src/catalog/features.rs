@@ -3,6 +3,7 @@
 use super::CatalogView;
 use crate::{
     aggregation::EventField,
+    checks::CompiledChecks,
     computed::ComputedFeature,
     definition::RequestFeature,
     reference::Role,
@@ -32,6 +33,8 @@ pub struct FeatureTable {
     pub ids_by_name: BTreeMap<Name, FeatureId>,
     /// The ids of renamed features, by the names that they had.
     pub ids_by_former_name: BTreeMap<Name, FeatureId>,
+    /// Whether any column has checks, so that writes need not look at each.
+    pub has_checks: bool,
     is_of_stream: bool,
     features: Vec<CatalogFeature>,
 }
@@ -48,6 +51,7 @@ pub struct CatalogFeature {
     pub is_deprecated: bool,
     /// The expected values of a string, in order.
     pub categories: Vec<String>,
+    pub checks: Option<Box<CompiledChecks>>,
 }
 
 /// Where a lookup gets the values of some of its columns.
@@ -110,8 +114,11 @@ impl FeatureTable {
     pub(super) fn for_events(view: &View, fields: &[EventField]) -> Self {
         let columns = fields.iter().map(|field| Column::new(FeatureType::Scalar(field.ty)));
         let schema = RowSchema::new(RowSetId::NONE, view.schema, columns.collect());
-        let features = fields.iter().map(|field| CatalogFeature::new(&field.name, &[])).collect();
-        let table = Self::new(view.name.clone(), "event field", schema, features);
+        let features = fields.iter().map(|field| CatalogFeature {
+            checks: field.checks.as_ref().and_then(CompiledChecks::new).map(Box::new),
+            ..CatalogFeature::new(&field.name, &[])
+        });
+        let table = Self::new(view.name.clone(), "event field", schema, features.collect());
         Self { is_of_stream: view.stream.is_some() && view.owner_id().is_none(), ..table }
     }
 
@@ -159,6 +166,7 @@ impl FeatureTable {
         Self {
             owner,
             noun,
+            has_checks: features.iter().any(|feature| feature.checks.is_some()),
             is_of_stream: false,
             schema: Arc::new(schema),
             ids_by_name,
@@ -215,6 +223,7 @@ impl CatalogFeature {
             has_default_for_null: false,
             is_deprecated: false,
             categories: categories.to_vec(),
+            checks: None,
         }
     }
 
@@ -225,6 +234,7 @@ impl CatalogFeature {
             default: default.and_then(|value| value.encode(ty).ok()),
             has_default_for_null: feature.default_for_null,
             is_deprecated: feature.deprecated,
+            checks: CompiledChecks::new(&feature.checks).map(Box::new),
             ..Self::new(&feature.name, &feature.categories)
         }
     }

@@ -7,12 +7,16 @@ use crate::{
     state::{Registry, Service, feature_id},
 };
 use expression::Program;
-use proto::{id::FeatureId, reason::RequestError};
+use proto::{
+    id::{FeatureId, ServiceId},
+    reason::RequestError,
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// One feature service.
 #[derive(Debug)]
 pub struct CatalogService {
+    pub id: ServiceId,
     /// The columns of a response, in order: stored features, request features, computed features.
     pub columns: Vec<CatalogColumn>,
     /// The columns that are read but not returned: stored features, then request features.
@@ -50,7 +54,7 @@ impl CatalogService {
                 columns.push(CatalogColumn::new(source, feature_id(index), feature.label().into()));
             }
         }
-        Ok(Self { columns, inputs, program, log: service.log })
+        Ok(Self { id: service.id, columns, inputs, program, log: service.log })
     }
 
     /// The columns of a response, followed by the hidden inputs.

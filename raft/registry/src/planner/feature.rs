@@ -3,6 +3,7 @@
 
 use super::{
     super::{
+        checks::Checks,
         definition::{FeatureDefinition, ViewDefinition},
         literal::Literal,
         plan::{DefinitionAction, OmittedObjects, shorten_list},
@@ -248,6 +249,11 @@ impl PlanDraft {
         }
         self.alter_default(view.project, &mut feature, definition, &label);
         self.alter_categories(view, &mut feature, definition, object);
+        let checks =
+            self.resolve_setting(definition.checks.as_ref(), &feature.checks, Checks::default());
+        let [from, to] = [&feature.checks, &checks].map(Checks::to_string);
+        self.add_setting_change(view.project, &label, "checks", from, to);
+        feature.checks = checks;
         let description = self.resolve_setting(
             definition.description.as_ref(),
             &feature.description,
@@ -406,6 +412,7 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
         default: definition.default.clone().filter(|default| *default != Literal::Null),
         default_for_null: definition.default_for_null.unwrap_or_default(),
         categories: definition.categories.clone().unwrap_or_default(),
+        checks: definition.checks.clone().unwrap_or_default(),
         deprecated: definition.deprecated.unwrap_or_default(),
         is_omitted: false,
         description: definition.description.clone().unwrap_or_default(),

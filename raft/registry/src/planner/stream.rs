@@ -198,9 +198,13 @@ impl PlanDraft {
             "cannot change its `erase_with`, because the events of erased people can no longer be found"
                 .to_owned()
         } else {
+            let given = wanted.checks.clone().map(Some);
+            let checks = self.resolve_setting(given.as_ref(), &present.checks, None);
+            let wanted = EventField { checks, ..wanted.clone() };
             let from = describe_field(present);
-            self.add_setting_change(project, object, &setting, from, describe_field(wanted));
-            return present.clone_from(wanted);
+            self.add_setting_change(project, object, &setting, from, describe_field(&wanted));
+            *present = wanted;
+            return;
         };
         let message = format!("{object}: field {name} {problem}; add a field with another name");
         self.refuse(ErrorReason::IncompatibleChange, object, message);
@@ -466,7 +470,9 @@ impl StreamDefinition {
 fn describe_field(field: &EventField) -> String {
     let path = field.field.as_ref().map(|path| format!(" from {path}"));
     let owner = field.erase_with.as_ref().map(|entity| format!(", erased with {entity}"));
-    format!("{}{}{}", field.ty.as_str(), path.unwrap_or_default(), owner.unwrap_or_default())
+    let checks = field.checks.as_ref().filter(|checks| !checks.is_empty());
+    let checks = checks.map(|checks| format!(", checks {{ {checks} }}"));
+    [Some(field.ty.as_str().to_owned()), path, owner, checks].into_iter().flatten().collect()
 }
 
 fn describe_missing_key(events: &EventsDefinition, entity: &Entity) -> Option<String> {

@@ -96,6 +96,7 @@ impl Registry {
             ty: key.ty,
             field: None,
             erase_with: None,
+            checks: None,
         }));
         aggregation.events.fields.clone_from(&events.fields);
         aggregation.events.since = events.since;

@@ -1,0 +1,246 @@
+"""Builds one table of what a service has returned, from the logged rows of its views."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from . import _messages as messages
+from ._display import format_count
+from ._duckdb_engine import evaluate_expressions, open_database, select_source
+from ._examples import list_keys, list_returned_columns
+from ._expression_sql import list_dependencies, list_inputs
+from ._features import FeatureType
+from ._frames import new_arrow_field, require_package, to_arrow_type, with_categories
+from ._history import select_regions, warn
+from ._lookup_log import LookupLog, to_logged_form
+from ._lookup_result import Status
+from ._plan import check_plan, type_of
+from ._skew_rows import Flags, JoinedLookups, choose, to_flags
+from ._sources import ViewHistory, new_defaults, to_stored_type
+from ._sql import DUCKDB
+from ._stream_timeline import list_erasure_rules
+from ._training import Flush, note_stream_files
+from ._training_sql import ViewRead, Visibility, narrow
+from .errors import InvalidArgument
+
+if TYPE_CHECKING:
+    import pyarrow
+    from duckdb import DuckDBPyConnection
+
+
+@dataclass(frozen=True)
+class _Column:
+    """The values of a feature or a join key in each slot of `JoinedLookups`.
+
+    Attributes:
+        is_unavailable: Where the lookup could not read the value. What depends on it was unavailable too.
+        is_unknown: Where the log does not say what the lookup returned. The value is null there.
+    """
+
+    values: pyarrow.Array
+    is_unavailable: Flags
+    is_unknown: Flags
+
+
+def read_logged_features(
+    log: LookupLog,
+    plan: messages.DescribeTrainingSetResponse,
+    status: messages.HistoryStatusResponse,
+    service_revision: int,
+    flush: Flush,
+) -> pyarrow.Table:
+    """Carries out `Client.logged_features`. `service_revision` is the one that created the service."""
+    for package in ("duckdb", "pyarrow"):
+        require_package(package, extra="history")
+    check_plan(plan)
+    if not plan.views:
+        raise InvalidArgument(f"service {log.service} reads no view, so its lookups are not logged")
+    holders = [select_regions(status, view, log.access, allow_gaps=True) for view in plan.views]
+    flush([region for regions in holders for region in regions], None)
+    reads = []
+    for number in range(len(plan.views)):
+        view, columns = to_logged_form(plan, number)
+        reads.append(ViewRead(view, dict(enumerate(columns)), Visibility("served", 0, []), DUCKDB))
+    with open_database() as database:
+        database.execute("SET TimeZone = 'UTC'")
+        views = []
+        erased_ids: list[int] = []
+        has_old_lookups = False
+        for read, regions in zip(reads, holders):
+            log.load(database, read, regions, is_joined=True)
+            erased_ids += _find_erased_lookups(database, log, read, regions)
+            # An earlier service may have had the same name.
+            rows = database.sql(f"FROM logged WHERE _revision >= {service_revision}").to_arrow_table()
+            views.append(rows.filter(rows["_row_count"].is_valid()))
+            has_old_lookups |= len(views[-1]) < len(rows)
+        if has_old_lookups:
+            warn("the lookups that release 0.2.0 logged are left out, because their rows cannot be joined")
+        views = [rows.filter(~np.isin(rows["_lookup_id"].to_numpy(), erased_ids)) for rows in views]
+        builder = _TableBuilder(database, plan, JoinedLookups(plan, views), reads, holders)
+        return builder.build({region.id: region.name for region in status.regions})
+
+
+def _find_erased_lookups(
+    database: DuckDBPyConnection, log: LookupLog, read: ViewRead, regions: list[messages.HistoryRegion]
+) -> list[int]:
+    """Returns the ids of the lookups in the table `logged` that have read a key which was erased later.
+
+    The history's maintenance removes such lookups from the files too, but that can take days.
+    """
+    history = note_stream_files(
+        ViewHistory(log.access.open_tables(regions, read.view.path)), read.view, regions
+    )
+    erasures = history.list_sources(read, log.start, log.end).get("erasures")
+    if erasures is None:
+        return []
+    database.execute(f"CREATE OR REPLACE TABLE erasures AS {select_source(database, 'erasures', erasures)}")
+    keys = [key.table_column for key in read.view.keys]
+
+    def list_equal(names: Iterable[str]) -> list[str]:
+        return [f'e."{name}" = logged."{name}"' for name in names]
+
+    if read.has_stream:
+        rules = (rule for rule in list_erasure_rules(read) if set(rule.key_fields) <= set(keys))
+        matches = [[f"_erased_entity = '{rule.entity}'", *list_equal(rule.key_fields)] for rule in rules]
+    else:
+        matches = [list_equal(keys)]
+        # The erasure of an owner, such as the user of a user-item pair, has no value for the other keys.
+        if owner := read.view.owner_columns:
+            matches.append([*list_equal(owner), *(f'e."{key}" IS NULL' for key in keys if key not in owner)])
+    ids = []
+    for match in matches:
+        condition = " AND ".join([*match, "epoch_us(e.event_time) >= _t"])
+        found = database.sql(f"SELECT _lookup_id FROM logged SEMI JOIN erasures AS e ON {condition}")
+        ids += [lookup_id for (lookup_id,) in found.fetchall()]
+    return ids
+
+
+class _TableBuilder:
+    def __init__(
+        self,
+        database: DuckDBPyConnection,
+        plan: messages.DescribeTrainingSetResponse,
+        lookups: JoinedLookups,
+        reads: list[ViewRead],
+        holders: list[list[messages.HistoryRegion]],
+    ) -> None:
+        self._database = database
+        self._plan = plan
+        self._lookups = lookups
+        self._defaults = [new_defaults(read) for read in reads]
+        self._is_logged = [np.isin(lookups.regions, [region.id for region in regions]) for regions in holders]
+        self._nowhere = np.zeros(len(lookups), bool)
+        self._columns: dict[str, _Column] = {}
+
+    def build(self, region_names: dict[int, str]) -> pyarrow.Table:
+        import pyarrow as pa
+
+        lookups = self._lookups
+        # A lookup without `rows` returns one row, which is its shared slot.
+        slots = np.flatnonzero((lookups.row_numbers >= 0) | (lookups.row_counts == 0))
+        slots = slots[np.argsort(lookups.times[slots], kind="stable")]
+        own = {
+            "request_id": lookups.request_ids.take(slots),
+            "lookup_time": pa.array(lookups.times[slots], pa.timestamp("us", tz="UTC")),
+            "lookup_region": pa.array(
+                [region_names[region] for region in lookups.regions[slots]], pa.string()
+            ),
+            "lookup_row": pa.array(np.maximum(lookups.row_numbers[slots], 0), pa.int32()),
+        }
+        table = pa.table(own)
+        for name, kind in list_keys(self._plan):
+            keys = self._read(name).values.take(slots).cast(to_arrow_type(FeatureType(kind)))
+            table = table.append_column(f"key:{name}" if name in own else name, keys)
+
+        self._compute_features()
+        unknown = {}
+        for position, column in enumerate(list_returned_columns(self._plan)):
+            # A service with `add_columns` may have got this column after a lookup.
+            was_returned = lookups.column_counts > position
+            found = self._read(column.name)
+            kind = type_of(column)
+            field = new_arrow_field(column.name, kind)
+            returned = choose(~was_returned, None, found.values).take(slots)
+            values = with_categories(pa.table([returned], [column.name])[0], kind)
+            table = table.append_column(field, values.cast(field.type))
+            if count := int((found.is_unknown & was_returned)[slots].sum()):
+                unknown[column.name] = count
+        if unknown:
+            listed = ", ".join(f"{name} ({format_count(count, 'row')})" for name, count in unknown.items())
+            warn(
+                f"the log does not say what some lookups returned for {listed}, so these values are null."
+                " That happens after an erasure or a change of a default, in a region that does not hold"
+                " a view, and for a row whose join keys are all null"
+            )
+        return table
+
+    def _read(self, name: str) -> _Column:
+        """Reads a stored feature, a request feature or a join key."""
+        if name not in self._columns:
+            stored = next((column for column in self._plan.columns if column.name == name), None)
+            if stored is None:
+                values, is_logged = self._lookups.read_given(name)
+                is_feature = any(name == column.name for column in self._plan.request)
+                self._columns[name] = _Column(values, self._nowhere, ~is_logged & is_feature)
+            else:
+                self._columns[name] = self._read_stored(stored)
+        return self._columns[name]
+
+    def _read_stored(self, column: messages.TrainingColumn) -> _Column:
+        import pyarrow as pa
+
+        lookups = self._lookups
+        view = column.view
+        number = [other.name for other in self._plan.columns if other.view == view].index(column.name)
+        values = lookups.read(view, f"_served{number}").cast(to_stored_type(column))
+        statuses = lookups.read(view, f"_status{number}").fill_null(0).to_numpy()
+
+        # A null key logs no row, and gets the default. So does a key whose feature has no value.
+        keys = [self._read(key.feature or key.name) for key in self._plan.views[view].keys]
+        lacks_row = ~lookups.has_row(view)
+        is_unavailable = (statuses == Status.UNAVAILABLE) | lacks_row & self._any(
+            [key.is_unavailable for key in keys]
+        )
+        has_null_key = self._any([to_flags(key.values.is_null()) & ~key.is_unknown for key in keys])
+        periods = column.other_defaults
+        had_other_default = self._any(
+            [(lookups.times >= period.since_us) & (lookups.times <= period.until_us) for period in periods]
+        )
+        is_unknown = lacks_row & ~(has_null_key & self._is_logged[view] & ~had_other_default)
+        if column.HasField("default_json"):
+            default = self._defaults[view][f"_default{number}"].cast(values.type)[0]
+            values = choose(lacks_row & lookups.has_defaults & ~is_unavailable & ~is_unknown, default, values)
+
+        if column.type != column.stored_type:
+            stored = self._database.from_arrow(pa.table({"stored": values}))
+            narrowed = stored.project(narrow("stored", column)).to_arrow_table().column(0)
+            is_unavailable |= to_flags(narrowed.is_null()) & to_flags(values.is_valid())
+            values = narrowed
+        return _Column(values, is_unavailable, is_unknown)
+
+    def _compute_features(self) -> None:
+        """Computed features are not logged. Their inputs are, and training computes them to the same bits."""
+        if not self._plan.computed:
+            return
+        lookups = self._lookups
+        inputs = {name: self._read(name).values for name in list_inputs(self._plan)}
+        with_defaults = evaluate_expressions(self._database, self._plan, inputs, lookups.times)
+        without_defaults = with_defaults
+        if not lookups.has_defaults.all():
+            without_defaults = evaluate_expressions(
+                self._database, self._plan, inputs, lookups.times, include_defaults=False
+            )
+        for column in self._plan.computed:
+            sources = [self._read(name) for name in list_dependencies(self._plan, column)]
+            is_unavailable = self._any([source.is_unavailable for source in sources])
+            is_unknown = self._any([source.is_unknown for source in sources])
+            values = choose(lookups.has_defaults, with_defaults[column.name], without_defaults[column.name])
+            values = choose(is_unavailable | is_unknown, None, values)
+            self._columns[column.name] = _Column(values, is_unavailable, is_unknown)
+
+    def _any(self, flags: list[Flags]) -> Flags:
+        return np.asarray(np.any([self._nowhere, *flags], axis=0))

@@ -1,0 +1,102 @@
+"""Reads the logged lookups of one service from the table of one of its views."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from . import _messages as messages
+from ._features import format_micros
+from ._history import to_lookups_path
+from ._sources import Source, new_changes_schema, to_stored_type
+from ._training_sql import ViewRead
+
+if TYPE_CHECKING:
+    from duckdb import DuckDBPyConnection
+
+    from ._history_access import HistoryAccess
+
+# How far the known time of a change can be from the moment at which lookups begin to return it, besides
+# their staleness: the offset of two clocks, and a clock that starts ahead after a restart.
+MARGIN_MICROS = 2_000_000
+
+
+@dataclass(frozen=True)
+class LookupLog:
+    """The lookups that began at `start` or later, and had ended by `end`, in microseconds since 1970."""
+
+    service: str
+    start: int
+    end: int
+    access: HistoryAccess
+
+    def load(
+        self,
+        database: DuckDBPyConnection,
+        read: ViewRead,
+        regions: list[messages.HistoryRegion],
+        *,
+        is_joined: bool,
+    ) -> None:
+        """Fills the table `logged`, with `_servedN` and `_statusN` for the Nth column.
+
+        With `is_joined`, the table also has the columns by which `JoinedLookups` combines several views.
+        """
+        import pyarrow as pa
+
+        # A table begins with its first lookup.
+        tables = self.access.open_tables(regions, to_lookups_path(read.view), may_be_missing=True)
+        schemas = ([column.name for column in table.delta.schema().fields] for table in tables)
+        features = max((names[names.index("_statuses") + 1 :] for names in schemas), key=len, default=[])
+
+        stored = new_changes_schema(read)
+        own = dict.fromkeys(["_region", "_revision", "_staleness_us", "_ttl_us"], pa.int64())
+        own |= {"_lookup_time": pa.timestamp("us", tz="UTC"), "_statuses": pa.list_(pa.int8())}
+        own |= {"_role": pa.string(), "_end_time": own["_lookup_time"]}
+        joined = {}
+        if is_joined:
+            joined = dict.fromkeys(["_lookup_id", "_row", "_row_count", "_column_count"], pa.int64())
+            joined |= {"_has_defaults": pa.bool_(), "_request": pa.string(), "_request_id": pa.string()}
+        own |= joined
+        keys = {key.name: stored.field(key.name).type for key in read.view.keys}
+        values = {column.table_column: to_stored_type(column) for column in read.columns.values()}
+        predicate = f"_service = '{self.service}' AND _lookup_time >= '{format_micros(self.start)}'"
+        database.register("log", Source(tables, pa.schema(keys | values | own), predicate).to_stream())
+        served = []
+        for number, column in read.columns.items():
+            name = column.table_column
+            status = f"coalesce(_statuses[{features.index(name) + 1}], 0)" if name in features else "0"
+            served.append(f'"{name}" AS _served{number}, {status} AS _status{number}')
+        copied = "".join(f'"{name}", ' for name in [*keys, *joined])
+        # Release 0.2.0 logged no end, but its time was taken after all reads.
+        end = "epoch_us(coalesce(_end_time, _lookup_time))"
+        database.execute(f"""
+            CREATE OR REPLACE TABLE logged AS
+            SELECT {copied} row_number() OVER () AS _entry,
+              {end} + {MARGIN_MICROS} AS _until,
+              epoch_us(_lookup_time) AS _t, _region, _revision, _ttl_us,
+              coalesce(epoch_us(_lookup_time) - _staleness_us - {MARGIN_MICROS}, 0) AS _settled,
+              {", ".join(served)}
+            FROM log
+            WHERE {end} <= {self.end}
+              AND coalesce(_role, '') = '{read.view.role}'""")
+
+
+def to_logged_form(
+    plan: messages.DescribeTrainingSetResponse, number: int
+) -> tuple[messages.TrainingView, list[messages.TrainingColumn]]:
+    """Returns one view of a plan and its columns, as the log has them."""
+    view = deepcopy(plan.views[number])
+    # The log has the join keys under their own names, also those of a role.
+    for key in view.keys:
+        key.name = key.table_column
+        key.feature = ""
+    # The log has the values as they were before a service narrowed them.
+    columns = (column for column in plan.columns if column.view == number)
+    return view, [copy_column(column, view=0, type=column.stored_type) for column in columns]
+
+
+def copy_column(column: messages.TrainingColumn, **changes: Any) -> messages.TrainingColumn:
+    fields = {field.name: value for field, value in column.ListFields()}
+    return messages.TrainingColumn(**fields | changes)

@@ -1,0 +1,143 @@
+"""`logged_features` returns exactly what the lookups returned."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime, timezone
+from typing import Any
+
+import pyarrow as pa
+import pytest
+import yaml
+
+import atoll
+
+DEFINITIONS = yaml.safe_load("""
+entities:
+  - { name: user, keys: [{ name: user_id, type: int64 }] }
+  - { name: article, keys: [{ name: code, type: string }] }
+  - { name: author, keys: [{ name: author_id, type: int64 }] }
+views:
+  - name: profile
+    entity: user
+    features:
+      - { name: taste, type: "vector<float16, 2>" }
+      - { name: plan, type: string, categories: [free, paid], default: free }
+      - { name: joined_at, type: timestamp }
+  - name: content
+    entity: article
+    features:
+      - { name: author, type: int64 }
+      - { name: topics, type: "vector<float32, 2>", default: [0, 0] }
+      - { name: tags, type: "list<string>" }
+  - name: reads
+    entity: author
+    events: { fields: [{ name: dwell, type: float64 }] }
+    features:
+      - { name: count, aggregate: count, window: 7d }
+      - { name: mean, aggregate: avg, of: dwell, window: 7d, default: -1.0 }
+services:
+  - name: feed
+    features:
+      - "profile:*"
+      - "content:topics"
+      - "content:tags"
+      - { features: "reads:*", as: by, keys: { author_id: "content:author" } }
+    inputs: ["content:author"]
+    request:
+      - { name: hour, type: int32 }
+      - { name: position, type: int64 }
+      - { name: device, type: string, categories: [ios, web] }
+    computed:
+      - name: score
+        expression: "dot(profile:taste, content:topics) + by:mean * request:position"
+        default: 0.0
+    log: 100%
+  - { name: user, features: ["profile:*"], log: 100% }
+""")
+
+
+@pytest.fixture
+def client(address: str, request: pytest.FixtureRequest) -> Iterator[atoll.Client]:
+    now = datetime.now(timezone.utc)
+    with atoll.Client(address, project=request.node.name[5:45].strip("_")) as client:
+        client.apply(DEFINITIONS)
+        client.write(
+            "profile",
+            {
+                "user_id": [1, 2],
+                "taste": [[1, 0.5], None],
+                "plan": ["paid", "trial"],
+                "joined_at": [now, None],
+            },
+        )
+        client.write(
+            "content",
+            {"code": ["a", "b"], "author": [7, None], "topics": [[1, 2], [3, 4]], "tags": [["x"], []]},
+        )
+        client.write("reads", {"author_id": [7, 7], "dwell": [1.0, 2.0], "event_time": [now, now]})
+        yield client
+
+
+def look_up(client: atoll.Client, user_id: int | None, codes: list[str | None], **options: Any) -> pa.Table:
+    rows = {"code": codes, "position": list(range(len(codes)))}
+    shared = {"user_id": user_id, "hour": 9, "device": "web"}
+    result = client.lookup("feed", shared=shared, rows=rows, timeout=30, **options)
+    return result.to_arrow().select(result.columns)
+
+
+def test_table_has_the_values_of_each_row_that_was_looked_up(client: atoll.Client) -> None:
+    empty = client.logged_features("feed")
+    served = [
+        look_up(client, 1, ["a", "b", "unknown", None, "a"], request_id="r-1"),
+        look_up(client, 2, ["b", "a"]),
+        look_up(client, None, ["a", "b"], request_id="r-3"),
+        look_up(client, 3, ["unknown", None], request_id="r-4", defaults=False),
+    ]
+    client.lookup("user", shared={"user_id": 1}, request_id="u-1")
+    client.lookup(
+        "feed", shared={"user_id": 1, "hour": 9, "device": "web"}, rows={"code": [], "position": []}
+    )
+
+    logged = client.logged_features("feed")
+    expected = pa.concat_tables(served)
+    assert logged.select(expected.column_names).to_pylist() == expected.to_pylist()
+    assert logged.select(expected.column_names).schema == expected.schema
+    assert logged.column_names[:6] == [
+        "request_id",
+        "lookup_time",
+        "lookup_region",
+        "lookup_row",
+        "user_id",
+        "code",
+    ]
+    assert logged["request_id"].to_pylist() == ["r-1"] * 5 + [None] * 2 + ["r-3"] * 2 + ["r-4"] * 2
+    assert logged["user_id"].to_pylist() == [1] * 5 + [2] * 2 + [None] * 2 + [3] * 2
+    assert logged["code"].to_pylist()[:7] == ["a", "b", "unknown", None, "a", "b", "a"]
+    assert (len(empty), empty.schema) == (0, logged.schema)
+    [only] = client.logged_features("user").to_pylist()
+    assert (only["request_id"], only["lookup_row"], only["profile:plan"]) == ("u-1", 0, "paid")
+
+
+def test_lookups_of_erased_keys_are_left_out_at_once(client: atoll.Client) -> None:
+    for request_id, user_id, code in ("erased user", 1, "b"), ("erased author", 2, "a"), ("kept", 2, "b"):
+        look_up(client, user_id, [code], request_id=request_id)
+    client.erase("user", {"user_id": 1})
+    assert client.logged_features("feed")["request_id"].to_pylist() == ["erased author", "kept"]
+    client.erase("author", {"author_id": 7})
+    assert client.logged_features("feed")["request_id"].to_pylist() == ["kept"]
+
+
+def test_row_without_any_key_warns_that_its_request_features_were_not_logged(client: atoll.Client) -> None:
+    look_up(client, None, ["a", None])
+    with pytest.warns(atoll.HistoryWarning, match=r"request:position \(1 row\).*keys are all null"):
+        logged = client.logged_features("feed").to_pydict()
+    assert (logged["request:position"], logged["profile:plan"]) == ([0, None], ["free", "free"])
+
+
+@pytest.mark.parametrize(
+    ("request_id", "message"), [(17, "str"), ("", "is empty"), ("x" * 129, "at most 128")]
+)
+def test_invalid_request_id_is_refused(address: str, request_id: Any, message: str) -> None:
+    with atoll.Client(address, project="lab") as client, pytest.raises(atoll.InvalidArgument, match=message):
+        client.lookup(features=["profile:level"], shared={"user_id": 1}, request_id=request_id)

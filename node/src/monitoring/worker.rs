@@ -1,0 +1,292 @@
+//! The background work of statistics: measures samples, saves summaries, samples views, and
+//! computes the drift of models.
+
+use super::{
+    AddSummaries, BLOCK_COLUMNS, Columns, ModelHealth, Monitor, Subject, check_report::CheckReport,
+    compress, to_hour,
+};
+use crate::admin::{AdminHandler, models::DRIFT_HOURS};
+use anyhow::Context as _;
+use datapath::error::ApiError;
+use gateway::scan::visit_values;
+use proto::{
+    id::{NodeId, ServiceId, ViewId},
+    time::EventTime,
+};
+use registry::{Catalog, catalog::CatalogView};
+use runtime::workers::record_error;
+use statistics::{
+    Measure, Observation, Summary,
+    drift::{self, DriftState},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until, timeout};
+
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node that stops tries to hand its summaries over.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Each round samples at least this many views, and enough to reach all within half an hour.
+const MIN_VIEWS_PER_ROUND: usize = 20;
+
+struct Worker {
+    admin: Arc<AdminHandler>,
+    last_samples: BTreeMap<ViewId, ViewSample>,
+    /// The last day on which old files were merged and deleted.
+    cleaned_day: u64,
+}
+
+/// The last attempt to sample a view.
+struct ViewSample {
+    view: Arc<CatalogView>,
+    at_micros: u64,
+    has_rows: bool,
+}
+
+/// Works until `stop` completes, and then saves what is still in memory.
+pub async fn run(admin: Arc<AdminHandler>, stop: impl Future<Output = ()>) {
+    let mut worker = Worker { admin, last_samples: BTreeMap::new(), cleaned_day: 0 };
+    tokio::select! {
+        () = worker.work() => {}
+        () = stop => {}
+    }
+    if timeout(STOP_TIMEOUT, worker.hand_over(Destination::Nearest)).await.is_err() {
+        tracing::warn!("the node stops before it has saved the statistics of its last minute");
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Destination {
+    Owner,
+    /// This node's own disk if it stores rows, because the owner may be stopping too.
+    Nearest,
+}
+
+impl Worker {
+    async fn work(&mut self) {
+        let interval = self.admin.node.settings.statistics.interval.0;
+        loop {
+            let next_round = Instant::now() + interval;
+            loop {
+                tokio::select! {
+                    () = sleep_until(next_round) => break,
+                    () = self.admin.monitor.samples.wait_until_half_full() => {}
+                }
+                self.run_blocking(Monitor::measure_samples).await;
+            }
+            self.hand_over(Destination::Owner).await;
+            self.sample_views(interval).await;
+            self.measure_drift().await;
+            if let Err(error) = self.clean_up().await {
+                record_error(format!("old statistics cannot be merged or deleted: {error}"));
+            }
+        }
+    }
+
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Monitor) -> T + Send + 'static,
+    ) -> T {
+        let monitor = Arc::clone(&self.admin.monitor);
+        self.admin.node.components.blocking.run(move || work(&monitor)).await
+    }
+
+    /// Spreads views and services over the live nodes that store rows.
+    fn find_owner(&self, id: u32) -> Option<NodeId> {
+        let nodes = self.admin.live_nodes_with_store();
+        nodes.get((id as usize).checked_rem(nodes.len())?).copied()
+    }
+
+    fn is_owner(&self, id: u32) -> bool {
+        self.find_owner(id) == Some(self.admin.node.region.node_id())
+    }
+
+    /// Saves the summaries in memory, or sends them to their owners.
+    async fn hand_over(&self, destination: Destination) {
+        self.run_blocking(Monitor::measure_samples).await;
+        let node = &self.admin.node;
+        let me = node.region.node_id();
+        let has_store = self.admin.live_nodes_with_store().contains(&me);
+        // Nodes of release 0.2.0 do not know the call.
+        let can_send = node.global.catalog().registry().has_monitoring();
+        let keeps_all = !can_send || has_store && destination == Destination::Nearest;
+        let keys: Vec<_> = self.admin.monitor.pending.lock().keys().copied().collect();
+        for (subject, hour) in keys {
+            let owner = match subject {
+                Subject::Service(id) if !keeps_all => self.find_owner(id.0),
+                Subject::Service(_) | Subject::View { .. } => None,
+            };
+            if let Some(owner) = owner.filter(|owner| *owner != me) {
+                self.send(owner, subject, hour).await;
+            } else if let Err(error) =
+                self.run_blocking(move |monitor| monitor.save(subject, hour)).await
+            {
+                record_error(format!("statistics cannot be saved: {error}"));
+            }
+        }
+    }
+
+    /// Summaries that were not confirmed wait for the next round. If they did arrive, their minute
+    /// then has twice its weight, which is better than a gap whenever a node restarts.
+    async fn send(&self, owner: NodeId, subject: Subject, hour: u64) {
+        let monitor = &self.admin.monitor;
+        let Some(mut columns) = monitor.pending.lock().remove(&(subject, hour)) else { return };
+        let request = self
+            .run_blocking(move |_| {
+                compress(&mut columns, 2 * subject.stored_bins());
+                AddSummaries { subject, hour, columns }
+            })
+            .await;
+        if self.admin.node.mesh.call(owner, &request, SEND_TIMEOUT).await.is_err() {
+            monitor.add(request);
+        }
+    }
+
+    /// Samples each view once an hour, and again after a replacement or a change of its definition.
+    async fn sample_views(&mut self, interval: Duration) {
+        let node = Arc::clone(&self.admin.node);
+        let catalog = node.global.catalog();
+        let now_micros = node.clock().now().wall_micros;
+        let owned: BTreeMap<_, _> = catalog
+            .current_views()
+            .filter(|view| !view.is_stream() && view.regions.contains(&node.region.id()))
+            .filter(|view| self.is_owner(view.definition.id.0))
+            .map(|view| (view.definition.id, view))
+            .collect();
+        self.last_samples.retain(|id, _| owned.contains_key(id));
+        self.admin.monitor.findings.lock().failing_features.retain(|id, _| owned.contains_key(id));
+
+        let is_current = |last: &ViewSample, view| {
+            let is_of_this_hour = to_hour(last.at_micros) == to_hour(now_micros);
+            last.has_rows && is_of_this_hour && Arc::ptr_eq(&last.view, view)
+        };
+        let mut due: Vec<_> = owned
+            .iter()
+            .map(|(id, view)| (self.last_samples.get(id), *view))
+            .filter(|(last, view)| last.is_none_or(|last| !is_current(last, view)))
+            .map(|(last, view)| (last.map(|last| last.at_micros), view))
+            .collect();
+        due.sort_by_key(|(last_micros, _)| *last_micros);
+        let share_of_round = (owned.len() * interval.as_secs() as usize).div_ceil(1_800);
+        for (_, view) in due.into_iter().take(share_of_round.max(MIN_VIEWS_PER_ROUND)) {
+            let has_rows = self.sample_view(&catalog, view).await.unwrap_or_else(|error| {
+                record_error(format!("view {}: {error:#}", view.definition.label()));
+                false
+            });
+            let sample = ViewSample { view: Arc::clone(view), at_micros: now_micros, has_rows };
+            self.last_samples.insert(view.definition.id, sample);
+        }
+    }
+
+    /// Returns whether the view had rows to sample.
+    async fn sample_view(
+        &self,
+        catalog: &Arc<Catalog>,
+        view: &Arc<CatalogView>,
+    ) -> anyhow::Result<bool> {
+        let now = EventTime::saturating(self.admin.node.clock().now().wall_micros);
+        // Other alerts report a shard that cannot be read, and the next round tries again.
+        let Ok(records) = self.admin.sample_view(view, now).await else { return Ok(false) };
+        let catalog = Arc::clone(catalog);
+        let view = Arc::clone(view);
+        self.run_blocking(move |monitor| {
+            let id = view.definition.id;
+            let (blocks, report) = summarize(&records, &catalog, &view, now)?;
+            if view.features.has_checks {
+                let failed = report.list_failed(&view.features).into_iter();
+                let names = failed.map(|feature| feature.name).collect();
+                monitor.findings.lock().failing_features.insert(id, names);
+            } else {
+                monitor.findings.lock().failing_features.remove(&id);
+            }
+            let has_rows = !blocks.is_empty();
+            for (block, columns) in blocks {
+                let subject = Subject::View { id, block };
+                let hour = to_hour(now.micros());
+                let result = monitor.files.lock().update(subject, hour, |stored| *stored = columns);
+                result.context("its statistics cannot be saved")?;
+            }
+            Ok(has_rows)
+        })
+        .await
+    }
+
+    /// Compares the last day of each service with the newest version of each of its models.
+    async fn measure_drift(&self) {
+        let catalog = self.admin.node.global.catalog();
+        let registry = catalog.registry();
+        let services: BTreeSet<ServiceId> =
+            registry.models.values().map(|model| model.service).collect();
+        let mut models = BTreeMap::new();
+        for service in services.into_iter().filter(|service| self.is_owner(service.0)) {
+            let Ok((served, _)) = self.admin.read_served(service, DRIFT_HOURS).await else {
+                continue;
+            };
+            let health = registry.newest_models_of(service).map(|model| {
+                let compare = |(name, baseline)| Some(drift::compare(baseline, served.get(name)?));
+                let drifts: Vec<_> = model.baseline.iter().filter_map(compare).collect();
+                let drifted = drifts.iter().filter(|drift| drift.state == DriftState::Drifted);
+                ModelHealth {
+                    name: model.name.clone(),
+                    version: model.version.clone(),
+                    largest_index: drifts.iter().filter_map(|drift| drift.index).reduce(f64::max),
+                    drifted_columns: drifted.count() as u32,
+                }
+            });
+            models.insert(service, health.collect());
+        }
+        self.admin.monitor.findings.lock().models = models;
+    }
+
+    async fn clean_up(&mut self) -> std::io::Result<()> {
+        let today = to_hour(self.admin.node.clock().now().wall_micros) / 24;
+        // A clock that is far ahead would delete everything.
+        if today == self.cleaned_day || self.admin.node.clock_offsets.clock().fault().is_some() {
+            return Ok(());
+        }
+        let old = self.run_blocking(move |monitor| monitor.files.lock().list_old(today)).await?;
+        for ((day, subject), names) in old {
+            let clean_up = move |monitor: &Monitor| {
+                monitor.files.lock().clean_up(today, day, &subject, &names)
+            };
+            self.run_blocking(clean_up).await?;
+        }
+        self.cleaned_day = today;
+        Ok(())
+    }
+}
+
+/// Summarizes the features of sampled records, by the number of their block, and checks them.
+fn summarize(
+    records: &[u8],
+    catalog: &Catalog,
+    view: &Arc<CatalogView>,
+    now: EventTime,
+) -> Result<(BTreeMap<usize, Columns>, CheckReport), ApiError> {
+    let features = &view.features;
+    let mut summaries = BTreeMap::new();
+    let mut report = CheckReport::default();
+    visit_values(records, catalog, view, now, |id, value| {
+        // A feature that is still being built would look as if it were null.
+        if !view.is_available(id) {
+            return;
+        }
+        let ty = features.type_of(id);
+        let categories = &features[id].categories;
+        let new_summary = || Summary::new(Measure::for_column(ty, categories));
+        let summary = summaries.entry(id).or_insert_with(new_summary);
+        summary.add(Observation::new(ty, categories, value, now.micros()), 1);
+        report.add(features, id, value);
+    })?;
+    let mut blocks = BTreeMap::<_, Columns>::new();
+    for (id, summary) in summaries {
+        blocks
+            .entry(usize::from(id.0) / BLOCK_COLUMNS)
+            .or_default()
+            .insert(id.0.to_string(), summary);
+    }
+    Ok((blocks, report))
+}
