@@ -20,6 +20,7 @@ PAGES = {
     "view": ("projects/shop/views/customer_profile", "United Kingdom"),
     "stream": ("projects/shop/streams/invoice_lines", "totals are complete from"),
     "service": ("projects/shop/services/item_ranking_v1", "of its values"),
+    "model": ("projects/shop/services/item_ranking_v1?model=example_ranker", "Drift of example_ranker 1"),
     "lookup-choice": ("lookup", "article_ranking_v1"),
     "lookup": ("lookup?project=shop&view=customer_profile&key.customer_id=17850", "United Kingdom"),
     "explain": ("explain?project=shop&view=customer_profile&key.customer_id=17850", "eu-1, eu-2"),
@@ -33,6 +34,7 @@ PAGES = {
     "source": ("projects/shop/sources/purchases?peek=1", "→ last_purchase@1"),
     "archive": ("ingestion/history", "invoice_lines"),
     "nodes": ("operations", "the region has no gateway"),
+    "node": ("operations/nodes/eu-1", "Load of the process"),
     "shards": ("operations/shards", "Committed entries"),
     "workers": ("operations/workers", "peer-server"),
     "quotas": ("operations/quotas", "of 1,000,000"),
@@ -121,7 +123,7 @@ def test_keyboard_leads_from_a_search_to_the_explanation_of_a_value(demo: Cluste
     tab_to("customer_profile@1:spend_profile")
     page.keyboard.press("Enter")
     expect(page.locator("tr:target")).to_contain_text("vector<float32, 8>")
-    expect(page.locator("#f-country figure")).to_contain_text('"United Kingdom"')
+    expect(page.locator("#f-country figure.histogram")).to_contain_text('"United Kingdom"')
     tab_to("Look up")
     page.keyboard.press("Enter")
     expect(page.get_by_label("customer_id")).to_be_focused()

@@ -6,6 +6,9 @@ use proto::plural;
 use serde_json::value::RawValue;
 use std::fmt;
 
+/// A list or a vector shows this many of its items, so that an embedding fits into one line.
+const LISTED_ITEMS: usize = 6;
+
 /// Markup that needs no further escaping.
 pub struct Markup(String);
 
@@ -168,10 +171,11 @@ impl Text for str {
     fn tone(&self) -> &'static str {
         match self {
             "active" | "approved" | "complete" | "done" | "fresh" | "none" | "PRESENT"
-            | "reading" | "running" | "serving" => "good",
+            | "reading" | "running" | "serving" | "stable" => "good",
             "backoff" | "degraded" | "drained" | "draining" | "evacuated" | "joining" | "late"
             | "OUTSIDE_MAX_AGE" | "paused" | "recovering" => "warn",
-            "data_loss" | "failed" | "lost" | "stopped" | "UNAVAILABLE" | "unreachable" => "bad",
+            "data_loss" | "drifted" | "failed" | "lost" | "stopped" | "UNAVAILABLE"
+            | "unreachable" => "bad",
             "open" | "writing" => "info",
             _ => "neutral",
         }
@@ -191,13 +195,23 @@ pub fn format_value(json: &str, characters: usize) -> String {
     {
         return text.shortened(characters);
     }
-    match serde_json::from_str::<Vec<&RawValue>>(json) {
-        Ok(items) => {
-            let items: Vec<_> = items.into_iter().take(characters).map(RawValue::get).collect();
-            format!("[{}]", items.join(", ")).shortened(characters)
-        }
-        Err(_) => json.shortened(characters),
+    let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) else {
+        return round_number(json).shortened(characters);
+    };
+    let mut shown: Vec<_> =
+        items.iter().take(LISTED_ITEMS).map(|item| round_number(item.get())).collect();
+    if items.len() > shown.len() {
+        shown.push(format!("… {} more", items.len() - shown.len()));
     }
+    format!("[{}]", shown.join(", ")).shortened(characters)
+}
+
+/// Drops the digits of a float that are only noise, as in 345.53999999999996. Other JSON stays as it is.
+fn round_number(json: &str) -> String {
+    let number = json.parse::<f64>().ok().filter(|_| json.contains('.'));
+    let rounded = number.and_then(|number| format!("{number:.9e}").parse::<f64>().ok());
+    let text = rounded.map(|rounded| rounded.to_string()).filter(|text| text.len() < json.len());
+    text.filter(|_| json.len() > 12).unwrap_or_else(|| json.to_owned())
 }
 
 #[cfg(test)]
@@ -233,6 +247,16 @@ mod tests {
     fn message_is_escaped_inside_and_outside_of_code() {
         assert_eq!("<b> `<i>`".with_code().to_string(), "&#60;b&#62; <code>&#60;i&#62;</code>");
         assert_eq!("one ` only".with_code().to_string(), "one ` only");
+    }
+
+    #[test]
+    fn long_floats_and_vectors_are_shortened() {
+        let values =
+            ["345.53999999999996", "1.0", "1.5e300", "[1,2,3,4,5,0.30000000000000004,7,8]"];
+        assert_eq!(
+            values.map(|value| format_value(value, 80)),
+            ["345.54", "1.0", "1.5e300", "[1, 2, 3, 4, 5, 0.3, … 2 more]"]
+        );
     }
 
     #[test]

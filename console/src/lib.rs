@@ -9,6 +9,7 @@ mod format;
 mod login;
 mod page;
 mod pages;
+mod plot;
 mod request;
 mod shared_calls;
 mod single_sign_on;
@@ -88,6 +89,7 @@ pub fn router(gateway: &Arc<Gateway>, scheme: Scheme) -> Router {
         .route("/console/streams", show(Ingestion, ingestion::show_sources))
         .route("/console/streams/history", show(Ingestion, ingestion::show_history))
         .route("/console/operations", show(Operations, operations::show_nodes))
+        .route("/console/operations/nodes/{name}", show(Operations, operations::show_node))
         .route("/console/operations/shards", show(Operations, operations::show_shards))
         .route("/console/operations/workers", show(Operations, operations::show_workers))
         .route("/console/operations/quotas", show(Operations, operations::show_quotas))

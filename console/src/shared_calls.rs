@@ -20,8 +20,11 @@ pub struct SharedCalls {
     pub impacts: SharedCall<v1::FailureImpactRequest>,
     /// Only for callers who see all projects. Its messages may quote records, so no page shows them.
     pub sources: SharedCall<v1::ListSourcesRequest>,
+    /// Only for callers who see all projects.
+    pub activity: SharedCall<v1::ListActivityRequest>,
     /// One for each span of the plots.
     pub traffic: [SharedCall<v1::TrafficRequest>; 3],
+    pub load: [SharedCall<v1::NodeLoadRequest>; 3],
 }
 
 /// The last response to a request that never changes. It must not depend on who asks.

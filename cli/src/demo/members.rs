@@ -229,6 +229,11 @@ impl ClusterLayout {
                 row_cache: Some(node::config::ByteSize(ROW_CACHE_BYTES)),
                 ..StoreSection::default()
             },
+            // The console should have something to show in the demo's first minute.
+            statistics: node::config::StatisticsSection {
+                enabled: true,
+                interval: node::config::ConfigDuration(std::time::Duration::from_secs(10)),
+            },
             ..NodeConfig::new(NodeSection { zone: directory_name, roles, ..node })
         }
     }

@@ -28,6 +28,7 @@ pub mod partition;
 
 pub mod customer_regions;
 pub mod event_stream;
+mod example_model;
 pub mod history;
 pub mod lookups;
 pub mod throttle;

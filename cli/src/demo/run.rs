@@ -5,6 +5,7 @@ use super::{
     definitions::{self, ITEM_SERVICE, PROJECT},
     embedded_cluster::{EmbeddedCluster, RegionClient},
     event_stream::{EventStream, PurchaseTopic},
+    example_model,
     history::{self, ExampleKeys, InitialState},
     load_meter::LookupKind,
     load_monitor::LoadMonitor,
@@ -66,6 +67,7 @@ pub async fn run<Stopped: Future<Output = ()>>(
     let views = ShopViews::new()?;
     let lookup_keys = Arc::new(load_history(&region_clients, &initial, &views).await?);
     print_example_lookup(&region_clients[0], &lookup_keys).await?;
+    example_model::register(&region_clients[0].gateways, &lookup_keys).await?;
 
     let example_keys = initial.example_keys();
     let purchases = PurchaseTopic::create(cluster.topics());

@@ -30,9 +30,10 @@ struct ExplainPage<'a> {
     now: Now,
 }
 
-/// The replicas of one region that have the same row.
+/// The replicas that have the same row, in whichever region.
 struct ReplicaGroup<'a> {
     replica: &'a v1::ExplainedReplica,
+    regions: Vec<&'a str>,
     nodes: Vec<&'a str>,
 }
 
@@ -97,6 +98,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
             name: key.name.to_string(),
             ty: FeatureType::Scalar(key.ty),
             is_key: true,
+            first_category: None,
         })
         .collect();
     let to_column = |key: &LookupInput| match key.text(&request) {
@@ -165,16 +167,25 @@ fn group_replicas(replicas: &[v1::ExplainedReplica]) -> Vec<ReplicaGroup<'_>> {
     let mut groups: Vec<ReplicaGroup<'_>> = Vec::new();
     for replica in replicas {
         let is_alike = |other: &v1::ExplainedReplica| {
-            other.region == replica.region
-                && other.error.is_empty() == replica.error.is_empty()
-                && have_same_row(other, replica)
+            other.error == replica.error && have_same_row(other, replica)
         };
         match groups.iter_mut().find(|group| is_alike(group.replica)) {
-            Some(group) => group.nodes.push(&replica.node),
-            None => groups.push(ReplicaGroup { replica, nodes: vec![&replica.node] }),
+            Some(group) => {
+                group.regions.push(&replica.region);
+                group.nodes.push(&replica.node);
+            }
+            None => groups.push(ReplicaGroup {
+                replica,
+                regions: vec![&replica.region],
+                nodes: vec![&replica.node],
+            }),
         }
     }
-    groups.iter_mut().for_each(|group| group.nodes.sort_unstable());
+    for group in &mut groups {
+        group.regions.sort_unstable();
+        group.regions.dedup();
+        group.nodes.sort_unstable();
+    }
     groups
 }
 

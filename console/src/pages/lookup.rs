@@ -59,6 +59,8 @@ pub struct LookupInput {
     pub name: String,
     pub ty: FeatureType,
     pub is_key: bool,
+    /// A valid example, for a request feature with categories.
+    pub first_category: Option<String>,
 }
 
 struct LookupResult {
@@ -77,6 +79,8 @@ struct ValueRow {
     status: String,
     is_default: bool,
     event_time_micros: Option<i64>,
+    /// An aggregate has the time of the lookup, which says nothing about its events.
+    is_aggregate: bool,
     origin: String,
     explain_url: Option<String>,
 }
@@ -161,13 +165,20 @@ pub fn list_inputs(described: &v1::DescribeTrainingSetResponse) -> Vec<LookupInp
         .iter()
         .flat_map(|view| &view.keys)
         .filter(|key| key.feature.is_empty())
-        .map(|key| (&key.name, &key.r#type, true));
-    let request =
-        described.request.iter().map(|column| (&column.table_column, &column.r#type, false));
+        .map(|key| (&key.name, &key.r#type, true, None));
+    let request = described
+        .request
+        .iter()
+        .map(|column| (&column.table_column, &column.r#type, false, column.categories.first()));
     let mut names = BTreeSet::new();
     let inputs = keys.chain(request).filter(|(name, ..)| names.insert(*name));
-    let inputs = inputs.filter_map(|(name, ty, is_key)| {
-        Some(LookupInput { name: name.clone(), ty: ty.parse().ok()?, is_key })
+    let inputs = inputs.filter_map(|(name, ty, is_key, category)| {
+        Some(LookupInput {
+            name: name.clone(),
+            ty: ty.parse().ok()?,
+            is_key,
+            first_category: category.cloned(),
+        })
     });
     inputs.collect()
 }
@@ -278,6 +289,8 @@ async fn look_up(
                 status: feature.statuses[0].clone(),
                 is_default,
                 event_time_micros,
+                is_aggregate: column
+                    .is_some_and(|column| described.views[column.view as usize].events.is_some()),
                 origin: origin.unwrap_or_default(),
                 explain_url: column
                     .and_then(|column| Some(find_row(column.view)?.explain_url(&column.feature))),

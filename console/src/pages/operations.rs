@@ -1,11 +1,15 @@
 //! The pages for operators: nodes, shards, workers, quotas and the audit log.
 
+use super::overview::SPANS;
 use crate::{
     format::{Now, Number as _, Text as _, Time as _},
     page::{Page, PageResult, Pager},
+    plot::LoadPlot,
     request::PageRequest,
 };
 use askama::Template;
+use datapath::error::ApiError;
+use proto::reason::ErrorReason;
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 use wire::v1;
 
@@ -20,6 +24,7 @@ const AUDIT_ENTRIES: u32 = 1_000;
 struct NodesPage<'a> {
     status: &'a v1::StatusResponse,
     nodes: &'a [&'a v1::NodeStatus],
+    load: &'a v1::NodeLoadResponse,
     /// Those that still send heartbeats are not marked in `nodes`.
     silent_nodes: &'a [String],
     zones: BTreeMap<&'a str, Zone>,
@@ -27,6 +32,17 @@ struct NodesPage<'a> {
     moves: &'a [v1::ReplicaMove],
     impacts: Vec<&'a v1::FailureImpact>,
     pager: Pager,
+}
+
+#[derive(Template)]
+#[template(path = "node.html")]
+struct NodePage<'a> {
+    region: &'a str,
+    node: &'a v1::NodeStatus,
+    span: &'static str,
+    cpu: LoadPlot,
+    memory: LoadPlot,
+    errors: LoadPlot,
 }
 
 #[derive(Default)]
@@ -91,10 +107,11 @@ struct AuditPage<'a> {
 pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
     let client = &request.client;
     let shared = &request.console.shared_calls;
-    let (status, impacts, workers) = tokio::try_join!(
+    let (status, impacts, workers, load) = tokio::try_join!(
         shared.status.get(client),
         shared.impacts.get(client),
-        shared.workers.get(client)
+        shared.workers.get(client),
+        shared.load[0].get_with(client, v1::NodeLoadRequest { seconds: SPANS[0].1 }),
     )?;
     let count_replicas = |node: &v1::NodeStatus| node.primaries + node.secondaries;
     let mut zones = BTreeMap::<&str, Zone>::new();
@@ -128,6 +145,7 @@ pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
     let page = NodesPage {
         status: &status,
         nodes,
+        load: &load,
         silent_nodes: &workers.unreachable_nodes,
         zones,
         drains: drains.collect(),
@@ -136,6 +154,44 @@ pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
         pager,
     };
     Ok(Page::live("Nodes", &page))
+}
+
+pub async fn show_node(request: Arc<PageRequest>) -> PageResult {
+    let client = &request.client;
+    let shared = &request.console.shared_calls;
+    let span_index = SPANS.iter().position(|(name, _)| *name == request.get("span")).unwrap_or(0);
+    let (span, seconds) = SPANS[span_index];
+    let (status, load) = tokio::try_join!(
+        shared.status.get(client),
+        shared.load[span_index].get_with(client, v1::NodeLoadRequest { seconds }),
+    )?;
+    let name = request.get("name");
+    let node = status.nodes.iter().find(|node| node.name == name).ok_or_else(|| {
+        ApiError::new(
+            ErrorReason::UnknownNode,
+            format!("region {} has no node {name:?}", status.region),
+        )
+    })?;
+    let plot = |value: fn(&v1::NodeLoadStep) -> f64| {
+        let values = find_load(&load, node).iter().map(|step| (step.at_seconds, value(step)));
+        LoadPlot::new(&values.collect::<Vec<_>>(), load.step_seconds)
+    };
+    let page = NodePage {
+        region: &status.region,
+        node,
+        span,
+        cpu: plot(|step| step.cores),
+        memory: plot(|step| step.memory_bytes as f64),
+        errors: plot(|step| step.errors_per_second),
+    };
+    Ok(Page::live(name, &page))
+}
+
+fn find_load<'a>(load: &'a v1::NodeLoadResponse, node: &v1::NodeStatus) -> &'a [v1::NodeLoadStep] {
+    load.nodes
+        .iter()
+        .find(|history| history.node == node.name)
+        .map_or(&[], |history| &history.steps)
 }
 
 pub async fn show_shards(request: Arc<PageRequest>) -> PageResult {

@@ -1,20 +1,22 @@
-//! The overview: what needs attention, the regions, and the traffic of this one.
+//! The overview: what needs attention, the views and services, the regions, and the traffic of this one.
 
 mod diagram;
+mod health;
 
 use crate::{
-    format::{Number as _, Text as _},
+    format::{Now, Number as _, Text as _, Time as _},
     page::{Page, PageResult, object_url},
+    plot::LoadPlot,
     request::PageRequest,
 };
 use askama::Template;
 use diagram::RegionDiagram;
 use gateway::access::Permission;
-use std::{fmt::Write as _, sync::Arc};
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 use wire::v1;
 
 /// The spans of the plots: their names in the address, and their seconds.
-const SPANS: [(&str, u32); 3] = [("10m", 600), ("1h", 3_600), ("6h", 21_600)];
+pub const SPANS: [(&str, u32); 3] = [("10m", 600), ("1h", 3_600), ("6h", 21_600)];
 /// A region that is further behind another one needs attention. A healthy one is behind by about a second.
 const LATE_MICROS: u64 = 5_000_000;
 /// More of them would push the regions off the screen, so the others are shown on request.
@@ -27,6 +29,11 @@ struct OverviewPage<'a> {
     status: &'a v1::StatusResponse,
     notices: &'a [Notice],
     hidden_notices: usize,
+    activity: &'a v1::ListActivityResponse,
+    views: Vec<&'a v1::ViewActivity>,
+    services: Vec<&'a v1::ServiceActivity>,
+    errors: LoadPlot,
+    now: Now,
     regions: &'a v1::RegionHealthResponse,
     diagram: RegionDiagram<'a>,
     traffic: &'a v1::TrafficResponse,
@@ -55,17 +62,20 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     let shared = &request.console.shared_calls;
     let span_index = SPANS.iter().position(|(name, _)| *name == request.get("span")).unwrap_or(0);
     let (span, span_seconds) = SPANS[span_index];
-    let (status, regions, traffic, workers, sources, proposals) = tokio::try_join!(
+    let (status, regions, traffic, workers, sources, proposals, activity, load) = tokio::try_join!(
         shared.status.get(client),
         shared.regions.get(client),
         shared.traffic[span_index].get_with(client, v1::TrafficRequest { seconds: span_seconds }),
         shared.workers.get(client),
         shared.sources.get(client),
         client.call(v1::ListProposalsRequest::default()),
+        shared.activity.get(client),
+        shared.load[span_index].get_with(client, v1::NodeLoadRequest { seconds: span_seconds }),
     )?;
     let mut notices: Vec<_> = find_late_regions(&regions).collect();
     notices.extend(list_warnings(&status, &workers));
     notices.extend(find_late_data(&status, &sources));
+    notices.extend(health::list_notices(&activity));
     notices.sort_by_key(|notice| notice.tone != "bad");
     if let open @ 1.. =
         proposals.proposals.iter().filter(|proposal| proposal.state == "open").count()
@@ -84,6 +94,11 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         status: &status,
         notices: &notices[..notices.len().min(shown)],
         hidden_notices: notices.len().saturating_sub(shown),
+        activity: &activity,
+        views: health::select_views(&activity),
+        services: health::select_services(&activity),
+        errors: plot_errors(&load),
+        now: request.now(),
         regions: &regions,
         diagram: RegionDiagram::new(&regions),
         traffic: &traffic,
@@ -94,6 +109,15 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         span,
     };
     Ok(Page::live("Overview", &page))
+}
+
+/// Adds up the failed calls of all nodes.
+fn plot_errors(load: &v1::NodeLoadResponse) -> LoadPlot {
+    let mut totals = BTreeMap::<i64, f64>::new();
+    for step in load.nodes.iter().flat_map(|node| &node.steps) {
+        *totals.entry(step.at_seconds).or_default() += step.errors_per_second;
+    }
+    LoadPlot::new(&totals.into_iter().collect::<Vec<_>>(), load.step_seconds)
 }
 
 fn find_late_regions(health: &v1::RegionHealthResponse) -> impl Iterator<Item = Notice> {

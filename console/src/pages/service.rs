@@ -1,5 +1,7 @@
-//! The page of a service: its columns and their lineage, the defaults that it serves, and code
-//! that calls it.
+//! The page of a service: its models and their drift, its columns and their lineage, the defaults
+//! that it serves, and code that calls it.
+
+mod drift;
 
 use super::{
     lookup::{LookupInput, list_inputs},
@@ -12,6 +14,7 @@ use crate::{
     request::PageRequest,
 };
 use askama::Template;
+use datapath::error::ApiError;
 use proto::types::{FeatureType, ScalarType};
 use registry::definition::ServiceDefinition;
 use std::sync::Arc;
@@ -26,6 +29,8 @@ const LISTED_INPUTS: usize = 100;
 struct ServicePage<'a> {
     object: &'a v1::RegistryObject,
     service: ServiceDefinition,
+    registered: v1::ListModelsResponse,
+    drift: Option<Result<drift::DriftTable, ApiError>>,
     inputs: &'a [LookupInput],
     lookups: u64,
     default_share: Option<f64>,
@@ -88,7 +93,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     let project = request.get("project");
     let name = request.get("name");
     let (object, service) = request.get_object(project, "service", name).await?;
-    let (described, stats) = tokio::try_join!(
+    let (described, stats, registered) = tokio::try_join!(
         request.client.call(v1::DescribeTrainingSetRequest {
             project: project.into(),
             service: name.into(),
@@ -98,6 +103,9 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         request
             .client
             .call(v1::ServiceStatsRequest { project: project.into(), service: name.into() }),
+        request
+            .client
+            .call(v1::ListModelsRequest { project: project.into(), service: name.into() }),
     )?;
     let share = |part: u64, values: u64| (values > 0).then(|| part as f64 / values as f64);
     let mut views: Vec<_> = described
@@ -154,6 +162,8 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     let page = ServicePage {
         object: &object,
         service,
+        drift: drift::compare(&request, &registered.models).await,
+        registered,
         inputs: &inputs,
         lookups: stats.lookups,
         default_share: share(
@@ -340,7 +350,10 @@ fn format_inputs(
         FeatureType::Scalar(scalar) | FeatureType::List(scalar) => scalar_example(scalar),
         FeatureType::Vector(_, dimension) => vector_example(dimension as usize),
     };
-    let pairs: Vec<_> =
-        inputs.iter().map(|input| format!("\"{}\": {}", input.name, example(input.ty))).collect();
+    let format_input = |input: &&LookupInput| match &input.first_category {
+        Some(category) => format!("\"{}\": {}", input.name, serde_json::json!(category)),
+        None => format!("\"{}\": {}", input.name, example(input.ty)),
+    };
+    let pairs: Vec<_> = inputs.iter().map(format_input).collect();
     if pairs.is_empty() { String::new() } else { format!("{start}{}{end}", pairs.join(", ")) }
 }

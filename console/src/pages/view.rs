@@ -1,5 +1,7 @@
 //! The page of a view: its rows, its features with their values, where they come from, and who reads them.
 
+mod trend;
+
 use super::{event_stream::list_builds, revisions::list_changes_of};
 use crate::{
     format::{Now, Number as _, Text as _, Time as _, format_value},
@@ -18,15 +20,18 @@ use registry::{
 };
 use serde_json::value::RawValue;
 use std::{collections::BTreeMap, sync::Arc};
+use trend::Trend;
 use wire::v1;
 
+/// The spans of the plots: their names in the address, and their hours.
+const SPANS: [(&str, u32); 3] = [("7d", 7 * 24), ("1d", 24), ("30d", 30 * 24)];
 const SAMPLE_ROWS: u32 = 6;
 const SAMPLE_CHARACTERS: usize = 32;
 /// The services in the lineage diagram; the others are listed below it.
 const DRAWN_SERVICES: usize = 6;
 /// The size of a histogram, as `templates/view.html` has it.
 const HISTOGRAM_WIDTH: usize = 170;
-const HISTOGRAM_HEIGHT: u32 = 28;
+const HISTOGRAM_HEIGHT: f64 = 28.0;
 
 #[derive(Template)]
 #[template(path = "view.html")]
@@ -43,6 +48,7 @@ struct ViewPage<'a> {
     other_services: &'a [String],
     stats: &'a Result<v1::ViewStatsResponse, ApiError>,
     features: Vec<FeatureRow<'a>>,
+    span: &'static str,
     sample: Vec<SampleRow>,
     pager: Pager,
     changes: Vec<v1::HistoryEntry>,
@@ -53,6 +59,7 @@ struct FeatureRow<'a> {
     feature: &'a FeatureDefinition,
     null_share: Option<f64>,
     histogram: Option<Histogram>,
+    trend: Option<Trend>,
 }
 
 struct Histogram {
@@ -69,6 +76,15 @@ struct Bar {
     title: String,
     /// Whether it has outliers or rare values, and so does not follow the scale of the others.
     is_rest: bool,
+}
+
+impl FeatureRow<'_> {
+    /// The present sample has no histogram for a vector, so its hourly summary stands in.
+    fn non_finite_share(&self) -> Option<f64> {
+        let now = self.histogram.as_ref().and_then(|histogram| histogram.non_finite_share);
+        let hourly = self.trend.as_ref().map(|trend| trend.non_finite_share);
+        now.or(hourly).filter(|share| *share > 0.0)
+    }
 }
 
 struct SampleRow {
@@ -126,7 +142,19 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         feature_offset: pager.rows.start as u32,
         feature_limit: pager.rows.len() as u32,
     };
-    let stats = request.client.call(stats).await;
+    let (span, hours) =
+        SPANS.into_iter().find(|(name, _)| *name == request.get("span")).unwrap_or(SPANS[0]);
+    let over_time = v1::FeatureStatisticsRequest {
+        project: project.into(),
+        view: object.name.clone(),
+        hours,
+        offset: pager.rows.start as u32,
+        ..Default::default()
+    };
+    let (stats, over_time) =
+        tokio::join!(request.client.call(stats), request.client.call(over_time));
+    // Both calls need the same, so the page already says why this one has failed.
+    let over_time = over_time.unwrap_or_default().columns;
     let features = pager.select(&view.features);
     let describe = |(index, feature): (usize, _)| {
         let stats = stats.as_ref().ok().and_then(|stats| stats.features.get(index));
@@ -134,6 +162,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
             feature,
             null_share: stats.and_then(|stats| stats.null_share),
             histogram: stats.and_then(|stats| Histogram::new(feature, stats)),
+            trend: over_time.get(index).and_then(|column| Trend::new(column, request.now())),
         }
     };
     let unavailable: Vec<_> =
@@ -155,6 +184,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         drawn_services,
         other_services,
         features: features.iter().enumerate().map(describe).collect(),
+        span,
         sample: sample.collect(),
         stats: &stats,
         changes: list_changes_of(&request, &object).await?,
@@ -197,7 +227,9 @@ impl Histogram {
             bins.iter().enumerate().filter(|(_, bin)| bin.rows > 0).map(|(index, bin)| Bar {
                 x: (step * index as f64) as usize,
                 width: step as usize - 1,
-                height: (bin.rows * HISTOGRAM_HEIGHT).div_ceil(most),
+                // Most counts are zero. On a linear scale, their other values would be invisible.
+                height: ((f64::from(bin.rows) / f64::from(most)).sqrt() * HISTOGRAM_HEIGHT).ceil()
+                    as u32,
                 title: format!("{}: {}", describe(bin), bin.rows.counted("row")),
                 is_rest: is_rest(bin),
             });
