@@ -24,7 +24,7 @@ PYTHONPATH="$PYTHONPATH:$PWD/clients/python/tests" "$venv/bin/python" benches/hi
 "$venv/bin/python" benches/computed.py "$ATOLL_BINARY" --rounds 1
 "$venv/bin/python" benches/cold_rows.py "$ATOLL_BINARY" --rows 50000 --rate 5 --rounds 1 --seconds 4
 peers="$(deploy/dev/peers.sh)"
-for benchmark in cpu catalog cluster latency other-work; do
+for benchmark in cpu catalog cluster latency monitoring other-work; do
     PATH="$peers:$PATH" "$venv/bin/python" benches/ranker.py "$benchmark" "$ATOLL_BINARY" --rounds 1 --requests 5 \
         --seconds 1 --events 20000 --articles 20000 --nodes 3 --rates 5 --plot "$venv/latency.svg"
 done

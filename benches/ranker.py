@@ -25,6 +25,7 @@ import socket
 import statistics
 import subprocess
 import tempfile
+import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -32,6 +33,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timezone
 from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import grpc
@@ -152,8 +154,8 @@ class Benchmark:
             for view, (entity, count) in STORED_VIEWS.items()
         }
 
-    def start_node(self, label: str, program: str) -> Store:
-        server = self.stack.enter_context(run_server(program, self.folder / label, "8GiB"))
+    def start_node(self, label: str, program: str, **settings: str) -> Store:
+        server = self.stack.enter_context(run_server(program, self.folder / label, "8GiB", **settings))
         return self._fill(label, server.client, server.address, program, [server.pid])
 
     def start_cluster(self, program: str, node_count: int) -> Store:
@@ -394,6 +396,66 @@ def run_other_work(stack: ExitStack, options: argparse.Namespace) -> None:
         print_costs(title, stores)
 
 
+class SpanSink(BaseHTTPRequestHandler):
+    """Takes a batch of spans as a collector does, and discards it."""
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["content-length"]))
+        self.send_response(200)
+        self.send_header("content-length", "0")
+        self.end_headers()
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+def run_monitoring(stack: ExitStack, options: argparse.Namespace) -> None:
+    """Compares nodes with and without statistics and tracing. Two equal nodes show the noise."""
+    benchmark = Benchmark(stack, Catalog(20_000, skew=1.0), options.events or 100_000)
+    sink = stack.enter_context(HTTPServer(("127.0.0.1", 0), SpanSink))
+    threading.Thread(target=sink.serve_forever, daemon=True).start()
+    stack.callback(sink.shutdown)
+    plain = {"ATOLL_STATISTICS__ENABLED": "false"}
+    tracing = {"ATOLL_TRACING__ENDPOINT": f"http://127.0.0.1:{sink.server_port}", "ATOLL_TRACING__SAMPLE": "1%"}
+    variants = [
+        ("Neither", options.program, plain),
+        ("Neither, again", options.program, plain),
+        ("Statistics", options.program, {}),
+        ("Tracing at 1 %", options.program, plain | tracing),
+    ]
+    if options.earlier:
+        variants.insert(0, ("Earlier build", options.earlier, {}))
+    with ThreadPoolExecutor() as threads:
+        starts = [threads.submit(benchmark.start_node, *names, **settings) for *names, settings in variants]
+        nodes = [start.result() for start in starts]
+    clients = [stack.enter_context(atoll.Client(node.address, project="feed")) for node in nodes]
+    content = pa.table(benchmark.rows["content"])
+
+    def rank(candidate_count: int, client: atoll.Client, user: int, articles: np.ndarray) -> None:
+        rows = benchmark.catalog.keys_of(articles[:candidate_count])
+        client.lookup("ranker", shared={"user_id": user}, rows=rows, matrix="float32", timeout=10)
+
+    def write_rows(client: atoll.Client, _: int, articles: np.ndarray) -> None:
+        client.write("content", content.take(articles[-100:]), timeout=60)
+
+    for title, work in [
+        ("A lookup of one user and 50 articles", partial(rank, 50)),
+        (f"A lookup of one user and {CANDIDATES} articles", partial(rank, CANDIDATES)),
+        ("A write of 100 rows", write_rows),
+    ]:
+        stores = [replace(node, rank=partial(work, client)) for node, client in zip(nodes, clients)]
+        for _ in range(options.rounds + 1):
+            requests = benchmark.draw_requests(options.requests)
+            # Samples are measured and spans are sent in the background, so a node's cost includes the
+            # time in which the others have their turns.
+            before = [store.read_cpu_seconds() for store in stores]
+            for index in benchmark.catalog.random.permutation(len(stores)):
+                stores[index].measure(requests)
+            for store, cpu_seconds in zip(stores, before):
+                store.server_micros[-1] = 1e6 * (store.read_cpu_seconds() - cpu_seconds) / len(requests)
+        print_costs(title, stores)
+
+
 def run_cluster(stack: ExitStack, options: argparse.Namespace) -> None:
     """Compares all processes of a cluster with one node."""
     benchmark = Benchmark(stack, Catalog(20_000, skew=1.0), options.events or 400_000)
@@ -551,6 +613,7 @@ def main() -> None:
         "catalog": run_catalog,
         "cluster": run_cluster,
         "latency": run_latency,
+        "monitoring": run_monitoring,
         "other-work": run_other_work,
     }
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
