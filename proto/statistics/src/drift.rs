@@ -72,7 +72,8 @@ pub fn compare(baseline: &Summary, served: &Summary) -> Drift {
         .map(|((class, baseline), (_, served))| ClassShares { class, baseline, served })
         .filter(|shares| shares.baseline > 0.0 || shares.served > 0.0)
         .collect();
-    let effective_samples = 1.0 / (1.0 / baseline.samples as f64 + 1.0 / served.samples as f64);
+    let effective_samples =
+        1.0 / (1.0 / baseline.effective_samples() + 1.0 / served.effective_samples());
     if effective_samples < MIN_SAMPLES {
         return Drift { state: DriftState::TooFewSamples, index: None, classes };
     }
@@ -208,6 +209,17 @@ mod tests {
                 (0..50).for_each(|_| served.add(missing, 1));
                 assert_eq!(compare(&baseline, &served).state, DriftState::Drifted, "{name}");
             }
+        }
+    }
+
+    #[test]
+    fn one_sample_with_a_huge_weight_is_no_drift() {
+        let mut sampler = Sampler(3);
+        let baseline = sampler.train(|share| share);
+        for (size, state) in [(400, DriftState::TooFewSamples), (40_000, DriftState::Stable)] {
+            let mut served = sampler.summarize(size, |share| share);
+            served.add(Observation::Number(0.5), 1_000);
+            assert_eq!(compare(&baseline, &served).state, state, "{size}");
         }
     }
 

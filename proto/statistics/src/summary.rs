@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     pub measure: Measure,
-    /// How many values were observed, whatever their weights. This says how reliable the rest is.
+    /// How many values were observed, whatever their weights.
     pub samples: u64,
+    /// The sum of the squares of the weights, or 0 if they are not known.
+    pub squared_weights: f64,
     pub nulls: u64,
     pub non_finite: u64,
     /// How many values were defaults. They are measured too, because the model gets them.
@@ -19,11 +21,20 @@ pub struct Summary {
 impl Summary {
     pub fn new(measure: Measure) -> Self {
         let numbers = Distribution::default();
-        Self { measure, samples: 0, nulls: 0, non_finite: 0, defaults: 0, numbers }
+        Self {
+            measure,
+            samples: 0,
+            squared_weights: 0.0,
+            nulls: 0,
+            non_finite: 0,
+            defaults: 0,
+            numbers,
+        }
     }
 
     pub fn add(&mut self, observation: Observation, weight: u64) {
         self.samples += 1;
+        self.squared_weights += weight as f64 * weight as f64;
         match observation {
             Observation::Null => self.nulls += weight,
             Observation::NonFinite => self.non_finite += weight,
@@ -40,10 +51,23 @@ impl Summary {
             return self.clone_from(later);
         }
         self.samples += later.samples;
+        self.squared_weights += later.squared_weights;
         self.nulls += later.nulls;
         self.non_finite += later.non_finite;
         self.defaults += later.defaults;
         self.numbers.merge(&later.numbers);
+    }
+
+    /// How many samples of equal weight would be as reliable (Kish's effective sample size). It is
+    /// small if one sample outweighs the others, as that of a huge lookup among tiny ones does.
+    pub fn effective_samples(&self) -> f64 {
+        let total = self.total() as f64;
+        let samples = self.samples as f64;
+        if self.squared_weights > 0.0 {
+            samples.min(total * total / self.squared_weights)
+        } else {
+            samples
+        }
     }
 
     /// The weighted number of all values.

@@ -90,8 +90,10 @@ def _count_independent_samples(sample: Sample, keys: frozenset[str] | None) -> i
     if keys is None or not len(sample.times):
         return len(sample.times)
     table = pa.table({"_time": sample.times} | {f"key:{name}": sample.keys[name] for name in keys})
-    sizes = table.group_by(table.column_names).aggregate([([], "count_all")])["count_all"].to_numpy()
-    return int(sizes.sum() ** 2 // (sizes**2).sum())
+    # Examples with a null key, such as anonymous visitors, have nothing in common.
+    keyed = table.drop_null()
+    sizes = keyed.group_by(table.column_names).aggregate([([], "count_all")])["count_all"].to_numpy()
+    return int(len(table) ** 2 // ((sizes**2).sum() + len(table) - len(keyed)))
 
 
 def _summarize_column(
