@@ -32,10 +32,12 @@ impl AdminHandler {
         context: &AdminContext,
         request: v1::RegisterModelRequest,
     ) -> Result<v1::RegisteredModel, ApiError> {
-        check_name("name", &request.name)?;
-        check_name("version", &request.version)?;
+        let v1::RegisterModelRequest { project, service, name, version, .. } = &request;
+        context.note.write(format!("model {name} {version} of {project}/{service}"));
+        check_name("name", name)?;
+        check_name("version", version)?;
         let catalog = self.catalog_feed.current();
-        let service = catalog.project(&request.project)?.service(&request.service)?;
+        let service = catalog.project(project)?.service(service)?;
         let model = Model {
             service: service.id,
             baseline: parse_baseline(service, &request)?,
@@ -44,12 +46,6 @@ impl AdminHandler {
             author: context.caller.author(),
             registered_at_millis: self.node.clock().now().wall_millis(),
         };
-        context.note.write(format!(
-            "model {} of {}/{}",
-            model.label(),
-            request.project,
-            request.service
-        ));
         let (name, version) = (model.name.clone(), model.version.clone());
         self.change_model(context, None, ModelChange::Register(model)).await?;
         // An earlier request may have registered it.
@@ -64,10 +60,10 @@ impl AdminHandler {
         request: &v1::UnregisterModelRequest,
     ) -> Result<v1::UnregisterModelResponse, ApiError> {
         let v1::UnregisterModelRequest { project, service, name, version, request_id } = request;
+        context.note.write(format!("model {name} {version} of {project}/{service}"));
         check_name("name", name)?;
         check_name("version", version)?;
         let id = self.catalog_feed.current().project(project)?.service(service)?.id;
-        context.note.write(format!("model {name} {version} of {project}/{service}"));
         let change =
             ModelChange::Unregister { service: id, name: name.clone(), version: version.clone() };
         self.change_model(context, idempotency_key(request_id, request)?, change).await?;
@@ -120,9 +116,9 @@ impl AdminHandler {
         context: &AdminContext,
         request: v1::RecordSkewReportRequest,
     ) -> Result<(), ApiError> {
+        context.note.write(format!("service {}/{}", request.project, request.service));
         let service =
             self.catalog_feed.current().project(&request.project)?.service(&request.service)?.id;
-        context.note.write(format!("service {}/{}", request.project, request.service));
         let is_small = |feature: &v1::SkewedFeature| {
             let mut names = feature.causes.keys().chain([&feature.name]);
             feature.causes.len() <= MAX_CAUSES && names.all(|name| name.len() <= 4 * MAX_NAME_BYTES)
