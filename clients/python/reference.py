@@ -44,6 +44,7 @@ client.apply("examples/shop")
 | Write features | `Client.write`, `Client.writer`, `Client.load`, `Client.replace` |
 | Serve a model | `Client.lookup`, `LookupResult` |
 | Train a model | `Client.training_set`, `Client.backfill`, `TrainingSet` |
+| Monitor a model | `Client.register_model`, `Client.drift`, `Client.logged_features` |
 | Inspect data | `Client.stats`, `Client.sample`, `Client.explain`, `Client.skew_report` |
 | Remove data | `Client.delete`, `Client.erase` |
 | Handle failures | `Error`, `WriteResult` |"""
@@ -68,6 +69,7 @@ CLASSES = [
     atoll.Status,
     atoll.TrainingSet,
     atoll.SkewReport,
+    atoll.RegisteredModel,
     atoll.WriteResult,
     atoll.LoadResult,
     atoll.BuildStatus,
