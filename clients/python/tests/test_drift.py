@@ -241,7 +241,9 @@ def test_repeated_users_and_rounded_unit_vectors_raise_no_false_alarm(
         anonymous = examples.assign(
             user_id=pd.array([None] * COUNT, "Int64"), event_time=pd.Timestamp.now("UTC")
         )
-        assert client.training_set(anonymous, "feed").manifest["summary"]["profile:age"]["samples"] == COUNT
+        with pytest.warns(atoll.HistoryWarning, match="the join key user_id is null"):
+            summary = client.training_set(anonymous, "feed").manifest["summary"]
+        assert summary["profile:age"]["samples"] == COUNT
         assert client.register_model("ranker", version="1", manifest=manifest).examples == COUNT
 
         write_unit_vectors(vectors.astype(np.float16).astype(np.float32) * np.float32(3))
