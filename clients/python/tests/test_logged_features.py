@@ -128,6 +128,43 @@ def test_lookups_of_erased_keys_are_left_out_at_once(client: atoll.Client) -> No
     assert client.logged_features("feed")["request_id"].to_pylist() == ["kept"]
 
 
+def test_erased_values_that_were_served_for_another_key_are_left_out(client: atoll.Client) -> None:
+    definitions = """
+    streams:
+      - name: visits
+        fields:
+          - { name: user_id, type: int64 }
+          - { name: code, type: string }
+          - { name: device, type: string, erase_with: user }
+    views:
+      - name: visitors
+        entity: article
+        stream: visits
+        features: [{ name: devices, aggregate: last_n, n: 3, of: device, window: 7d }]
+      - name: traffic
+        entity: article
+        stream: visits
+        features: [{ name: n, aggregate: count, window: 7d }]
+    services: [{ name: page, features: ["visitors:*", "traffic:*"], log: 100% }]
+    """
+    client.apply(yaml.safe_load(definitions))
+    client.write(
+        "visits", {"user_id": 1, "code": "a", "device": "phone", "event_time": datetime.now(timezone.utc)}
+    )
+    client.wait_for_builds("visits")
+
+    def look_up_page() -> dict[str, Any]:
+        return client.lookup("page", shared={"code": "a"}, timeout=30).to_dict()
+
+    assert look_up_page() == {"visitors:devices": [["phone"]], "traffic:n": [1]}
+    assert client.logged_features("page")["visitors:devices"].to_pylist() == [["phone"]]
+    client.erase("user", {"user_id": 1})
+    look_up_page()
+    with pytest.warns(atoll.HistoryWarning, match="view visitors@1 are left out|visitors:devices"):
+        logged = client.logged_features("page").to_pydict()
+    assert "phone" not in str(logged) and logged["traffic:n"] == [1, 1]
+
+
 def test_row_without_any_key_warns_that_its_request_features_were_not_logged(client: atoll.Client) -> None:
     look_up(client, None, ["a", None])
     with pytest.warns(atoll.HistoryWarning, match=r"request:position \(1 row\).*keys are all null"):

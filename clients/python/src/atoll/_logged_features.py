@@ -22,7 +22,7 @@ from ._plan import check_plan, type_of
 from ._skew_rows import Flags, JoinedLookups, choose, to_flags
 from ._sources import ViewHistory, new_defaults, to_stored_type
 from ._sql import DUCKDB
-from ._stream_timeline import list_erasure_rules
+from ._stream_timeline import list_build_periods, list_erasure_rules
 from ._training import Flush, note_stream_files
 from ._training_sql import ViewRead, Visibility, narrow
 from .errors import InvalidArgument
@@ -72,7 +72,9 @@ def read_logged_features(
         has_old_lookups = False
         for read, regions in zip(reads, holders):
             log.load(database, read, regions, is_joined=True)
-            erased_ids += _find_erased_lookups(database, log, read, regions)
+            if _load_erasures(database, log, read, regions):
+                erased_ids += _find_erased_lookups(database, read)
+                _delete_blanked_values(database, read)
             # An earlier service may have had the same name.
             rows = database.sql(f"FROM logged WHERE _revision >= {service_revision}").to_arrow_table()
             views.append(rows.filter(rows["_row_count"].is_valid()))
@@ -84,20 +86,50 @@ def read_logged_features(
         return builder.build({region.id: region.name for region in status.regions})
 
 
-def _find_erased_lookups(
+def _load_erasures(
     database: DuckDBPyConnection, log: LookupLog, read: ViewRead, regions: list[messages.HistoryRegion]
-) -> list[int]:
-    """Returns the ids of the lookups in the table `logged` that have read a key which was erased later.
+) -> bool:
+    """Fills the table `erasures`, and returns False instead if no erasure can affect the view.
 
-    The history's maintenance removes such lookups from the files too, but that can take days.
+    The history's maintenance removes erased data from the log's files too, but that can take days.
     """
-    history = note_stream_files(
-        ViewHistory(log.access.open_tables(regions, read.view.path)), read.view, regions
-    )
-    erasures = history.list_sources(read, log.start, log.end).get("erasures")
-    if erasures is None:
-        return []
-    database.execute(f"CREATE OR REPLACE TABLE erasures AS {select_source(database, 'erasures', erasures)}")
+    history = ViewHistory(log.access.open_tables(regions, read.view.path))
+    sources = note_stream_files(history, read.view, regions).list_sources(read, log.start, log.end)
+    if "erasures" not in sources:
+        return False
+    query = select_source(database, "erasures", sources["erasures"])
+    database.execute(f"CREATE OR REPLACE TABLE erasures AS {query}")
+    return True
+
+
+def _delete_blanked_values(database: DuckDBPyConnection, read: ViewRead) -> None:
+    """Deletes the rows of `logged` that may contain a field which the erasure of another key has blanked.
+
+    An example is the list of an article's last readers. The log does not say whose values it has.
+    """
+    if not read.has_stream:
+        return
+    keys = {key.table_column for key in read.view.keys}
+    rules = [rule for rule in list_erasure_rules(read) if not keys.issuperset(rule.key_fields)]
+    if not rules:
+        return
+    entities = ", ".join(f"'{rule.entity}'" for rule in rules)
+    last_erasure = f"SELECT max(epoch_us(event_time)) FROM erasures WHERE _erased_entity IN ({entities})"
+    conditions = [f"_t <= ({last_erasure})"]
+    # Lookups keep returning the erased values until the view's next build.
+    for build, (since, until) in list_build_periods(read.view.stream):
+        if build.may_have_erased_values:
+            conditions.append(f"_t >= {since} AND _t < {until}")
+    [(count,)] = database.execute(f"DELETE FROM logged WHERE {' OR '.join(conditions)}").fetchall()
+    if count:
+        warn(
+            f"the values of view {read.view.name} are left out of {format_count(count, 'logged row')},"
+            " because they may contain the data of an erased key"
+        )
+
+
+def _find_erased_lookups(database: DuckDBPyConnection, read: ViewRead) -> list[int]:
+    """Returns the ids of the lookups in the table `logged` that have read a key which was erased later."""
     keys = [key.table_column for key in read.view.keys]
 
     def list_equal(names: Iterable[str]) -> list[str]:
