@@ -38,9 +38,11 @@ def find_binary() -> str:
 
 def find_port(count: int = 2) -> int:
     """Returns the first of some free ports in a row. A server needs one for gRPC, and the next for HTTP."""
-    for first in range(FIRST_PORT, FIRST_PORT + 100 - count + 1, count):
+    # Even a single server also listens for peers, on the ports that follow those two.
+    width = max(count, len(LISTENERS))
+    for first in range(FIRST_PORT, FIRST_PORT + 100 - width + 1, count):
         with ExitStack() as sockets, suppress(OSError):
-            for port in range(first, first + count):
+            for port in range(first, first + width):
                 sockets.enter_context(socket.socket()).bind(("127.0.0.1", port))
             return first
     raise RuntimeError(f"no {count} free ports from {FIRST_PORT} to {FIRST_PORT + 100}; set ATOLL_TEST_PORT")
