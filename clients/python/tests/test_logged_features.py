@@ -165,11 +165,38 @@ def test_erased_values_that_were_served_for_another_key_are_left_out(client: ato
     assert "phone" not in str(logged) and logged["traffic:n"] == [1, 1]
 
 
-def test_row_without_any_key_warns_that_its_request_features_were_not_logged(client: atoll.Client) -> None:
-    look_up(client, None, ["a", None])
-    with pytest.warns(atoll.HistoryWarning, match=r"request:position \(1 row\).*keys are all null"):
-        logged = client.logged_features("feed").to_pydict()
-    assert (logged["request:position"], logged["profile:plan"]) == ([0, None], ["free", "free"])
+def test_lookups_and_rows_without_any_key_are_logged(client: atoll.Client) -> None:
+    served = [look_up(client, None, ["a", None]), look_up(client, None, [None], request_id="anonymous")]
+    client.lookup("user", shared={"user_id": None}, request_id="u-1")
+
+    logged = client.logged_features("feed")
+    expected = pa.concat_tables(served)
+    assert logged.select(expected.column_names).to_pylist() == expected.to_pylist()
+    assert logged["request_id"].to_pylist() == [None, None, "anonymous"]
+    [only] = client.logged_features("user").to_pylist()
+    assert (only["request_id"], only["user_id"], only["profile:plan"]) == ("u-1", None, "free")
+    assert len(client.skew_report("feed").differences) == 0
+
+
+def test_erasure_finds_an_incomplete_pair_only_by_its_user(client: atoll.Client) -> None:
+    definitions = """
+    entities:
+      - name: user_story
+        keys: [{ name: user_id, type: int64 }, { name: story_id, type: int64 }]
+        part_of: user
+    views: [{ name: affinity, entity: user_story, features: [{ name: score, type: float64 }] }]
+    services: [{ name: pairs, features: ["affinity:*"], log: 100% }]
+    """
+    client.apply(yaml.safe_load(definitions))
+    for user_id, story_id in (1, None), (None, 1), (2, None):
+        client.lookup("pairs", shared={"user_id": user_id, "story_id": story_id}, timeout=30)
+
+    def read_keys() -> list[tuple[int | None, int | None]]:
+        return [(row["user_id"], row["story_id"]) for row in client.logged_features("pairs").to_pylist()]
+
+    assert read_keys() == [(1, None), (None, 1), (2, None)]
+    client.erase("user", {"user_id": 1})
+    assert read_keys() == [(None, 1), (2, None)]
 
 
 @pytest.mark.parametrize(

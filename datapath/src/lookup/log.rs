@@ -43,11 +43,13 @@ pub struct LoggedLookup {
     pub response: EncodedResponse,
 }
 
-/// The keys that are not null, and the row of the response that each fills.
-#[derive(Debug)]
+/// The key of each row of one group of views.
+#[derive(Debug, Default)]
 pub struct LoggedKeys {
+    /// An incomplete key consists of the values that it has.
     pub keys: KeyBatch,
-    pub rows: Vec<u32>,
+    /// For each row, the join keys without a value. The lowest bit stands for the first join key.
+    pub null_bits: Vec<u8>,
 }
 
 impl LoggedLookup {

@@ -365,6 +365,11 @@ impl<'a> RequestColumns<'a> {
         self.columns.iter().any(|(values, _)| values.has_nulls())
     }
 
+    fn is_null(&self, key_index: usize, row: usize) -> bool {
+        let (values, source) = &self.columns[key_index];
+        values.is_null(source.index_of(row))
+    }
+
     fn has_null_in(&self, row: usize) -> bool {
         self.columns.iter().any(|(values, source)| values.is_null(source.index_of(row)))
     }

@@ -112,7 +112,7 @@ impl<'a> RoundReader<'a> {
         profile.fetch_micros += fetch_ended.saturating_sub(plan_ended);
 
         if let Some(logged_keys) = &mut self.logged_keys {
-            logged_keys.extend(plan.list_logged_keys(&request.groups));
+            logged_keys.extend(plan.list_logged_keys(self.plan, &request.groups));
         }
         let rows = fetch::validate_rows(mem::take(&mut response.node_rows), &request);
         Ok((plan.complete_rows(selection, rows, self.memory)?, response))

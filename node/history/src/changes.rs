@@ -173,12 +173,24 @@ impl KeyColumns {
 
     pub fn push(&mut self, canonical_key: &[u8]) -> anyhow::Result<()> {
         let key = EntityKey::from_canonical(canonical_key);
+        // The erasure of an owner has nulls in the other join keys.
         let values = if self.entity.is_owner_key(canonical_key) {
-            self.spread_owner_key(&key)?
+            self.spread(&key, self.entity.shard_by.iter().map(|index| usize::from(*index)))?
         } else {
             key.values(&self.types)?
         };
-        for (column, value) in self.columns.iter_mut().zip(&values) {
+        self.push_values(&values)
+    }
+
+    /// `canonical_key` has the values of the join keys whose bits are not set.
+    pub fn push_with_nulls(&mut self, canonical_key: &[u8], null_bits: u8) -> anyhow::Result<()> {
+        let indexes = (0..self.types.len()).filter(|index| null_bits & (1 << index) == 0);
+        let values = self.spread(&EntityKey::from_canonical(canonical_key), indexes)?;
+        self.push_values(&values)
+    }
+
+    fn push_values(&mut self, values: &[TypedValue]) -> anyhow::Result<()> {
+        for (column, value) in self.columns.iter_mut().zip(values) {
             if matches!(value, TypedValue::Null) {
                 column.push_null();
                 continue;
@@ -190,12 +202,15 @@ impl KeyColumns {
         Ok(())
     }
 
-    /// The erasure of an owner has nulls in the other join keys.
-    fn spread_owner_key(&self, key: &EntityKey) -> Result<Vec<TypedValue>, DecodeError> {
-        let indexes = || self.entity.shard_by.iter().map(|index| usize::from(*index));
-        let types: Vec<_> = indexes().map(|index| self.types[index]).collect();
+    /// Puts the values of `key` into the join keys with these indexes, and nulls into the others.
+    fn spread(
+        &self,
+        key: &EntityKey,
+        indexes: impl Iterator<Item = usize> + Clone,
+    ) -> Result<Vec<TypedValue>, DecodeError> {
+        let types: Vec<_> = indexes.clone().map(|index| self.types[index]).collect();
         let mut values = vec![TypedValue::Null; self.types.len()];
-        for (index, value) in indexes().zip(key.values(&types)?) {
+        for (index, value) in indexes.zip(key.values(&types)?) {
             values[index] = value;
         }
         Ok(values)

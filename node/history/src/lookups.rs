@@ -1,4 +1,4 @@
-//! Archives the logged lookups of this node. Each view has a table with a row for each key that a lookup read,
+//! Archives the logged lookups of this node. Each view has a table with a row for each row of a lookup,
 //! so erasures and residency apply to it as to the view's changes.
 //!
 //! Computed features are not logged, because a result would put a user's data into the row of an
@@ -133,12 +133,12 @@ struct RequestTable {
 }
 
 impl RequestJson {
-    /// A vector that all rows share is large, so only the first logged row of a view contains it.
-    fn render_row(&self, row: usize, first_row: usize) -> String {
+    /// A vector that all rows share is large, so only the first row contains it.
+    fn render_row(&self, row: usize) -> String {
         let members: Vec<&str> = self
             .0
             .iter()
-            .filter(|table| row == first_row || !(table.is_shared && table.is_vector))
+            .filter(|table| row == 0 || !(table.is_shared && table.is_vector))
             .map(|table| table.members[if table.is_shared { 0 } else { row }].as_str())
             .collect();
         format!("{{{}}}", members.join(","))
@@ -147,9 +147,9 @@ impl RequestJson {
     /// Returns an array with all rows, or a single object if they share all request features.
     fn render_all_rows(&self) -> String {
         let Some(table) = self.0.iter().find(|table| !table.is_shared) else {
-            return self.render_row(0, 0);
+            return self.render_row(0);
         };
-        let rows: Vec<_> = (0..table.members.len()).map(|row| self.render_row(row, 0)).collect();
+        let rows: Vec<_> = (0..table.members.len()).map(|row| self.render_row(row)).collect();
         format!("[{}]", rows.join(","))
     }
 }
@@ -295,15 +295,11 @@ impl TableWriter {
         let ttl =
             selected.source.view().and_then(|view| view.ttl()).map(|ttl| ttl.as_micros() as u64);
         let mut row_statuses = vec![0; sources.len()];
-        for (key, row) in logged.rows.iter().map(|row| *row as usize).enumerate() {
+        for (row, null_bits) in logged.null_bits.iter().enumerate() {
             let request = has_request.then(|| {
-                if is_shared {
-                    request.render_all_rows()
-                } else {
-                    request.render_row(row, logged.rows[0] as usize)
-                }
+                if is_shared { request.render_all_rows() } else { request.render_row(row) }
             });
-            self.keys.push(logged.keys.get(key))?;
+            self.keys.push_with_nulls(logged.keys.get(row), *null_bits)?;
             let [
                 times,
                 ids,

@@ -20,7 +20,7 @@ from ._lookup_log import LookupLog, to_logged_form
 from ._lookup_result import Status
 from ._plan import check_plan, type_of
 from ._skew_rows import Flags, JoinedLookups, choose, to_flags
-from ._sources import ViewHistory, new_defaults, to_stored_type
+from ._sources import ViewHistory, to_stored_type
 from ._sql import DUCKDB
 from ._stream_timeline import list_build_periods, list_erasure_rules
 from ._training import Flush, note_stream_files
@@ -71,7 +71,7 @@ def read_logged_features(
         erased_ids: list[int] = []
         has_old_lookups = False
         for read, regions in zip(reads, holders):
-            log.load(database, read, regions, is_joined=True)
+            log.load(database, read, regions, is_joined=True, keeps_null_keys=True)
             if _load_erasures(database, log, read, regions):
                 erased_ids += _find_erased_lookups(database, read)
                 _delete_blanked_values(database, read)
@@ -82,7 +82,7 @@ def read_logged_features(
         if has_old_lookups:
             warn("the lookups that release 0.2.0 logged are left out, because their rows cannot be joined")
         views = [rows.filter(~np.isin(rows["_lookup_id"].to_numpy(), erased_ids)) for rows in views]
-        builder = _TableBuilder(database, plan, JoinedLookups(plan, views), reads, holders)
+        builder = _TableBuilder(database, plan, JoinedLookups(plan, views))
         return builder.build({region.id: region.name for region in status.regions})
 
 
@@ -157,14 +157,10 @@ class _TableBuilder:
         database: DuckDBPyConnection,
         plan: messages.DescribeTrainingSetResponse,
         lookups: JoinedLookups,
-        reads: list[ViewRead],
-        holders: list[list[messages.HistoryRegion]],
     ) -> None:
         self._database = database
         self._plan = plan
         self._lookups = lookups
-        self._defaults = [new_defaults(read) for read in reads]
-        self._is_logged = [np.isin(lookups.regions, [region.id for region in regions]) for regions in holders]
         self._nowhere = np.zeros(len(lookups), bool)
         self._columns: dict[str, _Column] = {}
 
@@ -205,8 +201,7 @@ class _TableBuilder:
             listed = ", ".join(f"{name} ({format_count(count, 'row')})" for name, count in unknown.items())
             warn(
                 f"the log does not say what some lookups returned for {listed}, so these values are null."
-                " That happens after an erasure or a change of a default, in a region that does not hold"
-                " a view, and for a row whose join keys are all null"
+                " That happens after an erasure, and in a region that does not hold a view"
             )
         return table
 
@@ -230,29 +225,14 @@ class _TableBuilder:
         number = [other.name for other in self._plan.columns if other.view == view].index(column.name)
         values = lookups.read(view, f"_served{number}").cast(to_stored_type(column))
         statuses = lookups.read(view, f"_status{number}").fill_null(0).to_numpy()
-
-        # A null key logs no row, and gets the default. So does a key whose feature has no value.
-        keys = [self._read(key.feature or key.name) for key in self._plan.views[view].keys]
-        lacks_row = ~lookups.has_row(view)
-        is_unavailable = (statuses == Status.UNAVAILABLE) | lacks_row & self._any(
-            [key.is_unavailable for key in keys]
-        )
-        has_null_key = self._any([to_flags(key.values.is_null()) & ~key.is_unknown for key in keys])
-        periods = column.other_defaults
-        had_other_default = self._any(
-            [(lookups.times >= period.since_us) & (lookups.times <= period.until_us) for period in periods]
-        )
-        is_unknown = lacks_row & ~(has_null_key & self._is_logged[view] & ~had_other_default)
-        if column.HasField("default_json"):
-            default = self._defaults[view][f"_default{number}"].cast(values.type)[0]
-            values = choose(lacks_row & lookups.has_defaults & ~is_unavailable & ~is_unknown, default, values)
+        is_unavailable = statuses == Status.UNAVAILABLE
 
         if column.type != column.stored_type:
             stored = self._database.from_arrow(pa.table({"stored": values}))
             narrowed = stored.project(narrow("stored", column)).to_arrow_table().column(0)
             is_unavailable |= to_flags(narrowed.is_null()) & to_flags(values.is_valid())
             values = narrowed
-        return _Column(values, is_unavailable, is_unknown)
+        return _Column(values, is_unavailable, is_unknown=~lookups.has_row(view))
 
     def _compute_features(self) -> None:
         """Computed features are not logged. Their inputs are, and training computes them to the same bits."""

@@ -38,10 +38,12 @@ class LookupLog:
         regions: list[messages.HistoryRegion],
         *,
         is_joined: bool,
+        keeps_null_keys: bool = False,
     ) -> None:
         """Fills the table `logged`, with `_servedN` and `_statusN` for the Nth column.
 
         With `is_joined`, the table also has the columns by which `JoinedLookups` combines several views.
+        Rows with a null join key have read nothing, and are left out unless `keeps_null_keys` is set.
         """
         import pyarrow as pa
 
@@ -69,6 +71,7 @@ class LookupLog:
             status = f"coalesce(_statuses[{features.index(name) + 1}], 0)" if name in features else "0"
             served.append(f'"{name}" AS _served{number}, {status} AS _status{number}')
         copied = "".join(f'"{name}", ' for name in [*keys, *joined])
+        has_key = "" if keeps_null_keys else "".join(f' AND "{name}" IS NOT NULL' for name in keys)
         # Release 0.2.0 logged no end, but its time was taken after all reads.
         end = "epoch_us(coalesce(_end_time, _lookup_time))"
         database.execute(f"""
@@ -79,7 +82,7 @@ class LookupLog:
               coalesce(epoch_us(_lookup_time) - _staleness_us - {MARGIN_MICROS}, 0) AS _settled,
               {", ".join(served)}
             FROM log
-            WHERE {end} <= {self.end}
+            WHERE {end} <= {self.end}{has_key}
               AND coalesce(_role, '') = '{read.view.role}'""")
 
 

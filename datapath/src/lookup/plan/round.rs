@@ -38,6 +38,8 @@ pub struct RoundPlan<'a> {
 /// How the keys of one entity group fill the rows of the response.
 struct RowMapping<'a> {
     group: &'a EntityGroup,
+    /// The index of the group in the selection.
+    group_index: usize,
     /// The key of each row.
     row_keys: Vec<RowKey>,
     /// The number of distinct keys.
@@ -99,7 +101,13 @@ impl<'a> RoundPlan<'a> {
             let key_count = read.keys.len();
             let unread_keys = read.views.is_empty().then(|| mem::take(&mut read.keys));
             reads.push(read);
-            mappings.push(RowMapping { group, row_keys, key_count, unread_keys });
+            mappings.push(RowMapping {
+                group,
+                group_index: index,
+                row_keys,
+                key_count,
+                unread_keys,
+            });
         }
         Ok(Self { shards: shards.shards, reads, mappings })
     }
@@ -123,22 +131,50 @@ impl<'a> RoundPlan<'a> {
     }
 
     /// Lists the key that each row used, for each group. `reads` are those that were planned.
-    pub fn list_logged_keys(&self, reads: &[EntityRead]) -> impl Iterator<Item = LoggedKeys> {
-        self.mappings.iter().zip(reads).map(|(mapping, read)| {
+    pub fn list_logged_keys(&self, plan: &LookupPlan<'_>, reads: &[EntityRead]) -> Vec<LoggedKeys> {
+        let list_keys = |(mapping, read): (&RowMapping<'_>, &EntityRead)| {
             let keys = mapping.unread_keys.as_ref().unwrap_or(&read.keys);
-            let mut logged = LoggedKeys { keys: KeyBatch::default(), rows: Vec::new() };
-            for (row, row_key) in (0..).zip(&mapping.row_keys) {
+            let given = &plan.given_keys[mapping.group_index];
+            let mut logged = LoggedKeys::default();
+            for (row, row_key) in mapping.row_keys.iter().enumerate() {
                 if let RowKey::Index(index) = row_key {
                     logged.keys.push_canonical(keys.get(*index as usize));
-                    logged.rows.push(row);
+                    logged.null_bits.push(0);
+                } else {
+                    let (key, null_bits) = mapping.build_incomplete_key(given, row);
+                    logged.keys.push(&key);
+                    logged.null_bits.push(null_bits);
                 }
             }
             logged
-        })
+        };
+        self.mappings.iter().zip(reads).map(list_keys).collect()
     }
 }
 
 impl RowMapping<'_> {
+    /// Returns the values that the caller gave for a key that was not read, and a bit for each other
+    /// join key. They are logged because an erasure must find a pair by its user, even without an item.
+    fn build_incomplete_key(&self, given: &RequestColumns<'_>, row: usize) -> (EntityKey, u8) {
+        let origins = &self.group.key_origins;
+        let mut key = EntityKey::new();
+        let mut null_bits = 0;
+        for position in 0..origins.len().max(given.columns.len()) {
+            // The origins are only listed if a feature supplies one of the keys.
+            let origin = origins.get(position).copied().unwrap_or(ValueOrigin::Request(position));
+            let mut longer_key = key.clone();
+            if let ValueOrigin::Request(index) = origin
+                && !given.is_null(index, row)
+                && given.append_to_key(index, row, &mut longer_key).is_ok()
+            {
+                key = longer_key;
+            } else {
+                null_bits |= 1 << position;
+            }
+        }
+        (key, null_bits)
+    }
+
     /// Takes the rows out of `parts`, which are what each node returned for this group.
     fn complete_rows<'p>(
         &self,

@@ -54,7 +54,8 @@ fn hash_keys(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = u128
     (0..batch.num_rows()).map(move |row| xxh3_128(read_key(batch, 0..key_count, row).as_bytes()))
 }
 
-/// Builds the canonical key of some columns. It leaves out nulls, which only the erasure of an owner has.
+/// Builds the canonical key of some columns. It leaves out nulls, which only the erasure of an owner
+/// and a logged lookup can have.
 pub(crate) fn read_key(
     batch: &RecordBatch,
     columns: impl Iterator<Item = usize>,
@@ -133,9 +134,15 @@ impl Erasures {
         self.listed.entry(digest.key_hash()).or_default().push((digest, erasure));
     }
 
+    /// False for the logged lookup of an anonymous user. Its other keys, such as an item, must not
+    /// be mistaken for the key of an erased user.
+    fn has_owner(&self, batch: &RecordBatch, row: usize) -> bool {
+        self.owner_columns.iter().all(|column| batch.column(*column).is_valid(row))
+    }
+
     /// The latest listed erasure of a row's key or of its owner.
     fn find_listed(&self, batch: &RecordBatch, row: usize) -> Option<Erasure> {
-        if self.listed.is_empty() {
+        if self.listed.is_empty() || !self.has_owner(batch, row) {
             return None;
         }
         let find = |key: EntityKey| {
@@ -152,7 +159,8 @@ impl Erasures {
     /// No logged lookup of an erased key remains: a region may have served it before the erasure arrived.
     pub fn find_remaining_lookups(&self, batch: &RecordBatch) -> BooleanArray {
         let remains = |(row, key)| {
-            !self.versions.contains_key(&key) && self.find_listed(batch, row).is_none()
+            let is_erased = self.versions.contains_key(&key) && self.has_owner(batch, row);
+            !is_erased && self.find_listed(batch, row).is_none()
         };
         hash_keys(batch, self.key_count).enumerate().map(remains).collect::<BooleanBuffer>().into()
     }
