@@ -8,7 +8,7 @@ use crate::{
     erasure_receipt,
     registry::RegistryBackend,
     scan::ShardScan,
-    traces::{CallOutcome, CallTraces, TracedCall},
+    traces::{CallOutcome, CallTraces, OpenCall},
 };
 use datapath::{
     admission::{
@@ -409,6 +409,7 @@ impl Gateway {
         timeout: Option<Duration>,
     ) -> Result<EncodedResponse, ApiError> {
         let started_micros = self.clock.now().monotonic_micros();
+        let mut traced = self.trace(ApiMethod::Lookup, caller);
         let permission = caller.require_in_project(Permission::Read, &request.project);
         let completed_lookup = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
@@ -428,9 +429,9 @@ impl Gateway {
         let CompletedLookup { response, value_counts, selection, profile, ages } = completed_lookup
             .inspect_err(|failure| {
                 self.slow_lookups.record_lookup(request, caller.trace(), elapsed, Err(failure));
-                self.trace(ApiMethod::Lookup, caller, "", elapsed, || {
-                    CallOutcome::Failed(failure.reason)
-                });
+                if let Some(traced) = &mut traced {
+                    traced.fail(failure.reason);
+                }
             })?;
         // Only service names of the registry become metric labels: callers could invent any number
         // of other names.
@@ -449,8 +450,10 @@ impl Gateway {
         self.metrics.record_value_ages(&request.project, &selection, &ages);
         let outcome = Ok((&profile, totals));
         self.slow_lookups.record_lookup(request, caller.trace(), elapsed, outcome);
-        let to_outcome = || CallOutcome::Lookup { service: service.to_owned(), profile };
-        self.trace(ApiMethod::Lookup, caller, &request.project, elapsed, to_outcome);
+        if let Some(traced) = &mut traced {
+            let outcome = CallOutcome::Lookup { service: service.to_owned(), profile };
+            traced.succeed(&request.project, outcome);
+        }
         Ok(response)
     }
 
@@ -473,6 +476,7 @@ impl Gateway {
         timeout: Option<Duration>,
     ) -> Result<packed::WriteResponse, ApiError> {
         let started_micros = self.clock.now().monotonic_micros();
+        let traced = self.trace(ApiMethod::Write, caller);
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let completed_write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) if request.backfill.is_some() => {
@@ -494,6 +498,7 @@ impl Gateway {
             caller,
             &request.project,
             started_micros,
+            traced,
             completed_write,
         )
     }
@@ -507,6 +512,7 @@ impl Gateway {
         timeout: Option<Duration>,
     ) -> Result<packed::WriteResponse, ApiError> {
         let started_micros = self.clock.now().monotonic_micros();
+        let traced = self.trace(ApiMethod::Delete, caller);
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
@@ -518,7 +524,14 @@ impl Gateway {
             }
             Err(failure) => Err(failure),
         };
-        self.record_write(ApiMethod::Delete, caller, &request.project, started_micros, write)
+        self.record_write(
+            ApiMethod::Delete,
+            caller,
+            &request.project,
+            started_micros,
+            traced,
+            write,
+        )
     }
 
     /// Erases keys of an entity in all views. The response says for each region when the data is
@@ -677,6 +690,7 @@ impl Gateway {
         caller: &Caller,
         project: &str,
         started_micros: u64,
+        mut traced: Option<Box<OpenCall<'_>>>,
         result: Result<CompletedWrite, ApiError>,
     ) -> Result<packed::WriteResponse, ApiError> {
         self.guard.calls().record_call(method, caller, &result);
@@ -684,43 +698,34 @@ impl Gateway {
         self.slow_writes.record_write(project, caller.trace(), elapsed, result.as_ref());
         let CompletedWrite { response, slowest, replication_time } =
             result.inspect_err(|failure| {
-                self.trace(method, caller, "", elapsed, || CallOutcome::Failed(failure.reason));
+                if let Some(traced) = &mut traced {
+                    traced.fail(failure.reason);
+                }
             })?;
         self.metrics.record_write(&response, elapsed);
         self.traffic.record_write(now_millis, elapsed, response.accepted);
-        self.trace(method, caller, project, elapsed, || CallOutcome::Write {
-            accepted: response.accepted,
-            rejected: response.rejected.len(),
-            replication_time,
-            slowest,
-        });
+        if let Some(traced) = &mut traced {
+            let outcome = CallOutcome::Write {
+                accepted: response.accepted,
+                rejected: response.rejected.len(),
+                replication_time,
+                slowest,
+            };
+            traced.succeed(project, outcome);
+        }
         Ok(response)
     }
 
-    /// Queues a call that has just ended for the export of its spans, if it is sampled.
-    fn trace(
-        &self,
-        method: ApiMethod,
-        caller: &Caller,
-        project: &str,
-        elapsed: Duration,
-        to_outcome: impl FnOnce() -> CallOutcome,
-    ) {
-        let parent = caller.trace();
-        let Some(traces) = self.traces.as_ref().filter(|traces| traces.is_sampled(parent)) else {
-            return;
-        };
-        let now = self.clock.now();
-        let since_arrival = caller.arrived_at.map(|arrival| arrival.age(now.monotonic_micros()));
-        traces.push(TracedCall {
-            method,
-            parent,
-            project: project.to_owned(),
-            ended_at_micros: now.wall_micros,
-            waited: since_arrival.unwrap_or_default().saturating_sub(elapsed),
-            elapsed,
-            outcome: to_outcome(),
-        });
+    /// Begins the trace of a call, if it is sampled.
+    fn trace(&self, method: ApiMethod, caller: &Caller) -> Option<Box<OpenCall<'_>>> {
+        self.traces.as_ref()?.open(&*self.clock, method, caller)
+    }
+
+    /// Traces a call that has failed before it could run, because its body is invalid.
+    pub(crate) fn trace_refusal(&self, method: ApiMethod, caller: &Caller, failure: &ApiError) {
+        if let Some(mut traced) = self.trace(method, caller) {
+            traced.fail(failure.reason);
+        }
     }
 
     /// The time since the start of a call, and the present time in milliseconds since 1970.

@@ -2,11 +2,12 @@
 //!
 //! A call only hands over the durations that it measures anyway. Keys and values are never kept.
 
+use crate::access::Caller;
 use datapath::{
     api_method::ApiMethod, lookup::LookupProfile, trace::TraceContext, write::writer::SlowestShard,
 };
 use parking_lot::Mutex;
-use proto::reason::ErrorReason;
+use proto::{environment::Clock, reason::ErrorReason};
 use registry::percentage::Percentage;
 use std::{
     mem,
@@ -47,6 +48,49 @@ pub enum CallOutcome {
         slowest: Option<SlowestShard>,
     },
     Failed(ErrorReason),
+    /// The caller cancelled the call, or closed its connection.
+    Abandoned,
+}
+
+/// A sampled call that is running. It is queued when it is dropped, so that the slow calls on which
+/// callers give up have spans too.
+pub(crate) struct OpenCall<'a> {
+    traces: &'a CallTraces,
+    clock: &'a dyn Clock,
+    method: ApiMethod,
+    parent: Option<TraceContext>,
+    waited: Duration,
+    started_micros: u64,
+    project: String,
+    outcome: CallOutcome,
+}
+
+impl OpenCall<'_> {
+    pub fn succeed(&mut self, project: &str, outcome: CallOutcome) {
+        project.clone_into(&mut self.project);
+        self.outcome = outcome;
+    }
+
+    pub fn fail(&mut self, reason: ErrorReason) {
+        self.outcome = CallOutcome::Failed(reason);
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        let now = self.clock.now();
+        self.traces.push(TracedCall {
+            method: self.method,
+            parent: self.parent,
+            project: mem::take(&mut self.project),
+            ended_at_micros: now.wall_micros,
+            waited: self.waited,
+            elapsed: Duration::from_micros(
+                now.monotonic_micros().saturating_sub(self.started_micros),
+            ),
+            outcome: mem::replace(&mut self.outcome, CallOutcome::Abandoned),
+        });
+    }
 }
 
 /// Decides which calls are traced, and queues them.
@@ -72,15 +116,40 @@ impl CallTraces {
         }
     }
 
+    /// Returns `None` if the call is not sampled. It is boxed to keep the futures of all other calls small.
+    pub(crate) fn open<'a>(
+        &'a self,
+        clock: &'a dyn Clock,
+        method: ApiMethod,
+        caller: &Caller,
+    ) -> Option<Box<OpenCall<'a>>> {
+        let parent = caller.trace();
+        if !self.is_sampled(parent) {
+            return None;
+        }
+        let started_micros = clock.now().monotonic_micros();
+        let waited = caller.arrived_at.map(|arrival| arrival.age(started_micros));
+        Some(Box::new(OpenCall {
+            traces: self,
+            clock,
+            method,
+            parent,
+            waited: waited.unwrap_or_default(),
+            started_micros,
+            project: String::new(),
+            outcome: CallOutcome::Abandoned,
+        }))
+    }
+
     /// A caller that sends a trace has decided itself, so that its traces are complete or absent.
-    pub(crate) fn is_sampled(&self, parent: Option<TraceContext>) -> bool {
+    fn is_sampled(&self, parent: Option<TraceContext>) -> bool {
         match parent {
             Some(parent) => parent.is_sampled(),
             None => self.share.includes(self.calls.fetch_add(1, Ordering::Relaxed)),
         }
     }
 
-    pub(crate) fn push(&self, call: TracedCall) {
+    fn push(&self, call: TracedCall) {
         let mut queue = self.queue.lock();
         if queue.len() == MAX_QUEUED_CALLS {
             self.dropped.fetch_add(1, Ordering::Relaxed);

@@ -72,6 +72,13 @@ def wait_until_ready(process: subprocess.Popen[bytes], port: int) -> None:
 @contextmanager
 def run_server(folder: Path) -> Iterator[str]:
     """Runs the binary in ATOLL_BINARY, or `atoll` on the PATH, and yields its address."""
+    with run_server_process(folder) as (address, _):
+        yield address
+
+
+@contextmanager
+def run_server_process(folder: Path) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
+    """Like `run_server`, but also yields the process."""
     binary = find_binary()
     port = find_port()
     command = [binary, "serve", "--single", "--port", str(port), "--data-dir", str(folder / "data")]
@@ -79,7 +86,7 @@ def run_server(folder: Path) -> Iterator[str]:
         process = subprocess.Popen(command, stdout=log, stderr=log)
         try:
             wait_until_ready(process, port)
-            yield f"127.0.0.1:{port}"
+            yield f"127.0.0.1:{port}", process
         finally:
             process.terminate()
             process.wait(30)

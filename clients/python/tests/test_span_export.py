@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import subprocess
 import threading
+import urllib.error
+import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -118,3 +120,17 @@ def test_steps_of_sampled_calls_are_spans_of_the_callers_trace(
             for _ in range(30):
                 client.lookup(**LOOKUP)
             wait_for("dropped spans", lambda: read_metrics(address)["atoll_traces_dropped_total"] > 0)
+            wait_for("a line in the log", lambda: "spans were dropped" in (tmp_path / "log").read_text())
+
+
+def test_invalid_http_call_has_a_span(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with run_collector(tmp_path) as (url, spans, _):
+        monkeypatch.setenv("ATOLL_TRACING__ENDPOINT", url)
+        monkeypatch.setenv("ATOLL_TRACING__SAMPLE", "100%")
+        with run_server(tmp_path) as address:
+            host, port = address.split(":")
+            body = json.dumps({"project": "no_project", "service": "feed"}).encode()
+            with pytest.raises(urllib.error.HTTPError):
+                urllib.request.urlopen(f"http://{host}:{int(port) + 1}/v1/lookup", body, timeout=60)
+            wait_for("the call's span", lambda: len(spans) > 0)
+            assert read_attributes(spans[0]) == {"error.type": "UNKNOWN_PROJECT"}

@@ -171,6 +171,9 @@ async fn serve_connection<S, Connection>(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
+        // After a short stall, many calls have timed out before they were read. By default, more than
+        // 20 of them would close the connection, and so fail the client's other calls.
+        .max_pending_accept_reset_streams(MAX_CALLS_PER_CONNECTION as usize)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_INTERVAL);

@@ -10,6 +10,10 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 /// The domain in [`tonic_types::ErrorInfo`].
 const DOMAIN: &str = "atoll";
+/// A status travels in headers, and contains its message twice. Most gRPC libraries accept only 8 KB
+/// of headers, and some fail all calls of a connection that exceeds them.
+const MAX_MESSAGE_BYTES: usize = 2_000;
+const MAX_FIELD_BYTES: usize = 400;
 
 /// Builds the status of an error: its code, `ErrorInfo` with the reason, `BadRequest` with the
 /// fields at fault, and `RetryInfo`.
@@ -17,12 +21,28 @@ pub fn to_status(failure: ApiError) -> Status {
     let mut details =
         ErrorDetails::with_error_info(failure.reason.as_str(), DOMAIN, HashMap::new());
     for field in &failure.fields {
-        details.add_bad_request_violation(&field.field, &field.message);
+        details.add_bad_request_violation(
+            shorten(&field.field, MAX_FIELD_BYTES),
+            shorten(&field.message, MAX_FIELD_BYTES),
+        );
     }
     if let Some(wait) = failure.retry_after {
         details.set_retry_info(Some(wait));
     }
-    Status::with_error_details(to_grpc_code(failure.reason.code()), failure.message, details)
+    let message = shorten(&failure.message, MAX_MESSAGE_BYTES);
+    Status::with_error_details(to_grpc_code(failure.reason.code()), message, details)
+}
+
+/// Leaves out the middle of a long text, since a message ends with its advice.
+fn shorten(text: &str, max_bytes: usize) -> String {
+    // A header needs three bytes for each byte that is not ASCII.
+    let max_bytes = if text.is_ascii() { max_bytes } else { max_bytes * 2 / 3 };
+    if text.len() <= max_bytes {
+        return text.to_owned();
+    }
+    let head = &text[..text.floor_char_boundary(max_bytes / 2)];
+    let tail = &text[text.ceil_char_boundary(text.len() - max_bytes / 2)..];
+    format!("{head} ... {tail}")
 }
 
 /// Converts a code to tonic's type.
@@ -73,6 +93,18 @@ mod tests {
     use super::*;
     use proto::reason::{ErrorReason, RequestError};
     use std::time::Duration;
+
+    #[test]
+    fn status_that_repeats_a_long_name_fits_into_the_headers_of_any_client() {
+        for name in ["x".repeat(10_000), "ü".repeat(10_000), "view:feature, ".repeat(1_000)] {
+            let message = format!("there is no service {name}; check its name");
+            let status = to_status(ApiError::for_field(ErrorReason::UnknownService, name, message));
+            assert!(status.message().ends_with("; check its name"));
+            let mut headers = HeaderMap::new();
+            status.add_header(&mut headers).unwrap();
+            assert!(headers.values().map(|value| value.len()).sum::<usize>() < 7_900);
+        }
+    }
 
     #[test]
     fn status_has_reason_fields_and_retry_delay() {

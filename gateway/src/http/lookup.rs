@@ -19,6 +19,7 @@ use axum::{
 use bytes::Bytes;
 use datapath::{
     admission::PendingRequest,
+    api_method::ApiMethod,
     error::{ApiError, guard},
     lookup::{
         FeatureSelection, SelectedView, check_feature_count,
@@ -127,7 +128,8 @@ pub async fn lookup(
     TextBody(text, mut pending): TextBody,
 ) -> Result<Response, ApiError> {
     let (request, deadline, style) =
-        guard(|| parse_lookup(gateway, caller, format, &text, &mut pending))?;
+        guard(|| parse_lookup(gateway, caller, format, &text, &mut pending))
+            .inspect_err(|failure| gateway.trace_refusal(ApiMethod::Lookup, caller, failure))?;
     drop(text);
     let response = gateway.lookup(caller, &request, deadline).await?.decode();
     let _memory = gateway.count_conversion(format.estimate_bytes(&response))?;

@@ -87,6 +87,8 @@ async fn serve_connection<C>(
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_INTERVAL)
+        // Calls that have timed out during a stall must not close the connection.
+        .max_pending_accept_reset_streams(MAX_CALLS_PER_CONNECTION as usize)
         .max_concurrent_streams(MAX_CALLS_PER_CONNECTION);
     let connection =
         TokioIo::new(OpenTimeoutConnection::new(WriteTimeoutConnection::new(connection)));

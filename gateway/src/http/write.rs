@@ -23,6 +23,7 @@ use bytes::Bytes;
 use columns::{KeyColumnsBuilder, ViewRowsBuilder};
 use datapath::{
     admission::PendingRequest,
+    api_method::ApiMethod,
     error::{ApiError, guard},
     write::check_row_total,
 };
@@ -143,7 +144,8 @@ pub async fn write(
     caller: &Caller,
     TextBody(text, mut pending): TextBody,
 ) -> Result<WriteJsonResponse, ApiError> {
-    let body = guard(|| parse_write(gateway, caller, &text, &mut pending))?;
+    let body = guard(|| parse_write(gateway, caller, &text, &mut pending))
+        .inspect_err(|failure| gateway.trace_refusal(ApiMethod::Write, caller, failure))?;
     // A large text should not wait for the replicas.
     drop(text);
     let response = gateway.write(caller, &body.request, body.rejected, body.deadline).await?;
@@ -231,7 +233,8 @@ pub async fn delete(
     caller: &Caller,
     TextBody(text, _pending): TextBody,
 ) -> Result<WriteJsonResponse, ApiError> {
-    let body = guard(|| parse_deletion(gateway, caller, &text))?;
+    let body = guard(|| parse_deletion(gateway, caller, &text))
+        .inspect_err(|failure| gateway.trace_refusal(ApiMethod::Delete, caller, failure))?;
     drop(text);
     let response = gateway.delete(caller, &body.request, body.rejected, body.deadline).await?;
     Ok(WriteJsonResponse { response, has_several_writes: body.has_several_writes })

@@ -7,6 +7,10 @@ use crate::support::{
 use axum::{body::Body, http};
 use datapath::{admission::RequestClass, deadline::Deadline};
 use futures::{future::join_all, stream};
+use gateway::{
+    GatewayConfig, Observers,
+    traces::{CallOutcome, CallTraces},
+};
 use prost::Message as _;
 use proto::reason::ErrorReason;
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -65,6 +69,24 @@ async fn saturated_gateway() -> (GatewayHarness, Client, Vec<JoinHandle<LookupRe
     })
     .await;
     (harness, client, running)
+}
+
+#[tokio::test]
+async fn lookup_that_its_caller_abandons_is_traced() {
+    let traces = Arc::new(CallTraces::new("100%".parse().unwrap()));
+    let observers = Observers { traces: Some(Arc::clone(&traces)), ..Default::default() };
+    let catalog = support::catalog::shop();
+    let harness = GatewayHarness::with_observers(catalog, GatewayConfig::default(), observers);
+    harness.rows.block_reads();
+    let lookup = spawn_lookup(&harness.client().await);
+    let admission = harness.gateway.admission();
+    let count_running = || admission.concurrency_status(RequestClass::Lookup).running_calls;
+    wait_until("the lookup should run", || count_running() == 1).await;
+    lookup.abort();
+    wait_until("the abandoned lookup should be traced", || {
+        traces.take().iter().any(|call| matches!(call.outcome, CallOutcome::Abandoned))
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use datapath::lookup::LookupProfile;
 use gateway::traces::{CallOutcome, CallTraces, TracedCall};
 use opentelemetry_proto::tonic::{
-    collector::trace::v1::ExportTraceServiceRequest,
+    collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse},
     common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span::SpanKind, status::StatusCode},
@@ -50,6 +50,7 @@ impl SpanExporter {
     pub async fn run(self, stop: impl Future<Output = ()>) {
         let mut stop = pin!(stop);
         let mut is_stopping = false;
+        let mut is_failing = false;
         while !is_stopping {
             tokio::select! {
                 () = &mut stop => is_stopping = true,
@@ -58,15 +59,23 @@ impl SpanExporter {
             }
             let calls = self.traces.take();
             let count = calls.len() as u64;
-            if count > 0
-                && let Err(error) = self.export(calls).await
-            {
+            if count == 0 {
+                continue;
+            }
+            let result = self.export(calls).await;
+            if let Err(error) = &result {
                 self.traces.dropped.fetch_add(count, Ordering::Relaxed);
-                record_error(format!(
+                let message = format!(
                     "spans were dropped: {error:#}; check that tracing.endpoint names a receiver \
                      for OTLP over HTTP, which usually has the port 4318"
-                ));
+                );
+                // The log gets one line for each outage.
+                if !is_failing {
+                    tracing::warn!("{message}");
+                }
+                record_error(message);
             }
+            is_failing = result.is_err();
         }
     }
 
@@ -75,8 +84,17 @@ impl SpanExporter {
         let body = self.node.components.blocking.run(move || encode(&node, &calls)).await;
         let request = self.client.post(self.url.clone()).timeout(EXPORT_TIMEOUT);
         let request = request.header(CONTENT_TYPE, "application/x-protobuf").body(body);
-        let (status, _) = net::https::send(request).await?;
+        let (status, body) = net::https::send(request).await?;
         ensure!(status.is_success(), "the collector answered with the status {status}");
+        let response = ExportTraceServiceResponse::decode(&*body).unwrap_or_default();
+        if let Some(partial) = response.partial_success.filter(|partial| partial.rejected_spans > 0)
+        {
+            let reason: String = partial.error_message.chars().take(200).collect();
+            record_error(format!(
+                "the collector rejected {} spans: {reason}",
+                partial.rejected_spans
+            ));
+        }
         Ok(())
     }
 }
@@ -160,13 +178,16 @@ impl<'a> SpanTree<'a> {
                     slowest.and_then(|slowest| slowest.primary).map(|node| self.name_node(node));
                 self.spans[replicate].attributes.extend(shard.into_iter().chain(primary));
             }
-            CallOutcome::Failed(reason) => {
-                let message = reason.as_str().to_owned();
-                self.spans[0].attributes = vec![text("error.type", &message)];
-                self.spans[0].status = Some(Status { code: StatusCode::Error.into(), message });
-            }
+            CallOutcome::Failed(reason) => self.set_error(reason.as_str()),
+            CallOutcome::Abandoned => self.set_error("CANCELLED"),
         }
         self.spans
+    }
+
+    fn set_error(&mut self, reason: &str) {
+        self.spans[0].attributes = vec![text("error.type", reason)];
+        self.spans[0].status =
+            Some(Status { code: StatusCode::Error.into(), message: reason.to_owned() });
     }
 
     /// The steps end with the call. Before them, it may have waited for newer definitions.

@@ -125,7 +125,15 @@ class ConnectionConfig:
         certificates = _read_pem_file("ca_file", ca_file, "the cluster's authority.pem")
         client_certificate = ClientCertificate.read(client_certificate_file, client_key_file)
         tokens = TokenSource.new(token, token_file)
-        return cls(parse_addresses(address), tokens, certificates, client_certificate)
+        addresses = parse_addresses(address)
+        without_scheme = [text for text in addresses if "://" not in text]
+        if tokens and without_scheme and any(text.startswith("https://") for text in addresses):
+            raise InvalidArgument(
+                f"address {without_scheme[0]} would get the token without TLS, although another address has"
+                f" https://; write https://{without_scheme[0]}, or http:// if you want no TLS there",
+                argument="address",
+            )
+        return cls(addresses, tokens, certificates, client_certificate)
 
     def with_token(self, token: TokenSource | None) -> ConnectionConfig:
         return replace(self, token=token)

@@ -10,7 +10,7 @@ pub mod rows;
 
 use datapath::{deadline::Deadline, error::ApiError, write::erase::ListEntries};
 use gateway::{
-    FeastConfig, Gateway, GatewayConfig, GatewayDependencies, Readiness,
+    FeastConfig, Gateway, GatewayConfig, GatewayDependencies, Observers, Readiness,
     access::{AccessGuard, Caller},
     cluster::{ClusterBackend, ErasureRetention, SettledErasure},
     registry::RegistryBackend,
@@ -291,12 +291,16 @@ impl GatewayHarness {
     }
 
     pub fn with_settings(catalog: Catalog, settings: GatewayConfig) -> Self {
+        Self::with_observers(catalog, settings, Observers::default())
+    }
+
+    pub fn with_observers(catalog: Catalog, settings: GatewayConfig, observers: Observers) -> Self {
         let clock = Arc::new(ManualGatewayClock(AtomicU64::new(START_MICROS)));
         let catalogs = watch::Sender::new(Arc::new(catalog));
         let rows = Arc::new(InMemoryReplicas::new(catalogs.subscribe(), Arc::clone(&clock)));
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
-            observers: Default::default(),
+            observers,
             injected_bug: BugInjection::NONE,
             quotas: Arc::default(),
             source_watermarks: Arc::default(),
