@@ -19,6 +19,7 @@ pub mod storage;
 
 pub use config::single;
 pub use membership::cluster_init::{InitError, InitOptions, InitializedCluster, init};
+pub use monitoring::{Subject, SummaryFiles};
 pub use start::{
     check_settings,
     running_node::{NodeFailure, RunningNode},

@@ -15,22 +15,23 @@ pub mod node_load;
 pub mod span_export;
 mod worker;
 
-pub use files::RETAINED_DAYS;
+pub use files::{RETAINED_DAYS, SummaryFiles};
 pub use worker::run;
 
+use crate::admin::drift::MeasuredDrift;
 use datapath::lookup::samples::{HOUR_MICROS, LookupSamples};
-use files::SummaryFiles;
 use parking_lot::Mutex;
 use peer::{Call, Postcard, TrafficClass};
 use proto::id::{ServiceId, ViewId};
 use serde::{Deserialize, Serialize};
-use statistics::Summary;
+use statistics::{Summary, drift::SEPARATE_CATEGORIES};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::Arc,
 };
 use store::disk::Disk;
+use wire::v1;
 
 /// The features of a wide view are stored in blocks of this many, so that a page reads only one.
 pub const BLOCK_COLUMNS: usize = 50;
@@ -126,6 +127,19 @@ pub struct Monitor {
     /// Locked while summaries move from `pending` into a file, so that a reader sees them once.
     files: Mutex<SummaryFiles>,
     pub findings: Mutex<Findings>,
+    pub measured_drift: Mutex<MeasuredDrift>,
+}
+
+impl ModelHealth {
+    fn new(drift: &v1::DriftResponse) -> Self {
+        let model = drift.model.clone().unwrap_or_default();
+        Self {
+            name: model.name,
+            version: model.version,
+            largest_index: drift.columns.iter().filter_map(|column| column.psi).reduce(f64::max),
+            drifted_columns: drift.drifted_count,
+        }
+    }
 }
 
 impl Subject {
@@ -133,7 +147,7 @@ impl Subject {
     const fn stored_bins(self) -> usize {
         match self {
             Self::View { .. } => 12,
-            Self::Service(_) => 32,
+            Self::Service(_) => SEPARATE_CATEGORIES,
         }
     }
 }
@@ -178,6 +192,7 @@ impl Monitor {
             pending: Mutex::default(),
             files: Mutex::new(SummaryFiles(disk)),
             findings: Mutex::default(),
+            measured_drift: Mutex::default(),
         }
     }
 

@@ -1,6 +1,9 @@
 //! Measures the pages of the console in a large cluster, and what open consoles add to the latency of lookups.
 //!
-//! The cluster has 1,024 shards on three nodes, and a gateway. Besides the shop, it has a project with 25,000 features.
+//! The cluster has 1,024 shards on three nodes, and a gateway. Besides the shop, it has a project with 25,000 features,
+//! a month of their statistics, and a registered model with 2,200 columns.
+
+mod monitoring;
 
 use super::{
     client::{LoadClient, RequestRate},
@@ -22,8 +25,10 @@ use std::{
 const SHARDS: u16 = 1_024;
 /// One view has 2,000 features, and the others have 50 each.
 const WIDE_FEATURES: usize = 2_000;
+const NARROW_FEATURES: usize = 50;
 const NARROW_VIEWS: usize = 460;
 const SERVICES: usize = 100;
+const VIEWS_PER_SERVICE: usize = 4;
 const WIDE_ROWS: usize = 2_000;
 const CONSOLES: u32 = 10;
 /// As `console/templates/layout.html` has it. Shared responses are older than that when they are used again.
@@ -32,16 +37,19 @@ const LOADS_PER_PAGE: usize = 5;
 const LOOKUPS_PER_SECOND: u32 = 400;
 const ROUNDS: usize = 8;
 
-const PAGES: [&str; 22] = [
+const PAGES: [&str; 26] = [
     "",
     "?span=6h",
     "catalog",
+    "catalog?sort=-rows",
     "catalog?q=clicks+in+the+last",
     "catalog?kind=feature&page=400",
     "projects/large/entities/user",
     "projects/large/views/wide",
+    "projects/large/views/wide?span=30d",
     "projects/shop/views/article_features",
     "projects/large/services/model_0",
+    "projects/large/services/model_0?model=ranker&version=1",
     "lookup",
     "lookup?project=large&service=model_0&key.user_id=1",
     "explain?project=large&view=wide&key.user_id=1",
@@ -52,6 +60,7 @@ const PAGES: [&str; 22] = [
     "ingestion",
     "ingestion/history",
     "operations",
+    "operations/quotas",
     "operations/shards",
     "operations/workers",
     "operations/audit",
@@ -61,15 +70,17 @@ pub fn measure(round_duration: Duration) -> Result<Vec<ResultRow>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let processes = ServerProcess::region_with_shards(smoke::shorten(SHARDS, 16))?;
     let gateway = processes.last().expect("the region has a gateway");
-    let data = runtime.block_on(Dataset::load(gateway.address()))?;
+    // This project comes first, so that the ids of its views and services begin at 1.
     load_large_project(gateway)?;
-    let mut rows = Vec::new();
+    let data = runtime.block_on(Dataset::load(gateway.address()))?;
+    let mut rows = monitoring::write_month_of_statistics(&processes[0])?;
+    runtime.block_on(monitoring::register_models(gateway))?;
     for page in PAGES {
         if smoke::is_enabled() && page.contains("&page=") {
             // The catalog of a smoke test is too short for this page.
             continue;
         }
-        rows.push(measure_page(gateway, page)?);
+        rows.push(measure_page(&processes, page)?);
     }
 
     let client = runtime
@@ -110,9 +121,11 @@ pub fn measure(round_duration: Duration) -> Result<Vec<ResultRow>> {
     Ok(rows)
 }
 
-/// The median of several loads, none of which finds the shared responses of another. The CPU time includes what the
-/// gateway does meanwhile anyway, and the size includes the scripts and style sheets.
-fn measure_page(gateway: &ServerProcess, page: &str) -> Result<ResultRow> {
+/// The median of several loads, none of which finds the shared responses of another. The CPU time is that of all
+/// nodes, including what they do meanwhile anyway. The size includes the scripts and style sheets.
+fn measure_page(processes: &[ServerProcess], page: &str) -> Result<ResultRow> {
+    let gateway = processes.last().expect("the region has a gateway");
+    let read_cpu = || processes.iter().map(ServerProcess::read_cpu).sum::<Result<Duration>>();
     let path = format!("/console/{page}");
     let mut cpu_times = Vec::new();
     let mut latencies = Latencies::default();
@@ -121,11 +134,11 @@ fn measure_page(gateway: &ServerProcess, page: &str) -> Result<ResultRow> {
         if html.contains("hx-trigger=\"every") && !smoke::is_enabled() {
             thread::sleep(REFRESH_INTERVAL);
         }
-        let before = gateway.read_cpu()?;
+        let before = read_cpu()?;
         let started = Instant::now();
         gateway.process().get(&path)?;
         latencies.record(started.elapsed());
-        cpu_times.push(gateway.read_cpu()? - before);
+        cpu_times.push(read_cpu()? - before);
     }
     ensure!(!html.contains("values are not shown"), "{path} lacks its statistics");
     let mut assets: Vec<_> =
@@ -161,11 +174,11 @@ fn load_large_project(gateway: &ServerProcess) -> Result<()> {
         });
         json!({ "name": name, "entity": "user", "owner": "growth", "freshness": "1d", "features": features.collect::<Vec<_>>() })
     };
-    let narrow =
-        (0..smoke::shorten(NARROW_VIEWS, 4)).map(|index| new_view(format!("view_{index}"), 50));
+    let narrow = (0..smoke::shorten(NARROW_VIEWS, 4))
+        .map(|index| new_view(format!("view_{index}"), NARROW_FEATURES));
     let services = (0..smoke::shorten(SERVICES, 1)).map(|index| {
-        let views = (0..4)
-            .map(|view| format!("view_{}:*", 4 * index + view))
+        let views = (0..VIEWS_PER_SERVICE)
+            .map(|view| format!("view_{}:*", VIEWS_PER_SERVICE * index + view))
             .chain((index == 0).then(|| "wide:*".into()));
         json!({ "name": format!("model_{index}"), "features": views.rev().collect::<Vec<_>>() })
     });

@@ -60,5 +60,6 @@ fn to_baseline(column: v1::ColumnHistory) -> Option<v1::BaselineColumn> {
         non_finite: to_count(period.non_finite_share),
         histogram: period.histogram,
         samples: period.samples,
+        categories: Vec::new(),
     })
 }

@@ -23,6 +23,14 @@ views:
     features: [{ name: count, aggregate: count, window: 24h }]
 ";
 
+const CHECKED_VIEW: &str = "
+project: shop
+views:
+  - name: ratings
+    entity: customer
+    features: [{ name: stars, type: int64, checks: { min: 1, max: 5 } }]
+";
+
 /// Writes an event through a node. Each node must then have `count` events, whichever release has added them.
 fn add_event(nodes: &SecuredTestNodes, node: usize, admin: &str, count: usize) {
     let post = |node, path, body: &Json| -> Json {
@@ -109,6 +117,13 @@ fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
         run(&nodes, 0, "upgrade finalize")
             .expect_failure(1, &["eu-2 in region eu runs an earlier release"]);
     }
+    // The previous release would ignore checks, and does not know the calls for statistics.
+    let checked = nodes[0].write_file("ratings.yaml", CHECKED_VIEW);
+    let apply_checks = format!("apply --yes {}", checked.display());
+    run(&nodes, 0, &apply_checks).expect_failure(1, &["upgrade finalize"]);
+    for page in ["", "catalog", "projects/shop/views/restarts", "operations/nodes/eu-2"] {
+        assert!(nodes.get(0, &format!("/console/{page}"), &admin).is_some(), "{page}");
+    }
     // The previous release has to read what this one writes to the metadata.
     run(&nodes, 0, "token create --role reader --project shop --name half-way").expect_success();
 
@@ -122,6 +137,7 @@ fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
     // The converted view keeps its totals, although this region has no history.
     replace(&mut nodes, 2, &new);
     assert!(!run(&nodes, 1, "status").stdout.contains("the upgrade is not final"));
+    run(&nodes, 1, &apply_checks).expect_success();
     run(&nodes, 1, "authority rotate").expect_success();
     assert_eq!(writer.finish(), [""; 0]);
     if !has_new_format {

@@ -18,7 +18,7 @@ import atoll
 
 ARTICLES = Path(__file__).parents[3] / "examples" / "data" / "news_articles.parquet"
 COUNT = 2_000
-LOOKUPS = 300
+LOOKUPS = 500
 
 DEFINITIONS = yaml.safe_load("""
 entities: [{ name: article, keys: [{ name: article_id, type: int64 }] }]
@@ -198,6 +198,40 @@ def test_models_belong_to_their_service_and_plans_name_them(
     news.apply(without, prune=True, break_readers=True)
     news.apply(DEFINITIONS)
     assert news.models("unchanged") == []
+
+
+def test_categories_are_compared_one_by_one_and_must_be_those_of_the_service(address: str) -> None:
+    cities = [f"city {number}" for number in range(20)]
+    services = [
+        {
+            "name": name,
+            "request": [{"name": "city", "type": "string", "categories": categories}],
+            "features": ["trips:count"],
+        }
+        for name, categories in [("rides", cities), ("reversed", cities[::-1])]
+    ]
+    definitions = {
+        "entities": [{"name": "rider", "keys": [{"name": "rider_id", "type": "int64"}]}],
+        "views": [{"name": "trips", "entity": "rider", "features": [{"name": "count", "type": "int64"}]}],
+        "services": services,
+    }
+    with atoll.Client(address, project="taxi") as client:
+        client.apply(definitions)
+        client.write("trips", {"rider_id": 1, "count": 3})
+        started = pd.Timestamp.now("UTC")
+        examples = pd.DataFrame({"rider_id": 1, "city": cities * 200, "event_time": started})
+        manifest = client.training_set(examples, "rides").manifest
+        client.register_model("fare", version="1", manifest=manifest)
+        with pytest.raises(atoll.InvalidArgument, match="other categories than in service reversed"):
+            client.register_model("fare", version="1", manifest=manifest, service="reversed")
+
+        # Ten groups of two neighboring cities would keep their shares.
+        for city in cities[::2] * 50:
+            client.lookup("rides", shared={"rider_id": 1, "city": city}, timeout=30)
+        _, drift = client.drift("rides", since=started).to_pylist()
+        assert (drift["column"], drift["state"], drift["samples"]) == ("request:city", "drifted", 500)
+        with pytest.raises(atoll.InvalidArgument, match="in the future"):
+            client.drift("rides", since=started + pd.Timedelta("2h"))
 
 
 def test_repeated_users_and_rounded_unit_vectors_raise_no_false_alarm(

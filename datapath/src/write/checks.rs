@@ -9,7 +9,7 @@ use proto::{
 };
 use registry::{
     catalog::{CatalogView, ViewKind},
-    checks::{OnViolation, ValueCheck},
+    checks::{OnViolation, ValueCheck, format_number},
 };
 use std::collections::BTreeMap;
 
@@ -66,8 +66,9 @@ impl Violations {
                 || checks.declared.on_violation == OnViolation::Reject;
             if is_rejected && result.is_ok() {
                 let name = columns[id].name.as_str();
-                let value =
-                    violation.number.map_or("the value".to_owned(), |number| number.to_string());
+                let value = violation
+                    .number
+                    .map_or("the value".to_owned(), |number| format_number(ty, number));
                 let message = format!(
                     "{} {name} fails its checks: {value} is {}; correct the data, or change the checks",
                     columns.noun,

@@ -1,24 +1,19 @@
-//! Registers models with their services, reports their drift, and records skew reports.
+//! Registers models with their services, and records skew reports.
 
-use super::{AdminHandler, feature_statistics::describe_summary};
+use super::AdminHandler;
 use datapath::error::ApiError;
 use gateway::admin::AdminContext;
 use metadata::registry_client::idempotency_key;
 use proto::{reason::ErrorReason, state_machine::IdempotencyKey, suggestion::suggest_names};
 use registry::{
     Catalog, RegistryRequest,
-    catalog::{CatalogColumn, CatalogService},
+    catalog::CatalogService,
     model::{FeatureSkew, Model, ModelChange, SkewReport},
 };
-use statistics::{
-    Bin, Distribution, Measure, Summary,
-    drift::{self, BASELINE_BINS, Bound, ValueClass},
-};
+use statistics::{Bin, Distribution, Measure, Summary, drift::to_baseline_bins};
 use std::{collections::BTreeMap, sync::Arc};
 use wire::v1;
 
-/// Drift covers a whole day by default, because most traffic differs between day and night.
-pub const DRIFT_HOURS: u32 = 24;
 const MAX_NAME_BYTES: usize = 128;
 const MAX_GIVEN_BINS: usize = 64;
 /// Larger counts could overflow their sums. No training set is summarized from this many rows.
@@ -81,33 +76,6 @@ impl AdminHandler {
         Ok(v1::ListModelsResponse {
             models: models.collect(),
             skew_report: registry.skew_reports.get(&id).map(|report| describe_skew(report)),
-        })
-    }
-
-    pub(super) async fn drift(
-        &self,
-        request: &v1::DriftRequest,
-    ) -> Result<v1::DriftResponse, ApiError> {
-        let catalog = self.node.global.catalog();
-        let service = catalog.project(&request.project)?.service(&request.service)?;
-        let model = find_model(
-            &catalog,
-            &request.project,
-            &request.service,
-            &request.model,
-            &request.version,
-        )?;
-        let (served, unreachable_nodes) =
-            self.read_served(service.id, request.hours.unwrap_or(DRIFT_HOURS)).await?;
-        let columns = service.columns.iter().filter_map(|column| {
-            let baseline = model.baseline.get(&*column.label)?;
-            let nothing = Summary::new(baseline.measure);
-            Some(describe_drift(column, baseline, served.get(&*column.label).unwrap_or(&nothing)))
-        });
-        Ok(v1::DriftResponse {
-            model: Some(describe_model(&request.service, model)),
-            columns: columns.collect(),
-            unreachable_nodes,
         })
     }
 
@@ -178,7 +146,7 @@ fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
 }
 
 /// An empty name or version is left open.
-fn find_model<'a>(
+pub(super) fn find_model<'a>(
     catalog: &'a Catalog,
     project: &str,
     service: &str,
@@ -216,6 +184,13 @@ fn parse_baseline(
                 measure.as_str()
             )));
         }
+        if !given.categories.is_empty() && given.categories != column.categories() {
+            return Err(refuse(format!(
+                "has other categories than in service {}, so its codes mean other values; build the \
+                 training set from that service",
+                request.service
+            )));
+        }
         let summary = parse_summary(given, measure).ok_or_else(|| {
             refuse(format!("needs at least one value, and at most {MAX_GIVEN_BINS} bins with finite bounds in order"))
         })?;
@@ -240,8 +215,7 @@ fn parse_summary(given: &v1::BaselineColumn, measure: Measure) -> Option<Summary
     }
     let bins =
         given.histogram.iter().map(|bin| Bin { low: bin.low, high: bin.high, count: bin.count });
-    let mut numbers = Distribution::from_bins(bins)?;
-    numbers.compress(BASELINE_BINS);
+    let numbers = to_baseline_bins(measure, &Distribution::from_bins(bins)?);
     let mut summary = Summary {
         nulls: given.nulls,
         non_finite: given.non_finite,
@@ -253,7 +227,7 @@ fn parse_summary(given: &v1::BaselineColumn, measure: Measure) -> Option<Summary
     (summary.samples > 0).then_some(summary)
 }
 
-fn describe_model(service: &str, model: &Model) -> v1::RegisteredModel {
+pub(super) fn describe_model(service: &str, model: &Model) -> v1::RegisteredModel {
     v1::RegisteredModel {
         service: service.to_owned(),
         name: model.name.clone(),
@@ -279,71 +253,5 @@ fn describe_skew(report: &SkewReport) -> v1::SkewSummary {
         unexplained: report.unexplained,
         features: features.collect(),
         author: report.author.clone(),
-    }
-}
-
-fn describe_drift(column: &CatalogColumn, baseline: &Summary, served: &Summary) -> v1::ColumnDrift {
-    let drift = drift::compare(baseline, served);
-    let classes = drift.classes.iter().map(|shares| v1::DriftClass {
-        label: label_class(shares.class, baseline.measure, column.categories()),
-        baseline_share: shares.baseline,
-        served_share: shares.served,
-    });
-    v1::ColumnDrift {
-        name: column.label.to_string(),
-        measure: baseline.measure.as_str().into(),
-        state: drift.state.as_str().into(),
-        psi: drift.index,
-        served: Some(describe_summary(served)),
-        baseline: Some(describe_summary(baseline)),
-        classes: classes.collect(),
-    }
-}
-
-fn label_class(class: ValueClass, measure: Measure, categories: &[String]) -> String {
-    use Bound::{After, Before};
-    let (lower, upper) = match class {
-        ValueClass::Null => return "null".to_owned(),
-        ValueClass::NonFinite => return "NaN or infinite".to_owned(),
-        ValueClass::Range(lower, upper) => (lower, upper),
-    };
-    if measure == Measure::Category {
-        return label_categories(lower, upper, categories);
-    }
-    let range = match (lower, upper) {
-        (None, None) => "any number".to_owned(),
-        (None, Some(Before(high))) => format!("under {high}"),
-        (None, Some(After(high))) => format!("up to {high}"),
-        (Some(Before(low)), None) => format!("{low} or more"),
-        (Some(After(low)), None) => format!("over {low}"),
-        (Some(Before(low)), Some(After(high))) if low == high => low.to_string(),
-        (Some(Before(low)), Some(After(high))) => format!("{low} to {high}"),
-        (Some(Before(low)), Some(Before(high))) => format!("{low} to under {high}"),
-        (Some(After(low)), Some(After(high))) => format!("over {low} to {high}"),
-        (Some(After(low)), Some(Before(high))) => format!("between {low} and {high}"),
-    };
-    match measure {
-        Measure::Age => format!("age in seconds: {range}"),
-        Measure::Hash => format!("hash group: {range}"),
-        Measure::Value | Measure::Category | Measure::Length | Measure::Norm => range,
-    }
-}
-
-/// Names the categories whose codes lie between two bounds.
-fn label_categories(lower: Option<Bound>, upper: Option<Bound>, categories: &[String]) -> String {
-    let is_above = |code: f32, bound| match bound {
-        Bound::Before(number) => code >= number,
-        Bound::After(number) => code > number,
-    };
-    let all = ["other values"].into_iter().chain(categories.iter().map(String::as_str)).zip(-1..);
-    let names: Vec<_> = all
-        .filter(|(_, code)| lower.is_none_or(|bound| is_above(*code as f32, bound)))
-        .filter(|(_, code)| upper.is_none_or(|bound| !is_above(*code as f32, bound)))
-        .map(|(name, _)| name)
-        .collect();
-    match names[..] {
-        [] => "neighboring categories".to_owned(),
-        [first, _, _, _, ..] => format!("{first} and {} more", names.len() - 1),
-        _ => names.join(", "),
     }
 }

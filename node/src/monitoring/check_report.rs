@@ -1,9 +1,9 @@
 //! Counts how many rows of a view fail each check, and says so in words. Pure.
 
-use proto::{id::FeatureId, plural::counted};
+use proto::{id::FeatureId, plural::counted, types::FeatureType};
 use registry::{
     catalog::FeatureTable,
-    checks::{Checks, ValueCheck},
+    checks::{Checks, ValueCheck, format_number},
 };
 use std::collections::BTreeMap;
 
@@ -54,7 +54,8 @@ impl CheckReport {
     pub fn list_failed(&self, features: &FeatureTable) -> Vec<FailedFeature> {
         let describe = |(id, counts): (&FeatureId, &FeatureCounts)| {
             let feature = &features[*id];
-            let problems = counts.describe(&feature.checks.as_ref()?.declared);
+            let problems =
+                counts.describe(features.type_of(*id), &feature.checks.as_ref()?.declared);
             (!problems.is_empty()).then(|| FailedFeature {
                 name: feature.name.to_string(),
                 description: format!("{} {}", feature.name, problems.join(", and ")),
@@ -65,7 +66,7 @@ impl CheckReport {
 }
 
 impl FeatureCounts {
-    fn describe(&self, checks: &Checks) -> Vec<String> {
+    fn describe(&self, ty: FeatureType, checks: &Checks) -> Vec<String> {
         let share_of = |rows: u64| rows as f64 / self.rows as f64;
         let in_rows = |rows: u64| {
             format!(
@@ -76,7 +77,9 @@ impl FeatureCounts {
         };
         let mut problems = Vec::new();
         for (check, Failures { rows, worst }) in &self.failures {
-            let worst = worst.map(|number| format!(", reaching {number}")).unwrap_or_default();
+            let worst = worst
+                .map(|number| format!(", reaching {}", format_number(ty, number)))
+                .unwrap_or_default();
             problems.push(format!(
                 "is {} {}{worst}",
                 checks.describe_failure(*check),

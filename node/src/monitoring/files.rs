@@ -17,7 +17,8 @@ const WHOLE_DAY: &str = "day";
 /// The first byte of a file.
 const VERSION: u8 = 1;
 
-pub(super) struct SummaryFiles(pub Arc<dyn Disk>);
+/// The summaries in one data directory.
+pub struct SummaryFiles(pub Arc<dyn Disk>);
 
 impl Subject {
     fn to_name(self) -> String {

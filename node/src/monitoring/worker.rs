@@ -5,7 +5,7 @@ use super::{
     AddSummaries, BLOCK_COLUMNS, Columns, ModelHealth, Monitor, Subject, check_report::CheckReport,
     compress, to_hour,
 };
-use crate::admin::{AdminHandler, models::DRIFT_HOURS};
+use crate::admin::{AdminHandler, drift::MeasuredDrift};
 use anyhow::Context as _;
 use datapath::error::ApiError;
 use gateway::scan::visit_values;
@@ -15,10 +15,7 @@ use proto::{
 };
 use registry::{Catalog, catalog::CatalogView};
 use runtime::workers::record_error;
-use statistics::{
-    Measure, Observation, Summary,
-    drift::{self, DriftState},
-};
+use statistics::{Measure, Observation, Summary};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -214,31 +211,22 @@ impl Worker {
         .await
     }
 
-    /// Compares the last day of each service with the newest version of each of its models.
     async fn measure_drift(&self) {
         let catalog = self.admin.node.global.catalog();
-        let registry = catalog.registry();
         let services: BTreeSet<ServiceId> =
-            registry.models.values().map(|model| model.service).collect();
-        let mut models = BTreeMap::new();
+            catalog.registry().models.values().map(|model| model.service).collect();
+        let mut measured = MeasuredDrift::new();
         for service in services.into_iter().filter(|service| self.is_owner(service.0)) {
-            let Ok((served, _)) = self.admin.read_served(service, DRIFT_HOURS).await else {
-                continue;
-            };
-            let health = registry.newest_models_of(service).map(|model| {
-                let compare = |(name, baseline)| Some(drift::compare(baseline, served.get(name)?));
-                let drifts: Vec<_> = model.baseline.iter().filter_map(compare).collect();
-                let drifted = drifts.iter().filter(|drift| drift.state == DriftState::Drifted);
-                ModelHealth {
-                    name: model.name.clone(),
-                    version: model.version.clone(),
-                    largest_index: drifts.iter().filter_map(|drift| drift.index).reduce(f64::max),
-                    drifted_columns: drifted.count() as u32,
-                }
-            });
-            models.insert(service, health.collect());
+            if let Ok(models) = self.admin.measure_drift(&catalog, service).await {
+                measured.insert(service, models);
+            }
         }
-        self.admin.monitor.findings.lock().models = models;
+        let health = measured
+            .iter()
+            .map(|(service, models)| (*service, models.iter().map(ModelHealth::new).collect()))
+            .collect();
+        *self.admin.monitor.measured_drift.lock() = measured;
+        self.admin.monitor.findings.lock().models = health;
     }
 
     async fn clean_up(&mut self) -> std::io::Result<()> {

@@ -4,6 +4,7 @@ use crate::{
     admin::{
         AdminHandler, AdminPeerHandler,
         activity::{ReportActivity, ReportLoad},
+        drift::ReadMeasuredDrift,
     },
     monitoring::{self, AddSummaries, ReadSummaries, span_export::SpanExporter},
     start_error::StartError,
@@ -22,6 +23,7 @@ pub(super) fn start(
     let node = &admin.node;
     node.peers.register::<AddSummaries>(AdminPeerHandler(Arc::downgrade(admin)));
     node.peers.register::<ReadSummaries>(AdminPeerHandler(Arc::downgrade(admin)));
+    node.peers.register::<ReadMeasuredDrift>(AdminPeerHandler(Arc::downgrade(admin)));
     node.peers.register::<ReportActivity>(AdminPeerHandler(Arc::downgrade(admin)));
     node.peers.register::<ReportLoad>(AdminPeerHandler(Arc::downgrade(admin)));
 

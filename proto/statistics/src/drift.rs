@@ -1,14 +1,16 @@
 //! Compares served values with a model's training data, by the population stability index (PSI).
 
-use crate::Summary;
+use crate::{Distribution, Measure, Summary};
 
 /// From this index on, a column counts as drifted. It is the usual limit for a major shift.
 pub const DRIFT_LIMIT: f64 = 0.25;
 /// The number of bins into which the training data is divided: its deciles.
-pub const BASELINE_BINS: usize = 10;
-/// Two samples of sizes n and m are as noisy as one of size 1 / (1/n + 1/m). If that size is 200,
-/// chance alone gives an index of about 0.05, and practically never reaches the limit.
-pub const MIN_SAMPLES: f64 = 200.0;
+const BASELINE_BINS: usize = 10;
+/// Up to this many categories are compared one by one. A served hour keeps as many bins.
+pub const SEPARATE_CATEGORIES: usize = 32;
+/// Two samples of sizes n and m are as noisy as one of size 1 / (1/n + 1/m). If that size is 20 for
+/// each bin, chance alone gives an index of about 0.05, and practically never reaches the limit.
+const MIN_SAMPLES_PER_BIN: f64 = 20.0;
 /// A smaller share counts as this one, because an empty class would make the index infinite.
 const MIN_SHARE: f64 = 1e-4;
 
@@ -66,7 +68,8 @@ impl DriftState {
 
 /// Compares two summaries that have the same measure.
 pub fn compare(baseline: &Summary, served: &Summary) -> Drift {
-    let bounds = choose_bounds(baseline);
+    let baseline_bins = to_baseline_bins(baseline.measure, &baseline.numbers);
+    let bounds = choose_bounds(&baseline_bins);
     let shares = count_classes(baseline, &bounds).into_iter().zip(count_classes(served, &bounds));
     let classes: Vec<_> = shares
         .map(|((class, baseline), (_, served))| ClassShares { class, baseline, served })
@@ -74,7 +77,8 @@ pub fn compare(baseline: &Summary, served: &Summary) -> Drift {
         .collect();
     let effective_samples =
         1.0 / (1.0 / baseline.effective_samples() + 1.0 / served.effective_samples());
-    if effective_samples < MIN_SAMPLES {
+    let bin_count = baseline_bins.bins().len().max(BASELINE_BINS);
+    if effective_samples < MIN_SAMPLES_PER_BIN * bin_count as f64 {
         return Drift { state: DriftState::TooFewSamples, index: None, classes };
     }
     // A sample cannot tell a share below half an observation from none.
@@ -89,13 +93,26 @@ pub fn compare(baseline: &Summary, served: &Summary) -> Drift {
     Drift { state, index: Some(index), classes }
 }
 
+/// Divides training data into the bins that are compared. Neighboring codes of strings have nothing
+/// in common, so each gets a bin of its own, unless there are too many.
+pub fn to_baseline_bins(measure: Measure, numbers: &Distribution) -> Distribution {
+    if matches!(measure, Measure::Category | Measure::Hash) {
+        let mut separate = numbers.clone();
+        separate.compress(SEPARATE_CATEGORIES);
+        if separate.bins().iter().all(|bin| bin.is_single_number()) {
+            return separate;
+        }
+    }
+    let mut deciles = numbers.clone();
+    deciles.compress(BASELINE_BINS);
+    deciles
+}
+
 /// Numbers outside the baseline's range get classes of their own, and so do the numbers just below
 /// a frequent one. Otherwise a flag that was always 0 could become anything without drifting.
-fn choose_bounds(baseline: &Summary) -> Vec<Bound> {
-    let mut numbers = baseline.numbers.clone();
-    numbers.compress(BASELINE_BINS);
+fn choose_bounds(baseline: &Distribution) -> Vec<Bound> {
     let mut bounds = Vec::new();
-    for bin in numbers.bins() {
+    for bin in baseline.bins() {
         let is_adjacent = bounds.last() == Some(&Bound::After(bin.low));
         if bin.is_single_number() && is_adjacent {
             bounds.pop();
@@ -132,7 +149,7 @@ fn count_classes(summary: &Summary, bounds: &[Bound]) -> Vec<(ValueClass, f64)> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Measure, Observation};
+    use crate::Observation;
 
     /// Turns a number between 0 and 1 into a value.
     type Shape = fn(f64) -> f64;
@@ -210,6 +227,24 @@ mod tests {
                 assert_eq!(compare(&baseline, &served).state, DriftState::Drifted, "{name}");
             }
         }
+    }
+
+    #[test]
+    fn move_between_neighboring_categories_drifts_and_chance_does_not() {
+        let mut sampler = Sampler(4);
+        let mut summarize = |size, shape: Shape| Summary {
+            measure: Measure::Category,
+            ..sampler.summarize(size, shape)
+        };
+        let all_codes: Shape = |share| (30.0 * share).floor();
+        let baseline = summarize(20_000, all_codes);
+        let every_third_code = summarize(700, |share| 3.0 * (10.0 * share).floor());
+        assert_eq!(compare(&baseline, &every_third_code).state, DriftState::Drifted);
+        for _ in 0..200 {
+            assert_eq!(compare(&baseline, &summarize(700, all_codes)).state, DriftState::Stable);
+        }
+        let few = summarize(300, all_codes);
+        assert_eq!(compare(&baseline, &few).state, DriftState::TooFewSamples);
     }
 
     #[test]

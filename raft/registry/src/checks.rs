@@ -229,6 +229,16 @@ impl CompiledChecks {
     }
 }
 
+/// Formats a number with the precision of its type, so that the float32 0.31 is not 0.3100000023841858.
+pub fn format_number(ty: FeatureType, number: f64) -> String {
+    match ty {
+        FeatureType::Scalar(ScalarType::Float32)
+        | FeatureType::List(ScalarType::Float32)
+        | FeatureType::Vector(..) => (number as f32).to_string(),
+        FeatureType::Scalar(_) | FeatureType::List(_) => number.to_string(),
+    }
+}
+
 fn decode_integer(bytes: &[u8]) -> Option<i64> {
     let narrow = bytes.try_into().map(i32::from_le_bytes).map(i64::from);
     narrow.or_else(|_| bytes.try_into().map(i64::from_le_bytes)).ok()
@@ -266,6 +276,12 @@ mod tests {
             let violation = CompiledChecks::new(&checks).unwrap().find_violation(ty, &bytes);
             assert_eq!(violation.map(|violation| violation.check), expected, "{checks}: {value}");
         }
+    }
+
+    #[test]
+    fn numbers_are_shown_with_the_precision_of_their_type() {
+        let format = |ty: &str| format_number(ty.parse().unwrap(), f64::from(0.31_f32));
+        assert_eq!([format("float32"), format("float64")], ["0.31", "0.3100000023841858"]);
     }
 
     #[test]

@@ -1063,8 +1063,8 @@ class Client:
         """Returns the features that a service has really served, so that you can train on them.
 
         The service must log lookups, for example with `log: 100%` in its definition. The result covers all
-        regions, and includes the logged lookups that were answered before this call. A lookup whose join
-        keys are all null reads no view, and is never logged. Lookups of erased keys are left out.
+        regions, and includes the logged lookups that were answered before this call. Lookups of erased
+        keys are left out.
 
         Args:
             service: The name of the feature service.
@@ -1149,7 +1149,7 @@ class Client:
         *,
         model: str | None = None,
         version: str | int | None = None,
-        since: str | float | timedelta = "1d",
+        since: str | float | timedelta | datetime = "1d",
         timeout: float = 30.0,
     ) -> pyarrow.Table:
         """Compares what a service has served in this client's region with a model's training data.
@@ -1160,7 +1160,8 @@ class Client:
             service: The name of the feature service.
             model: The name of a registered model. You can omit it if the service has only one.
             version: The model's version. Defaults to the most recently registered one.
-            since: The period to compare, up to "30d". It is extended to begin at a full hour.
+            since: The period to compare, as a duration of up to "30d" or as its beginning. It is extended to
+                begin at a full hour.
             timeout: The time limit in seconds.
 
         Returns:
@@ -1182,14 +1183,15 @@ class Client:
         *,
         view: str | None = None,
         service: str | None = None,
-        since: str | float | timedelta = "7d",
+        since: str | float | timedelta | datetime = "7d",
         timeout: float = 30.0,
     ) -> pyarrow.Table:
         """Returns hourly summaries of a view's stored rows, or of what a service has served in this region.
 
         Args:
             view, service: What to describe. Pass one of them.
-            since: The period to return, up to "30d". Days before the last week have one summary each.
+            since: The period to return, as a duration of up to "30d" or as its beginning. Days before the
+                last week have one summary each.
             timeout: The time limit of each request, in seconds.
 
         Returns:

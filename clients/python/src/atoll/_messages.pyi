@@ -958,20 +958,22 @@ class RegisterModelRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., columns: _Optional[_Iterable[_Union[BaselineColumn, _Mapping]]] = ...) -> None: ...
 
 class BaselineColumn(_message.Message):
-    __slots__ = ("name", "measure", "nulls", "non_finite", "histogram", "samples")
+    __slots__ = ("name", "measure", "nulls", "non_finite", "histogram", "samples", "categories")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MEASURE_FIELD_NUMBER: _ClassVar[int]
     NULLS_FIELD_NUMBER: _ClassVar[int]
     NON_FINITE_FIELD_NUMBER: _ClassVar[int]
     HISTOGRAM_FIELD_NUMBER: _ClassVar[int]
     SAMPLES_FIELD_NUMBER: _ClassVar[int]
+    CATEGORIES_FIELD_NUMBER: _ClassVar[int]
     name: str
     measure: str
     nulls: int
     non_finite: int
     histogram: _containers.RepeatedCompositeFieldContainer[SummaryBin]
     samples: int
-    def __init__(self, name: _Optional[str] = ..., measure: _Optional[str] = ..., nulls: _Optional[int] = ..., non_finite: _Optional[int] = ..., histogram: _Optional[_Iterable[_Union[SummaryBin, _Mapping]]] = ..., samples: _Optional[int] = ...) -> None: ...
+    categories: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., measure: _Optional[str] = ..., nulls: _Optional[int] = ..., non_finite: _Optional[int] = ..., histogram: _Optional[_Iterable[_Union[SummaryBin, _Mapping]]] = ..., samples: _Optional[int] = ..., categories: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RegisteredModel(_message.Message):
     __slots__ = ("service", "name", "version", "author", "registered_at_us", "columns", "examples")
@@ -1026,28 +1028,34 @@ class ListModelsResponse(_message.Message):
     def __init__(self, models: _Optional[_Iterable[_Union[RegisteredModel, _Mapping]]] = ..., skew_report: _Optional[_Union[SkewSummary, _Mapping]] = ...) -> None: ...
 
 class DriftRequest(_message.Message):
-    __slots__ = ("project", "service", "model", "version", "hours")
+    __slots__ = ("project", "service", "model", "version", "hours", "largest_only")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     MODEL_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     HOURS_FIELD_NUMBER: _ClassVar[int]
+    LARGEST_ONLY_FIELD_NUMBER: _ClassVar[int]
     project: str
     service: str
     model: str
     version: str
     hours: int
-    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., model: _Optional[str] = ..., version: _Optional[str] = ..., hours: _Optional[int] = ...) -> None: ...
+    largest_only: bool
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., model: _Optional[str] = ..., version: _Optional[str] = ..., hours: _Optional[int] = ..., largest_only: _Optional[bool] = ...) -> None: ...
 
 class DriftResponse(_message.Message):
-    __slots__ = ("model", "columns", "unreachable_nodes")
+    __slots__ = ("model", "columns", "unreachable_nodes", "column_count", "drifted_count")
     MODEL_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
     UNREACHABLE_NODES_FIELD_NUMBER: _ClassVar[int]
+    COLUMN_COUNT_FIELD_NUMBER: _ClassVar[int]
+    DRIFTED_COUNT_FIELD_NUMBER: _ClassVar[int]
     model: RegisteredModel
     columns: _containers.RepeatedCompositeFieldContainer[ColumnDrift]
     unreachable_nodes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, model: _Optional[_Union[RegisteredModel, _Mapping]] = ..., columns: _Optional[_Iterable[_Union[ColumnDrift, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+    column_count: int
+    drifted_count: int
+    def __init__(self, model: _Optional[_Union[RegisteredModel, _Mapping]] = ..., columns: _Optional[_Iterable[_Union[ColumnDrift, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[str]] = ..., column_count: _Optional[int] = ..., drifted_count: _Optional[int] = ...) -> None: ...
 
 class ColumnDrift(_message.Message):
     __slots__ = ("name", "measure", "state", "psi", "served", "baseline", "classes")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -105,7 +106,7 @@ def read_drift(
     service: str,
     model: str | None,
     version: str | int | None,
-    since: str | float | timedelta,
+    since: str | float | timedelta | datetime,
     timeout: float,
 ) -> Operation[pyarrow.Table]:
     require_package("pyarrow", extra="history")
@@ -148,7 +149,7 @@ def read_drift(
 
 
 def read_statistics(
-    core: Core, view: str | None, service: str | None, since: str | float | timedelta, timeout: float
+    core: Core, view: str | None, service: str | None, since: str | float | timedelta | datetime, timeout: float
 ) -> Operation[pyarrow.Table]:
     require_package("pyarrow", extra="history")
     import pyarrow as pa
@@ -194,8 +195,16 @@ def _to_version(version: str | int) -> str:
     return str(version)
 
 
-def _to_hours(since: str | float | timedelta) -> int:
-    hours = math.ceil(parse_seconds(since, "since") / 3600)
+def _to_hours(since: str | float | timedelta | datetime) -> int:
+    """Returns how many hours before the present one a period begins."""
+    if not isinstance(since, datetime):
+        hours = math.ceil(parse_seconds(since, "since") / 3600)
+    elif since.tzinfo is None:
+        raise InvalidArgument("since has no time zone; add one, or give a duration", argument="since")
+    else:
+        hours = int(time.time() // 3600 - since.timestamp() // 3600)
+    if hours < 0:
+        raise InvalidArgument("since is in the future; give an earlier time, or a duration", argument="since")
     if hours > MAX_HOURS:
         raise InvalidArgument('statistics are kept for 30 days; use at most since="30d"', argument="since")
     return hours

@@ -30,6 +30,9 @@ SUMMARIZED_EXAMPLES = 20_000
 
 BINS = 10
 
+# Up to this many different strings each get a bin of their own.
+SEPARATE_CATEGORIES = 32
+
 # A string without categories is counted in one of this many groups, so that no text is kept.
 TEXT_GROUPS = 16
 
@@ -103,12 +106,16 @@ def _summarize_column(
     measure, numbers = _measure(kind, column.drop_null().combine_chunks(), times[is_valid])
     limit = np.finfo(np.float32).max
     finite = np.clip(numbers[np.isfinite(numbers)], -limit, limit).astype(np.float32)
-    return {
+    is_separate = measure in ("category", "hash") and len(np.unique(finite)) <= SEPARATE_CATEGORIES
+    summary = {
         "measure": measure,
         "nulls": column.null_count,
         "non_finite": len(numbers) - len(finite),
-        "histogram": _count_in_bins(finite),
+        "histogram": _count_in_bins(finite, SEPARATE_CATEGORIES if is_separate else BINS),
     }
+    if measure == "category":
+        summary["categories"] = list(kind.categories)
+    return summary
 
 
 def to_baseline(manifest: Mapping[str, Any]) -> list[messages.BaselineColumn]:
@@ -118,6 +125,7 @@ def to_baseline(manifest: Mapping[str, Any]) -> list[messages.BaselineColumn]:
             messages.BaselineColumn(
                 name=name,
                 measure=column["measure"],
+                categories=column.get("categories"),
                 samples=column["samples"],
                 nulls=column["nulls"],
                 non_finite=column["non_finite"],
@@ -173,14 +181,14 @@ def _to_floats(values: pyarrow.Array) -> Numbers:
     return np.array(values.to_numpy(zero_copy_only=False), np.float64)
 
 
-def _count_in_bins(numbers: npt.NDArray[np.float32]) -> list[list[float]]:
+def _count_in_bins(numbers: npt.NDArray[np.float32], max_bins: int) -> list[list[float]]:
     """Returns `[low, high, count]` for bins of about equal size. A frequent number gets one of its own."""
     distinct, counts = np.unique(numbers, return_counts=True)
     running_counts = np.concatenate([[0], np.cumsum(counts)])
 
     def find_borders(capacity: int) -> list[int]:
         borders = [0]
-        while borders[-1] < len(distinct) and len(borders) <= BINS:
+        while borders[-1] < len(distinct) and len(borders) <= max_bins:
             fitting = np.searchsorted(running_counts, running_counts[borders[-1]] + capacity, "right") - 1
             borders.append(max(int(fitting), borders[-1] + 1))
         return borders

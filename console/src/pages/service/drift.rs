@@ -4,8 +4,6 @@ use crate::{format::Number as _, request::PageRequest};
 use datapath::error::ApiError;
 use wire::v1;
 
-/// The columns with the largest drift are shown. `client.drift` returns all.
-const LISTED_COLUMNS: usize = 30;
 /// The size of a histogram, as `templates/models.html` has it.
 const WIDTH: f64 = 240.0;
 const HEIGHT: f64 = 40.0;
@@ -47,19 +45,18 @@ pub async fn compare(
         model: model.name.clone(),
         version: model.version.clone(),
         hours: None,
+        largest_only: true,
     };
     Some(request.client.call(drift).await.map(|response| DriftTable::new(model, response)))
 }
 
 impl DriftTable {
     fn new(model: &v1::RegisteredModel, response: v1::DriftResponse) -> Self {
-        let mut columns = response.columns;
-        columns.sort_by(|one, other| other.psi.unwrap_or(-1.0).total_cmp(&one.psi.unwrap_or(-1.0)));
         Self {
             model: model.clone(),
-            column_count: columns.len(),
-            drifted_count: columns.iter().filter(|column| column.state == "drifted").count(),
-            rows: columns.into_iter().take(LISTED_COLUMNS).map(DriftRow::new).collect(),
+            column_count: response.column_count as usize,
+            drifted_count: response.drifted_count as usize,
+            rows: response.columns.into_iter().map(DriftRow::new).collect(),
             unreachable_nodes: response.unreachable_nodes,
         }
     }
