@@ -7,6 +7,7 @@ import io.grpc.Status;
 import io.grpc.TlsChannelCredentials;
 import io.opentelemetry.context.Context;
 import java.io.IOException;
+import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -37,7 +38,12 @@ import java.util.function.Supplier;
  * with the same exception. Cancelling that future, or interrupting a blocking call, cancels the call. Every timeout
  * includes the retries. If the server is still starting, a new client waits for it until the call times out.
  *
- * <p>Each call carries the W3C trace context of the OpenTelemetry span that is current on the calling thread.
+ * <p>Each call carries the W3C trace context of the OpenTelemetry span that is current on the calling thread. The
+ * callbacks of a future usually run on gRPC's threads, where that span is not current. To keep a chained call in the
+ * trace, wrap the callback with OpenTelemetry's {@code Context.current().wrapFunction(...)}.
+ *
+ * <p>Cancelling an {@code io.grpc.Context} does not cancel a call, so cancel the call's future instead. A request of
+ * more than 64 MiB is not sent, and causes an {@link IllegalArgumentException}.
  */
 public final class AtollClient implements AutoCloseable {
     private static final MethodDescriptor<Wire.LookupRequest, Wire.LookupResponse> LOOKUP = Gateways.newMethod(
@@ -74,7 +80,8 @@ public final class AtollClient implements AutoCloseable {
      *     several gateways with the nearest first, as in {@code "eu:6570,us:6570"}. If a gateway fails, the client
      *     switches to the next one, and tries the failed gateway again after 30 seconds.
      * @param project the project that contains your views and services
-     * @throws IllegalArgumentException if an address has another form
+     * @throws IllegalArgumentException if an address has another form, if its host name contains an underscore, or if
+     *     only some of the addresses use TLS
      */
     public static Builder builder(String addresses, String project) {
         return new Builder(addresses, project);
@@ -101,9 +108,12 @@ public final class AtollClient implements AutoCloseable {
 
     /** Does the same as {@link #write} without blocking. A write that you cancel may still be applied. */
     public CompletableFuture<WriteResult> writeAsync(WriteRequest request) {
+        Wire.WriteRequest message = request.message.toBuilder().setProject(project).build();
+        // The write may start on another thread, which could not throw this mistake to the caller.
+        Gateways.checkSize(message);
         boolean hasRegion = !request.message.getValueRegion().isEmpty();
         if (!gateways.hasSeveralAddresses() || hasRegion || request.delivery.get() != null) {
-            return send(request, request.timeout, new Delivery(request.delivery, false));
+            return send(message, request.timeout, new Delivery(request.delivery, false));
         }
         long start = System.nanoTime();
         CompletableFuture<WriteResult> result = new CompletableFuture<>();
@@ -115,14 +125,13 @@ public final class AtollClient implements AutoCloseable {
                 result.completeExceptionally(failure);
             } else if (!result.isDone()) {
                 Duration remaining = request.timeout.minusNanos(System.nanoTime() - start);
-                forward(() -> send(request, remaining, new Delivery(request.delivery, needsFirstGateway)), result);
+                forward(() -> send(message, remaining, new Delivery(request.delivery, needsFirstGateway)), result);
             }
         }));
         return result;
     }
 
-    private CompletableFuture<WriteResult> send(WriteRequest request, Duration timeout, Delivery delivery) {
-        Wire.WriteRequest message = request.message.toBuilder().setProject(project).build();
+    private CompletableFuture<WriteResult> send(Wire.WriteRequest message, Duration timeout, Delivery delivery) {
         return gateways.call(WRITE, message, timeout, delivery, WriteResult::from);
     }
 
@@ -208,16 +217,44 @@ public final class AtollClient implements AutoCloseable {
         private Path caFile;
         private Path certificateFile;
         private Path keyFile;
+        private Duration connectTimeout = Duration.ofSeconds(20);
 
         private Builder(String addresses, String project) {
             this.addresses = Arrays.stream(addresses.split(",", -1)).map(String::strip).distinct().toList();
             this.project = Objects.requireNonNull(project, "project");
-            for (String address : this.addresses) {
-                if (!address.matches("(https?://)?([\\w.-]+|\\[[\\p{XDigit}:.]+]):\\d{1,5}")) {
-                    throw new IllegalArgumentException("the address \"" + address
-                            + "\" is invalid; use HOST:PORT or https://HOST:PORT, such as localhost:6570");
-                }
+            this.addresses.forEach(Builder::checkAddress);
+            if (this.addresses.stream().map(Builder::usesTls).distinct().count() > 1) {
+                throw new IllegalArgumentException("only some of the addresses \"" + addresses + "\" use TLS, so a"
+                        + " failover would send the access token in plaintext; write https:// before each address");
             }
+        }
+
+        private static void checkAddress(String address) {
+            String subject = "the address \"" + address + "\"";
+            if (!address.matches("(https?://)?([\\w.-]+|\\[[\\p{XDigit}:.]+]):\\d{1,5}")) {
+                throw new IllegalArgumentException(
+                        subject + " is invalid; use HOST:PORT or https://HOST:PORT, such as localhost:6570");
+            }
+            int port = Integer.parseInt(address.substring(address.lastIndexOf(':') + 1));
+            if (port < 1 || port > 65535) {
+                throw new IllegalArgumentException(subject + " has an invalid port; use a port from 1 to 65535");
+            }
+            // gRPC's name resolver parses the address in the same way.
+            if (URI.create("//" + address.replaceFirst("^https?://", "")).getHost() == null) {
+                throw new IllegalArgumentException(subject + " has a host name that gRPC for Java cannot resolve; use"
+                        + " an IP address or a valid DNS name without underscores, such as a network alias in Docker"
+                        + " Compose");
+            }
+        }
+
+        private static boolean usesTls(String address) {
+            return address.startsWith(Connection.TLS_PREFIX);
+        }
+
+        /** Sets how long a channel may try to connect before it starts again. Only tests change this time. */
+        Builder connectTimeout(Duration timeout) {
+            connectTimeout = timeout;
+            return this;
         }
 
         /** Sets the access token, which a secure cluster requires. */
@@ -233,8 +270,12 @@ public final class AtollClient implements AutoCloseable {
         }
 
         /**
-         * Takes the access token from a function. A busy client calls the function about once a second and waits for
-         * it, so the function should cache its token. If the function throws, the previous token stays in use.
+         * Takes the access token from a function, which a busy client calls about once a second. If the function
+         * throws, the previous token stays in use.
+         *
+         * <p>The function must return a cached token at once, and renew the token in the background. It runs on the
+         * thread that starts a call, so a slow function blocks even {@link AtollClient#lookupAsync}, and its time
+         * counts toward the call's timeout.
          */
         public Builder tokenSupplier(Supplier<String> supplier) {
             return setTokenOrigin(supplier::get);
@@ -273,13 +314,12 @@ public final class AtollClient implements AutoCloseable {
          * @throws IllegalArgumentException if the files for TLS cannot be read, or if no address uses them
          */
         public AtollClient build() {
-            boolean usesTls = addresses.stream().anyMatch(address -> address.startsWith(Gateways.TLS_PREFIX));
-            if (!usesTls && (caFile != null || certificateFile != null)) {
+            if (!usesTls(addresses.get(0)) && (caFile != null || certificateFile != null)) {
                 throw new IllegalArgumentException(
                         "the client has certificates, but no address uses TLS; write https://HOST:PORT");
             }
             TokenSource tokens = fetchToken == null ? null : new TokenSource(fetchToken, System::nanoTime);
-            return new AtollClient(project, new Gateways(addresses, readTlsFiles(), tokens));
+            return new AtollClient(project, new Gateways(addresses, readTlsFiles(), tokens, connectTimeout));
         }
 
         private ChannelCredentials readTlsFiles() {

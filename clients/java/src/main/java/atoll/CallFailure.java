@@ -7,8 +7,11 @@ import com.google.rpc.ErrorInfo;
 import com.google.rpc.RetryInfo;
 import io.grpc.Metadata;
 import io.grpc.Status;
+import java.security.cert.CertificateException;
 import java.time.Duration;
+import java.util.List;
 import java.util.Objects;
+import java.util.stream.Stream;
 
 /**
  * One attempt of a call that has failed.
@@ -21,6 +24,12 @@ import java.util.Objects;
 record CallFailure(Status status, String reason, String field, Duration retryAfter, boolean wasSent) {
     private static final Metadata.Key<byte[]> DETAILS =
             Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
+
+    /** Netty reports this when a peer answers in another protocol, such as TLS. */
+    private static final String NOT_HTTP2 = "First received frame was not SETTINGS";
+
+    /** A chain of causes can contain a cycle. */
+    private static final int MAX_CAUSES = 20;
 
     /** Returns a failure that arose in the client. */
     static CallFailure of(Status status) {
@@ -49,7 +58,21 @@ record CallFailure(Status status, String reason, String field, Duration retryAft
             // Such details do not come from a gateway, so they say nothing about the outcome of a write.
             return new CallFailure(status.withCause(error), null, null, null, wasSent);
         }
+        if (reason == null && isGoAwayForLoad(status)) {
+            Status broken = Status.UNAVAILABLE.withDescription(status.getDescription()).withCause(status.getCause());
+            return new CallFailure(broken, null, null, null, wasSent);
+        }
         return new CallFailure(status, reason, field, retryAfter, wasSent);
+    }
+
+    /**
+     * Returns whether the peer closed the connection with ENHANCE_YOUR_CALM, for example after many cancelled calls. A
+     * new connection will work. Only the description tells this case from a message that is too large.
+     */
+    private static boolean isGoAwayForLoad(Status status) {
+        return status.getCode() == Status.Code.RESOURCE_EXHAUSTED
+                && status.getDescription() != null
+                && status.getDescription().contains("GOAWAY");
     }
 
     Status.Code code() {
@@ -94,7 +117,18 @@ record CallFailure(Status status, String reason, String field, Duration retryAft
         if (reason != null) {
             return status.getDescription();
         }
-        String detail = status.getCause() == null ? status.getDescription() : status.getCause().toString();
+        List<Throwable> causes = Stream.iterate(status.getCause(), Objects::nonNull, Throwable::getCause)
+                .limit(MAX_CAUSES)
+                .toList();
+        String detail = causes.isEmpty() ? status.getDescription() : causes.get(causes.size() - 1).toString();
+        if (causes.stream().anyMatch(CertificateException.class::isInstance)) {
+            return "the client does not trust the certificate of " + address + " (" + detail + "); pass the cluster's"
+                    + " authority.pem to caFile, and use a host name that the certificate contains";
+        }
+        if (!address.startsWith(Connection.TLS_PREFIX) && detail != null && detail.contains(NOT_HTTP2)) {
+            return address + " did not answer in plaintext gRPC (" + detail + "); if the gateway uses TLS, write"
+                    + " https://HOST:PORT, and otherwise check that this is its gRPC port (6570 by default)";
+        }
         return switch (code()) {
             case UNAVAILABLE -> "cannot reach a gateway at " + address + " (" + detail + "); check that Atoll runs"
                     + " there, that this is its gRPC port (6570 by default), and that the TLS settings match";

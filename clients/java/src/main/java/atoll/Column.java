@@ -12,9 +12,14 @@ import java.util.function.Function;
 /**
  * The values of one join key or feature, with one value for each row. A column is immutable, and copies its input.
  *
- * <p>Choose the factory method that matches the type in the definition. The gateway refuses a feature of another type,
- * and does not convert it. A null string, byte array, timestamp, list or vector stands for null. For nulls among
- * numbers and booleans, use {@link #withNulls}. The elements of a list cannot be null.
+ * <p>Choose the factory method that matches the type in the definition. The gateway also accepts {@code int32} for an
+ * {@code int64} feature and {@code float32} for a {@code float64} feature, but refuses a feature of any other type. A
+ * null string, byte array, timestamp, list or vector stands for null. For nulls among numbers and booleans, use
+ * {@link #withNulls}. The elements of a list cannot be null.
+ *
+ * <p>In join keys and request features, a timestamp is sent as an integer: its microseconds since 1970. The gateway
+ * therefore cannot tell {@link #ofTimestamps} from {@link #ofLongs} there. It reads longs for a {@code timestamp} as
+ * microseconds, and accepts timestamps for an {@code int64} without an error.
  */
 public final class Column {
     private static final byte SETS_VALUE = 1;
@@ -73,11 +78,16 @@ public final class Column {
         return new Column(column.build(), new boolean[values.length]);
     }
 
-    /** Returns a column of type {@code string}. */
+    /**
+     * Returns a column of type {@code string}.
+     *
+     * @throws IllegalArgumentException if a string contains an unpaired surrogate, which UTF-8 cannot encode
+     */
     public static Column ofStrings(String... values) {
         Wire.Column.Builder column = newBuilder(Wire.Type.TYPE_STRING);
-        for (String value : values) {
-            column.addStrings(value == null ? "" : value);
+        for (int row = 0; row < values.length; row++) {
+            checkString(values[row], row);
+            column.addStrings(values[row] == null ? "" : values[row]);
         }
         return new Column(column.build(), findNulls(values));
     }
@@ -125,8 +135,18 @@ public final class Column {
         return joinLists(Wire.Type.TYPE_FLOAT64, lists, Column::ofDoubles);
     }
 
-    /** Returns a column of type {@code list<string>}. */
+    /**
+     * Returns a column of type {@code list<string>}.
+     *
+     * @throws IllegalArgumentException if a string contains an unpaired surrogate, which UTF-8 cannot encode
+     */
     public static Column ofStringLists(String[]... lists) {
+        // The check in ofStrings would report the position within the list as the row.
+        for (int row = 0; row < lists.length; row++) {
+            for (int index = 0; lists[row] != null && index < lists[row].length; index++) {
+                checkString(lists[row][index], row);
+            }
+        }
         return joinLists(Wire.Type.TYPE_STRING, lists, Column::ofStrings);
     }
 
@@ -253,6 +273,12 @@ public final class Column {
             hasNulls |= nulls[row];
         }
         return hasNulls ? ByteString.copyFrom(bytes) : ByteString.EMPTY;
+    }
+
+    private static void checkString(String value, int row) {
+        if (value != null && Arguments.hasUnpairedSurrogate(value)) {
+            throw Arguments.newSurrogateError("a string in row " + row);
+        }
     }
 
     private static Wire.Column.Builder newBuilder(Wire.Type type) {

@@ -5,22 +5,19 @@ import io.grpc.CallOptions;
 import io.grpc.ChannelCredentials;
 import io.grpc.ClientCall;
 import io.grpc.ClientStreamTracer;
-import io.grpc.ConnectivityState;
 import io.grpc.Context;
-import io.grpc.Grpc;
-import io.grpc.InsecureChannelCredentials;
-import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.protobuf.ProtoUtils;
 import io.opentelemetry.api.trace.propagation.W3CTraceContextPropagator;
 import java.time.Duration;
-import java.util.HashMap;
+import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
@@ -29,29 +26,29 @@ import java.util.function.Function;
 
 /** The connections to the gateways. This class sends the attempts that {@link RetryPolicy} decides on. */
 final class Gateways implements AutoCloseable {
-    static final String TLS_PREFIX = "https://";
+    /** How often the timer looks for channels that have tried to connect for too long. */
+    private static final long CHECK_MILLIS = 250;
 
-    /** The server's limit for a message. */
-    private static final int MAX_MESSAGE_BYTES = 64 << 20;
-
-    /** Left alone, gRPC waits up to two minutes before it connects again to a gateway that has restarted. */
-    private static final long RECONNECT_MILLIS = 250;
+    private static final Status CONNECT_TIMED_OUT = Status.UNAVAILABLE.withDescription("connecting has timed out");
 
     private static final Metadata.Key<String> AUTHORIZATION = newHeader("authorization");
 
-    private final Map<String, ManagedChannel> channels = new HashMap<>();
+    /** The nearest gateway comes first. */
+    private final List<Connection> connections = new ArrayList<>();
+
+    private final Set<Call<?, ?, ?>> openCalls = ConcurrentHashMap.newKeySet();
     private final RetryPolicy policy;
     private final TokenSource tokens;
     private final ScheduledExecutorService timer;
 
     /** Opens the channels, which connect with their first call. {@code tokens} is null if there is no access token. */
-    Gateways(List<String> addresses, ChannelCredentials tls, TokenSource tokens) {
+    Gateways(List<String> addresses, ChannelCredentials tls, TokenSource tokens, Duration connectTimeout) {
         this.policy = new RetryPolicy(addresses, System::nanoTime);
         this.tokens = tokens;
         try {
-            addresses.forEach(address -> channels.put(address, openChannel(address, tls)));
+            addresses.forEach(address -> connections.add(new Connection(address, tls, connectTimeout)));
         } catch (RuntimeException error) {
-            channels.values().forEach(ManagedChannel::shutdownNow);
+            connections.forEach(connection -> connection.channel.shutdownNow());
             throw error;
         }
         timer = new ScheduledThreadPoolExecutor(1, task -> {
@@ -59,26 +56,37 @@ final class Gateways implements AutoCloseable {
             thread.setDaemon(true);
             return thread;
         });
-        timer.scheduleWithFixedDelay(this::reconnect, RECONNECT_MILLIS, RECONNECT_MILLIS, TimeUnit.MILLISECONDS);
+        timer.scheduleWithFixedDelay(this::checkConnections, CHECK_MILLIS, CHECK_MILLIS, TimeUnit.MILLISECONDS);
     }
 
-    private static ManagedChannel openChannel(String address, ChannelCredentials tls) {
-        ChannelCredentials credentials = address.startsWith(TLS_PREFIX) ? tls : InsecureChannelCredentials.create();
-        return Grpc.newChannelBuilder("dns:///" + address.replaceFirst("^https?://", ""), credentials)
-                .maxInboundMessageSize(MAX_MESSAGE_BYTES)
-                // The client decides on retries itself, since only it knows which ones are safe.
-                .disableRetry()
-                // Notices a connection that no longer transports anything, for example after a firewall dropped it.
-                .keepAliveTime(30, TimeUnit.SECONDS)
-                .keepAliveTimeout(10, TimeUnit.SECONDS)
-                .build();
-    }
-
-    private void reconnect() {
-        for (ManagedChannel channel : channels.values()) {
-            if (channel.getState(false) == ConnectivityState.TRANSIENT_FAILURE) {
-                channel.resetConnectBackoff();
+    private void checkConnections() {
+        for (Connection connection : connections) {
+            if (connection.restartIfTimedOut()) {
+                openCalls.forEach(call -> call.stopWaitingFor(connection));
             }
+        }
+    }
+
+    /**
+     * Returns the connection for an attempt. If that connection or a nearer one has failed, it connects again, so that
+     * a nearer gateway is ready when the calls return to it.
+     */
+    private Connection prepareConnection(String address) {
+        for (Connection connection : connections) {
+            connection.reconnectIfFailed();
+            if (connection.address.equals(address)) {
+                return connection;
+            }
+        }
+        throw new IllegalStateException("the retry policy chose the unknown address " + address);
+    }
+
+    /** Refuses a request that is too large. The gateway's own refusal would leave the outcome of a write unknown. */
+    static void checkSize(Message request) {
+        if (request.getSerializedSize() > Connection.MAX_MESSAGE_BYTES) {
+            throw new IllegalArgumentException("the request has " + request.getSerializedSize()
+                    + " bytes, but a gateway accepts at most " + Connection.MAX_MESSAGE_BYTES
+                    + "; split its rows into several requests");
         }
     }
 
@@ -96,32 +104,35 @@ final class Gateways implements AutoCloseable {
      * @param delivery null for a call that any gateway can repeat
      * @param decode converts the response. A future that was derived for this purpose would not pass a cancellation on.
      */
-    <Q, R, T> CompletableFuture<T> call(
+    <Q extends Message, R, T> CompletableFuture<T> call(
             MethodDescriptor<Q, R> method, Q request, Duration timeout, Delivery delivery, Function<R, T> decode) {
         if (timer.isShutdown()) {
             throw new IllegalStateException("the client is closed; create a new client");
         }
+        checkSize(request);
         RetryPolicy.Attempts attempts = policy.begin(timeout, delivery);
         Metadata headers;
         try {
-            headers = newHeaders();
+            headers = newHeaders(timeout);
         } catch (AtollException error) {
             return CompletableFuture.failedFuture(error);
         }
         Call<Q, R, T> call = new Call<>(method, request, headers, attempts, decode);
+        openCalls.add(call);
+        call.result.whenComplete((value, error) -> openCalls.remove(call));
         call.send();
         return call.result;
     }
 
     boolean hasSeveralAddresses() {
-        return channels.size() > 1;
+        return connections.size() > 1;
     }
 
     /** Must run on the caller's thread, because that thread knows the current span. */
-    private Metadata newHeaders() {
+    private Metadata newHeaders(Duration timeout) {
         Metadata headers = new Metadata();
         if (tokens != null) {
-            headers.put(AUTHORIZATION, "Bearer " + tokens.get());
+            headers.put(AUTHORIZATION, "Bearer " + tokens.getWithin(timeout));
         }
         W3CTraceContextPropagator.getInstance()
                 .inject(io.opentelemetry.context.Context.current(), headers, (carrier, name, value) -> {
@@ -138,7 +149,9 @@ final class Gateways implements AutoCloseable {
     public void close() {
         // The timer still wakes the calls that are pausing, which then fail their futures.
         timer.shutdown();
-        channels.values().forEach(ManagedChannel::shutdownNow);
+        // Shutting a channel down does not end the attempts that are queued in its transport.
+        openCalls.forEach(Call::cancelAttempt);
+        connections.forEach(connection -> connection.channel.shutdownNow());
     }
 
     /** A call with all of its attempts. */
@@ -149,7 +162,7 @@ final class Gateways implements AutoCloseable {
         private final Metadata headers;
         private final RetryPolicy.Attempts attempts;
         private final Function<R, T> decode;
-        private ClientCall<Q, R> current;
+        private Attempt current;
 
         Call(
                 MethodDescriptor<Q, R> method,
@@ -167,15 +180,19 @@ final class Gateways implements AutoCloseable {
 
         private synchronized void cancelAttempt() {
             if (current != null) {
-                current.cancel("the caller has cancelled the call", null);
+                current.call.cancel("the caller has cancelled the call", null);
+            }
+        }
+
+        /** Ends an attempt that is waiting for this connection, so that the call can go to another gateway. */
+        synchronized void stopWaitingFor(Connection connection) {
+            if (current != null && current.address.equals(connection.address) && !current.detector.hasConnection) {
+                current.hasConnectTimedOut = true;
+                current.call.cancel(CONNECT_TIMED_OUT.getDescription(), null);
             }
         }
 
         void send() {
-            if (timer.isShutdown()) {
-                failAsClosed();
-                return;
-            }
             try {
                 // Otherwise, inside a gRPC server, only the first attempt would end together with the server's call.
                 Context.ROOT.run(this::startAttempt);
@@ -184,20 +201,41 @@ final class Gateways implements AutoCloseable {
             }
         }
 
-        private synchronized void startAttempt() {
-            if (result.isDone()) {
-                return;
+        private void startAttempt() {
+            Connection connection;
+            boolean isClosed;
+            // With this lock, close() either finds the attempt, or prevents it.
+            synchronized (this) {
+                if (result.isDone()) {
+                    return;
+                }
+                isClosed = timer.isShutdown();
+                connection = isClosed ? null : prepareConnection(attempts.start());
+                if (!isClosed && !connection.isUnresponsive()) {
+                    sendRequest(connection);
+                    return;
+                }
             }
-            Attempt attempt = new Attempt(attempts.start());
+            // The caller's callbacks must not run under the lock.
+            if (isClosed) {
+                failAsClosed();
+            } else {
+                retryOrFail(connection.address, CallFailure.of(CONNECT_TIMED_OUT));
+            }
+        }
+
+        private void sendRequest(Connection connection) {
+            ConnectionDetector detector = new ConnectionDetector();
             CallOptions options = CallOptions.DEFAULT
                     .withDeadlineAfter(attempts.remaining().toNanos(), TimeUnit.NANOSECONDS)
-                    .withStreamTracerFactory(attempt.detector);
+                    .withStreamTracerFactory(detector);
             // gRPC changes the headers that it is given.
             Metadata copy = new Metadata();
             copy.merge(headers);
-            ClientCall<Q, R> call = channels.get(attempt.address).newCall(method, options);
+            ClientCall<Q, R> call = connection.channel.newCall(method, options);
+            Attempt attempt = new Attempt(connection.address, call, detector);
             call.start(attempt, copy);
-            current = call;
+            current = attempt;
             call.request(1);
             call.sendMessage(request);
             call.halfClose();
@@ -233,11 +271,15 @@ final class Gateways implements AutoCloseable {
 
         private final class Attempt extends ClientCall.Listener<R> {
             private final String address;
-            private final ConnectionDetector detector = new ConnectionDetector();
+            private final ClientCall<Q, R> call;
+            private final ConnectionDetector detector;
+            private volatile boolean hasConnectTimedOut;
             private R response;
 
-            Attempt(String address) {
+            Attempt(String address, ClientCall<Q, R> call, ConnectionDetector detector) {
                 this.address = address;
+                this.call = call;
+                this.detector = detector;
             }
 
             @Override
@@ -254,6 +296,8 @@ final class Gateways implements AutoCloseable {
                     if (status.isOk() && response != null) {
                         attempts.succeed();
                         result.complete(decode.apply(response));
+                    } else if (hasConnectTimedOut && status.getCode() == Status.Code.CANCELLED) {
+                        retryOrFail(address, CallFailure.parse(CONNECT_TIMED_OUT, trailers, detector.hasConnection));
                     } else {
                         Status error = status.isOk() ? Status.INTERNAL.withDescription("no response") : status;
                         retryOrFail(address, CallFailure.parse(error, trailers, detector.hasConnection));

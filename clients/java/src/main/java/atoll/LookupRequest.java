@@ -1,7 +1,6 @@
 package atoll;
 
 import atoll.internal.Wire;
-import com.google.protobuf.ByteString;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.concurrent.TimeUnit;
@@ -67,7 +66,7 @@ public final class LookupRequest {
 
         /** Makes the lookup see everything that the call which returned this token wrote or read. */
         public Builder consistencyToken(byte[] token) {
-            message.setToken(ByteString.copyFrom(token));
+            message.setToken(Arguments.encodeConsistencyToken(token));
             return this;
         }
 
@@ -97,6 +96,9 @@ public final class LookupRequest {
          * you can join labels to the features later. Unlike the id of a write, it has no effect on retries.
          */
         public Builder requestId(String id) {
+            if (Arguments.hasUnpairedSurrogate(id)) {
+                throw Arguments.newSurrogateError("the request id");
+            }
             message.setRequestId(id);
             return this;
         }

@@ -20,9 +20,11 @@ import java.util.function.IntUnaryOperator;
  *
  * <p>The rows are in the order of the request, and the features of the shared entity are repeated in each row. Each
  * method that reads a column takes a name from {@link #columns}, and returns a new array with one entry for each row. A
- * missing value is zero or empty there, so use {@link #statuses} to tell it from a real value. These methods throw an
- * {@link IllegalArgumentException} if the feature has another type or is not in the result, and those that return
- * values throw an {@link IllegalStateException} if the lookup asked for a matrix.
+ * missing value without a default is zero, false or empty there. A missing timestamp is {@link Instant#EPOCH}, and a
+ * missing vector consists of zeros. Use {@link #statuses} to tell a missing value from a real one.
+ *
+ * <p>These methods throw an {@link IllegalArgumentException} if the feature has another type or is not in the result,
+ * and those that return values throw an {@link IllegalStateException} if the lookup asked for a matrix.
  */
 public final class LookupResult {
     /** The gateway adds this to the status of a value that is the feature's default. */
@@ -57,6 +59,9 @@ public final class LookupResult {
 
     /**
      * Returns the model's input in row-major order, as {@link #rowCount} times {@link #matrixWidth} numbers.
+     *
+     * <p>Position {@code p} of row {@code r} is at index {@code r * matrixWidth() + p}. Within a row, the features
+     * follow each other in the order of {@link #columns}.
      *
      * <p>A missing value is NaN. A vector takes one number for each element, and a {@code last_n} list is filled up to
      * its {@code n} with NaN. Booleans are 0 and 1, timestamps are seconds since 1970, and a string is its index among

@@ -158,6 +158,10 @@ final class RetryPolicy {
         }
 
         private Optional<Duration> choosePause(CallFailure failure) {
+            // An invalid request stays invalid, even if the gateway suggests a delay.
+            if (failure.code() == Status.Code.INVALID_ARGUMENT) {
+                return Optional.empty();
+            }
             if (failure.retryAfter() != null) {
                 return Optional.of(failure.retryAfter().compareTo(MIN_PAUSE) > 0 ? failure.retryAfter() : MIN_PAUSE);
             }

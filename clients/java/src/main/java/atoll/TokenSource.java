@@ -20,6 +20,19 @@ final class TokenSource {
         this.nanoClock = nanoClock;
     }
 
+    /** Fails if getting the token uses up a call's timeout. Otherwise the gateway would be blamed for the delay. */
+    String getWithin(Duration timeout) {
+        long start = nanoClock.getAsLong();
+        String token = get();
+        Duration elapsed = Duration.ofNanos(nanoClock.getAsLong() - start);
+        if (!timeout.isNegative() && elapsed.compareTo(timeout) > 0) {
+            String message = "getting the access token took " + elapsed.toMillis() + " ms, which used up the timeout,"
+                    + " so the request was not sent; let the token supplier return a cached token";
+            throw new AtollException.DeadlineExceeded(message, CallFailure.of(Status.DEADLINE_EXCEEDED), false);
+        }
+        return token;
+    }
+
     /** Holds no lock while it fetches, so that other calls continue with the previous token. */
     String get() {
         long now = nanoClock.getAsLong();

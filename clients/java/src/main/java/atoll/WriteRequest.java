@@ -1,7 +1,6 @@
 package atoll;
 
 import atoll.internal.Wire;
-import com.google.protobuf.ByteString;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Set;
@@ -62,7 +61,10 @@ public final class WriteRequest {
             rows = Wire.ViewRows.newBuilder().setView(view);
         }
 
-        /** Adds a join key. A write needs all join keys of its view, and they cannot be null. */
+        /**
+         * Adds a join key. A write needs all join keys of its view, and they cannot be null. A stream has no join keys
+         * of its own, so pass all fields of its events to {@link #feature}, including those that views use as keys.
+         */
         public Builder key(String name, Column values) {
             rows.addKeys(values.toKey(name));
             return this;
@@ -80,8 +82,12 @@ public final class WriteRequest {
          */
         public Builder eventTimes(Instant... times) {
             rows.clearEventTimesUs();
-            for (Instant time : times) {
-                rows.addEventTimesUs(Times.toMicros(time));
+            for (int row = 0; row < times.length; row++) {
+                if (times[row] == null) {
+                    throw new IllegalArgumentException(
+                            "the event time in row " + row + " is null; give a time for each row, or one for all");
+                }
+                rows.addEventTimesUs(Times.toMicros(times[row]));
             }
             return this;
         }
@@ -103,7 +109,7 @@ public final class WriteRequest {
 
         /** Makes the write follow the lookup or write that returned this token. */
         public Builder consistencyToken(byte[] token) {
-            message.setToken(ByteString.copyFrom(token));
+            message.setToken(Arguments.encodeConsistencyToken(token));
             return this;
         }
 

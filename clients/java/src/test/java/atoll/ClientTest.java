@@ -17,6 +17,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -84,6 +85,18 @@ class ClientTest {
     }
 
     @Test
+    void requestIdWithOtherRowsIsRefusedWithoutRetries() {
+        WriteRequest first = writeLevel(7, 1).build();
+        client.write(first);
+        // Retries would continue until the timeout.
+        var reused = client.writeAsync(
+                writeLevel(7, 2).requestId(first.requestId()).timeout(Duration.ofDays(1)).build());
+        Throwable cause = assertThrows(ExecutionException.class, () -> reused.get(1, TimeUnit.MINUTES)).getCause();
+        AtollException error = assertInstanceOf(AtollException.InvalidArgument.class, cause);
+        assertEquals(Optional.of("REQUEST_ID_REUSED"), error.reason());
+    }
+
+    @Test
     void deletedAndErasedRowsAreNotFound() {
         for (long user = 3; user <= 5; user++) {
             client.write(writeLevel(user, 1).build());
@@ -135,6 +148,41 @@ class ClientTest {
         expectMistake("use HOST:PORT", () -> AtollClient.builder("eu:6570,us", "shop"));
         expectMistake("token.strip()", () -> AtollClient.builder("eu:6570", "shop").token("secret\n"));
         expectMistake("write https://", () -> AtollClient.builder("eu:1", "shop").caFile(Path.of("pom.xml")).build());
+    }
+
+    @Test
+    void unpairedSurrogatesAreRefused() {
+        String surrogate = "contains an unpaired surrogate";
+        expectMistake("row 1 " + surrogate, () -> Column.ofStrings("a", "a\ud83d"));
+        expectMistake("row 0 " + surrogate, () -> Column.ofStrings("\ude00\ud83d"));
+        expectMistake("row 1 " + surrogate, () -> Column.ofStringLists(null, new String[] {"\ude00"}));
+        expectMistake("request id " + surrogate, () -> LookupRequest.service("a").requestId("\ud83dx"));
+        assertEquals("\ud83d\ude00", Column.ofStrings("\ud83d\ude00").toKey("id").getStrings(0));
+    }
+
+    @Test
+    void nullArgumentsAreNamed() {
+        expectMistake("consistency token is null", () -> LookupRequest.service("a").consistencyToken(null));
+        expectMistake("consistency token is null", () -> WriteRequest.to("a").consistencyToken(null));
+        expectMistake("event time in row 1 is null", () -> WriteRequest.to("a").eventTimes(Instant.EPOCH, null));
+    }
+
+    @Test
+    void builderRefusesAddressesThatAreUnusableOrUnsafe() {
+        expectMistake("https:// before each address", () -> AtollClient.builder("https://eu:1,us:1", "shop"));
+        expectMistake("from 1 to 65535", () -> AtollClient.builder("eu:99999", "shop"));
+        expectMistake("from 1 to 65535", () -> AtollClient.builder("eu:0", "shop"));
+        expectMistake("without underscores", () -> AtollClient.builder("atoll_gateway:24500", "shop"));
+        AtollClient.builder("http://eu-1.example:65535,[::1]:1,10.0.0.1:1", "shop").build().close();
+    }
+
+    @Test
+    void writeAboveTheMessageLimitIsRefusedBeforeItIsSent() {
+        WriteRequest request = writeLevel(6, 1).feature("blob", Column.ofBytes(new byte[64 << 20])).build();
+        expectMistake("split its rows", () -> client.write(request));
+        try (AtollClient several = AtollClient.builder(server.address() + ",127.0.0.1:1", "conformance").build()) {
+            expectMistake("split its rows", () -> several.write(request));
+        }
     }
 
     private static void expectMistake(String advice, Executable call) {

@@ -5,12 +5,15 @@ import static atoll.TestServer.LISTENERS;
 import static atoll.TestServer.PATIENCE;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -47,7 +50,26 @@ class SecurityTest {
             assertEquals(Optional.empty(), lookUp(noCertificate, brief).reason());
             AtollClient.Builder noTrust = AtollClient.builder(address, "shop").clientCertificate(certificate, key);
             assertEquals(Optional.empty(), lookUp(noTrust.token(token), brief).reason());
+
+            // On a busy machine, a brief call can time out before its handshake fails.
+            TestServer.waitFor("the advice to set caFile", () -> {
+                return lookUp(noTrust, brief).getMessage().matches(".*valid certification path.*caFile.*");
+            });
+            AtollClient.Builder plaintext = AtollClient.builder(server.address(), "shop");
+            TestServer.waitFor("the advice to use TLS", () -> {
+                return lookUp(plaintext, brief).getMessage().contains("write https://");
+            });
         }
+    }
+
+    @Test
+    void tokenSupplierThatUsesUpTheTimeoutIsNamedInTheError() {
+        AtollClient.Builder builder = AtollClient.builder("127.0.0.1:1", "shop").tokenSupplier(() -> {
+            return new CompletableFuture<String>().completeOnTimeout("token", 50, TimeUnit.MILLISECONDS).join();
+        });
+        AtollException error = lookUp(builder, Duration.ofMillis(1));
+        assertEquals(AtollException.DeadlineExceeded.class, error.getClass());
+        assertTrue(error.getMessage().contains("token supplier"), error.getMessage());
     }
 
     @Test
