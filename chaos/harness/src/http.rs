@@ -99,6 +99,9 @@ fn parse_response(response: &str) -> Result<HttpResponse> {
     let mut lines = head.lines();
     let status = lines.next().and_then(|line| line.split(' ').nth(1));
     let status = status.and_then(|status| status.parse().ok());
+    if status == Some(400) && head.to_ascii_lowercase().contains("retry-after:") {
+        bail!("the response tells the caller to repeat an invalid request: {response:?}");
+    }
     let length = lines.find_map(|line| {
         let (name, value) = line.split_once(':')?;
         name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?

@@ -16,7 +16,7 @@ use proto::{
     hlc::{Hlc, HybridClock},
     id::{Incarnation, RegionId, ShardId, StreamKey},
     injected_bug::InjectedBug,
-    reason::{ErrorReason, RequestError},
+    reason::{CallerAction, ErrorReason, RequestError},
     request::{RequestFingerprint, RequestId, RequestPartNumber},
     schema::SchemaProvider,
 };
@@ -498,10 +498,10 @@ impl ShardDriver {
                 {
                     return;
                 }
-                WriteOutcome::Refused {
-                    error: self.to_request_error(shard, error),
-                    retry_after: Some(RETRY_AFTER),
-                }
+                let error = self.to_request_error(shard, error);
+                // A client would repeat an invalid request until its deadline.
+                let can_succeed = error.reason.action() != CallerAction::Correct;
+                WriteOutcome::Refused { error, retry_after: can_succeed.then_some(RETRY_AFTER) }
             }
             WriteOutcome::Unknown => WriteOutcome::Unknown,
         };
