@@ -6,7 +6,7 @@
 
   <groupId>atoll</groupId>
   <artifactId>atoll-client</artifactId>
-  <version>0.2.0</version>
+  <version>0.3.0</version>
   <name>Atoll client</name>
   <description>Client for Atoll, a multi-region feature store</description>
   <licenses>
