@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime, timezone
+from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 import pytest
 import yaml
+from server import run_server, wait_for
 
 import atoll
 
@@ -126,6 +129,9 @@ def test_lookups_of_erased_keys_are_left_out_at_once(client: atoll.Client) -> No
     assert client.logged_features("feed")["request_id"].to_pylist() == ["erased author", "kept"]
     client.erase("author", {"author_id": 7})
     assert client.logged_features("feed")["request_id"].to_pylist() == ["kept"]
+    differences = client.skew_report("feed").differences.to_pylist()
+    assert {"profile:plan", "by:count", "computed:score"} <= {row["feature"] for row in differences}
+    assert {(row["cause"], row["key"], row["served"]) for row in differences} == {("erased", None, None)}
 
 
 def test_erased_values_that_were_served_for_another_key_are_left_out(client: atoll.Client) -> None:
@@ -163,6 +169,53 @@ def test_erased_values_that_were_served_for_another_key_are_left_out(client: ato
     with pytest.warns(atoll.HistoryWarning, match="view visitors@1 are left out|visitors:devices"):
         logged = client.logged_features("page").to_pydict()
     assert "phone" not in str(logged) and logged["traffic:n"] == [1, 1]
+
+
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+def test_erased_value_does_not_return_between_the_blanking_of_events_and_the_next_build(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ATOLL_STORE__ERASE_WITHIN", "40s")
+    monkeypatch.setenv("ATOLL_HISTORY__INTERVAL", "1s")
+    monkeypatch.setenv("ATOLL_HISTORY__COMPACT_EVERY", "2s")
+    definitions = """
+    entities:
+      - { name: user, keys: [{ name: user_id, type: int64 }] }
+      - { name: article, keys: [{ name: code, type: string }] }
+    streams:
+      - name: visits
+        fields:
+          - { name: user_id, type: int64 }
+          - { name: code, type: string }
+          - { name: device, type: string, erase_with: user }
+    views:
+      - name: visitors
+        entity: article
+        stream: visits
+        features: [{ name: devices, aggregate: last_n, n: 3, of: device, window: 7d }]
+    services: [{ name: page, features: ["visitors:*"], log: 100% }]
+    """
+    with run_server(tmp_path) as address, atoll.Client(address, project="news") as client:
+        client.apply(yaml.safe_load(definitions))
+
+        def serves_erased_value() -> bool:
+            return "phone" in str(client.lookup("page", shared={"code": "a"}, timeout=30).to_dict())
+
+        def check_logs_until_the_build() -> bool:
+            is_served = serves_erased_value()
+            assert "phone" not in str(client.logged_features("page").to_pylist())
+            with suppress(atoll.NotFound):  # Maintenance may just have dropped all logged lookups.
+                assert "phone" not in str(client.skew_report("page").differences.to_pylist())
+            return not is_served
+
+        # The second erasure meets a build that is too young to be repeated at once.
+        for user_id in 1, 2:
+            event = {"user_id": user_id, "code": "a", "device": "phone"}
+            client.write("visits", event | {"event_time": datetime.now(timezone.utc)})
+            client.wait_for_builds("visits")
+            assert serves_erased_value()
+            client.erase("user", {"user_id": user_id})
+            wait_for("the next build", check_logs_until_the_build, pause_seconds=0.5)
 
 
 def test_lookups_and_rows_without_any_key_are_logged(client: atoll.Client) -> None:

@@ -91,6 +91,7 @@ fn parse_duration(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::http::HeaderValue;
     use proto::reason::{ErrorReason, RequestError};
     use std::time::Duration;
 
@@ -102,7 +103,7 @@ mod tests {
             assert!(status.message().ends_with("; check its name"));
             let mut headers = HeaderMap::new();
             status.add_header(&mut headers).unwrap();
-            assert!(headers.values().map(|value| value.len()).sum::<usize>() < 7_900);
+            assert!(headers.values().map(HeaderValue::len).sum::<usize>() < 7_900);
         }
     }
 

@@ -10,20 +10,20 @@ import numpy as np
 
 from . import _messages as messages
 from ._display import format_count
-from ._duckdb_engine import evaluate_expressions, open_database, select_source
+from ._duckdb_engine import evaluate_expressions, open_database
 from ._examples import list_keys, list_returned_columns
 from ._expression_sql import list_dependencies, list_inputs
 from ._features import FeatureType
 from ._frames import new_arrow_field, require_package, to_arrow_type, with_categories
 from ._history import select_regions, warn
-from ._lookup_log import LookupLog, to_logged_form
+from ._lookup_log import LookupLog, list_rules_of_other_keys, to_logged_form
 from ._lookup_result import Status
 from ._plan import check_plan, type_of
 from ._skew_rows import Flags, JoinedLookups, choose, to_flags
-from ._sources import ViewHistory, to_stored_type
+from ._sources import to_stored_type
 from ._sql import DUCKDB
 from ._stream_timeline import list_build_periods, list_erasure_rules
-from ._training import Flush, note_stream_files
+from ._training import Flush
 from ._training_sql import ViewRead, Visibility, narrow
 from .errors import InvalidArgument
 
@@ -72,7 +72,7 @@ def read_logged_features(
         has_old_lookups = False
         for read, regions in zip(reads, holders):
             log.load(database, read, regions, is_joined=True, keeps_null_keys=True)
-            if _load_erasures(database, log, read, regions):
+            if log.load_erasures(database, read, regions):
                 erased_ids += _find_erased_lookups(database, read)
                 _delete_blanked_values(database, read)
             # An earlier service may have had the same name.
@@ -86,40 +86,18 @@ def read_logged_features(
         return builder.build({region.id: region.name for region in status.regions})
 
 
-def _load_erasures(
-    database: DuckDBPyConnection, log: LookupLog, read: ViewRead, regions: list[messages.HistoryRegion]
-) -> bool:
-    """Fills the table `erasures`, and returns False instead if no erasure can affect the view.
-
-    The history's maintenance removes erased data from the log's files too, but that can take days.
-    """
-    history = ViewHistory(log.access.open_tables(regions, read.view.path))
-    sources = note_stream_files(history, read.view, regions).list_sources(read, log.start, log.end)
-    if "erasures" not in sources:
-        return False
-    query = select_source(database, "erasures", sources["erasures"])
-    database.execute(f"CREATE OR REPLACE TABLE erasures AS {query}")
-    return True
-
-
 def _delete_blanked_values(database: DuckDBPyConnection, read: ViewRead) -> None:
-    """Deletes the rows of `logged` that may contain a field which the erasure of another key has blanked.
-
-    An example is the list of an article's last readers. The log does not say whose values it has.
-    """
-    if not read.has_stream:
+    """Deletes the rows of `logged` that may contain a field which the erasure of another key has blanked."""
+    if not list_rules_of_other_keys(read):
         return
-    keys = {key.table_column for key in read.view.keys}
-    rules = [rule for rule in list_erasure_rules(read) if not keys.issuperset(rule.key_fields)]
-    if not rules:
-        return
-    entities = ", ".join(f"'{rule.entity}'" for rule in rules)
-    last_erasure = f"SELECT max(epoch_us(event_time)) FROM erasures WHERE _erased_entity IN ({entities})"
-    conditions = [f"_t <= ({last_erasure})"]
     # Lookups keep returning the erased values until the view's next build.
-    for build, (since, until) in list_build_periods(read.view.stream):
-        if build.may_have_erased_values:
-            conditions.append(f"_t >= {since} AND _t < {until}")
+    conditions = [
+        f"_t >= {since} AND _t < {until}"
+        for build, (since, until) in list_build_periods(read.view.stream)
+        if build.may_have_erased_values
+    ]
+    if not conditions:
+        return
     [(count,)] = database.execute(f"DELETE FROM logged WHERE {' OR '.join(conditions)}").fetchall()
     if count:
         warn(

@@ -7,15 +7,18 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from . import _messages as messages
+from ._duckdb_engine import select_source
 from ._features import format_micros
 from ._history import to_lookups_path
-from ._sources import Source, new_changes_schema, to_stored_type
+from ._sources import Source, ViewHistory, new_changes_schema, to_stored_type
+from ._stream_timeline import list_erasure_rules
+from ._training import note_stream_files
 from ._training_sql import ViewRead
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
 
-    from ._history_access import HistoryAccess
+    from ._history_access import HistoryAccess, HistoryTable
 
 # How far the known time of a change can be from the moment at which lookups begin to return it, besides
 # their staleness: the offset of two clocks, and a clock that starts ahead after a restart.
@@ -84,6 +87,57 @@ class LookupLog:
             FROM log
             WHERE {end} <= {self.end}{has_key}
               AND coalesce(_role, '') = '{read.view.role}'""")
+
+    def load_erasures(
+        self, database: DuckDBPyConnection, read: ViewRead, regions: list[messages.HistoryRegion]
+    ) -> bool:
+        """Fills the table `erasures`, and returns False instead if no erasure can affect the view.
+
+        The history's maintenance removes erased data from the log's files too, but that can take days. This
+        also marks the builds of `read.view` that may have served erased values.
+        """
+        history = ViewHistory(self.access.open_tables(regions, read.view.path))
+        sources = note_stream_files(history, read.view, regions).list_sources(read, self.start, self.end)
+        if "erasures" not in sources:
+            return False
+        query = select_source(database, "erasures", sources["erasures"])
+        database.execute(f"CREATE OR REPLACE TABLE erasures AS {query}")
+        _mark_builds_with_erased_values(database, read, history.tables, regions)
+        return True
+
+
+def _mark_builds_with_erased_values(
+    database: DuckDBPyConnection,
+    read: ViewRead,
+    tables: list[HistoryTable],
+    regions: list[messages.HistoryRegion],
+) -> None:
+    """Sets `may_have_erased_values` in the view's builds that began before a relevant erasure.
+
+    The server sets it only when it schedules the next build, which can be days after the erasure. The notices
+    of recent erasures must be in the table `erasures`. The stream's `tables` record the time of earlier ones.
+    """
+    for rule in list_rules_of_other_keys(read):
+        names = [f"atoll/region-{region.id}/last-erasure/{rule.entity}" for region in regions]
+        recorded = (table.delta.transaction_version(name) for table in tables for name in names)
+        times = [1_000 * millis for millis in recorded if millis is not None]
+        notices = database.sql(
+            "SELECT max(epoch_us(greatest(_known_time, event_time))) FROM erasures"
+            f" WHERE _erased_entity = '{rule.entity}'"
+        )
+        times += [time for (time,) in notices.fetchall() if time is not None]
+        for build in read.view.stream.builds:
+            if times and build.began_at_us <= max(times):
+                build.may_have_erased_values = True
+
+
+def list_rules_of_other_keys(read: ViewRead) -> list[messages.TrainingErasureRule]:
+    """Returns the rules by which the erasure of another key changes a view's values.
+
+    An example is the list of an article's last readers. The log does not say whose values it has.
+    """
+    keys = {key.table_column for key in read.view.keys}
+    return [rule for rule in list_erasure_rules(read) if not keys.issuperset(rule.key_fields)]
 
 
 def to_logged_form(

@@ -1960,20 +1960,22 @@ class TrainingLoad(_message.Message):
     def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ...) -> None: ...
 
 class TrainingBuild(_message.Message):
-    __slots__ = ("at_us", "revision", "built_from", "corrected_features", "may_have_erased_values", "may_lack_events")
+    __slots__ = ("at_us", "revision", "built_from", "corrected_features", "may_have_erased_values", "may_lack_events", "began_at_us")
     AT_US_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     BUILT_FROM_FIELD_NUMBER: _ClassVar[int]
     CORRECTED_FEATURES_FIELD_NUMBER: _ClassVar[int]
     MAY_HAVE_ERASED_VALUES_FIELD_NUMBER: _ClassVar[int]
     MAY_LACK_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_AT_US_FIELD_NUMBER: _ClassVar[int]
     at_us: int
     revision: int
     built_from: int
     corrected_features: _containers.RepeatedScalarFieldContainer[str]
     may_have_erased_values: bool
     may_lack_events: bool
-    def __init__(self, at_us: _Optional[int] = ..., revision: _Optional[int] = ..., built_from: _Optional[int] = ..., corrected_features: _Optional[_Iterable[str]] = ..., may_have_erased_values: _Optional[bool] = ..., may_lack_events: _Optional[bool] = ...) -> None: ...
+    began_at_us: int
+    def __init__(self, at_us: _Optional[int] = ..., revision: _Optional[int] = ..., built_from: _Optional[int] = ..., corrected_features: _Optional[_Iterable[str]] = ..., may_have_erased_values: _Optional[bool] = ..., may_lack_events: _Optional[bool] = ..., began_at_us: _Optional[int] = ...) -> None: ...
 
 class TrainingErasureRule(_message.Message):
     __slots__ = ("entity", "key_fields", "blanked_fields")

@@ -149,7 +149,11 @@ def read_drift(
 
 
 def read_statistics(
-    core: Core, view: str | None, service: str | None, since: str | float | timedelta | datetime, timeout: float
+    core: Core,
+    view: str | None,
+    service: str | None,
+    since: str | float | timedelta | datetime,
+    timeout: float,
 ) -> Operation[pyarrow.Table]:
     require_package("pyarrow", extra="history")
     import pyarrow as pa

@@ -17,7 +17,7 @@ from ._features import FeatureType, format_micros
 from ._frames import require_package
 from ._history import Gap, select_regions
 from ._in_flight import can_explain_combination, can_explain_window
-from ._lookup_log import MARGIN_MICROS, LookupLog, copy_column, to_logged_form
+from ._lookup_log import MARGIN_MICROS, LookupLog, copy_column, list_rules_of_other_keys, to_logged_form
 from ._plan import Primitive, check_plan, list_fields
 from ._skew_derived import DerivedCheck, has_derived_features
 from ._skew_report import FeatureSkew, SkewReport, new_histogram, select_measure
@@ -123,6 +123,8 @@ class _ViewCheck:
             check = self._check
             log = LookupLog(check.service, check.baseline_start, check.status.now_us, check.access)
             log.load(self._database, self._read, self.regions, is_joined=self._kept is not None)
+            if list_rules_of_other_keys(self._read):
+                log.load_erasures(self._database, self._read, self.regions)
             history = ViewHistory(self._open(self._view.path), gaps=self._open("gaps"))
             self._history = note_stream_files(history, self._view, self.regions)
             undelayed = replace(self._read, visibility=replace(self._visibility, has_delays=False))
@@ -441,18 +443,26 @@ class _ViewCheck:
         ttl = self._view.ttl_us if self._view.HasField("ttl_us") else "NULL"
         may_have_expired = f"{served} IS NULL OR {stored} IS NULL OR {is_combined}"
         key = " || ', ' || ".join(f"'{it.name}=' || \"{it.name}\"::VARCHAR" for it in self._view.keys)
+        # The log keeps erased data until its files are rewritten, but the report must not show it.
         return self._select(f"""
-            SELECT '{column.name}' AS feature, {key or "''"} AS key, make_timestamptz(_t) AS time,
-              '{region}' AS region, _served{number}::VARCHAR AS served, _trained{number}::VARCHAR AS trained,
+            WITH marked AS (
+              SELECT *, EXISTS ({changes_of_key} AND {is_later_erasure}) AS _is_key_erased,
+                {self._may_be_blanked(number)} AS _is_blanked
+              FROM differing AS d WHERE {_differs(number)})
+            SELECT '{column.name}' AS feature,
+              if(_is_key_erased OR _is_blanked, NULL, {key or "''"}) AS key,
+              make_timestamptz(_t) AS time, '{region}' AS region,
+              if(_is_key_erased OR _is_blanked, NULL, _served{number}::VARCHAR) AS served,
+              _trained{number}::VARCHAR AS trained,
               CASE
                 WHEN {status} % 16 = 5 THEN 'unavailable'
-                WHEN EXISTS ({changes_of_key} AND {is_later_erasure}) THEN 'erased'
+                WHEN _is_key_erased THEN 'erased'
                 WHEN {is_in_gap} THEN 'gap'
                 WHEN {is_switching or "FALSE"} THEN 'in_flight'
                 WHEN {served} IS NOT DISTINCT FROM {stored} AND EXISTS ({changes_of_key} AND _backfill)
                   THEN 'backfill'
                 WHEN {was_corrected} THEN 'definitions'
-                WHEN {self._may_be_blanked(number)} THEN 'erased'
+                WHEN _is_blanked THEN 'erased'
                 WHEN _cause IS NOT NULL THEN _cause
                 WHEN {is_undelayed} THEN 'in_flight'
                 WHEN {stored} IS NULL AND ({has_other_default}) THEN 'definitions'
@@ -460,7 +470,7 @@ class _ViewCheck:
                 WHEN {self._is_served_by(lambda build: build.may_lack_events)} THEN 'gap'
                 ELSE 'unexplained'
               END AS cause, _entry
-            FROM differing AS d LEFT JOIN explained USING (_id) WHERE {_differs(number)} ORDER BY _t""")
+            FROM marked AS d LEFT JOIN explained USING (_id) ORDER BY _t""")
 
     def _summarize(self, number: int, differences: list[pyarrow.Table]) -> FeatureSkew:
         column = self._columns[number]

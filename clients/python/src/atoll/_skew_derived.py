@@ -279,6 +279,8 @@ class DerivedCheck:
             "inputs": [", ".join(name for name in inputs if differing[name][slot]) or None for slot in slots],
             "trained_key": [text if differs else None for text, differs in trained_keys],
         }
+        for name in ("key", "served", "trained", "trained_key"):
+            texts[name] = [None if cause == "erased" else text for text, cause in zip(texts[name], causes)]
         times = pa.array(lookups.times[slots], pa.timestamp("us", tz="UTC"))
         table = pa.table(texts, pa.schema(dict.fromkeys(texts, pa.string())))
         self._differences.append(table.append_column("time", times))

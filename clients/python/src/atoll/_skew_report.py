@@ -134,7 +134,8 @@ class SkewReport:
     - `unavailable`: A failure kept the lookup from reading the value.
     - `gap`: The history is missing changes from that time.
     - `definitions`: The TTL or the default changed after the lookup, or the lookup used `defaults=False`.
-    - `erased`: The key was erased.
+    - `erased`: The key was erased, or the value may contain an erased key's data. `differences` then
+      shows neither the key nor the served value.
     - `rounding`: Serving and training added the same floats in a different order, so the sums were rounded
       differently. This affects only views created by release 0.2.0.
     - `unexplained`: No other cause applies. Please report such a difference as a bug.

@@ -46,6 +46,9 @@ struct Round<'a> {
     settled_before: u64,
     /// The files of the erasure lists that were read so far.
     lists: BTreeMap<RowSetId, Vec<ErasureFile>>,
+    /// The streams whose erasure notices this round has removed. Readers of logged lookups relied on
+    /// those notices, so the lookups of the streams' views must lose the erased keys now too.
+    blanked_streams: BTreeSet<ViewId>,
     /// `None` once a step has failed, because its table may then still have any key.
     progress: Option<ErasureProgress>,
 }
@@ -78,6 +81,7 @@ pub(super) async fn maintain_all(
         archive,
         settled_before,
         lists: BTreeMap::new(),
+        blanked_streams: BTreeSet::new(),
         progress: Some(ErasureProgress::new(archive, history.started_at_millis)),
     };
     let mut own = Tables { related: None, views: Vec::new() };
@@ -281,7 +285,10 @@ impl Round<'_> {
             ledger.as_ref().map(|ledger| AppliedErasures::read(&scope, &ledger.table.snapshot));
         let mut applied = recorded.unwrap_or_default();
         let mut pending = erasure::select_since(&entries, applied.through);
-        let is_due = self.are_entries_due(&pending, changes.as_ref().ok());
+        let is_blanked =
+            view.definition.stream_id().is_some_and(|id| self.blanked_streams.contains(&id));
+        let is_due = is_blanked && !pending.is_empty()
+            || self.are_entries_due(&pending, changes.as_ref().ok());
         while is_due && !pending.is_empty() {
             let erasures =
                 Arc::new(read_next_erasures(self.history, &mut pending, &definition).await?);

@@ -141,6 +141,10 @@ fn describe_builds(view: &CatalogView, stream: &Stream) -> Vec<v1::TrainingBuild
         corrected_features: list_corrected_features(switch),
         may_have_erased_values: input.is_some_and(|input| built_from(switch) < input.erased_at),
         may_lack_events: damaged == Some(switch),
+        began_at_us: generations
+            .builds
+            .get(&switch.generation)
+            .map_or(0, |build| build.began_at_millis.cast_signed() * 1_000),
     };
     generations.switches().map(describe).collect()
 }

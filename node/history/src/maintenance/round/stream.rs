@@ -3,10 +3,12 @@
 use super::{EXPIRED, Round, Tables};
 use crate::{
     data_file::FileTag,
+    delta::{Action, Transaction},
     gap::Gap,
     maintenance::{
         TableMaintenance,
         erasure::{self, AppliedErasures},
+        files::archived_at,
         publish_gaps, retention, to_millis,
     },
     reading::earliest_micros,
@@ -41,6 +43,8 @@ impl Round<'_> {
 
         let mut unchanged = Vec::new();
         if are_notices_due || self.are_entries_due(&pending, None) {
+            self.record_last_erasures(stream, table).await?;
+            self.blanked_streams.insert(stream.definition.id);
             unchanged = table.blank_all(erasures, self.settled_before).await?;
             let dropped_at =
                 table.table.snapshot.removed.values().map(|file| file.deletion_timestamp).max();
@@ -65,6 +69,30 @@ impl Round<'_> {
             self.report(&table.definition.path, error);
         }
         Ok(())
+    }
+
+    /// Notes in a stream's table when a key of each entity was last erased. Once the notices are
+    /// removed, this tells readers of logged lookups which builds may have served erased values.
+    async fn record_last_erasures(
+        &mut self,
+        stream: &CatalogView,
+        table: &mut TableMaintenance,
+    ) -> anyhow::Result<()> {
+        let catalog = Arc::clone(&self.catalog);
+        let region = self.history.region;
+        let mut actions = Vec::new();
+        for rule in catalog.registry().erasure_rules(&stream.definition) {
+            let list = catalog.view(rule.list.row_set());
+            let list = list.expect("the registry never drops an erasure list");
+            let files = self.list_own_files_of(list).await?.iter();
+            let last_erasure = files.map(|entries| archived_at(&entries.file)).max();
+            let app_id = format!("atoll/region-{region}/last-erasure/{}", rule.list.entity.name);
+            let recorded = table.table.snapshot.transactions.get(&app_id).copied();
+            if let Some(version) = last_erasure.filter(|_| last_erasure > recorded) {
+                actions.push(Action::Txn(Transaction { app_id, version }));
+            }
+        }
+        if actions.is_empty() { Ok(()) } else { table.record(actions).await }
     }
 
     /// Drops abandoned loads, and the events that no example within the stream's `history` needs.
