@@ -145,7 +145,7 @@ def test_request_is_logged_and_causes_no_skew(site: atoll.Client) -> None:
         return [(it["_row"], json.loads(it["_request"])) for it in pa.table(table.scan()).to_pylist()]
 
     requests = [{"hour": 9, "device": "phone", "score": score} for score in ROWS["score"]]
-    assert read_log("catalog") == [(0, requests[0]), (2, requests[2])]
+    assert read_log("catalog") == list(enumerate(requests))
     assert read_log("profile") == [(None, requests)]
 
 

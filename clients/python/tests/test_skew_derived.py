@@ -85,9 +85,9 @@ def test_difference_of_an_input_is_followed_through_keys_and_expressions(news: S
     counts = report.to_pandas()["values"]
     assert counts[["author:fans", "computed:doubled", "computed:score"]].tolist() == [4, 1, 4]
 
-    assert read_log(news, "fame", "writer_id") == [7, 7]
+    assert read_log(news, "fame", "writer_id") == [7, 7, None, None]
     requests = list(map(json.loads, read_log(news, "fame", "_request")))
-    assert requests == [{"boost": 2.0, "query": [0.5, 4.0]}, {"boost": 2.0}]
+    assert requests == [{"boost": 2.0, "query": [0.5, 4.0]}] + [{"boost": 2.0}] * 3
 
 
 def test_wrong_key_in_the_history_leaves_all_that_follows_unexplained(news: Shop) -> None:
