@@ -24,7 +24,7 @@ mod node_actions;
 mod node_operations;
 mod nodes;
 pub mod object_store;
-mod recover;
+pub mod recover;
 mod recover_group;
 pub mod region_health;
 mod region_operations;

@@ -3,12 +3,15 @@
 //! choice of the log is pure.
 
 use super::{
-    AdminHandler, node_name,
+    AdminHandler, AdminPeerHandler, REPORT_TIMEOUT, node_name, nodes_with_store,
     replica_positions::{LogValidity, ReplicaPosition, ReplicaPositions},
 };
 use anyhow::bail;
+use async_trait::async_trait;
 use datapath::error::ApiError;
+use futures::future::join_all;
 use metadata::registry_client::idempotency_key;
+use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId, StoreId},
     reason::ErrorReason,
@@ -21,16 +24,39 @@ use raft::{
         command::PlacementError,
     },
 };
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
+use tokio::time::{Instant, sleep};
 use wire::v1;
 
 /// How long to wait until a quorum accepts the change of one shard.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a voter may take to answer.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node that has restarted may take to register.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// Asks a node which run of its process is answering. Nodes of release 0.2.0 do not know the call.
+#[derive(Serialize, Deserialize)]
+pub struct ReportProcessRun;
+
+impl Call for ReportProcessRun {
+    const NUMBER: u8 = 81;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = ProcessRunId;
+    type Encoding = Postcard;
+}
+
+#[async_trait]
+impl Handler<ReportProcessRun> for AdminPeerHandler {
+    async fn call(&self, _: NodeId, _: ReportProcessRun) -> Result<ProcessRunId, PeerHandlerError> {
+        Ok(self.admin()?.node.me().process_run)
+    }
+}
 
 /// A shard without a usable in-sync replica, and the replica with which it would continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,6 +159,20 @@ fn find_survivor(
     })
 }
 
+/// Refuses a survivor that has restarted, but has not registered its new process yet. The shard would
+/// continue in the name of the old process, and be lost again a moment later.
+fn check_is_registered(
+    lost: &LostShard,
+    running: &BTreeMap<NodeId, ProcessRunId>,
+    placement: &Placement,
+) -> anyhow::Result<()> {
+    let node = lost.survivor.node;
+    if running.get(&node).is_some_and(|process_run| *process_run != lost.process_run) {
+        bail!("node {} is still starting; run the command again", node_name(node, placement));
+    }
+    Ok(())
+}
+
 /// The key of the part of a request that recovers one shard.
 fn shard_key(key: IdempotencyKey, shard: ShardId) -> IdempotencyKey {
     IdempotencyKey { request_id: key.request_id.for_piece(shard.0), ..key }
@@ -174,6 +214,7 @@ impl AdminHandler {
         let confirmed_name = &request.accept_loss_of;
         let (cluster_name, clock_wait) = self.check_confirmation(confirmed_name)?;
         let key = idempotency_key(&request.request_id, request)?;
+        let running = self.wait_for_starting_nodes().await;
         let placement = self.node.region.placement();
         let reports = self.collect_positions(&placement).await.into_iter();
         let positions = reports.map(|(node, report)| (node, report.replicas)).collect();
@@ -186,7 +227,7 @@ impl AdminHandler {
         });
         let notes = self.describe_shard_loss(lost_shards.iter().map(|lost| lost.shard));
         if !confirmed_name.is_empty() && !lost_shards.is_empty() {
-            tokio::time::sleep(clock_wait).await;
+            sleep(clock_wait).await;
             let voters: Vec<NodeId> = self.node.regional.voters().into_keys().collect();
             let answering = self.node.regional.find_answering_voters(VOTER_TIMEOUT).await;
             check_quorum(&voters, &answering, &placement)
@@ -198,6 +239,10 @@ impl AdminHandler {
             let mut shard = describe_recovery(&lost_shard, &placement);
             if has_failed {
                 shard.error = "not tried after the error above; run the command again".into();
+            } else if !confirmed_name.is_empty()
+                && let Err(error) = check_is_registered(&lost_shard, &running, &placement)
+            {
+                shard.error = error.to_string();
             } else if !confirmed_name.is_empty() {
                 match self.accept_loss(&lost_shard, key).await {
                     Ok(Ok(incarnation)) => shard.incarnation = incarnation.0,
@@ -208,6 +253,30 @@ impl AdminHandler {
             shards.push(shard);
         }
         Ok(v1::RecoverResponse { shards, cluster_name, group: None, notes })
+    }
+
+    /// Gives the nodes that have just restarted some time to register. Returns the process runs of the
+    /// nodes that answer.
+    async fn wait_for_starting_nodes(&self) -> BTreeMap<NodeId, ProcessRunId> {
+        let me = self.node.me();
+        let ask = |node| async move {
+            if node == me.node {
+                return Some((node, me.process_run));
+            }
+            Some((node, self.node.mesh.call(node, &ReportProcessRun, REPORT_TIMEOUT).await.ok()?))
+        };
+        let nodes = nodes_with_store(&self.node.region.placement());
+        let answers = join_all(nodes.into_iter().map(ask)).await;
+        let running: BTreeMap<_, _> = answers.into_iter().flatten().collect();
+        let is_registered = |(node, process_run): (&NodeId, &ProcessRunId)| {
+            let placement = self.node.region.placement();
+            placement.nodes.get(node).is_none_or(|member| member.process_run == *process_run)
+        };
+        let deadline = Instant::now() + REGISTRATION_TIMEOUT;
+        while !running.iter().all(is_registered) && Instant::now() < deadline {
+            sleep(POLL_PAUSE).await;
+        }
+        running
     }
 
     pub(super) fn check_own_region(&self, region: &str) -> Result<(), ApiError> {
@@ -356,6 +425,17 @@ mod tests {
             shards: [(SHARD, Arc::new(config))].into(),
             ..Placement::default()
         }
+    }
+
+    #[test]
+    fn survivor_must_have_registered_the_process_that_answers() {
+        let placement = placement([1, 2]);
+        let lost = find_lost_shards(&placement, &positions(&[(1, 7, 5)]), &[]).remove(0);
+        let check = |process_run| {
+            check_is_registered(&lost, &[(NodeId(1), ProcessRunId(process_run))].into(), &placement)
+        };
+        check(9).unwrap();
+        assert!(check(10).unwrap_err().to_string().contains("still starting"));
     }
 
     /// The positions of the nodes that answer, from tuples of node, epoch and log end.

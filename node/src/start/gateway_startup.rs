@@ -15,6 +15,7 @@ use crate::{
         history_sharing::AccessTable,
         lag_collector::LagCollector,
         object_store::ProbeStore,
+        recover::ReportProcessRun,
         region_health::ReportRegion,
         registry_handler::RegistryHandler,
         replacements::{ReportStaleness, ReportStalenessWithout},
@@ -275,6 +276,7 @@ fn start_admin(
     let admin = Arc::new(admin);
     peers.register::<ReportStaleness>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<ReportStalenessWithout>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<ReportProcessRun>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<CountActivity>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<FindNewestEventTimes>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<CountRows>(AdminPeerHandler(Arc::downgrade(&admin)));
