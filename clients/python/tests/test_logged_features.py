@@ -59,6 +59,25 @@ services:
   - { name: user, features: ["profile:*"], log: 100% }
 """)
 
+VISITS = yaml.safe_load("""
+streams:
+  - name: visits
+    fields:
+      - { name: user_id, type: int64 }
+      - { name: code, type: string }
+      - { name: device, type: string, erase_with: user }
+views:
+  - name: visitors
+    entity: article
+    stream: visits
+    features: [{ name: devices, aggregate: last_n, n: 3, of: device, window: 7d }]
+  - name: traffic
+    entity: article
+    stream: visits
+    features: [{ name: n, aggregate: count, window: 7d }]
+services: [{ name: page, features: ["visitors:*", "traffic:*"], log: 100% }]
+""")
+
 
 @pytest.fixture
 def client(address: str, request: pytest.FixtureRequest) -> Iterator[atoll.Client]:
@@ -135,25 +154,7 @@ def test_lookups_of_erased_keys_are_left_out_at_once(client: atoll.Client) -> No
 
 
 def test_erased_values_that_were_served_for_another_key_are_left_out(client: atoll.Client) -> None:
-    definitions = """
-    streams:
-      - name: visits
-        fields:
-          - { name: user_id, type: int64 }
-          - { name: code, type: string }
-          - { name: device, type: string, erase_with: user }
-    views:
-      - name: visitors
-        entity: article
-        stream: visits
-        features: [{ name: devices, aggregate: last_n, n: 3, of: device, window: 7d }]
-      - name: traffic
-        entity: article
-        stream: visits
-        features: [{ name: n, aggregate: count, window: 7d }]
-    services: [{ name: page, features: ["visitors:*", "traffic:*"], log: 100% }]
-    """
-    client.apply(yaml.safe_load(definitions))
+    client.apply(VISITS)
     client.write(
         "visits", {"user_id": 1, "code": "a", "device": "phone", "event_time": datetime.now(timezone.utc)}
     )
@@ -178,25 +179,8 @@ def test_erased_value_does_not_return_between_the_blanking_of_events_and_the_nex
     monkeypatch.setenv("ATOLL_STORE__ERASE_WITHIN", "40s")
     monkeypatch.setenv("ATOLL_HISTORY__INTERVAL", "1s")
     monkeypatch.setenv("ATOLL_HISTORY__COMPACT_EVERY", "2s")
-    definitions = """
-    entities:
-      - { name: user, keys: [{ name: user_id, type: int64 }] }
-      - { name: article, keys: [{ name: code, type: string }] }
-    streams:
-      - name: visits
-        fields:
-          - { name: user_id, type: int64 }
-          - { name: code, type: string }
-          - { name: device, type: string, erase_with: user }
-    views:
-      - name: visitors
-        entity: article
-        stream: visits
-        features: [{ name: devices, aggregate: last_n, n: 3, of: device, window: 7d }]
-    services: [{ name: page, features: ["visitors:*"], log: 100% }]
-    """
     with run_server(tmp_path) as address, atoll.Client(address, project="news") as client:
-        client.apply(yaml.safe_load(definitions))
+        client.apply(VISITS | {"entities": DEFINITIONS["entities"]})
 
         def serves_erased_value() -> bool:
             return "phone" in str(client.lookup("page", shared={"code": "a"}, timeout=30).to_dict())
