@@ -32,28 +32,33 @@ impl Scale {
 
     /// Draws steps as a line, with a gap wherever a step does not begin at the end of the last one.
     pub fn draw_line(&self, steps: impl Iterator<Item = Step>) -> String {
-        let mut path = String::new();
-        let mut last_end = None;
-        for Step { seconds, value } in steps {
-            let y = self.y(value);
-            let _ = match last_end.replace(seconds.end) {
-                Some(end) if end == seconds.start => write!(path, "V{y}"),
-                Some(_) | None => write!(path, "M{} {y}", self.x(seconds.start)),
-            };
-            let _ = write!(path, "H{}", self.x(seconds.end));
+        let steps: Vec<_> = steps.collect();
+        let mut pen = Pen::default();
+        for run in steps.chunk_by(|step, next| step.seconds.end == next.seconds.start) {
+            pen.move_to(self.x(run[0].seconds.start), self.y(run[0].value));
+            for Step { seconds, value } in run {
+                pen.step_to(self.x(seconds.end), self.y(*value));
+            }
         }
-        path
+        pen.finish()
     }
 
-    /// Draws the area between a lower and an upper value of each period.
+    /// Draws the area between a lower and an upper value of each period. The outline of adjacent
+    /// periods runs along their upper values, and back along the lower ones.
     pub fn draw_band(&self, periods: impl Iterator<Item = (Range<f64>, Range<f64>)>) -> String {
-        let mut path = String::new();
-        for (seconds, values) in periods {
-            let [left, right] = [seconds.start, seconds.end].map(|seconds| self.x(seconds));
-            let [bottom, top] = [values.start, values.end].map(|value| self.y(value));
-            let _ = write!(path, "M{left} {bottom}V{top}H{right}V{bottom}");
+        let periods: Vec<_> = periods.collect();
+        let mut pen = Pen::default();
+        for run in periods.chunk_by(|(seconds, _), (next, _)| seconds.end == next.start) {
+            let (first_seconds, first_values) = &run[0];
+            pen.move_to(self.x(first_seconds.start), self.y(first_values.end));
+            for (seconds, values) in run {
+                pen.step_to(self.x(seconds.end), self.y(values.end));
+            }
+            for (seconds, values) in run.iter().rev() {
+                pen.step_to(self.x(seconds.start), self.y(values.start));
+            }
         }
-        path
+        pen.finish()
     }
 
     /// Whole units are exact enough, and much faster to format than fractions.
@@ -63,6 +68,47 @@ impl Scale {
 
     fn y(&self, value: f64) -> i32 {
         (HEIGHT - MARGIN - locate(&self.values, value) * (HEIGHT - 2.0 * MARGIN)).round() as i32
+    }
+}
+
+/// Writes a path of horizontal and vertical lines. A page has thousands of steps, so the pen uses
+/// relative coordinates, which are shorter, and joins steps of equal height.
+#[derive(Default)]
+struct Pen {
+    path: String,
+    x: i32,
+    y: i32,
+    /// The length of the horizontal line up to `x` that is not written yet.
+    pending_width: i32,
+}
+
+impl Pen {
+    fn move_to(&mut self, x: i32, y: i32) {
+        self.end_horizontal_line();
+        let _ = write!(self.path, "M{x} {y}");
+        (self.x, self.y) = (x, y);
+    }
+
+    /// Draws up or down to `y`, and then sideways to `x`.
+    fn step_to(&mut self, x: i32, y: i32) {
+        if y != self.y {
+            self.end_horizontal_line();
+            let _ = write!(self.path, "v{}", y - self.y);
+        }
+        self.pending_width += x - self.x;
+        (self.x, self.y) = (x, y);
+    }
+
+    fn end_horizontal_line(&mut self) {
+        if self.pending_width != 0 {
+            let _ = write!(self.path, "h{}", self.pending_width);
+            self.pending_width = 0;
+        }
+    }
+
+    fn finish(mut self) -> String {
+        self.end_horizontal_line();
+        self.path
     }
 }
 
@@ -109,6 +155,13 @@ mod tests {
         let scale = Scale::new(0.0..4.0, [1.0, 3.0].into_iter());
         let steps = [(0.0..1.0, 1.0), (1.0..2.0, 3.0), (3.0..4.0, 2.0)];
         let steps = steps.into_iter().map(|(seconds, value)| Step { seconds, value });
-        assert_eq!(scale.draw_line(steps), "M0 38H60V2H120M180 20H240");
+        assert_eq!(scale.draw_line(steps), "M0 38h60v-36h60M180 20h60");
+    }
+
+    #[test]
+    fn band_has_one_outline_for_adjacent_periods() {
+        let scale = Scale::new(0.0..4.0, [1.0, 3.0].into_iter());
+        let periods = [(0.0..1.0, 1.0..3.0), (1.0..2.0, 2.0..3.0), (3.0..4.0, 1.0..2.0)];
+        assert_eq!(scale.draw_band(periods.into_iter()), "M0 2h120v18h-60v18h-60M180 20h60v18h-60");
     }
 }

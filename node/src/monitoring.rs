@@ -18,7 +18,7 @@ mod worker;
 pub use files::{RETAINED_DAYS, SummaryFiles};
 pub use worker::run;
 
-use crate::admin::drift::MeasuredDrift;
+use crate::admin::drift::Served;
 use datapath::lookup::samples::{HOUR_MICROS, LookupSamples};
 use parking_lot::Mutex;
 use peer::{Call, Postcard, TrafficClass};
@@ -127,11 +127,13 @@ pub struct Monitor {
     /// Locked while summaries move from `pending` into a file, so that a reader sees them once.
     files: Mutex<SummaryFiles>,
     pub findings: Mutex<Findings>,
-    pub measured_drift: Mutex<MeasuredDrift>,
+    /// The last day of each owned service that has models. A column takes about 1 KB, and the
+    /// registry limits the columns of all models.
+    pub last_days: Mutex<BTreeMap<ServiceId, Arc<Served>>>,
 }
 
 impl ModelHealth {
-    fn new(drift: &v1::DriftResponse) -> Self {
+    pub(crate) fn new(drift: &v1::DriftResponse) -> Self {
         let model = drift.model.clone().unwrap_or_default();
         Self {
             name: model.name,
@@ -192,7 +194,7 @@ impl Monitor {
             pending: Mutex::default(),
             files: Mutex::new(SummaryFiles(disk)),
             findings: Mutex::default(),
-            measured_drift: Mutex::default(),
+            last_days: Mutex::default(),
         }
     }
 

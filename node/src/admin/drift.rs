@@ -1,14 +1,14 @@
 //! Compares what a service has served with the training data of its models.
 //!
-//! That takes a while for a service with thousands of columns. The service's owner does it in each
-//! round anyway, for the alerts, so the console shows the owner's result.
+//! Most of the work is to merge the summaries of a day's hours. The service's owner does that in each
+//! round anyway, for the alerts, and keeps the result. The console therefore asks the owner.
 
 use super::{
     AdminHandler, AdminPeerHandler,
     feature_statistics::describe_summary,
     models::{describe_model, find_model},
 };
-use crate::monitoring::Columns;
+use crate::monitoring::{Columns, ModelHealth};
 use async_trait::async_trait;
 use datapath::error::ApiError;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
@@ -22,9 +22,9 @@ use registry::{
 use serde::{Deserialize, Serialize};
 use statistics::{
     Measure, Summary,
-    drift::{self, Bound, DriftState, ValueClass},
+    drift::{self, Bound, Drift, DriftState, ValueClass},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, sync::Arc};
 use wire::v1;
 
 /// Drift covers a whole day by default, because most traffic differs between day and night.
@@ -32,14 +32,14 @@ const DRIFT_HOURS: u32 = 24;
 /// How many columns `largest_only` returns.
 const LARGEST_COLUMNS: usize = 30;
 
-/// Asks for the drift that the callee has measured in its last round.
+/// Asks for a model's largest drifts, by the summaries that the callee has merged in its last round.
 #[derive(Serialize, Deserialize)]
 pub struct ReadMeasuredDrift {
     service: ServiceId,
     model: String,
     version: String,
     /// Tells the model from an earlier one with the same name and version.
-    registered_at_us: i64,
+    registered_at_millis: u64,
 }
 
 impl Call for ReadMeasuredDrift {
@@ -50,8 +50,18 @@ impl Call for ReadMeasuredDrift {
     type Encoding = Postcard;
 }
 
-/// For each service, the largest drifts of the newest version of each of its models.
-pub type MeasuredDrift = BTreeMap<ServiceId, Vec<v1::DriftResponse>>;
+/// What a service has served in some hours.
+pub struct Served {
+    columns: Columns,
+    unreachable_nodes: Vec<String>,
+}
+
+/// Which columns a response describes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    AllColumns,
+    LargestDrifts,
+}
 
 #[async_trait]
 impl Handler<ReadMeasuredDrift> for AdminPeerHandler {
@@ -60,7 +70,7 @@ impl Handler<ReadMeasuredDrift> for AdminPeerHandler {
         _: NodeId,
         request: ReadMeasuredDrift,
     ) -> Result<Option<Vec<u8>>, PeerHandlerError> {
-        Ok(self.admin()?.read_measured_drift(&request))
+        Ok(self.admin()?.read_measured_drift(&request).await)
     }
 }
 
@@ -80,9 +90,9 @@ impl AdminHandler {
         {
             return Ok(measured);
         }
-        let models = vec![Arc::clone(model)];
-        let response = self.compare_models(&catalog, service.id, models, hours).await?.remove(0);
-        Ok(if request.largest_only { keep_largest(response) } else { response })
+        let served = self.summarize_served(service.id, hours).await?;
+        let detail = if request.largest_only { Detail::LargestDrifts } else { Detail::AllColumns };
+        self.compare_model(&catalog, model, &served, detail).await
     }
 
     /// Compares the last day of a service with the newest version of each of its models.
@@ -90,34 +100,44 @@ impl AdminHandler {
         &self,
         catalog: &Arc<Catalog>,
         service: ServiceId,
-    ) -> Result<Vec<v1::DriftResponse>, ApiError> {
-        let models = catalog.registry().newest_models_of(service).cloned().collect();
-        let responses = self.compare_models(catalog, service, models, DRIFT_HOURS).await?;
-        Ok(responses.into_iter().map(keep_largest).collect())
+    ) -> Result<(Arc<Served>, Vec<ModelHealth>), ApiError> {
+        let served = self.summarize_served(service, DRIFT_HOURS).await?;
+        let models: Vec<_> = catalog.registry().newest_models_of(service).collect();
+        let mut health = Vec::new();
+        for model in models {
+            let drift = self.compare_model(catalog, model, &served, Detail::LargestDrifts).await?;
+            health.push(ModelHealth::new(&drift));
+        }
+        Ok((served, health))
     }
 
-    /// Returns a response for each of some models of one service.
-    async fn compare_models(
+    async fn summarize_served(
+        &self,
+        service: ServiceId,
+        hours: u32,
+    ) -> Result<Arc<Served>, ApiError> {
+        let (columns, unreachable_nodes) = self.read_served(service, hours).await?;
+        Ok(Arc::new(Served { columns, unreachable_nodes }))
+    }
+
+    async fn compare_model(
         &self,
         catalog: &Arc<Catalog>,
-        service: ServiceId,
-        models: Vec<Arc<Model>>,
-        hours: u32,
-    ) -> Result<Vec<v1::DriftResponse>, ApiError> {
-        let (served, unreachable_nodes) = self.read_served(service, hours).await?;
-        let catalog = Arc::clone(catalog);
+        model: &Arc<Model>,
+        served: &Arc<Served>,
+        detail: Detail,
+    ) -> Result<v1::DriftResponse, ApiError> {
+        let (catalog, model, served) = (Arc::clone(catalog), Arc::clone(model), Arc::clone(served));
         let compare = move || {
             let registry = catalog.registry();
-            let definition = &registry.services[&service];
+            let definition = &registry.services[&model.service];
             let project = catalog.project(registry.projects[&definition.project].as_str())?;
             let name = definition.name.as_str();
-            let service = project.service(name)?;
-            let responses = models.iter().map(|model| v1::DriftResponse {
-                model: Some(describe_model(name, model)),
-                unreachable_nodes: unreachable_nodes.clone(),
-                ..compare_columns(service, model, &served)
-            });
-            Ok(responses.collect())
+            Ok(v1::DriftResponse {
+                model: Some(describe_model(name, &model)),
+                unreachable_nodes: served.unreachable_nodes.clone(),
+                ..compare_columns(project.service(name)?, &model, &served.columns, detail)
+            })
         };
         self.node.components.blocking.run(compare).await
     }
@@ -127,50 +147,60 @@ impl AdminHandler {
             service: model.service,
             model: model.name.clone(),
             version: model.version.clone(),
-            registered_at_us: model.registered_at_millis.cast_signed() * 1_000,
+            registered_at_millis: model.registered_at_millis,
         };
-        let answers = self.ask_live_nodes(&request, || self.read_measured_drift(&request)).await;
+        let local = self.read_measured_drift(&request).await;
+        let answers = self.ask_live_nodes(&request, || local).await;
         v1::DriftResponse::decode(&*answers.into_values().flatten().next()?).ok()
     }
 
-    fn read_measured_drift(&self, request: &ReadMeasuredDrift) -> Option<Vec<u8>> {
-        let is_wanted = |model: &v1::RegisteredModel| {
-            (&model.name, &model.version, model.registered_at_us)
-                == (&request.model, &request.version, request.registered_at_us)
-        };
-        let measured = self.monitor.measured_drift.lock();
-        let mut responses = measured.get(&request.service)?.iter();
-        let response = responses.find(|response| response.model.as_ref().is_some_and(is_wanted))?;
-        Some(response.encode_to_vec())
+    async fn read_measured_drift(&self, request: &ReadMeasuredDrift) -> Option<Vec<u8>> {
+        let served = Arc::clone(self.monitor.last_days.lock().get(&request.service)?);
+        let catalog = self.node.global.catalog();
+        let model = catalog.registry().models_of(request.service).find(|model| {
+            (&model.name, &model.version, model.registered_at_millis)
+                == (&request.model, &request.version, request.registered_at_millis)
+        })?;
+        let response = self.compare_model(&catalog, model, &served, Detail::LargestDrifts).await;
+        Some(response.ok()?.encode_to_vec())
     }
 }
 
-fn compare_columns(service: &CatalogService, model: &Model, served: &Columns) -> v1::DriftResponse {
-    let columns = service.columns.iter().filter_map(|column| {
+/// One column of a service, with the two summaries that its drift compares.
+struct Comparison<'a> {
+    column: &'a CatalogColumn,
+    baseline: &'a Summary,
+    served: Cow<'a, Summary>,
+    drift: Drift,
+}
+
+fn compare_columns(
+    service: &CatalogService,
+    model: &Model,
+    served: &Columns,
+    detail: Detail,
+) -> v1::DriftResponse {
+    let comparisons = service.columns.iter().filter_map(|column| {
         let baseline = model.baseline.get(&*column.label)?;
-        let nothing = Summary::new(baseline.measure);
-        Some(describe_drift(column, baseline, served.get(&*column.label).unwrap_or(&nothing)))
+        let nothing = || Cow::Owned(Summary::new(baseline.measure));
+        let served = served.get(&*column.label).map_or_else(nothing, Cow::Borrowed);
+        Some(Comparison { column, baseline, drift: drift::compare(baseline, &served), served })
     });
-    let columns: Vec<_> = columns.collect();
-    let drifted = columns.iter().filter(|column| column.state == DriftState::Drifted.as_str());
-    v1::DriftResponse {
-        column_count: columns.len() as u32,
-        drifted_count: drifted.count() as u32,
-        columns,
-        ..Default::default()
+    let mut comparisons: Vec<_> = comparisons.collect();
+    let column_count = comparisons.len() as u32;
+    let has_drifted = |comparison: &&Comparison<'_>| comparison.drift.state == DriftState::Drifted;
+    let drifted_count = comparisons.iter().filter(has_drifted).count() as u32;
+    if detail == Detail::LargestDrifts {
+        let index_of = |comparison: &Comparison<'_>| comparison.drift.index.unwrap_or(-1.0);
+        comparisons.sort_by(|one, other| index_of(other).total_cmp(&index_of(one)));
+        comparisons.truncate(LARGEST_COLUMNS);
     }
+    let columns = comparisons.iter().map(describe_drift).collect();
+    v1::DriftResponse { column_count, drifted_count, columns, ..Default::default() }
 }
 
-fn keep_largest(mut response: v1::DriftResponse) -> v1::DriftResponse {
-    let index_of = |column: &v1::ColumnDrift| column.psi.unwrap_or(-1.0);
-    response.columns.sort_by(|one, other| index_of(other).total_cmp(&index_of(one)));
-    response.columns.truncate(LARGEST_COLUMNS);
-    response.columns.shrink_to_fit();
-    response
-}
-
-fn describe_drift(column: &CatalogColumn, baseline: &Summary, served: &Summary) -> v1::ColumnDrift {
-    let drift = drift::compare(baseline, served);
+fn describe_drift(comparison: &Comparison<'_>) -> v1::ColumnDrift {
+    let Comparison { column, baseline, served, drift } = comparison;
     let classes = drift.classes.iter().map(|shares| v1::DriftClass {
         label: label_class(shares.class, baseline.measure, column.categories()),
         baseline_share: shares.baseline,

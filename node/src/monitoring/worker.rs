@@ -2,10 +2,10 @@
 //! computes the drift of models.
 
 use super::{
-    AddSummaries, BLOCK_COLUMNS, Columns, ModelHealth, Monitor, Subject, check_report::CheckReport,
-    compress, to_hour,
+    AddSummaries, BLOCK_COLUMNS, Columns, Monitor, Subject, check_report::CheckReport, compress,
+    to_hour,
 };
-use crate::admin::{AdminHandler, drift::MeasuredDrift};
+use crate::admin::AdminHandler;
 use anyhow::Context as _;
 use datapath::error::ApiError;
 use gateway::scan::visit_values;
@@ -215,17 +215,15 @@ impl Worker {
         let catalog = self.admin.node.global.catalog();
         let services: BTreeSet<ServiceId> =
             catalog.registry().models.values().map(|model| model.service).collect();
-        let mut measured = MeasuredDrift::new();
+        let mut last_days = BTreeMap::new();
+        let mut health = BTreeMap::new();
         for service in services.into_iter().filter(|service| self.is_owner(service.0)) {
-            if let Ok(models) = self.admin.measure_drift(&catalog, service).await {
-                measured.insert(service, models);
+            if let Ok((served, models)) = self.admin.measure_drift(&catalog, service).await {
+                last_days.insert(service, served);
+                health.insert(service, models);
             }
         }
-        let health = measured
-            .iter()
-            .map(|(service, models)| (*service, models.iter().map(ModelHealth::new).collect()))
-            .collect();
-        *self.admin.monitor.measured_drift.lock() = measured;
+        *self.admin.monitor.last_days.lock() = last_days;
         self.admin.monitor.findings.lock().models = health;
     }
 
