@@ -23,7 +23,7 @@ from atoll._history import Gap
 from atoll._history_access import HistoryTable
 from atoll._manifest import Manifest
 from atoll._sources import ViewHistory, new_changes_schema, new_stalls_schema
-from atoll._stream_history import find_stream_gaps, list_stream_files, plan_scan
+from atoll._stream_history import StreamFile, find_stream_gaps, list_stream_files, plan_scan
 from atoll._stream_timeline import (
     INHERITED_LOAD,
     LIVE,
@@ -281,6 +281,39 @@ def test_windows_are_incomplete_outside_loads_until_the_stream_or_a_field_begins
     assert find_incomplete_examples(read.view, read.columns[0], timeline, late_event) == incomplete
     added_at["action"] = at(900)
     assert find_incomplete_examples(read.view, read.columns[0], timeline, NEVER) == [(1, at(1025))]
+
+
+def find_incomplete_in_file(read: ViewRead, first_event: int, first_arrival: int) -> list[tuple[int, int]]:
+    """Returns the examples with incomplete windows, if the live events are in one file."""
+    file = StreamFile(
+        name="live",
+        row_count=2,
+        event_times=(first_event, at(2000)),
+        known_times=(first_arrival, at(2000)),
+        origin=REGION,
+        archived_by=REGION,
+        load=LIVE,
+        has_copies=False,
+        has_notices=False,
+    )
+    scan = plan_scan(read, [file], at(0), at(2000))
+    return find_incomplete_examples(read.view, read.columns[0], scan.timelines[0], scan.first_live_event)
+
+
+def test_deleted_events_of_a_view_without_join_keys_do_not_date_its_start_to_1970() -> None:
+    read = new_read("available")
+    read.view.stream.ClearField("loads")
+    assert find_incomplete_in_file(read, first_event=0, first_arrival=at(700)) == [(1, at(825))]
+    assert find_incomplete_in_file(read, first_event=at(100), first_arrival=at(700)) == [(1, at(225))]
+
+
+def test_late_event_does_not_hide_the_hole_after_a_load_if_the_events_have_no_fields() -> None:
+    read = new_read("available")
+    # This is what the client finds if no field tells when the stream was created.
+    added_at = read.view.stream.fields_added_at_us
+    added_at.update(dict.fromkeys(added_at, 0))
+    incomplete = find_incomplete_in_file(read, first_event=at(590), first_arrival=at(700))
+    assert incomplete == [(1, at(225)), (at(600) + 1, at(825))]
 
 
 def new_converted_read() -> ViewRead:

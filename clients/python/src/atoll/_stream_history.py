@@ -22,6 +22,7 @@ from ._stream_timeline import (
     Period,
     Timeline,
     find_creation_time,
+    has_loads,
     list_build_periods,
     list_timelines,
     name_event_holder,
@@ -57,7 +58,8 @@ class StreamScan:
     Attributes:
         event_files, notice_files: The names of the files.
         copied: The known times in which copies are read, so that events may repeat.
-        first_live_event: The time of the oldest live event, as far as the statistics tell.
+        first_live_event: The time of the oldest live event, as far as the statistics tell. Where they
+            would mislead, it is the time at which the first event arrived.
     """
 
     timelines: list[Timeline]
@@ -121,15 +123,26 @@ def plan_scan(read: ViewRead, files: list[StreamFile], earliest: int, latest: in
     with_events = [file for file in files if not file.has_notices]
     needed = list(filter(is_supplied, with_events))
     copied = [time for file in needed if file.has_copies for time in file.known_times]
-    since = read.view.stream.since_us
-    live = [file for file in with_events if file.load == LIVE and file.event_times[1] > since]
     return StreamScan(
         timelines=timelines,
         event_files=frozenset(file.name for file in needed),
         notice_files=frozenset(file.name for file in files if file.has_notices),
         copied=(min(copied), max(copied)) if copied else None,
-        first_live_event=min((file.event_times[0] for file in live), default=NEVER),
+        first_live_event=_find_first_live_event(read.view.stream, with_events),
     )
+
+
+def _find_first_live_event(stream: messages.TrainingStream, files: list[StreamFile]) -> int:
+    live = [file for file in files if file.load == LIVE and file.event_times[1] > stream.since_us]
+    first_event = min((file.event_times[0] for file in live), default=NEVER)
+    first_arrival = min((file.known_times[0] for file in live), default=NEVER)
+    # In a view without join keys, the time of a deleted event is overwritten with 0.
+    if first_event == 0:
+        return first_arrival
+    # A stream without fields has no known creation time, and a late event must not hide the hole after a load.
+    if has_loads(stream) and not find_creation_time(stream):
+        return max(first_event, first_arrival)
+    return first_event
 
 
 def find_stream_gaps(

@@ -107,6 +107,11 @@ def find_creation_time(stream: messages.TrainingStream) -> int:
     return min(stream.fields_added_at_us.values(), default=0)
 
 
+def has_loads(stream: messages.TrainingStream) -> bool:
+    """Whether the stream has a load that was not undone."""
+    return any(not load.HasField("undone_at") for load in stream.loads)
+
+
 def name_event_holder(view: messages.TrainingView) -> str:
     """Returns the name of the object to which users write the view's events."""
     return f"view {view.name}" if view.stream.is_private else f"stream {view.stream.name}"
@@ -114,7 +119,7 @@ def name_event_holder(view: messages.TrainingView) -> str:
 
 def _find_start_of_live_events(stream: messages.TrainingStream, first_live_event: int) -> int:
     """Returns the time from which the live events are taken for complete."""
-    if all(load.HasField("undone_at") for load in stream.loads):
+    if not has_loads(stream):
         return first_live_event
     # The first live event says nothing about the time after a load: it may be a single late event, or follow
     # a quiet moment. It decides only if the creation time is unknown.
