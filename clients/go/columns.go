@@ -98,6 +98,10 @@ func encodeKeys(name string, values any) (*wire.KeyColumn, error) {
 	default:
 		return nil, fmt.Errorf("atoll: join key %s has type %T, which keys cannot have", name, values)
 	}
+	if len(column.Ints) > 0 {
+		_, isTimestamp := values.([]time.Time)
+		column.IsTimestamp = &isTimestamp
+	}
 	return column, nil
 }
 

@@ -5,6 +5,7 @@ entities:
   - { name: item, keys: [{ name: code, type: string }] }
   - name: device
     keys: [{ name: serial, type: bytes }, { name: slot, type: int32 }]
+  - { name: day, keys: [{ name: date, type: timestamp }] }
 views:
   - name: scalars
     entity: user
@@ -44,6 +45,9 @@ views:
   - name: sensors
     entity: device
     features: [{ name: level, type: int32 }]
+  - name: calendar
+    entity: day
+    features: [{ name: flag, type: bool }]
   - name: purchases
     entity: user
     events:

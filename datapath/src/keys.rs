@@ -159,6 +159,7 @@ pub fn parse_nullable_values(
     let data = match (ty, form) {
         (_, KeyColumnForm::Nothing) => KeyColumnData::Pieces(&[]),
         (_, KeyColumnForm::Ints) if ty.width().is_some() => {
+            check_timestamp_flag(column, ty)?;
             KeyColumnData::Numbers(concat_pieces(&column.ints))
         }
         (ScalarType::Float32 | ScalarType::Float64, KeyColumnForm::Floats)
@@ -191,6 +192,20 @@ pub fn parse_nullable_values(
         }
     };
     Ok(KeyValues { name: &column.name, ty, data, nulls: &column.nulls })
+}
+
+/// Timestamps are sent as integers, so only this flag can reveal that a caller has confused the two.
+fn check_timestamp_flag(column: &packed::KeyColumn, ty: ScalarType) -> Result<(), RequestError> {
+    let problem = match (column.is_timestamp, ty == ScalarType::Timestamp) {
+        (Some(false), true) => {
+            "the value is a number, whose unit is unknown; give a datetime in Python, a time.Time \
+             in Go, or an Instant in Java"
+        }
+        (Some(true), false) => "the value is a timestamp; give a value of that type",
+        (None, _) | (Some(true), true) | (Some(false), false) => return Ok(()),
+    };
+    let message = format!("{} has type {}, but {problem}", column.name, ty.as_str());
+    Err(RequestError::for_field(ErrorReason::WrongType, column.name.clone(), message))
 }
 
 impl KeyValues<'_> {
@@ -412,6 +427,20 @@ mod tests {
         let column =
             packed::KeyColumn { joined: "abc".into(), ends: vec![2, 1], ..Default::default() };
         assert_eq!(count_values(&column).unwrap_err().reason, ErrorReason::InvalidRequest);
+    }
+
+    #[test]
+    fn integers_and_timestamps_are_told_apart_if_the_client_says_which_it_sends() {
+        let find_error = |is_timestamp, ty| {
+            let column = packed::KeyColumn { is_timestamp, ..ints(&[1]) };
+            parse_values(&column, ty).err().map(|error| error.reason)
+        };
+        for (ty, is_timestamp) in [(ScalarType::Timestamp, true), (ScalarType::Int64, false)] {
+            assert_eq!(find_error(Some(!is_timestamp), ty), Some(ErrorReason::WrongType));
+            assert_eq!(find_error(Some(is_timestamp), ty), None);
+            // Clients of release 0.2.0 do not set the flag.
+            assert_eq!(find_error(None, ty), None);
+        }
     }
 
     #[test]

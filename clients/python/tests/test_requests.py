@@ -116,18 +116,14 @@ def test_wrong_request_features_are_named(site: atoll.Client) -> None:
         with pytest.raises(atoll.InvalidArgument, match="hour"):
             site.lookup("model", shared=shared, rows=ROWS)
     site.lookup("model", shared=SHARED, rows={"item": ["a"], "score": np.array(["NaT"], "datetime64[us]")})
-    with pytest.raises(
-        atoll.InvalidArgument, match="request:score has type float32, but the value is a datetime"
-    ):
+    with pytest.raises(atoll.InvalidArgument, match="score has type float32, but the value is a timestamp"):
         site.lookup("model", shared=SHARED | {"score": JOINED}, rows={"item": ["a"]})
     site.apply(
         Project(services=[Service("timed", ["market:*"], request=[RequestFeature("at", "timestamp")])])
     )
     for at, expected in (None, NAN), (JOINED, JOINED.timestamp()):
         np.testing.assert_array_equal(site.lookup("timed", shared={"at": at}).to_numpy(), [[0.5, expected]])
-    with pytest.raises(
-        atoll.InvalidArgument, match="request:at has type timestamp, but the value is a number"
-    ):
+    with pytest.raises(atoll.InvalidArgument, match="at has type timestamp, but the value is a number"):
         site.lookup("timed", shared={"at": 1_790_000_000})
     long_text = site.lookup("model", shared=SHARED | {"device": "x" * 5_000}, rows=ROWS)["request:device"]
     assert len(long_text[0]) == 5_000

@@ -34,6 +34,7 @@ fn key_columns() -> impl Strategy<Value = Vec<v1::KeyColumn>> {
             floats: ints.iter().map(|number| *number as f64).collect(),
             nulls: name.clone().into(),
             dimension: ends.first().copied().unwrap_or_default(),
+            is_timestamp: ints.first().map(|number| *number > 0),
             name,
             ints,
             strings,

@@ -349,7 +349,11 @@ type KeyColumn struct {
 	Floats [][]byte `protobuf:"bytes,8,rep,name=floats,proto3" json:"floats,omitempty"`
 	// Only for request features that are vectors: how many of `floats` each row takes. A row that is
 	// null takes as many. In a vector, NaN is an ordinary element.
-	Dimension     uint32 `protobuf:"varint,9,opt,name=dimension,proto3" json:"dimension,omitempty"`
+	Dimension uint32 `protobuf:"varint,9,opt,name=dimension,proto3" json:"dimension,omitempty"`
+	// Whether the caller's values in `ints` are timestamps. The gateway refuses the column if the
+	// definition disagrees, so that a time in seconds is not read as microseconds. Absent: the
+	// definition decides.
+	IsTimestamp   *bool `protobuf:"varint,10,opt,name=is_timestamp,json=isTimestamp,proto3,oneof" json:"is_timestamp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -445,6 +449,13 @@ func (x *KeyColumn) GetDimension() uint32 {
 		return x.Dimension
 	}
 	return 0
+}
+
+func (x *KeyColumn) GetIsTimestamp() bool {
+	if x != nil && x.IsTimestamp != nil {
+		return *x.IsTimestamp
+	}
+	return false
 }
 
 // The values of one feature for all rows, dense: a value that is not PRESENT is zero, or empty if
@@ -2491,7 +2502,7 @@ var File_atoll_client_proto protoreflect.FileDescriptor
 
 const file_atoll_client_proto_rawDesc = "" +
 	"\n" +
-	"\x12atoll_client.proto\x12\x0fatoll.client.v1\"\xdb\x01\n" +
+	"\x12atoll_client.proto\x12\x0fatoll.client.v1\"\x94\x02\n" +
 	"\tKeyColumn\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04ints\x18\x02 \x03(\fR\x04ints\x12\x18\n" +
@@ -2501,7 +2512,10 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x04ends\x18\x06 \x03(\rR\x04ends\x12\x14\n" +
 	"\x05nulls\x18\a \x01(\fR\x05nulls\x12\x16\n" +
 	"\x06floats\x18\b \x03(\fR\x06floats\x12\x1c\n" +
-	"\tdimension\x18\t \x01(\rR\tdimension\"\xd2\x03\n" +
+	"\tdimension\x18\t \x01(\rR\tdimension\x12&\n" +
+	"\fis_timestamp\x18\n" +
+	" \x01(\bH\x00R\visTimestamp\x88\x01\x01B\x0f\n" +
+	"\r_is_timestamp\"\xd2\x03\n" +
 	"\x06Column\x12\x18\n" +
 	"\afeature\x18\x01 \x01(\tR\afeature\x12\x16\n" +
 	"\x06shared\x18\x11 \x01(\bR\x06shared\x12)\n" +
@@ -2820,6 +2834,7 @@ func file_atoll_client_proto_init() {
 	if File_atoll_client_proto != nil {
 		return
 	}
+	file_atoll_client_proto_msgTypes[0].OneofWrappers = []any{}
 	file_atoll_client_proto_msgTypes[4].OneofWrappers = []any{
 		(*LookupRequest_Service)(nil),
 		(*LookupRequest_Features)(nil),

@@ -25,7 +25,6 @@ from ._display import format_count
 from ._erasure import ErasureReceipt, ErasureStatus, new_erasure_status, new_receipt
 from ._features import (
     TIME_TYPES,
-    TYPE_NAMES,
     FeatureType,
     ViewSchema,
     datetime_to_micros,
@@ -204,8 +203,6 @@ class Core:
         self._unfinished_writes = UnfinishedWrites()
         # The revision of this client's last change, which may have begun builds.
         self._revision = 0
-        # For each service, the names of the times in its last lookup that was checked.
-        self._request_times: dict[str | None, set[str]] = {}
         # The types of the request features, for the services whose lookups have needed them.
         self._request_types: dict[str, dict[str, FeatureType]] = {}
 
@@ -219,9 +216,6 @@ class Core:
             if (is_refused or error.reason == "MISSING_KEY") and error.argument in request.omitted:
                 raise request.omitted[error.argument] from None
             raise
-        given = self._request_times.get(request.service)
-        if request.service is not None and given != request.time_keys:
-            yield from self._check_request_times(request, response, timeout)
         return LookupResult(response, request)
 
     def _look_up_with_vectors(self, request: LookupRequest, timeout: float) -> Operation[LookupResult]:
@@ -249,40 +243,6 @@ class Core:
         }
         self._request_types[service] = types
         return types
-
-    def _check_request_times(
-        self, request: LookupRequest, response: bytes, timeout: float
-    ) -> Operation[None]:
-        """A gateway gets times as integers, so it notices neither seconds for a time nor the reverse."""
-        columns = messages.LookupResponse.FromString(response).columns
-        types = {
-            it.feature.removeprefix("request:"): TYPE_NAMES.get(it.type)
-            for it in columns
-            if it.feature.startswith("request:")
-        }
-        # Expressions can read request features that the response does not contain.
-        if any(column.feature.startswith("computed:") for column in columns):
-            declared = self._request_types.get(request.service or "")
-            if declared is None:
-                declared = yield from self._read_request_types(request.service, timeout)
-            types = {name: str(kind) for name, kind in declared.items()} | types
-        times = {name for name, kind in types.items() if kind == "timestamp"}
-        sent = messages.LookupRequest.FromString(request.encoded)
-        for column in [*sent.shared, *sent.rows]:
-            if (
-                column.ints
-                and column.name in types
-                and (column.name in times) != (column.name in request.time_keys)
-            ):
-                found = (
-                    "the value is a number; give a datetime"
-                    if column.name in times
-                    else "the value is a datetime; give a value of the feature's type"
-                )
-                self._request_types.pop(request.service or "", None)
-                raise wrong_type(f"request:{column.name}", types[column.name], found)
-        if times == request.time_keys & types.keys():
-            self._request_times[request.service] = request.time_keys
 
     def write(self, view: str, data: object, options: WriteOptions, timeout: float) -> Operation[WriteResult]:
         """Writes all rows, in several requests if there are many."""

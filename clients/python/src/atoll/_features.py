@@ -626,8 +626,11 @@ def encode_key(
         encoded.blobs.extend(to_text(argument, values, nulls, key_type))
     elif len(values):
         numbers = to_fixed_width(argument, values, nulls, key_type)
-        field, dtype = (encoded.floats, "<f8") if key_type.element == "float64" else (encoded.ints, "<i8")
-        field.append(numbers.astype(dtype, copy=False).tobytes())
+        if key_type.element == "float64":
+            encoded.floats.append(numbers.astype("<f8", copy=False).tobytes())
+        else:
+            encoded.ints.append(numbers.astype("<i8", copy=False).tobytes())
+            encoded.is_timestamp = key_type.element == "timestamp"
     return encoded
 
 

@@ -45,7 +45,6 @@ class LookupRequest(NamedTuple):
     """An encoded request, and what is needed to read its response.
 
     Attributes:
-        time_keys: The keys that are times, which the encoded request has as integers.
         omitted: The columns that cannot be join keys, each with the error to raise if the lookup needs it
             as one. Of these only floats are sent, because they may be request features.
         unencoded: The values that `with_vectors` has yet to encode or to leave out.
@@ -55,7 +54,6 @@ class LookupRequest(NamedTuple):
     encoded: bytes
     row_count: int
     matrix: Matrix | None
-    time_keys: set[str]
     omitted: dict[str, InvalidArgument]
     service: str | None = None
     unencoded: Sequence[UnencodedValues] = ()
@@ -90,7 +88,7 @@ class LookupRequest(NamedTuple):
                 kind = "string" if column.strings else "bytes"
                 values = np.fromiter(column.strings or column.blobs, object)
             else:
-                kind = "timestamp" if column.name in self.time_keys else "int64"
+                kind = "timestamp" if column.is_timestamp else "int64"
                 values = np.frombuffer(b"".join(column.ints), "<i8" if kind == "int64" else "datetime64[us]")
             nulls = np.resize(np.frombuffer(column.nulls, np.bool_), self.row_count) if column.nulls else None
             keys[column.name] = FeatureColumn(
@@ -141,19 +139,16 @@ def new_lookup_request(
         encoded += messages.LookupRequest(request_id=request_id).SerializeToString()
     if shared is not None and type(shared) is not dict:
         require_type("shared", shared, Mapping, 'give a dict, such as {"customer_id": 17850}')
-    time_keys: set[str] = set()
     omitted: dict[str, InvalidArgument] = {}
     unencoded: list[UnencodedValues] = []
     if shared:
         for name, value in shared.items():
-            encoded += _encode_shared(name, value, time_keys, omitted, unencoded)
+            encoded += _encode_shared(name, value, omitted, unencoded)
     # Without rows there is still the shared entity, whose features are one row for a model.
     plain = (b"", 1) if rows is None else _encode_plain_rows(rows)
-    keys, row_count = plain or _encode_table(rows, shared or (), time_keys, omitted, unencoded)
+    keys, row_count = plain or _encode_table(rows, shared or (), omitted, unencoded)
     lacks_rows = not keys and any(not values.is_shared for values in unencoded)
-    return LookupRequest(
-        encoded + keys, row_count, matrix, time_keys, omitted, service, unencoded, lacks_rows
-    )
+    return LookupRequest(encoded + keys, row_count, matrix, omitted, service, unencoded, lacks_rows)
 
 
 def _encode_options(
@@ -203,14 +198,18 @@ _encode_repeated_options = lru_cache(CACHED_FIELDS)(_encode_options)
 @lru_cache(CACHED_FIELDS)
 def _encode_column_prefix(field: str, name: str, count: int) -> bytes:
     """Encodes a column of `count` integer keys in `field`, up to the integers, which are its end."""
-    column = messages.KeyColumn(name=name, ints=[bytes(8 * count)])
-    return messages.LookupRequest(**{field: [column]}).SerializeToString()[: -8 * count]  # type: ignore[arg-type]
+    column = messages.KeyColumn(name=name, is_timestamp=False, ints=[bytes(8 * count)])
+    request = messages.LookupRequest(**{field: [column]})  # type: ignore[arg-type]
+    tag_and_length = request.SerializeToString()[: -column.ByteSize()]
+    # Protobuf would put the flag after the integers, but it reads fields in any order.
+    description = messages.KeyColumn(name=name, is_timestamp=False).SerializeToString()
+    integers = messages.KeyColumn(ints=column.ints).SerializeToString()
+    return tag_and_length + description + integers[: -8 * count]
 
 
 def _encode_shared(
     name: str,
     value: object,
-    time_keys: set[str],
     omitted: dict[str, InvalidArgument],
     unencoded: list[UnencodedValues],
 ) -> bytes:
@@ -220,7 +219,7 @@ def _encode_shared(
     if type(value) is str:
         column = messages.KeyColumn(name=name, strings=[value])
     elif is_scalar(value):
-        column = _encode_key(name, from_objects([value]), f"shared[{name!r}]", time_keys, omitted)
+        column = _encode_key(name, from_objects([value]), f"shared[{name!r}]", omitted)
     else:
         is_floats = type(value) is np.ndarray and value.dtype.kind == "f"
         vector = TableColumn(np.asarray(value)[np.newaxis]) if is_floats else from_objects([value])
@@ -268,7 +267,6 @@ def _encode_plain_column(name: object, values: Any) -> bytes | None:
 def _encode_table(
     rows: object,
     shared: Collection[str],
-    time_keys: set[str],
     omitted: dict[str, InvalidArgument],
     unencoded: list[UnencodedValues],
 ) -> tuple[bytes, int]:
@@ -280,7 +278,7 @@ def _encode_table(
     columns: list[messages.KeyColumn] = []
     for name, column in table.columns.items():
         try:
-            columns.append(_encode_key(name, column, f"rows[{name!r}]", time_keys, omitted))
+            columns.append(_encode_key(name, column, f"rows[{name!r}]", omitted))
         except InvalidArgument as error:
             # The gateway would use the shared value for all rows.
             if name in shared:
@@ -291,12 +289,10 @@ def _encode_table(
 
 
 def _encode_key(
-    name: str, column: TableColumn, argument: str, time_keys: set[str], omitted: dict[str, InvalidArgument]
+    name: str, column: TableColumn, argument: str, omitted: dict[str, InvalidArgument]
 ) -> messages.KeyColumn:
-    """Encodes a key or a request feature, and adds its name to `time_keys` if it has times."""
+    """Encodes a key or a request feature."""
     element = infer_key_type(column)
-    if element == "timestamp":
-        time_keys.add(name)
     try:
         return encode_key(name, column, argument, FeatureType(element), allow_nulls=True)
     except InvalidArgument as error:

@@ -157,7 +157,7 @@ VERIFY_RESULT_DIFFERENT: VerifyResult
 VERIFY_RESULT_INCOMPLETE: VerifyResult
 
 class KeyColumn(_message.Message):
-    __slots__ = ("name", "ints", "strings", "blobs", "joined", "ends", "nulls", "floats", "dimension")
+    __slots__ = ("name", "ints", "strings", "blobs", "joined", "ends", "nulls", "floats", "dimension", "is_timestamp")
     NAME_FIELD_NUMBER: _ClassVar[int]
     INTS_FIELD_NUMBER: _ClassVar[int]
     STRINGS_FIELD_NUMBER: _ClassVar[int]
@@ -167,6 +167,7 @@ class KeyColumn(_message.Message):
     NULLS_FIELD_NUMBER: _ClassVar[int]
     FLOATS_FIELD_NUMBER: _ClassVar[int]
     DIMENSION_FIELD_NUMBER: _ClassVar[int]
+    IS_TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
     name: str
     ints: _containers.RepeatedScalarFieldContainer[bytes]
     strings: _containers.RepeatedScalarFieldContainer[str]
@@ -176,7 +177,8 @@ class KeyColumn(_message.Message):
     nulls: bytes
     floats: _containers.RepeatedScalarFieldContainer[bytes]
     dimension: int
-    def __init__(self, name: _Optional[str] = ..., ints: _Optional[_Iterable[bytes]] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., joined: _Optional[bytes] = ..., ends: _Optional[_Iterable[int]] = ..., nulls: _Optional[bytes] = ..., floats: _Optional[_Iterable[bytes]] = ..., dimension: _Optional[int] = ...) -> None: ...
+    is_timestamp: bool
+    def __init__(self, name: _Optional[str] = ..., ints: _Optional[_Iterable[bytes]] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., joined: _Optional[bytes] = ..., ends: _Optional[_Iterable[int]] = ..., nulls: _Optional[bytes] = ..., floats: _Optional[_Iterable[bytes]] = ..., dimension: _Optional[int] = ..., is_timestamp: _Optional[bool] = ...) -> None: ...
 
 class Column(_message.Message):
     __slots__ = ("feature", "shared", "type", "list", "dimension", "statuses", "times", "f64", "f32", "i64", "i32", "bools", "raw", "strings", "blobs", "ends", "cells", "categories", "max_length")

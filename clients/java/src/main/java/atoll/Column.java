@@ -16,10 +16,6 @@ import java.util.function.Function;
  * {@code int64} feature and {@code float32} for a {@code float64} feature, but refuses a feature of any other type. A
  * null string, byte array, timestamp, list or vector stands for null. For nulls among numbers and booleans, use
  * {@link #withNulls}. The elements of a list cannot be null.
- *
- * <p>In join keys and request features, a timestamp is sent as an integer: its microseconds since 1970. The gateway
- * therefore cannot tell {@link #ofTimestamps} from {@link #ofLongs} there. It reads longs for a {@code timestamp} as
- * microseconds, and accepts timestamps for an {@code int64} without an error.
  */
 public final class Column {
     private static final byte SETS_VALUE = 1;
@@ -238,6 +234,7 @@ public final class Column {
         Wire.KeyColumn.Builder key = Wire.KeyColumn.newBuilder()
                 .setName(name)
                 .setDimension(values.getDimension())
+                .setIsTimestamp(values.getType() == Wire.Type.TYPE_TIMESTAMP)
                 .setNulls(encodeNulls((byte) 0, (byte) 1))
                 .addAllStrings(values.getStringsList())
                 .addAllBlobs(values.getBlobsList());
