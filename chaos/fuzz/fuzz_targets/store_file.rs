@@ -9,7 +9,8 @@ use store::{
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Ok(SnapshotChunk::Rows(rows)) = SnapshotChunk::parse(bytes) {
-        assert!(rows.iter().count() <= rows.len() + 1);
+        // Each record takes some bytes, and the first error ends the iteration.
+        assert!(rows.iter().nth(bytes.len()).is_none());
     }
     let disk = FaultDisk::new(1);
     let file = disk.create("file", 0).expect("the disk has no faults");
