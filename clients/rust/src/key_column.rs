@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use proto::{
+    conversion::value_text,
     types::{ElementType, FeatureType, ScalarType},
     value::{TypeMismatchError, TypedValue},
 };
@@ -18,7 +19,8 @@ pub struct KeyColumnBuilder {
 impl KeyColumnBuilder {
     /// Creates an empty column of the join key `name`.
     pub fn new(name: &str, ty: ScalarType) -> Self {
-        let column = v1::KeyColumn { name: name.to_owned(), ..Default::default() };
+        let is_timestamp = (ty == ScalarType::Timestamp).then_some(true);
+        let column = v1::KeyColumn { name: name.to_owned(), is_timestamp, ..Default::default() };
         Self { ty, column, joined: BytesMut::new() }
     }
 
@@ -91,6 +93,9 @@ pub fn vector_column(
 
 /// Returns the keys as text, for tables.
 pub fn column_texts(column: &v1::KeyColumn) -> Vec<String> {
+    if column.is_timestamp() {
+        return column.ints.iter().copied().map(value_text::format_micros).collect();
+    }
     if !column.ints.is_empty() {
         return column.ints.iter().map(ToString::to_string).collect();
     }
@@ -128,6 +133,9 @@ mod tests {
         assert!(ids.push(&TypedValue::String("17850".into())).is_err());
         assert_eq!(column_texts(&ids.finish()), ["17850"]);
 
+        let mut days = KeyColumnBuilder::new("day", ScalarType::Timestamp);
+        days.push(&TypedValue::Timestamp(86_400_000_000)).unwrap();
+        assert_eq!(column_texts(&days.finish()), ["1970-01-02T00:00:00Z"]);
         let mut codes = KeyColumnBuilder::new("stock_code", ScalarType::String);
         for code in ["85123A", "", "71053"] {
             codes.push(&TypedValue::String(code.into())).unwrap();
