@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ import yaml
 from server import run_server, wait_for
 
 import atoll
+from atoll._lookup_log import LookupLog
 
 DEFINITIONS = yaml.safe_load("""
 entities:
@@ -189,7 +190,7 @@ def test_erased_value_does_not_return_between_the_blanking_of_events_and_the_nex
             is_served = serves_erased_value()
             assert "phone" not in str(client.logged_features("page").to_pylist())
             with suppress(atoll.NotFound):  # Maintenance may just have dropped all logged lookups.
-                assert "phone" not in str(client.skew_report("page").differences.to_pylist())
+                assert "phone" not in describe_all(client.skew_report("page"), tmp_path)
             return not is_served
 
         # The second erasure meets a build that is too young to be repeated at once.
@@ -200,6 +201,104 @@ def test_erased_value_does_not_return_between_the_blanking_of_events_and_the_nex
             assert serves_erased_value()
             client.erase("user", {"user_id": user_id})
             wait_for("the next build", check_logs_until_the_build, pause_seconds=0.5)
+
+
+MAIL = yaml.safe_load("""
+entities:
+  - { name: user, keys: [{ name: user_id, type: int64 }] }
+  - { name: mailbox, keys: [{ name: address, type: string }] }
+  - { name: item, keys: [{ name: item_id, type: int64 }] }
+views:
+  - name: profile
+    entity: user
+    features: [{ name: email, type: string }, { name: salary, type: float64 }]
+  - { name: spam, entity: mailbox, features: [{ name: score, type: float64 }] }
+  - { name: stock, entity: item, features: [{ name: price, type: float64, default: 0.0 }] }
+services:
+  - name: offer
+    features:
+      - { features: "spam:*", as: own, keys: { address: "profile:email" } }
+      - "stock:*"
+      - "profile:*"
+    request: [{ name: query, type: string }]
+    computed:
+      - { name: left, expression: "profile:salary - stock:price" }
+      - { name: twice, expression: "2 * stock:price" }
+    log: 100%
+""")
+
+
+def look_up_two_users(client: atoll.Client) -> None:
+    client.apply(MAIL)
+    emails = ["ann@example.org", "bob@example.org"]
+    client.write("profile", {"user_id": [77703, 1], "email": emails, "salary": [88803.0, 9e5]})
+    client.write("spam", {"address": emails, "score": [66603.0, 9e5]})
+    # Lookups do not see this price, so the values that depend on it differ with the cause `backfill`.
+    yesterday = datetime.now(timezone.utc) - timedelta(days=1)
+    client.backfill("stock", {"item_id": [2], "price": [3.0]}, event_time=yesterday, known_after="1h")
+    for user_id, query in (77703, "ann's query"), (1, "bob's query"):
+        client.lookup("offer", shared={"user_id": user_id, "query": query}, rows={"item_id": [2]}, timeout=30)
+
+
+def describe_all(report: atoll.SkewReport, folder: Path) -> str:
+    """Returns the differences and the page with the histograms. The digits of a time could match an id."""
+    report.to_html(folder / "skew.html")
+    page = (folder / "skew.html").read_text(encoding="utf-8")
+    return f"{report.differences.drop_columns('time').to_pylist()} {page}"
+
+
+def assert_shows_only_bob(text: str) -> None:
+    assert "bob@example.org" in text
+    assert [secret for secret in ("ann@", "ann's", "77703", "88803", "66603") if secret in text] == []
+
+
+def test_skew_report_hides_an_erased_person_in_histograms_and_under_other_causes(
+    address: str, tmp_path: Path
+) -> None:
+    with atoll.Client(address, project="mail") as client:
+        look_up_two_users(client)
+        assert "77703" in describe_all(client.skew_report("offer"), tmp_path)
+        client.erase("user", {"user_id": 77703})
+        report = client.skew_report("offer")
+    assert_shows_only_bob(describe_all(report, tmp_path))
+    twice = [row for row in report.differences.to_pylist() if row["feature"] == "computed:twice"]
+    assert [(row["cause"], row["key"]) for row in twice] == [
+        ("backfill", None),
+        ("backfill", "item_id=2, user_id=1"),
+    ]
+
+
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+@pytest.mark.parametrize("reader", ["logged_features", "skew_report"])
+def test_erased_person_stays_hidden_if_maintenance_runs_between_the_views_of_a_call(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: str
+) -> None:
+    monkeypatch.setenv("ATOLL_STORE__ERASE_WITHIN", "60s")
+    monkeypatch.setenv("ATOLL_HISTORY__INTERVAL", "1s")
+    monkeypatch.setenv("ATOLL_HISTORY__COMPACT_EVERY", "2s")
+    with run_server(tmp_path) as address, atoll.Client(address, project="mail") as client:
+        look_up_two_users(client)
+        assert len(client.logged_features("offer")) == 2
+        client.erase("user", {"user_id": 77703})
+        load = LookupLog.load
+
+        def is_removed() -> bool:
+            return 77703 not in pa.table(client.history("profile").scan())["user_id"].to_pylist()
+
+        def load_after_maintenance(
+            log: LookupLog, database: Any, read: Any, *rest: Any, **options: Any
+        ) -> None:
+            if read.view.name.startswith("profile"):
+                wait_for("the maintenance", is_removed, pause_seconds=0.5)
+            load(log, database, read, *rest, **options)
+
+        monkeypatch.setattr(LookupLog, "load", load_after_maintenance)
+        if reader == "logged_features":
+            assert_shows_only_bob(
+                str(client.logged_features("offer").drop_columns("lookup_time").to_pylist())
+            )
+        else:
+            assert_shows_only_bob(describe_all(client.skew_report("offer"), tmp_path))
 
 
 def test_lookups_and_rows_without_any_key_are_logged(client: atoll.Client) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -16,13 +15,12 @@ from ._expression_sql import list_dependencies, list_inputs
 from ._features import FeatureType
 from ._frames import new_arrow_field, require_package, to_arrow_type, with_categories
 from ._history import select_regions, warn
-from ._lookup_log import LookupLog, list_rules_of_other_keys, to_logged_form
+from ._lookup_log import LookupLog, to_logged_form
 from ._lookup_result import Status
 from ._plan import check_plan, type_of
 from ._skew_rows import Flags, JoinedLookups, choose, to_flags
 from ._sources import to_stored_type
 from ._sql import DUCKDB
-from ._stream_timeline import list_build_periods, list_erasure_rules
 from ._training import Flush
 from ._training_sql import ViewRead, Visibility, narrow
 from .errors import InvalidArgument
@@ -68,65 +66,38 @@ def read_logged_features(
     with open_database() as database:
         database.execute("SET TimeZone = 'UTC'")
         views = []
-        erased_ids: list[int] = []
         has_old_lookups = False
         for read, regions in zip(reads, holders):
             log.load(database, read, regions, is_joined=True, keeps_null_keys=True)
-            if log.load_erasures(database, read, regions):
-                erased_ids += _find_erased_lookups(database, read)
-                _delete_blanked_values(database, read)
             # An earlier service may have had the same name.
             rows = database.sql(f"FROM logged WHERE _revision >= {service_revision}").to_arrow_table()
             views.append(rows.filter(rows["_row_count"].is_valid()))
             has_old_lookups |= len(views[-1]) < len(rows)
         if has_old_lookups:
             warn("the lookups that release 0.2.0 logged are left out, because their rows cannot be joined")
+        if len(views) > 1:
+            views = [
+                log.mark_removed(rows, read.view, regions)
+                for rows, read, regions in zip(views, reads, holders)
+            ]
+        erased_ids = np.concatenate(
+            [rows.filter(rows["_is_erased"])["_lookup_id"].to_numpy() for rows in views]
+        )
         views = [rows.filter(~np.isin(rows["_lookup_id"].to_numpy(), erased_ids)) for rows in views]
+        views = [_drop_blanked_values(rows, read) for rows, read in zip(views, reads)]
         builder = _TableBuilder(database, plan, JoinedLookups(plan, views))
         return builder.build({region.id: region.name for region in status.regions})
 
 
-def _delete_blanked_values(database: DuckDBPyConnection, read: ViewRead) -> None:
-    """Deletes the rows of `logged` that may contain a field which the erasure of another key has blanked."""
-    if not list_rules_of_other_keys(read):
-        return
-    # Lookups keep returning the erased values until the view's next build.
-    conditions = [
-        f"_t >= {since} AND _t < {until}"
-        for build, (since, until) in list_build_periods(read.view.stream)
-        if build.may_have_erased_values
-    ]
-    if not conditions:
-        return
-    [(count,)] = database.execute(f"DELETE FROM logged WHERE {' OR '.join(conditions)}").fetchall()
-    if count:
+def _drop_blanked_values(rows: pyarrow.Table, read: ViewRead) -> pyarrow.Table:
+    """Drops the rows that may contain a field which the erasure of another key has blanked."""
+    is_blanked = np.any([to_flags(rows[f"_is_blanked{number}"]) for number in read.columns], axis=0)
+    if count := int(is_blanked.sum()):
         warn(
             f"the values of view {read.view.name} are left out of {format_count(count, 'logged row')},"
             " because they may contain the data of an erased key"
         )
-
-
-def _find_erased_lookups(database: DuckDBPyConnection, read: ViewRead) -> list[int]:
-    """Returns the ids of the lookups in the table `logged` that have read a key which was erased later."""
-    keys = [key.table_column for key in read.view.keys]
-
-    def list_equal(names: Iterable[str]) -> list[str]:
-        return [f'e."{name}" = logged."{name}"' for name in names]
-
-    if read.has_stream:
-        rules = (rule for rule in list_erasure_rules(read) if set(rule.key_fields) <= set(keys))
-        matches = [[f"_erased_entity = '{rule.entity}'", *list_equal(rule.key_fields)] for rule in rules]
-    else:
-        matches = [list_equal(keys)]
-        # The erasure of an owner, such as the user of a user-item pair, has no value for the other keys.
-        if owner := read.view.owner_columns:
-            matches.append([*list_equal(owner), *(f'e."{key}" IS NULL' for key in keys if key not in owner)])
-    ids = []
-    for match in matches:
-        condition = " AND ".join([*match, "epoch_us(e.event_time) >= _t"])
-        found = database.sql(f"SELECT _lookup_id FROM logged SEMI JOIN erasures AS e ON {condition}")
-        ids += [lookup_id for (lookup_id,) in found.fetchall()]
-    return ids
+    return rows.filter(~is_blanked)
 
 
 class _TableBuilder:

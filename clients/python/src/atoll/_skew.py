@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -17,7 +17,7 @@ from ._features import FeatureType, format_micros
 from ._frames import require_package
 from ._history import Gap, select_regions
 from ._in_flight import can_explain_combination, can_explain_window
-from ._lookup_log import MARGIN_MICROS, LookupLog, copy_column, list_rules_of_other_keys, to_logged_form
+from ._lookup_log import MARGIN_MICROS, LookupLog, copy_column, is_served_by, to_logged_form
 from ._plan import Primitive, check_plan, list_fields
 from ._skew_derived import DerivedCheck, has_derived_features
 from ._skew_report import FeatureSkew, SkewReport, new_histogram, select_measure
@@ -26,7 +26,7 @@ from ._sources import Source, ViewHistory, new_changes_schema, to_stored_type
 from ._sql import DUCKDB, floor_to
 from ._stream_history import plan_scan
 from ._stream_sql import select_unique_events
-from ._stream_timeline import list_build_periods, list_erasure_rules, merge_periods
+from ._stream_timeline import list_erasure_rules
 from ._training import Flush, find_gaps, note_gaps, note_stream_files, prepare_queries
 from ._training_sql import ViewRead, Visibility
 from .errors import NotFound
@@ -103,6 +103,7 @@ class SkewCheck:
 class _ViewCheck:
     def __init__(self, check: SkewCheck, number: int) -> None:
         self._check = check
+        self._log = LookupLog(check.service, check.baseline_start, check.status.now_us, check.access)
         self._view, self._columns = to_logged_form(check.described, number)
         # The logged rows with their trained values, if other features are derived from them.
         self._kept: list[pyarrow.Table] | None = [] if has_derived_features(check.described) else None
@@ -120,11 +121,7 @@ class _ViewCheck:
     def run(self) -> tuple[list[FeatureSkew], list[pyarrow.Table]]:
         with open_database() as self._database:
             self._database.execute("SET TimeZone = 'UTC'")
-            check = self._check
-            log = LookupLog(check.service, check.baseline_start, check.status.now_us, check.access)
-            log.load(self._database, self._read, self.regions, is_joined=self._kept is not None)
-            if list_rules_of_other_keys(self._read):
-                log.load_erasures(self._database, self._read, self.regions)
+            self._log.load(self._database, self._read, self.regions, is_joined=self._kept is not None)
             history = ViewHistory(self._open(self._view.path), gaps=self._open("gaps"))
             self._history = note_stream_files(history, self._view, self.regions)
             undelayed = replace(self._read, visibility=replace(self._visibility, has_delays=False))
@@ -142,6 +139,7 @@ class _ViewCheck:
         # Release 0.2.0 logged no `_row_count`, and it had no derived features.
         is_current = pc.field("_revision") >= self._check.service_revision
         rows = rows.filter(is_current & pc.field("_row_count").is_valid())
+        rows = self._log.mark_removed(rows, self._view, self.regions)
         for number in range(len(self._columns)):
             explained = pa.concat_tables(differences[number :: len(self._columns)])
             causes = explained["cause"].take(find_indexes(rows["_entry"], explained["_entry"]))
@@ -230,25 +228,17 @@ class _ViewCheck:
               FALSE AS _erased, FALSE AS _backfill
             FROM ({events})"""
 
-    def _is_served_by(self, is_wanted: Callable[[messages.TrainingBuild], bool]) -> str:
-        """The condition under which a lookup has read one of some builds of a stream's view."""
-        periods = list_build_periods(self._view.stream)
-        wanted = merge_periods(period for build, period in periods if is_wanted(build))
-        return " OR ".join(f"_t >= {since} AND _t < {until}" for since, until in wanted) or "FALSE"
-
     def _may_be_blanked(self, number: int) -> str:
         """The condition under which an erasure in a stream can have changed a column of the lookup `d`."""
         keys = {key.name for key in self._view.keys}
-        conditions = []
+        conditions = [f"_is_blanked{number}"]
         for rule in list_erasure_rules(replace(self._read, columns={number: self._columns[number]})):
             matches = [f"_erased_entity = '{rule.entity}'"]
             matches += [f'c."{name}" = d."{name}"' for name in rule.key_fields if name in keys]
             if keys.issuperset(rule.key_fields):
                 matches.append("epoch_us(c.event_time) >= _settled")
-            else:
-                conditions.append(self._is_served_by(lambda build: build.may_have_erased_values))
             conditions.append(f"EXISTS (FROM erased_keys AS c WHERE {' AND '.join(matches)})")
-        return " OR ".join(conditions) or "FALSE"
+        return " OR ".join(conditions)
 
     def _add_features(
         self,
@@ -439,14 +429,14 @@ class _ViewCheck:
             if it.at_us >= self._check.start - GRACE_MICROS and it.at_us
         )
         is_switching = " OR ".join(f"(_t >= {it.at_us}) <> (_revision >= {it.revision})" for it in switches)
-        was_corrected = self._is_served_by(lambda build: column.feature in build.corrected_features)
+        was_corrected = is_served_by(self._view, lambda build: column.feature in build.corrected_features)
         ttl = self._view.ttl_us if self._view.HasField("ttl_us") else "NULL"
         may_have_expired = f"{served} IS NULL OR {stored} IS NULL OR {is_combined}"
         key = " || ', ' || ".join(f"'{it.name}=' || \"{it.name}\"::VARCHAR" for it in self._view.keys)
         # The log keeps erased data until its files are rewritten, but the report must not show it.
         return self._select(f"""
             WITH marked AS (
-              SELECT *, EXISTS ({changes_of_key} AND {is_later_erasure}) AS _is_key_erased,
+              SELECT *, _is_erased OR EXISTS ({changes_of_key} AND {is_later_erasure}) AS _is_key_erased,
                 {self._may_be_blanked(number)} AS _is_blanked
               FROM differing AS d WHERE {_differs(number)})
             SELECT '{column.name}' AS feature,
@@ -467,7 +457,7 @@ class _ViewCheck:
                 WHEN {is_undelayed} THEN 'in_flight'
                 WHEN {stored} IS NULL AND ({has_other_default}) THEN 'definitions'
                 WHEN _ttl_us IS DISTINCT FROM {ttl} AND ({may_have_expired}) THEN 'definitions'
-                WHEN {self._is_served_by(lambda build: build.may_lack_events)} THEN 'gap'
+                WHEN {is_served_by(self._view, lambda build: build.may_lack_events)} THEN 'gap'
                 ELSE 'unexplained'
               END AS cause, _entry
             FROM marked AS d LEFT JOIN explained USING (_id) ORDER BY _t""")
@@ -479,13 +469,14 @@ class _ViewCheck:
             for item in table["cause"].value_counts().to_pylist():
                 causes[item["values"]] = causes.get(item["values"], 0) + item["counts"]
         measure, quantity = select_measure(FeatureType.parse(column.type), f"_served{number}")
-        rows = self._select(
-            f"SELECT {measure} AS value, _t >= {self._check.start} AS is_recent FROM logged WHERE"
-            f" _status{number} > 0"
-        )
-        is_recent = rows["is_recent"].to_numpy()
-        histogram = new_histogram(quantity, rows["value"], is_recent)
-        return FeatureSkew(column.name, int(is_recent.sum()), causes, histogram)
+        rows = self._select(f"""
+            SELECT {measure} AS value, _t >= {self._check.start} AS is_recent,
+              NOT (_is_erased OR _is_blanked{number}) AS may_be_shown
+            FROM logged WHERE _status{number} > 0""")
+        # The labels of a histogram are served values.
+        shown = rows.filter(rows["may_be_shown"])
+        histogram = new_histogram(quantity, shown["value"], shown["is_recent"].to_numpy())
+        return FeatureSkew(column.name, int(rows["is_recent"].to_numpy().sum()), causes, histogram)
 
     def _select(self, query: str) -> pyarrow.Table:
         return self._database.sql(query).to_arrow_table()

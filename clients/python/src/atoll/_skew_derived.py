@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 # If several inputs differ, the first of their causes counts. So no input excuses an unexplained one.
 RANKED_CAUSES = list(dict.fromkeys(["unexplained", "unavailable", "definitions", *CAUSES]))
 UNEXPLAINED, UNAVAILABLE, DEFINITIONS = range(3)
+ERASED = RANKED_CAUSES.index("erased")
 NO_CAUSE = len(RANKED_CAUSES)
 
 Causes = npt.NDArray[np.integer[Any]]
@@ -88,6 +89,7 @@ class DerivedCheck:
         self._lookups = JoinedLookups(self._plan, [view.rows for view in views])
         self._is_recent = self._lookups.times >= check.start
         self._nowhere = np.zeros(len(self._lookups), bool)
+        self._has_erased_key = self._any(self._read_flags(view, "_is_erased") for view in range(len(views)))
         columns = [*self._plan.columns, *self._plan.request, *self._plan.computed]
         returned = (column.name for column in columns if not column.is_hidden)
         self._positions = {name: position for position, name in enumerate(returned)}
@@ -279,24 +281,44 @@ class DerivedCheck:
             "inputs": [", ".join(name for name in inputs if differing[name][slot]) or None for slot in slots],
             "trained_key": [text if differs else None for text, differs in trained_keys],
         }
+        may_be_erased = self._find_erased(column.name) | (comparison.causes == ERASED)
         for name in ("key", "served", "trained", "trained_key"):
-            texts[name] = [None if cause == "erased" else text for text, cause in zip(texts[name], causes)]
+            texts[name] = [None if may_be_erased[slot] else text for text, slot in zip(texts[name], slots)]
         times = pa.array(lookups.times[slots], pa.timestamp("us", tz="UTC"))
         table = pa.table(texts, pa.schema(dict.fromkeys(texts, pa.string())))
         self._differences.append(table.append_column("time", times))
 
         measure, quantity = select_measure(FeatureType.parse(column.type), "served")
-        measured = self._evaluate(measure, served=served.filter(is_known), _t=lookups.times[is_known])
+        # The labels of a histogram are served values.
+        is_shown = is_known & ~may_be_erased
+        measured = self._evaluate(measure, served=served.filter(is_shown), _t=lookups.times[is_shown])
         self._features.append(
             FeatureSkew(
                 column.name,
                 int(is_compared.sum()),
                 Counter(causes),
-                new_histogram(quantity, measured, self._is_recent[is_known]),
+                new_histogram(quantity, measured, self._is_recent[is_shown]),
                 other_keys=int((is_compared & keys.differ).sum()),
                 not_compared=int((was_served & self._is_recent & ~is_known).sum()),
             )
         )
+
+    def _find_erased(self, name: str) -> Flags:
+        """Where a feature's line would show erased data: a key of its lookup, or what it is derived from."""
+        for column in self._plan.computed:
+            if column.name == name:
+                inputs = list_dependencies(self._plan, column)
+                return self._any([self._has_erased_key, *map(self._find_erased, inputs)])
+        for column in self._plan.columns:
+            if column.name == name:
+                number = self._list_columns(column.view).index(column)
+                is_blanked = self._read_flags(column.view, f"_is_blanked{number}")
+                suppliers = self._list_suppliers(column.view)
+                return self._any([self._has_erased_key, is_blanked, *map(self._find_erased, suppliers)])
+        return self._has_erased_key
+
+    def _read_flags(self, view: int, column: str) -> Flags:
+        return to_flags(self._lookups.read(view, column).fill_null(False))
 
     def _format_keys(self, keys: dict[str, pyarrow.Array], slots: Any) -> list[str]:
         """Leaves out the keys that are null, such as that of the items in a lookup's shared slot."""

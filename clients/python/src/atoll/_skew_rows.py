@@ -42,8 +42,9 @@ class LoggedView:
     """The logged lookups of one view in one role, compared with the history of their logged keys.
 
     Attributes:
-        rows: The join keys, `LOOKUP_COLUMNS`, `_row` and `_request`. The view's Nth column is in `_servedN`,
-            `_statusN`, `_trainedN` and `_causeN`. The last two are null in the baseline period.
+        rows: The join keys, `LOOKUP_COLUMNS`, `_row`, `_request` and `_is_erased`. The view's Nth column is
+            in `_servedN`, `_statusN`, `_is_blankedN`, `_trainedN` and `_causeN`. The last two are null in
+            the baseline period.
         regions: The ids of the regions that log the view.
         train: Adds `_trainedN` to a table of join keys, `_t` and `_region`, and may reorder its rows.
     """

@@ -139,7 +139,7 @@ def _find_first_live_event(stream: messages.TrainingStream, files: list[StreamFi
     # In a view without join keys, the time of a deleted event is overwritten with 0.
     if first_event == 0:
         return first_arrival
-    # A stream without fields has no known creation time, and a late event must not hide the hole after a load.
+    # Without fields, the creation time is unknown, and a late event must not hide the hole after a load.
     if has_loads(stream) and not find_creation_time(stream):
         return max(first_event, first_arrival)
     return first_event

@@ -46,8 +46,8 @@ struct Round<'a> {
     settled_before: u64,
     /// The files of the erasure lists that were read so far.
     lists: BTreeMap<RowSetId, Vec<ErasureFile>>,
-    /// The streams whose erasure notices this round has removed. Readers of logged lookups relied on
-    /// those notices, so the lookups of the streams' views must lose the erased keys now too.
+    /// The streams whose erasure notices this round removes. Readers of logged lookups rely on those
+    /// notices, so the lookups of the streams' views must lose the erased keys first.
     blanked_streams: BTreeSet<ViewId>,
     /// `None` once a step has failed, because its table may then still have any key.
     progress: Option<ErasureProgress>,
@@ -263,18 +263,31 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Removes the erased keys from the two tables of a view. If one of them fails, the other still loses these keys,
-    /// and the next round repeats the work.
+    /// Removes the erased keys from the two tables of a view or a stream.
     async fn erase(&mut self, tables: &Tables, view: &CatalogView) -> anyhow::Result<ViewTables> {
+        if !view.is_stream() {
+            return self.erase_in_view(tables, view).await;
+        }
+        let changes =
+            self.open_and_vacuum(tables, TableDefinition::for_view(view, &self.catalog)).await;
+        let lookups =
+            self.open_and_vacuum(tables, TableDefinition::for_lookups(view, &self.catalog)).await;
+        let mut changes = changes?;
+        self.erase_in_stream(tables, view, &mut changes).await?;
+        Ok(ViewTables { changes, lookups: lookups? })
+    }
+
+    /// If one of a view's tables fails, the other still loses the erased keys, and the next round
+    /// repeats the work.
+    async fn erase_in_view(
+        &mut self,
+        tables: &Tables,
+        view: &CatalogView,
+    ) -> anyhow::Result<ViewTables> {
         let definition = TableDefinition::for_view(view, &self.catalog);
         let mut changes = self.open_and_vacuum(tables, definition.clone()).await;
         let mut lookups =
             self.open_and_vacuum(tables, TableDefinition::for_lookups(view, &self.catalog)).await;
-        if view.is_stream() {
-            let mut changes = changes?;
-            self.erase_in_stream(tables, view, &mut changes).await?;
-            return Ok(ViewTables { changes, lookups: lookups? });
-        }
         // A converted view still has its old table.
         let has_only_lookups = view.definition.stream_id().is_some()
             && !changes.as_ref().is_ok_and(|changes| changes.table.snapshot.version.is_some());
@@ -292,15 +305,17 @@ impl Round<'_> {
         while is_due && !pending.is_empty() {
             let erasures =
                 Arc::new(read_next_erasures(self.history, &mut pending, &definition).await?);
-            if let Ok(table) = &mut changes
-                && let Err(error) = self.remove_changes(Arc::clone(&erasures), table).await
-            {
-                changes = Err(error);
-            }
+            // Readers of logged lookups rely on the notices among the changes, so those go last.
             if let Ok(table) = &mut lookups
-                && let Err(error) = self.remove_lookups(tables, view, erasures, table).await
+                && let Err(error) =
+                    self.remove_lookups(tables, view, Arc::clone(&erasures), table).await
             {
                 lookups = Err(error);
+            }
+            if let Ok(table) = &mut changes
+                && let Err(error) = self.remove_changes(erasures, table).await
+            {
+                changes = Err(error);
             }
         }
         let mut changes = changes?;

@@ -1,6 +1,6 @@
 //! The steps of a round that only streams and their views have.
 
-use super::{EXPIRED, Round, Tables};
+use super::{EXPIRED, Round, Tables, view_path};
 use crate::{
     data_file::FileTag,
     delta::{Action, Transaction},
@@ -44,7 +44,7 @@ impl Round<'_> {
         let mut unchanged = Vec::new();
         if are_notices_due || self.are_entries_due(&pending, None) {
             self.record_last_erasures(stream, table).await?;
-            self.blanked_streams.insert(stream.definition.id);
+            self.erase_in_views_of(tables, stream).await;
             unchanged = table.blank_all(erasures, self.settled_before).await?;
             let dropped_at =
                 table.table.snapshot.removed.values().map(|file| file.deletion_timestamp).max();
@@ -69,6 +69,18 @@ impl Round<'_> {
             self.report(&table.definition.path, error);
         }
         Ok(())
+    }
+
+    /// Removes the erased keys from the logged lookups of a stream's views. A view that fails must
+    /// not delay the erasure of the events.
+    async fn erase_in_views_of(&mut self, tables: &Tables, stream: &CatalogView) {
+        let id = stream.definition.id;
+        self.blanked_streams.insert(id);
+        for view in tables.views.iter().filter(|view| view.definition.stream_id() == Some(id)) {
+            if let Err(error) = self.erase_in_view(tables, view).await {
+                self.report(&view_path(view, &self.catalog), error);
+            }
+        }
     }
 
     /// Notes in a stream's table when a key of each entity was last erased. Once the notices are
