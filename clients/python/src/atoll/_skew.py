@@ -85,7 +85,7 @@ class SkewCheck:
             raise NotFound(
                 f"the history has no lookup of service {self.service} since {format_micros(self.start)};"
                 " check that the service turns on lookup logging, such as `log: 1%`, and that it was"
-                " called in this period"
+                " called in this period. Erasing a key can also remove logged lookups"
             )
         tables = [table.drop_columns("_entry") for _, tables in results for table in tables]
         differences = pa.concat_tables(tables)
