@@ -11,7 +11,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 import yaml
-from server import run_server, wait_for
+from server import read_metrics, run_server, wait_for
 
 import atoll
 from atoll._lookup_log import LookupLog
@@ -299,6 +299,79 @@ def test_erased_person_stays_hidden_if_maintenance_runs_between_the_views_of_a_c
             )
         else:
             assert_shows_only_bob(describe_all(client.skew_report("offer"), tmp_path))
+
+
+CONTACTS = yaml.safe_load("""
+entities:
+  - { name: user, keys: [{ name: user_id, type: int64 }] }
+  - { name: item, keys: [{ name: item_id, type: int64 }] }
+streams:
+  - name: logins
+    fields: [{ name: user_id, type: int64 }, { name: email, type: string, erase_with: user }]
+views:
+  - { name: profile, entity: user, features: [{ name: email, type: string }] }
+  - name: recent
+    entity: user
+    stream: logins
+    features: [{ name: emails, aggregate: last_n, n: 3, of: email, window: 7d }]
+  - { name: stock, entity: item, features: [{ name: price, type: float64 }] }
+services:
+  - { name: profile, features: ["profile:*"], request: [{ name: query, type: string }], log: 100% }
+  - { name: recent, features: ["recent:*"], request: [{ name: query, type: string }], log: 100% }
+  - { name: shelf, features: ["stock:*"], log: 100% }
+""")
+
+
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+def test_erased_person_stays_hidden_while_the_maintenance_of_logged_lookups_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ATOLL_STORE__ERASE_WITHIN", "40s")
+    monkeypatch.setenv("ATOLL_HISTORY__INTERVAL", "1s")
+    monkeypatch.setenv("ATOLL_HISTORY__COMPACT_EVERY", "2s")
+    views = ["profile", "recent"]
+    with run_server(tmp_path) as address, atoll.Client(address, project="mail") as client:
+
+        def count_histories_with(text: str) -> int:
+            tables = (pa.table(client.history(view).scan()).select(["user_id", "email"]) for view in views)
+            return sum(text in str(table.to_pylist()) for table in tables)
+
+        def assert_logs_show_only_bob() -> None:
+            for service in views:
+                logged = client.logged_features(service).drop_columns("lookup_time")
+                assert_shows_only_bob(str(logged.to_pylist()))
+
+        client.apply(CONTACTS)
+        client.wait_for_builds("logins")
+        for user_id, name in (77703, "ann"), (1, "bob"):
+            row = {"user_id": user_id, "email": f"{name}@example.org"}
+            client.write("profile", row)
+            client.write("logins", row | {"event_time": datetime.now(timezone.utc)})
+            for service in views:
+                client.lookup(service, shared={"user_id": user_id, "query": f"{name}'s query"}, timeout=30)
+        client.lookup("shelf", shared={"item_id": 2}, timeout=30)
+        assert [len(client.logged_features(service)) for service in [*views, "shelf"]] == [2, 2, 1]
+        assert count_histories_with("ann@") == 2
+
+        # Maintenance searches the logs of all views for the other rows of a person's lookups.
+        [damaged] = tmp_path.rglob("lookups/mail/stock-*/*.parquet")
+        content = damaged.read_bytes()
+        damaged.unlink()
+        client.erase("user", {"user_id": 77703})
+        wait_for("the values to go", lambda: count_histories_with("ann@") == 0, pause_seconds=0.5)
+        # A notice stays anyway for the first rounds after an erasure.
+        errors = count_worker_errors(address)
+        wait_for("more failed rounds", lambda: count_worker_errors(address) > errors + 30)
+        assert_logs_show_only_bob()
+
+        damaged.write_bytes(content)
+        wait_for("the notices to go", lambda: count_histories_with("77703") == 0, pause_seconds=0.5)
+        assert_logs_show_only_bob()
+
+
+def count_worker_errors(address: str) -> float:
+    metrics = read_metrics(address)
+    return sum(count for name, count in metrics.items() if name.startswith("atoll_worker_errors_total"))
 
 
 def test_lookups_and_rows_without_any_key_are_logged(client: atoll.Client) -> None:

@@ -25,11 +25,11 @@ impl TableMaintenance {
     }
 
     /// Applies the lists and the table's notices to all events, and then removes the notices from
-    /// before `settled_before`. Returns the files that contained no erased key.
+    /// before `notices_before`. Returns the files that contained no erased key.
     pub(super) async fn blank_all(
         &mut self,
         mut erasures: StreamErasures,
-        settled_before: u64,
+        notices_before: u64,
     ) -> anyhow::Result<Vec<AddFile>> {
         let (notices, events): (Vec<_>, Vec<_>) =
             self.own_files().into_iter().partition(has_erasure);
@@ -39,7 +39,7 @@ impl TableMaintenance {
         let unchanged = self.blank_files(events, &Arc::new(erasures)).await?;
         if !notices.is_empty() {
             let filter: RowFilter =
-                Arc::new(move |_, _, batch| find_unsettled(batch, settled_before).into());
+                Arc::new(move |_, _, batch| find_unsettled(batch, notices_before).into());
             self.replace(Operation::Delete, &notices, Some(&filter)).await?;
         }
         Ok(unchanged)

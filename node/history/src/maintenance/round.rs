@@ -277,7 +277,7 @@ impl Round<'_> {
         Ok(ViewTables { changes, lookups: lookups? })
     }
 
-    /// If one of a view's tables fails, the other still loses the erased keys, and the next round
+    /// If one of a view's tables fails, the other still loses the erased rows, and the next round
     /// repeats the work.
     async fn erase_in_view(
         &mut self,
@@ -312,8 +312,9 @@ impl Round<'_> {
             {
                 lookups = Err(error);
             }
+            let notices_before = self.find_notice_cutoff(lookups.is_ok());
             if let Ok(table) = &mut changes
-                && let Err(error) = self.remove_changes(erasures, table).await
+                && let Err(error) = remove_changes(erasures, table, notices_before).await
             {
                 changes = Err(error);
             }
@@ -343,6 +344,12 @@ impl Round<'_> {
             }
         }
         Ok(ViewTables { changes, lookups })
+    }
+
+    /// Returns the time before which the notices of erasures may be removed. The notices tell readers
+    /// which logged lookups to hide, so all of them stay until those lookups are gone.
+    const fn find_notice_cutoff(&self, are_lookups_removed: bool) -> u64 {
+        if are_lookups_removed { self.settled_before } else { 0 }
     }
 
     /// Notes the entries whose keys may still be in a file of a table.
@@ -401,25 +408,6 @@ impl Round<'_> {
         Ok(&self.lists[&list.row_set])
     }
 
-    async fn remove_changes(
-        &self,
-        erasures: Arc<Erasures>,
-        table: &mut TableMaintenance,
-    ) -> anyhow::Result<()> {
-        let settled_before = self.settled_before;
-        let filter: RowFilter = Arc::new(move |_, _, batch| {
-            erasures.find_remaining_or_unsettled(batch, settled_before)
-        });
-        // The table's own erasures hide the keys from readers, so they go last, and in one commit.
-        let (with_erasures, others): (Vec<_>, Vec<_>) =
-            table.own_files().into_iter().partition(has_erasure);
-        table.delete_rows(others, &filter).await?;
-        if !with_erasures.is_empty() {
-            table.replace(Operation::Delete, &with_erasures, Some(&filter)).await?;
-        }
-        Ok(())
-    }
-
     async fn remove_lookups(
         &self,
         tables: &Tables,
@@ -465,4 +453,22 @@ impl Round<'_> {
         }
         Ok(())
     }
+}
+
+/// Removes the rows of the erased keys from a view's changes, and their notices from before a time.
+async fn remove_changes(
+    erasures: Arc<Erasures>,
+    table: &mut TableMaintenance,
+    notices_before: u64,
+) -> anyhow::Result<()> {
+    let filter: RowFilter =
+        Arc::new(move |_, _, batch| erasures.find_remaining_or_unsettled(batch, notices_before));
+    // The table's own erasures hide the keys from readers, so they go last, and in one commit.
+    let (with_erasures, others): (Vec<_>, Vec<_>) =
+        table.own_files().into_iter().partition(has_erasure);
+    table.delete_rows(others, &filter).await?;
+    if !with_erasures.is_empty() {
+        table.replace(Operation::Delete, &with_erasures, Some(&filter)).await?;
+    }
+    Ok(())
 }

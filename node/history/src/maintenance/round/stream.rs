@@ -44,8 +44,9 @@ impl Round<'_> {
         let mut unchanged = Vec::new();
         if are_notices_due || self.are_entries_due(&pending, None) {
             self.record_last_erasures(stream, table).await?;
-            self.erase_in_views_of(tables, stream).await;
-            unchanged = table.blank_all(erasures, self.settled_before).await?;
+            let are_lookups_removed = self.erase_in_views_of(tables, stream).await;
+            let notices_before = self.find_notice_cutoff(are_lookups_removed);
+            unchanged = table.blank_all(erasures, notices_before).await?;
             let dropped_at =
                 table.table.snapshot.removed.values().map(|file| file.deletion_timestamp).max();
             applied = applied.advance(self.settled_before, dropped_at);
@@ -71,16 +72,19 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Removes the erased keys from the logged lookups of a stream's views. A view that fails must
-    /// not delay the erasure of the events.
-    async fn erase_in_views_of(&mut self, tables: &Tables, stream: &CatalogView) {
+    /// Removes the erased keys from the logged lookups of a stream's views, and returns whether all of
+    /// them succeeded. A view that fails must not delay the erasure of the events.
+    async fn erase_in_views_of(&mut self, tables: &Tables, stream: &CatalogView) -> bool {
         let id = stream.definition.id;
         self.blanked_streams.insert(id);
+        let mut have_all_succeeded = true;
         for view in tables.views.iter().filter(|view| view.definition.stream_id() == Some(id)) {
             if let Err(error) = self.erase_in_view(tables, view).await {
                 self.report(&view_path(view, &self.catalog), error);
+                have_all_succeeded = false;
             }
         }
+        have_all_succeeded
     }
 
     /// Notes in a stream's table when a key of each entity was last erased. Once the notices are
