@@ -5,7 +5,8 @@
 #   deploy/dev/previous-release.sh path       print the path of its binary
 set -euo pipefail
 
-# Release 0.2.0. Move this to each new release once that is tagged.
+# Release 0.2.0. The tests of the conversion need exactly this release, so keep it for them when the
+# upgrade test moves on to a later one.
 commit=e3d5b881c4a35bcab38a7ca801d1aba731bc4882
 tools="${ATOLL_TOOLS:-$HOME/.cache/atoll/tools}"
 program="$tools/atoll-${commit:0:12}"
