@@ -109,6 +109,13 @@ def look_up(client: atoll.Client, user_id: int | None, codes: list[str | None], 
     return result.to_arrow().select(result.columns)
 
 
+def speed_up_maintenance(monkeypatch: pytest.MonkeyPatch, erase_within: str) -> None:
+    """Makes the servers that a test starts maintain their history every two seconds."""
+    monkeypatch.setenv("ATOLL_STORE__ERASE_WITHIN", erase_within)
+    monkeypatch.setenv("ATOLL_HISTORY__INTERVAL", "1s")
+    monkeypatch.setenv("ATOLL_HISTORY__COMPACT_EVERY", "2s")
+
+
 def test_table_has_the_values_of_each_row_that_was_looked_up(client: atoll.Client) -> None:
     empty = client.logged_features("feed")
     served = [
@@ -177,9 +184,7 @@ def test_erased_values_that_were_served_for_another_key_are_left_out(client: ato
 def test_erased_value_does_not_return_between_the_blanking_of_events_and_the_next_build(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("ATOLL_STORE__ERASE_WITHIN", "40s")
-    monkeypatch.setenv("ATOLL_HISTORY__INTERVAL", "1s")
-    monkeypatch.setenv("ATOLL_HISTORY__COMPACT_EVERY", "2s")
+    speed_up_maintenance(monkeypatch, erase_within="40s")
     with run_server(tmp_path) as address, atoll.Client(address, project="news") as client:
         client.apply(VISITS | {"entities": DEFINITIONS["entities"]})
 
@@ -273,9 +278,7 @@ def test_skew_report_hides_an_erased_person_in_histograms_and_under_other_causes
 def test_erased_person_stays_hidden_if_maintenance_runs_between_the_views_of_a_call(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: str
 ) -> None:
-    monkeypatch.setenv("ATOLL_STORE__ERASE_WITHIN", "60s")
-    monkeypatch.setenv("ATOLL_HISTORY__INTERVAL", "1s")
-    monkeypatch.setenv("ATOLL_HISTORY__COMPACT_EVERY", "2s")
+    speed_up_maintenance(monkeypatch, erase_within="60s")
     with run_server(tmp_path) as address, atoll.Client(address, project="mail") as client:
         look_up_two_users(client)
         assert len(client.logged_features("offer")) == 2
@@ -326,9 +329,7 @@ services:
 def test_erased_person_stays_hidden_while_the_maintenance_of_logged_lookups_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("ATOLL_STORE__ERASE_WITHIN", "40s")
-    monkeypatch.setenv("ATOLL_HISTORY__INTERVAL", "1s")
-    monkeypatch.setenv("ATOLL_HISTORY__COMPACT_EVERY", "2s")
+    speed_up_maintenance(monkeypatch, erase_within="40s")
     views = ["profile", "recent"]
     with run_server(tmp_path) as address, atoll.Client(address, project="mail") as client:
 
@@ -359,7 +360,7 @@ def test_erased_person_stays_hidden_while_the_maintenance_of_logged_lookups_fail
         damaged.unlink()
         client.erase("user", {"user_id": 77703})
         wait_for("the values to go", lambda: count_histories_with("ann@") == 0, pause_seconds=0.5)
-        # A notice stays anyway for the first rounds after an erasure.
+        # A recent notice stays in any case, so let several rounds pass. Each has a few errors.
         errors = count_worker_errors(address)
         wait_for("more failed rounds", lambda: count_worker_errors(address) > errors + 30)
         assert_logs_show_only_bob()
