@@ -55,7 +55,7 @@ macro_rules! body_reasons {
 
 pub const LOOKUP_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownService WrongType MissingKey UnequalLengths TooManyRows Stale
-    TokenUnknown NotHeldHere NotAGateway NoPrimary Damaged NotAcceptable
+    TokenUnknown NotHeldHere NotAGateway NoPrimary Damaged NotAcceptable ValueUnavailable
 );
 pub const WRITE_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownEntity WrongType MissingKey UnequalLengths TooManyRows

@@ -54,12 +54,18 @@ pub enum ConversionError {
         "is not a time with its zone; write it as RFC 3339, for example 2026-11-20T10:00:00Z in the time zone UTC"
     )]
     NotTime,
+    /// Contains the setting that declares a zone for this input, if there is one.
+    #[error(
+        "is a time without a zone; add its offset, as in 2026-11-20T10:00:00Z for UTC{}",
+        .0.map(|setting| format!(", or declare the zone with {setting}")).unwrap_or_default()
+    )]
+    MissingZone(Option<&'static str>),
     #[error("is a time without a unit")]
     MissingUnit(i64),
     #[error("{} after 1970 is out of range", .0.symbol())]
     TimeOutOfRange(TimeUnit),
     #[error(
-        "{problem} in {zone}, because its clocks change; let the producer write UTC or the offset"
+        "{problem} in {zone}, because its clocks change; write the time in UTC or with its offset"
     )]
     AmbiguousTime { problem: &'static str, zone: Box<str> },
     #[error("is not a {0}")]

@@ -35,6 +35,8 @@ impl ClusterFormat {
     pub const REFERENCE_GATEWAYS: Self = Self::ERASURE_LISTS;
     /// Adds checks on data, registered models and statistics over time, in the same release.
     pub const MONITORING: Self = Self::ERASURE_LISTS;
+    /// Adds the order in which a view's file lists its features, and sources without a time zone.
+    pub const SAFE_DEFAULTS: Self = Self(7);
 
     /// For `skip_serializing_if`: such metadata is stored without the field.
     pub fn is_unnamed(&self) -> bool {
@@ -84,7 +86,7 @@ pub enum FormatError {
 impl FormatRange {
     /// The formats of this release. `oldest` is at most the `newest` of the previous release.
     pub const SUPPORTED: Self =
-        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::ERASURE_LISTS };
+        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::SAFE_DEFAULTS };
 
     /// Fails unless a release with this range can work in a cluster that uses the format `used`.
     pub fn check(self, used: ClusterFormat) -> Result<(), FormatError> {

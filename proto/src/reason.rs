@@ -190,6 +190,8 @@ reasons! {
     Internal = 80, "INTERNAL", Internal, 500, Stop;
     /// A table of the history cannot be read, because its object store or its region does not answer.
     HistoryUnavailable = 55, "HISTORY_UNAVAILABLE", Unavailable, 503, Retry;
+    /// A value of the lookup cannot be read, or its feature is still being built.
+    ValueUnavailable = 56, "VALUE_UNAVAILABLE", Unavailable, 503, FailOver;
 }
 
 impl fmt::Display for ErrorReason {

@@ -213,6 +213,7 @@ fn parse_lookup(
             OnStale::Serve => packed::OnStale::Serve,
         }
         .into(),
+        on_unavailable: packed::OnUnavailable::Fail.into(),
         event_times: body.event_times,
         no_defaults: !body.defaults,
         exact_values: false,

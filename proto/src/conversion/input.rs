@@ -49,6 +49,7 @@ pub struct Rules<'a> {
     pub has_strict_numbers: bool,
     /// The unit of numbers that are times. Without one, they are refused.
     pub unit: Option<TimeUnit>,
+    pub time_texts: TimeTexts,
     pub local_times: LocalTimes<'a>,
 }
 
@@ -62,26 +63,42 @@ pub enum NumbersInText {
     Decimals,
 }
 
-/// What a time without a zone means. Unless it is refused, a date is its first moment in UTC.
+/// Which texts are times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimeTexts {
+    Rfc3339,
+    /// Also what databases export: a blank before the zone, and a date, which is its first moment in UTC.
+    Exported,
+}
+
+/// What a time of day without a zone means. Atoll never assumes a zone, because values that seem to
+/// be known hours too early leak the future into training sets.
 #[derive(Debug, Clone, Copy)]
 pub enum LocalTimes<'a> {
-    /// A text must be RFC 3339.
-    Refused,
-    Utc,
+    /// Contains the setting with which the user can declare a zone, if there is one, for the message.
+    Refused(Option<&'static str>),
     Zone(&'a TimeZone),
 }
 
+impl<'a> LocalTimes<'a> {
+    /// Uses the zone that the user has declared with `setting`, or else refuses with that advice.
+    pub fn new(zone: Option<&'a TimeZone>, setting: &'static str) -> Self {
+        zone.map_or(Self::Refused(Some(setting)), Self::Zone)
+    }
+}
+
 impl Rules<'_> {
-    /// The rules of HTTP bodies and of the command line.
+    /// The rules of HTTP bodies and of the command line, without a declared zone.
     pub const REQUEST: Self = Self {
         numbers_in_text: NumbersInText::Json,
         has_strict_numbers: false,
         unit: None,
-        local_times: LocalTimes::Refused,
+        time_texts: TimeTexts::Rfc3339,
+        local_times: LocalTimes::Refused(None),
     };
 
-    /// The rules of files to load. As in Parquet, a time without a zone is in UTC.
-    pub const FILE: Self = Self { local_times: LocalTimes::Utc, ..Self::REQUEST };
+    /// The rules of files to load, without a declared zone.
+    pub const FILE: Self = Self { time_texts: TimeTexts::Exported, ..Self::REQUEST };
 }
 
 /// Converts a value to the type `ty` or to null.
@@ -261,9 +278,9 @@ fn to_micros(input: Input<'_>, rules: &Rules<'_>) -> Result<i64, ConversionError
     let (count, unit) = match (&input, rules.unit) {
         (Input::Time(count, unit), _) => (*count, *unit),
         (Input::LocalTime(micros), _) => return value_text::to_utc(*micros, rules.local_times),
-        (Input::Untyped(text), _) => return value_text::to_micros(text, rules.local_times),
+        (Input::Untyped(text), _) => return value_text::to_micros(text, rules),
         (Input::Text(text), _) if !is_count(text) => {
-            return value_text::to_micros(text, rules.local_times);
+            return value_text::to_micros(text, rules);
         }
         // Clocks of scripting languages return seconds with a fraction.
         (Input::Number(SourceNumber::Float64(count)), Some(unit))

@@ -74,10 +74,9 @@ hldrz  | timestamp | "1970-01-01T02:00:01.5+02:00" | "1970-01-01T00:00:01.5Z"
 ca     | timestamp | 1969-12-31T23:59:59.999999999Z | "1969-12-31T23:59:59.999999Z"
 hldr   | timestamp | "9999-12-31 00:00:00+00:00" | "9999-12-31T00:00:00Z"
 hd     | timestamp | "9999-12-31Z" | ! with its zone
-hd     | timestamp | "2026-11-20T10:00:00" | ! with its zone
-a      | timestamp | 2026-11-20T10:00:00 | ! with its zone
-lr     | timestamp | "2026-11-20T10:00:00" | "2026-11-20T10:00:00Z"
-c      | timestamp | 2026-11-20T10:00:00 | "2026-11-20T10:00:00Z"
+hdlr   | timestamp | "2026-11-20T10:00:00" | ! without a zone
+ac     | timestamp | 2026-11-20T10:00:00 | ! without a zone
+c      | timestamp | 2026-11-20 10:00 | ! without a zone
 z      | timestamp | "2026-11-20T10:00:00" | "2026-11-20T09:00:00Z"
 hldrca | timestamp | "yesterday" | ! is not a time
 hl     | timestamp | 1795168800 | ! "2026-11-20T10:00:00Z" if the number means seconds
@@ -169,12 +168,12 @@ fn times_are_formatted_with_the_digits_that_they_need() {
 }
 
 #[test]
-fn times_of_files_without_a_zone_are_in_utc() {
+fn times_of_files_have_a_zone_or_are_dates() {
     for text in [
         "2026-11-20T00:00:00Z",
         "2026-11-20 01:00:00+01:00",
-        "2026-11-20 00:00:00",
-        "2026-11-20T00:00:00.000000999",
+        "2026-11-20 00:00:00 UTC",
+        "2026-11-20T00:00:00.000000999Z",
         "2026-11-20",
     ] {
         assert_eq!(parse_time(text), Ok(1_795_132_800_000_000), "{text}");

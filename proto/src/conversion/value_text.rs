@@ -1,13 +1,20 @@
 //! The forms of booleans, bytes and times in text.
 
-use super::{ConversionError, InvalidValueError, input::LocalTimes};
+use super::{
+    ConversionError, InvalidValueError,
+    input::{LocalTimes, Rules, TimeTexts},
+};
 use crate::time::EPOCH;
 use base64::{
     Engine as _,
     alphabet::STANDARD,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
-use jiff::{SignedDuration, civil::DateTime, tz::AmbiguousOffset};
+use jiff::{
+    SignedDuration,
+    civil::DateTime,
+    tz::{AmbiguousOffset, TimeZone},
+};
 
 const DATE_BYTES: usize = "2026-11-20".len();
 
@@ -41,23 +48,34 @@ pub fn encode_bytes(bytes: &[u8]) -> String {
 
 /// Parses RFC 3339 as microseconds since 1970. Smaller fractions are rounded down.
 pub fn parse_micros(text: &str) -> Result<i64, InvalidValueError> {
-    to_micros(text, LocalTimes::Refused).map_err(|error| InvalidValueError::new(text, error))
+    to_micros(text, &Rules::REQUEST).map_err(|error| InvalidValueError::new(text, error))
 }
 
-/// Parses a time of a file as microseconds since 1970. As in Parquet, a time without a zone is in UTC,
-/// and a date is its first moment.
+/// Parses a time of a file as microseconds since 1970. A date is its first moment in UTC.
 pub fn parse_time(text: &str) -> Result<i64, InvalidValueError> {
-    to_micros(text, LocalTimes::Utc).map_err(|error| InvalidValueError::new(text, error))
+    to_micros(text, &Rules::FILE).map_err(|error| InvalidValueError::new(text, error))
 }
 
-pub(super) fn to_micros(text: &str, local_times: LocalTimes<'_>) -> Result<i64, ConversionError> {
-    if matches!(local_times, LocalTimes::Refused) {
-        return parse_rfc_3339(text).ok_or(ConversionError::NotTime);
+/// Finds the zone that a user has declared.
+pub fn parse_zone(name: &str) -> Result<TimeZone, InvalidValueError> {
+    let zone = TimeZone::get(name).ok().filter(|zone| !zone.is_unknown());
+    zone.ok_or_else(|| {
+        InvalidValueError::new(
+            name,
+            "is not a time zone; write a name such as America/New_York or UTC",
+        )
+    })
+}
+
+pub(super) fn to_micros(text: &str, rules: &Rules<'_>) -> Result<i64, ConversionError> {
+    if let Some(micros) = parse_local_time(text) {
+        return to_utc(micros, rules.local_times);
     }
-    match parse_local_time(text) {
-        Some(micros) => to_utc(micros, local_times),
-        None => parse_instant(text).ok_or(ConversionError::NotTime),
-    }
+    let micros = match rules.time_texts {
+        TimeTexts::Rfc3339 => parse_rfc_3339(text),
+        TimeTexts::Exported => parse_exported_time(text),
+    };
+    micros.ok_or(ConversionError::NotTime)
 }
 
 fn parse_rfc_3339(text: &str) -> Option<i64> {
@@ -87,14 +105,14 @@ pub fn parse_local_time(text: &str) -> Option<i64> {
     parse_rfc_3339(&format!("{text}Z"))
 }
 
-fn parse_instant(text: &str) -> Option<i64> {
+fn parse_exported_time(text: &str) -> Option<i64> {
     parse_rfc_3339(text).or_else(|| {
         let complete = match text.rsplit_once(' ') {
             _ if text.len() == DATE_BYTES => format!("{text}T00:00:00Z"),
             // Snowflake and BigQuery write a blank before the zone.
             Some((time, "UTC" | "Z")) => format!("{time}Z"),
             Some((time, zone)) if zone.starts_with(['+', '-']) => format!("{time}{zone}"),
-            _ => format!("{text}Z"),
+            _ => return None,
         };
         parse_rfc_3339(&complete)
     })
@@ -104,8 +122,7 @@ fn parse_instant(text: &str) -> Option<i64> {
 /// time that they skip or repeat.
 pub(super) fn to_utc(micros: i64, local_times: LocalTimes<'_>) -> Result<i64, ConversionError> {
     let zone = match local_times {
-        LocalTimes::Refused => return Err(ConversionError::NotTime),
-        LocalTimes::Utc => return Ok(micros),
+        LocalTimes::Refused(setting) => return Err(ConversionError::MissingZone(setting)),
         LocalTimes::Zone(zone) => zone,
     };
     let problem = match to_date_time(micros).map(|time| zone.to_ambiguous_timestamp(time).offset())

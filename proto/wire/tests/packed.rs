@@ -106,6 +106,7 @@ proptest! {
             matrix: 2,
             exact_values: true,
             request_id: "r-17".into(),
+            on_unavailable: 1,
         });
         check_wire_format::<packed::LookupResponse>(&v1::LookupResponse {
             columns, statuses, times: vec![v1::Times { micros: times }], row_count: 3, region: "eu".into(),

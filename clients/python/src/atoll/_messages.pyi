@@ -41,6 +41,11 @@ class OnStale(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FAIL: _ClassVar[OnStale]
     SERVE: _ClassVar[OnStale]
 
+class OnUnavailable(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    ON_UNAVAILABLE_FAIL: _ClassVar[OnUnavailable]
+    ON_UNAVAILABLE_SERVE: _ClassVar[OnUnavailable]
+
 class Ack(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     REGION: _ClassVar[Ack]
@@ -116,6 +121,8 @@ FLOAT32: MatrixType
 FLOAT64: MatrixType
 FAIL: OnStale
 SERVE: OnStale
+ON_UNAVAILABLE_FAIL: OnUnavailable
+ON_UNAVAILABLE_SERVE: OnUnavailable
 REGION: Ack
 ONE_OTHER: Ack
 ALL: Ack
@@ -235,7 +242,7 @@ class Times(_message.Message):
     def __init__(self, micros: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class LookupRequest(_message.Message):
-    __slots__ = ("project", "service", "features", "shared", "rows", "token", "max_staleness_us", "on_stale", "event_times", "no_defaults", "omit_names", "matrix", "exact_values", "request_id")
+    __slots__ = ("project", "service", "features", "shared", "rows", "token", "max_staleness_us", "on_stale", "event_times", "no_defaults", "omit_names", "matrix", "exact_values", "request_id", "on_unavailable")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -250,6 +257,7 @@ class LookupRequest(_message.Message):
     MATRIX_FIELD_NUMBER: _ClassVar[int]
     EXACT_VALUES_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    ON_UNAVAILABLE_FIELD_NUMBER: _ClassVar[int]
     project: str
     service: str
     features: Features
@@ -264,7 +272,8 @@ class LookupRequest(_message.Message):
     matrix: MatrixType
     exact_values: bool
     request_id: str
-    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Union[Features, _Mapping]] = ..., shared: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., rows: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., token: _Optional[bytes] = ..., max_staleness_us: _Optional[int] = ..., on_stale: _Optional[_Union[OnStale, str]] = ..., event_times: _Optional[bool] = ..., no_defaults: _Optional[bool] = ..., omit_names: _Optional[bool] = ..., matrix: _Optional[_Union[MatrixType, str]] = ..., exact_values: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
+    on_unavailable: OnUnavailable
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Union[Features, _Mapping]] = ..., shared: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., rows: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., token: _Optional[bytes] = ..., max_staleness_us: _Optional[int] = ..., on_stale: _Optional[_Union[OnStale, str]] = ..., event_times: _Optional[bool] = ..., no_defaults: _Optional[bool] = ..., omit_names: _Optional[bool] = ..., matrix: _Optional[_Union[MatrixType, str]] = ..., exact_values: _Optional[bool] = ..., request_id: _Optional[str] = ..., on_unavailable: _Optional[_Union[OnUnavailable, str]] = ...) -> None: ...
 
 class LookupResponse(_message.Message):
     __slots__ = ("columns", "statuses", "times", "row_count", "region", "revision", "stale", "staleness", "token", "fetched_from", "excluded_regions", "matrix")
@@ -359,7 +368,7 @@ class Backfill(_message.Message):
     def __init__(self, known_after_us: _Optional[int] = ..., sequence: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., replace: _Optional[bool] = ..., deleted_rows: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
-    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "backfill_time_us")
+    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "backfill_time_us", "uncounted", "first_uncounted")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
@@ -374,6 +383,8 @@ class WriteResponse(_message.Message):
     SUPERSEDED_BY_US_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_VALUES_FIELD_NUMBER: _ClassVar[int]
     BACKFILL_TIME_US_FIELD_NUMBER: _ClassVar[int]
+    UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
+    FIRST_UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     request_id: bytes
     accepted: int
     superseded: int
@@ -388,7 +399,9 @@ class WriteResponse(_message.Message):
     superseded_by_us: int
     superseded_values: int
     backfill_time_us: int
-    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., backfill_time_us: _Optional[int] = ...) -> None: ...
+    uncounted: int
+    first_uncounted: RejectedRow
+    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., uncounted: _Optional[int] = ..., first_uncounted: _Optional[_Union[RejectedRow, _Mapping]] = ...) -> None: ...
 
 class RejectedRow(_message.Message):
     __slots__ = ("write", "row", "reason", "field", "message")

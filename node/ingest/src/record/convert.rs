@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 use proto::{
     conversion::{
         ConversionError, InvalidValueError,
-        input::{self, Input, InputSource, LocalTimes, NumbersInText, Rules},
+        input::{self, Input, InputSource, LocalTimes, NumbersInText, Rules, TimeTexts},
         source_number::SourceNumber,
         value_text,
     },
@@ -21,7 +21,7 @@ use proto::{
 pub struct ConversionRules {
     /// The unit of numbers that are times.
     pub unit: Option<TimeUnit>,
-    /// The zone of times without one; `None` for UTC.
+    /// The zone of times without one, or `None` to refuse them.
     pub zone: Option<TimeZone>,
     /// Whether a text can contain the bytes of a number, which look like other digits. Then a text is
     /// not read as a number.
@@ -42,7 +42,8 @@ pub fn convert(
         },
         has_strict_numbers: false,
         unit: rules.unit,
-        local_times: rules.zone.as_ref().map_or(LocalTimes::Utc, LocalTimes::Zone),
+        time_texts: TimeTexts::Exported,
+        local_times: LocalTimes::new(rules.zone.as_ref(), "the source's time_zone"),
     };
     input::convert(value, ty, &rules)
 }
