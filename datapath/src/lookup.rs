@@ -15,6 +15,7 @@ mod select;
 pub mod source_watermarks;
 pub mod staging;
 mod staleness;
+mod unavailable;
 
 use crate::{
     admission::{LookupMemory, PendingResponses},
@@ -55,7 +56,9 @@ use wire::packed::{self, lookup_request::Select};
 
 /// The result of a lookup.
 pub struct CompletedLookup {
-    pub response: EncodedResponse,
+    /// An error if a value is unavailable and the caller does not accept that. The values are
+    /// counted all the same, so that an outage shows in the metrics whatever callers ask for.
+    pub response: Result<EncodedResponse, ApiError>,
     /// The number of values in the response, by status.
     pub value_counts: ValueCounts,
     /// The features that were selected.
@@ -242,7 +245,24 @@ impl LookupExecutor {
             awaits_recovery: staleness::awaits_recovery(&self.source_watermarks, &selection),
             now_micros: end_micros,
         };
-        let response = respond(request.on_stale(), columns, fetch_response, context)?;
+        profile.assemble_micros =
+            duration_micros.saturating_sub(profile.plan_micros + profile.fetch_micros);
+        let ages = mem::take(&mut assembler.ages);
+        staleness::apply_limit(request.on_stale(), &mut fetch_response, &context)?;
+        if let Some(first) = columns.first_unavailable
+            && request.on_unavailable() == packed::OnUnavailable::Fail
+        {
+            let error =
+                unavailable::unavailable_error(first, &selection, &assembler, &fetch_response);
+            return Ok(CompletedLookup {
+                response: Err(error),
+                value_counts,
+                selection,
+                profile,
+                ages,
+            });
+        }
+        let response = respond(columns, fetch_response, context)?;
         if let Some((samples, sample)) = self.samples.as_ref().zip(sample) {
             samples.push(sample);
         }
@@ -264,10 +284,7 @@ impl LookupExecutor {
                 response: response.clone(),
             });
         }
-        profile.assemble_micros =
-            duration_micros.saturating_sub(profile.plan_micros + profile.fetch_micros);
-        let ages = assembler.ages;
-        Ok(CompletedLookup { response, value_counts, selection, profile, ages })
+        Ok(CompletedLookup { response: Ok(response), value_counts, selection, profile, ages })
     }
 }
 
@@ -328,17 +345,12 @@ struct ResponseContext<'a> {
     now_micros: u64,
 }
 
-/// Step 5: creates the response, or the error `STALE` if the caller does not accept stale data.
+/// Step 5: creates the response.
 fn respond(
-    on_stale: packed::OnStale,
     columns: EncodedColumns,
-    mut fetch_response: FetchResponse,
+    fetch_response: FetchResponse,
     context: ResponseContext<'_>,
 ) -> Result<EncodedResponse, ApiError> {
-    if context.awaits_recovery {
-        fetch_response.complete_as_of.iter_mut().for_each(|(_, moment)| *moment = None);
-    }
-    let is_stale = staleness::check_limit(on_stale, &fetch_response, &context)?;
     let own_region = fetch_response.regions.iter().find(|region| *region == context.region);
     let region = own_region.or_else(|| fetch_response.regions.first());
     let region = region.map_or(context.region, String::as_str).to_owned();
@@ -353,7 +365,7 @@ fn respond(
         row_count: u32::try_from(context.row_count).expect("rows of a lookup are limited"),
         region,
         revision: context.revision.0,
-        stale: is_stale,
+        stale: fetch_response.is_stale,
         staleness: staleness::by_origin(fetch_response.complete_as_of, context.now_micros),
         token: fetch_response.token.encode(context.cluster).into(),
         fetched_from,

@@ -423,16 +423,22 @@ impl Gateway {
             }
             Err(failure) => Err(failure),
         };
-        let calls = self.guard.calls();
-        calls.record_call(ApiMethod::Lookup, caller, &completed_lookup);
+        let measured = completed_lookup.and_then(|completed| {
+            let CompletedLookup { response, value_counts, selection, profile, ages } = completed;
+            let project = &request.project;
+            let totals =
+                self.metrics.record_values(project, &selection, profile.row_count, &value_counts);
+            self.metrics.record_value_ages(project, &selection, &ages);
+            Ok((response?, profile, totals))
+        });
+        self.guard.calls().record_call(ApiMethod::Lookup, caller, &measured);
         let (elapsed, now_millis) = self.elapsed_since(started_micros);
-        let CompletedLookup { response, value_counts, selection, profile, ages } = completed_lookup
-            .inspect_err(|failure| {
-                self.slow_lookups.record_lookup(request, caller.trace(), elapsed, Err(failure));
-                if let Some(traced) = &mut traced {
-                    traced.fail(failure.reason);
-                }
-            })?;
+        let (response, profile, totals) = measured.inspect_err(|failure| {
+            self.slow_lookups.record_lookup(request, caller.trace(), elapsed, Err(failure));
+            if let Some(traced) = &mut traced {
+                traced.fail(failure.reason);
+            }
+        })?;
         // Only service names of the registry become metric labels: callers could invent any number
         // of other names.
         let service = match &request.select {
@@ -441,13 +447,6 @@ impl Gateway {
         };
         self.metrics.record_lookup(&request.project, service, elapsed);
         self.traffic.record_lookup(now_millis, elapsed);
-        let totals = self.metrics.record_values(
-            &request.project,
-            &selection,
-            profile.row_count,
-            &value_counts,
-        );
-        self.metrics.record_value_ages(&request.project, &selection, &ages);
         let outcome = Ok((&profile, totals));
         self.slow_lookups.record_lookup(request, caller.trace(), elapsed, outcome);
         if let Some(traced) = &mut traced {
@@ -625,13 +624,14 @@ impl Gateway {
         self.quotas.consume(project, &[(QuotaUnit::Lookups, 1)]);
         let lookup = self.lookup_current_rows(catalog, request, deadline, trace).await?;
         // Hidden inputs cost the replicas as much as returned features do.
-        let bytes = (lookup.response.message_bytes() + lookup.profile.input_bytes) as u64;
+        let response_bytes = lookup.response.as_ref().map_or(0, EncodedResponse::message_bytes);
+        let bytes = (response_bytes + lookup.profile.input_bytes) as u64;
         self.quotas.consume(project, &[(QuotaUnit::Bytes, bytes)]);
         Ok(lookup)
     }
 
-    /// Executes a lookup. One with a staleness limit starts again if a view switches meanwhile, since
-    /// the replaced rows only get staler while it waits for them.
+    /// Executes a lookup. One that can wait until its deadline starts again if a view switches
+    /// meanwhile, since the replaced rows only get staler, or are dropped, while it waits for them.
     async fn lookup_current_rows(
         &self,
         catalog: &Catalog,
@@ -639,13 +639,15 @@ impl Gateway {
         deadline: Deadline,
         trace: Option<TraceContext>,
     ) -> Result<CompletedLookup, ApiError> {
+        let can_wait = request.max_staleness_us.is_some()
+            || request.on_unavailable() == packed::OnUnavailable::Fail;
         let mut newer_catalog: Option<Arc<Catalog>> = None;
         loop {
             let catalog = newer_catalog.as_deref().unwrap_or(catalog);
             let after_switch = tokio::select! {
                 biased;
                 result = self.lookups.lookup(catalog, request, deadline, trace) => return result,
-                Some(newer) = self.wait_for_switch(catalog), if request.max_staleness_us.is_some() => newer,
+                Some(newer) = self.wait_for_switch(catalog), if can_wait => newer,
             };
             newer_catalog = Some(after_switch);
         }

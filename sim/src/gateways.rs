@@ -338,6 +338,7 @@ async fn send_lookup(gateway: usize, token: &[u8]) -> Option<v1::LookupResponse>
         select: Some(Select::Features(v1::Features { names: vec![format!("{VIEW}:version")] })),
         rows: vec![calls::build_key_column(KEYS.collect())],
         token: token.to_vec().into(),
+        on_unavailable: v1::OnUnavailable::Serve.into(),
         ..Default::default()
     });
     let mut client = FeatureServiceClient::new(connect(gateway).ok()?);

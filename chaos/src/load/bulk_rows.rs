@@ -162,6 +162,7 @@ async fn look_up(
         project: PROJECT.into(),
         select: Some(Select::Features(v1::Features { names })),
         rows: vec![key],
+        on_unavailable: v1::OnUnavailable::Serve.into(),
         ..v1::LookupRequest::default()
     });
     request.set_timeout(CALL_TIMEOUT);

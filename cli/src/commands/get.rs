@@ -58,8 +58,12 @@ pub struct GetArguments {
     pub max_staleness: Option<Duration>,
 
     /// What to do if --consistency-token or --max-staleness cannot be satisfied in time
-    #[arg(long, value_enum, default_value_t = OnStale::Fail)]
-    pub on_stale: OnStale,
+    #[arg(long, value_enum, default_value_t = FailOrServe::Fail)]
+    pub on_stale: FailOrServe,
+
+    /// What to do if a value cannot be read in time, or its feature is still being built
+    #[arg(long, value_enum, default_value_t = FailOrServe::Fail)]
+    pub on_unavailable: FailOrServe,
 
     /// Show the event time of each value
     #[arg(long)]
@@ -74,12 +78,12 @@ pub struct GetArguments {
     pub deadline: Option<Duration>,
 }
 
-/// What to do if the answer is too stale.
+/// What to do if the answer is too stale or incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum OnStale {
+pub enum FailOrServe {
     /// Fail with an error
     Fail,
-    /// Return the available values, and mark the result as stale
+    /// Return the available values, and mark what is stale or unavailable
     Serve,
 }
 
@@ -94,8 +98,12 @@ pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::R
         None => Select::Features(v1::Features { names: arguments.features }),
     };
     let on_stale = match arguments.on_stale {
-        OnStale::Fail => v1::OnStale::Fail,
-        OnStale::Serve => v1::OnStale::Serve,
+        FailOrServe::Fail => v1::OnStale::Fail,
+        FailOrServe::Serve => v1::OnStale::Serve,
+    };
+    let on_unavailable = match arguments.on_unavailable {
+        FailOrServe::Fail => v1::OnUnavailable::Fail,
+        FailOrServe::Serve => v1::OnUnavailable::Serve,
     };
     let to_micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
     let request = v1::LookupRequest {
@@ -106,6 +114,7 @@ pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::R
         token: token.unwrap_or_default(),
         max_staleness_us: arguments.max_staleness.map(to_micros),
         on_stale: on_stale.into(),
+        on_unavailable: on_unavailable.into(),
         event_times: arguments.event_times,
         no_defaults: arguments.no_defaults,
         ..Default::default()

@@ -91,6 +91,7 @@ impl LookupKeys {
             shared: vec![shared.finish()],
             rows: vec![keys.finish()],
             omit_names: true,
+            on_unavailable: v1::OnUnavailable::Serve.into(),
             ..Default::default()
         }
     }

@@ -248,6 +248,7 @@ async fn look_up(
         select: Some(select),
         shared: inputs.iter().map(|input| input.to_column(request)).collect::<Result<_, _>>()?,
         event_times: true,
+        on_unavailable: packed::OnUnavailable::Serve.into(),
         ..Default::default()
     };
     let json = request.client.lookup(&lookup).await?;

@@ -22,7 +22,7 @@ use super::{
 use crate::error::ApiError;
 use bytes::Bytes;
 pub(super) use computed::ServedColumn;
-pub(super) use encode::EncodedColumns;
+pub(super) use encode::{EncodedColumns, UnavailableValue};
 use proto::time::EventTime;
 use registry::{
     Catalog,

@@ -48,6 +48,9 @@ pub struct FetchRequest {
     /// For each view that was replaced, how long ago that became complete. A replica that is staler may lack
     /// some of its rows. Only the gateway of the lookup checks that.
     pub replacement_ages: Vec<(RowSetId, Duration)>,
+    /// Whether the lookup fails without all rows, so that it is worth retrying until the deadline.
+    /// Only the gateway of the lookup does that.
+    pub needs_all_rows: bool,
     pub deadline: Deadline,
     pub trace: Option<TraceContext>,
     /// Counts the rows as they are read.

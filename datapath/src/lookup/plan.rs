@@ -103,6 +103,13 @@ pub fn admit(request: &packed::LookupRequest) -> Result<RequestKeys<'_>, ApiErro
             "on_stale must be fail or serve",
         ));
     }
+    if packed::OnUnavailable::try_from(request.on_unavailable).is_err() {
+        return Err(ApiError::for_field(
+            ErrorReason::InvalidRequest,
+            "on_unavailable",
+            "on_unavailable must be fail or serve",
+        ));
+    }
     if packed::MatrixType::try_from(request.matrix).is_err() {
         return Err(ApiError::for_field(
             ErrorReason::InvalidRequest,

@@ -42,6 +42,7 @@ use proto::{
 use regions::{EligibleRegions, OriginRegions};
 pub use remote_row_cache::{RemoteRowCache, RemoteRowCacheCapacity};
 use replication::{MonotonicMicros, ReplicaRole, failover::LookupTarget};
+pub use responses::may_lack_replacement;
 pub(super) use responses::merge_fetch_responses;
 use responses::{AttemptResponse, ResponseMerger};
 pub use routing_history::HedgeMetrics;

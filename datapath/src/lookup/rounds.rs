@@ -149,6 +149,7 @@ impl<'a> RoundReader<'a> {
             token: self.request.token.clone(),
             max_staleness: self.request.max_staleness_us.map(Duration::from_micros),
             replacement_ages,
+            needs_all_rows: self.request.on_unavailable() == packed::OnUnavailable::Fail,
             deadline: Deadline(self.deadline.0 - later_rounds * share_micros),
             trace: self.trace,
             memory: self.memory.clone(),

@@ -58,13 +58,16 @@ pub(super) fn add_lag_of_sources(
     }
 }
 
-/// Returns whether the response is staler than the request allows, or the error `STALE` if the caller
-/// does not accept that.
-pub(super) fn check_limit(
+/// Marks the response if it is staler than the request allows, or returns the error `STALE` if the
+/// caller does not accept that.
+pub(super) fn apply_limit(
     on_stale: packed::OnStale,
-    fetch_response: &FetchResponse,
+    fetch_response: &mut FetchResponse,
     context: &ResponseContext<'_>,
-) -> Result<bool, ApiError> {
+) -> Result<(), ApiError> {
+    if context.awaits_recovery {
+        fetch_response.complete_as_of.iter_mut().for_each(|(_, moment)| *moment = None);
+    }
     // This staleness includes the gateway's own waiting time, which the replicas could not know.
     let staleness_of =
         |moment: Option<MonotonicInstant>| moment.map(|moment| moment.age(context.now_micros));
@@ -78,8 +81,8 @@ pub(super) fn check_limit(
         .filter(|(_, moment)| exceeds_limit(*moment))
         .map(|(origin, moment)| format!("{origin} {}", format_staleness(staleness_of(*moment))))
         .collect();
-    let is_stale = fetch_response.is_stale || !stale_origins.is_empty();
-    if is_stale && on_stale == packed::OnStale::Fail {
+    fetch_response.is_stale |= !stale_origins.is_empty();
+    if fetch_response.is_stale && on_stale == packed::OnStale::Fail {
         let mut error = stale_error(&stale_origins, &fetch_response.failed_shards);
         if context.awaits_recovery {
             error
@@ -90,7 +93,7 @@ pub(super) fn check_limit(
         }
         return Err(error);
     }
-    Ok(is_stale)
+    Ok(())
 }
 
 /// The age of each origin's instant, as the response states it.

@@ -5,7 +5,7 @@ use super::{
     body::{JsonObject, ShortList, TextBody, for_each_element, parse},
     lookup_format::{LookupFormat, encode_npy},
     lookup_response::LookupJsonResponse,
-    text::{parse_optional_bytes, parse_optional_duration},
+    text::{RequestZone, parse_optional_bytes, parse_optional_duration},
     values::JsonStyle,
 };
 use crate::{
@@ -27,7 +27,10 @@ use datapath::{
     },
 };
 use proto::{
-    conversion::{InvalidValueError, value_json},
+    conversion::{
+        InvalidValueError,
+        input::{self, Rules},
+    },
     limits::{FEATURES_PER_LOOKUP, ROWS_PER_LOOKUP, VALUES_PER_LOOKUP},
     reason::{ErrorReason, RequestError},
     types::{FeatureType, ScalarType},
@@ -70,7 +73,12 @@ pub struct LookupBody<'a> {
     max_staleness: Option<String>,
     /// What to do if the token or max_staleness is not satisfied by the deadline.
     #[serde(default)]
-    on_stale: OnStale,
+    on_stale: FailOrServe,
+    /// What to do if a value cannot be read by the deadline, or its feature is still being built.
+    #[serde(default)]
+    on_unavailable: FailOrServe,
+    /// The zone of times without one, for example "America/New_York". Without it, they are refused.
+    time_zone: Option<String>,
     /// How long to wait, for example "20ms"; 5s if it is omitted.
     deadline: Option<String>,
     /// Whether missing values are replaced by the defaults of their features.
@@ -98,7 +106,7 @@ const fn default_true() -> bool {
 
 #[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-enum OnStale {
+enum FailOrServe {
     #[default]
     Fail,
     Serve,
@@ -115,8 +123,8 @@ enum JsonInt64 {
 #[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum MatrixNumbers {
-    #[default]
     Float32,
+    #[default]
     Float64,
 }
 
@@ -180,13 +188,14 @@ fn parse_lookup(
     let token = parse_optional_bytes("token", body.token.as_deref())?;
     let selection = gateway.select_with_token(&body.project, &select, &token)?;
     let types = key_types(&selection);
+    let zone = RequestZone::parse(body.time_zone.as_deref())?;
     let mut new_column = |name: &str, values: &[&RawValue], location| {
         let ty = types.get(name).copied();
         pending.add_bytes(size_of::<Bytes>() * values.len())?;
         if let Some(ty) = ty {
             reserve_vectors(name, ty, values.len(), pending)?;
         }
-        new_key_column(name, values, ty, location).map_err(|error| {
+        new_key_column(name, values, ty, location, &zone.rules()).map_err(|error| {
             let mut features = selection.views.iter().flat_map(SelectedView::request_features);
             if features.any(|(other, _)| other == name) {
                 as_request_feature_error(error)
@@ -209,11 +218,15 @@ fn parse_lookup(
         max_staleness_us: max_staleness
             .map(|span| u64::try_from(span.as_micros()).unwrap_or(u64::MAX)),
         on_stale: match body.on_stale {
-            OnStale::Fail => packed::OnStale::Fail,
-            OnStale::Serve => packed::OnStale::Serve,
+            FailOrServe::Fail => packed::OnStale::Fail,
+            FailOrServe::Serve => packed::OnStale::Serve,
         }
         .into(),
-        on_unavailable: packed::OnUnavailable::Fail.into(),
+        on_unavailable: match body.on_unavailable {
+            FailOrServe::Fail => packed::OnUnavailable::Fail,
+            FailOrServe::Serve => packed::OnUnavailable::Serve,
+        }
+        .into(),
         event_times: body.event_times,
         no_defaults: !body.defaults,
         exact_values: false,
@@ -293,11 +306,12 @@ fn new_key_column(
     values: &[&RawValue],
     ty: Option<FeatureType>,
     location: &str,
+    rules: &Rules<'_>,
 ) -> Result<packed::KeyColumn, RequestError> {
     let string_type = FeatureType::Scalar(ScalarType::String);
     let Some(ty) = ty else {
         let placeholders = values.iter().map(|_| Ok(Cow::Owned(Json::String(String::new()))));
-        return new_typed_key_column(name, placeholders, string_type, location);
+        return new_typed_key_column(name, placeholders, string_type, location, rules);
     };
     if ty == string_type
         && let Some(column) = join_plain_strings(name, values)
@@ -305,7 +319,7 @@ fn new_key_column(
         return Ok(column);
     }
     let values = values.iter().map(|value| parse_key_json(value, ty));
-    new_typed_key_column(name, values, ty, location)
+    new_typed_key_column(name, values, ty, location, rules)
 }
 
 /// Copies keys into one buffer. Returns `None` unless all are strings without escapes.
@@ -362,6 +376,7 @@ pub(super) fn new_typed_key_column<'a>(
     values: impl Iterator<Item = Result<Cow<'a, Json>, KeyValueError>>,
     ty: FeatureType,
     location: &str,
+    rules: &Rules<'_>,
 ) -> Result<packed::KeyColumn, RequestError> {
     let mut column = packed::KeyColumn { name: name.to_owned(), ..Default::default() };
     let mut keys = KeyValueBuffer::default();
@@ -373,7 +388,7 @@ pub(super) fn new_typed_key_column<'a>(
             keys.push_null(ty);
             continue;
         }
-        let value = value.and_then(|value| Ok(value_json::convert(ty, &value)?));
+        let value = value.and_then(|value| Ok(input::convert(&*value, ty, rules)?));
         let value = value.map_err(|error| {
             let field = if location == "rows" {
                 format!("rows.{name}[{row}]")
@@ -396,11 +411,15 @@ pub(super) fn new_typed_key_column<'a>(
 }
 
 /// Parses the value of a join key, which must not be null.
-pub(super) fn parse_key_value(json: &Json, ty: ScalarType) -> Result<TypedValue, KeyValueError> {
+pub(super) fn parse_key_value(
+    json: &Json,
+    ty: ScalarType,
+    rules: &Rules<'_>,
+) -> Result<TypedValue, KeyValueError> {
     if json.is_null() {
         Err(KeyValueError::Null)
     } else {
-        Ok(value_json::convert(FeatureType::Scalar(ty), json)?)
+        Ok(input::convert(json, FeatureType::Scalar(ty), rules)?)
     }
 }
 

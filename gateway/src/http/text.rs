@@ -1,7 +1,11 @@
-//! Parses the durations and tokens in optional fields of requests.
+//! Parses the durations, tokens and time zones in optional fields of requests.
 
+use jiff::tz::TimeZone;
 use proto::{
-    conversion::value_text::decode_bytes,
+    conversion::{
+        input::{LocalTimes, Rules},
+        value_text::{decode_bytes, parse_zone},
+    },
     reason::{ErrorReason, RequestError},
 };
 use std::time::Duration;
@@ -12,6 +16,25 @@ pub fn parse_optional_bytes(field: &str, text: Option<&str>) -> Result<Vec<u8>, 
     decoded
         .map(Option::unwrap_or_default)
         .map_err(|error| RequestError::for_field(ErrorReason::InvalidRequest, field, error.0))
+}
+
+/// The zone that a request declares for its times without one.
+pub struct RequestZone(Option<TimeZone>);
+
+impl RequestZone {
+    /// Parses the optional field `time_zone`.
+    pub fn parse(name: Option<&str>) -> Result<Self, RequestError> {
+        let zone = name.map(parse_zone).transpose().map_err(|error| {
+            RequestError::for_field(ErrorReason::InvalidRequest, "time_zone", error.0)
+        })?;
+        Ok(Self(zone))
+    }
+
+    /// The rules for converting the request's values.
+    pub fn rules(&self) -> Rules<'_> {
+        let local_times = LocalTimes::new(self.0.as_ref(), "the request's field time_zone");
+        Rules { local_times, ..Rules::REQUEST }
+    }
 }
 
 /// Parses the duration in an optional field.

@@ -13,7 +13,7 @@ use super::{
         JsonObject, RowJson, ShortList, TextBody, count_elements, for_each_element, parse,
         parse_row,
     },
-    text::{parse_optional_bytes, parse_optional_duration},
+    text::{RequestZone, parse_optional_bytes, parse_optional_duration},
 };
 use crate::{
     Gateway,
@@ -28,7 +28,7 @@ use datapath::{
     write::check_row_total,
 };
 use proto::{
-    conversion::value_json,
+    conversion::input,
     limits::{ROW_BYTES, ROWS_PER_WRITE},
     reason::{ErrorReason, RequestError},
     request::{RequestId, RowRejection},
@@ -66,6 +66,8 @@ pub struct WriteBody<'a> {
     /// For features that combine values of several regions: the region whose value is written. The
     /// default is the gateway's region.
     value_region: Option<String>,
+    /// The zone of times without one, for example "America/New_York". Without it, they are refused.
+    time_zone: Option<String>,
 }
 
 /// Rows of one view.
@@ -100,6 +102,8 @@ pub struct DeleteBody<'a> {
     keys: &'a RawValue,
     /// RFC 3339. If it is null or omitted, the time of the deletion is used.
     event_time: Option<Json>,
+    /// The zone of times without one, for example "America/New_York". Without it, they are refused.
+    time_zone: Option<String>,
     /// A UUID of version 7. Use the same one in retries. It is generated if it is omitted.
     request_id: Option<String>,
     #[serde(default)]
@@ -178,6 +182,7 @@ fn parse_write(
     };
     let catalog = gateway.catalog()?;
     let project = catalog.project(&body.project)?;
+    let zone = RequestZone::parse(body.time_zone.as_deref())?;
     let mut rejected = Vec::new();
     let mut view_rows = Vec::new();
     let mut row_total = 0;
@@ -192,7 +197,7 @@ fn parse_write(
         check_row_total(row_total)?;
         let view = project.view(&view_body.view)?;
         view.check_is_not_fed_by_stream()?;
-        let mut columns = ViewRowsBuilder::new(view, row_count);
+        let mut columns = ViewRowsBuilder::new(view, row_count, zone.rules());
         for_each_row(view_body.rows, &path, |row, object| {
             let pushed = match object {
                 RowJson::Object(object) => columns.push(row, &object),
@@ -251,6 +256,7 @@ fn parse_deletion(
     caller.require_in_project(Permission::Write, &body.project)?;
     let catalog = gateway.catalog()?;
     let project = catalog.project(&body.project)?;
+    let zone = RequestZone::parse(body.time_zone.as_deref())?;
     let (entity, target, views) = match (body.view, body.entity) {
         (Some(view), None) => {
             let target = project.view(&view)?;
@@ -270,7 +276,7 @@ fn parse_deletion(
             ));
         }
     };
-    let mut keys = KeyColumnsBuilder::new(&entity);
+    let mut keys = KeyColumnsBuilder::new(&entity, zone.rules());
     let mut rejected = Vec::new();
     let row_count = count_elements(body.keys, "keys")?;
     check_row_total(row_count)?;
@@ -302,7 +308,7 @@ fn parse_deletion(
     let event_time = body
         .event_time
         .filter(|time| !time.is_null())
-        .map(|time| value_json::convert_time(&time))
+        .map(|time| input::convert_time(&time, &zone.rules()))
         .transpose();
     let request = packed::DeleteRequest {
         project: body.project,

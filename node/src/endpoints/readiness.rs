@@ -5,11 +5,13 @@ use crate::{
     membership::{clock_offsets::ClockOffsets, departures::find_successors},
 };
 use datapath::{
-    lookup::replicas::replica_status::ReplicaStatusMap, routing::region_view::RegionView,
+    lookup::replicas::{may_lack_replacement, replica_status::ReplicaStatusMap},
+    routing::region_view::RegionView,
 };
 use gateway::Readiness;
 use metadata::group::MetadataGroup;
 use proto::{
+    environment::Clock as _,
     id::{NodeId, ProcessRunId, ShardId},
     plural::counted,
 };
@@ -32,6 +34,9 @@ use tokio::sync::watch;
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a node that is ready checks whether it still is.
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a starting node waits to learn that it has all rows of replaced views. If a shard's
+/// primary stays away, the node should still serve the other shards and views.
+const REPLACEMENT_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The state that decides whether a node is ready.
 pub struct ReadinessSources {
@@ -54,17 +59,19 @@ pub struct ReadinessSources {
 
 /// Starts to update the node's readiness. The node is ready once the region's group has registered
 /// this run of the process, every shard of the region is placed, and the node can read every shard
-/// whose in-sync set it is in. Replicas that are still catching up do not count, as other nodes
+/// whose in-sync set it is in, including its replaced views. Replicas that are still catching up do not count, as other nodes
 /// answer for them. The node is not ready while the cluster is restored from a backup, while the
 /// node's clock is wrong, or while it is cut off from its region.
 pub fn watch(sources: ReadinessSources, workers: &Workers) -> watch::Receiver<Readiness> {
     let mut catch_up = CatchUp::default();
-    let (sender, readiness) = watch::channel(sources.check_with(&mut catch_up));
+    let mut replacement_wait = ReplacementWait::NotBegun;
+    let first = sources.check_with(&mut replacement_wait, &mut catch_up);
+    let (sender, readiness) = watch::channel(first);
     workers.spawn_consumer("readiness", async move {
         let mut is_stopping = sources.is_stopping.clone();
         let mut catalogs = sources.catalogs.clone();
         loop {
-            let current = sources.check_with(&mut catch_up);
+            let current = sources.check_with(&mut replacement_wait, &mut catch_up);
             let interval = match current {
                 Readiness::Ready | Readiness::CatchingUp(_) => READY_CHECK_INTERVAL,
                 Readiness::NotReady(_) => CHECK_INTERVAL,
@@ -153,14 +160,51 @@ impl CatchUp {
     }
 }
 
+/// A restarted replica does not know its staleness at first, so lookups withhold its replaced views.
+/// The node waits for that once, after everything else is ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReplacementWait {
+    NotBegun,
+    Until { micros: u64 },
+    Over,
+}
+
+impl ReplacementWait {
+    /// Returns whether the node goes on waiting.
+    fn advance(&mut self, unproven_shards: usize, now_micros: u64) -> bool {
+        *self = match *self {
+            _ if unproven_shards == 0 => Self::Over,
+            Self::NotBegun => {
+                Self::Until { micros: now_micros + REPLACEMENT_PATIENCE.as_micros() as u64 }
+            }
+            Self::Until { micros } if now_micros < micros => Self::Until { micros },
+            Self::Until { .. } | Self::Over => Self::Over,
+        };
+        *self != Self::Over
+    }
+}
+
 impl ReadinessSources {
-    fn check_with(&self, catch_up: &mut CatchUp) -> Readiness {
+    fn check_with(
+        &self,
+        replacement_wait: &mut ReplacementWait,
+        catch_up: &mut CatchUp,
+    ) -> Readiness {
         let readiness = self.check();
         if readiness != Readiness::Ready {
             return readiness;
         }
         let placement = self.region.placement();
         let me = self.region.node_id();
+        if *replacement_wait != ReplacementWait::Over {
+            let count = self.count_shards_that_may_lack_replacements(&placement);
+            if replacement_wait.advance(count, self.clocks.clock().now().monotonic_micros()) {
+                return Readiness::NotReady(format!(
+                    "this node has {} whose replaced views are not readable yet",
+                    counted(count, "shard")
+                ));
+            }
+        }
         match catch_up.count_awaited(&placement, me, &self.table.read()) {
             0 => Readiness::Ready,
             count => Readiness::CatchingUp(format!(
@@ -223,6 +267,21 @@ impl ReadinessSources {
         }
     }
 
+    fn count_shards_that_may_lack_replacements(&self, placement: &Placement) -> usize {
+        let catalog = Arc::clone(&self.catalogs.borrow());
+        let views = catalog.current_views().filter(|view| view.regions.contains(&self.region.id()));
+        let Some(newest) = views.filter_map(|view| view.complete_at_millis()).max() else {
+            return 0;
+        };
+        let now = self.clocks.clock().now();
+        let age = Duration::from_millis(now.wall_millis().saturating_sub(newest));
+        let statuses = self.table.read();
+        list_in_sync_shards(placement, self.region.node_id())
+            .filter_map(|shard| statuses.get(shard))
+            .filter(|status| may_lack_replacement(status.staleness(now.monotonic_micros()), age))
+            .count()
+    }
+
     /// The only voter of a region is never cut off, because no primary is replaced without it.
     fn is_cut_off(&self, placement: &Placement) -> bool {
         let me = self.region.node_id();
@@ -245,12 +304,17 @@ pub fn count_unreadable_shards(
     me: NodeId,
     statuses: &ReplicaStatusMap,
 ) -> usize {
+    list_in_sync_shards(placement, me)
+        .filter(|shard| statuses.get(*shard).is_none_or(|status| !status.is_readable))
+        .count()
+}
+
+fn list_in_sync_shards(placement: &Placement, me: NodeId) -> impl Iterator<Item = ShardId> {
     placement
         .shards
         .iter()
-        .filter(|(_, config)| config.in_sync.iter().any(|member| member.node == me))
-        .filter(|(shard, _)| statuses.get(**shard).is_none_or(|status| !status.is_readable))
-        .count()
+        .filter(move |(_, config)| config.in_sync.iter().any(|member| member.node == me))
+        .map(|(shard, _)| *shard)
 }
 
 #[cfg(test)]
@@ -288,6 +352,18 @@ mod tests {
         assert_eq!(count_unreadable(&[]), 2);
         assert_eq!(count_unreadable(&[(0, true), (1, false)]), 1);
         assert_eq!(count_unreadable(&[(0, true), (1, true), (2, false)]), 0);
+    }
+
+    #[test]
+    fn node_waits_for_its_replaced_views_once_and_for_a_limited_time() {
+        let follow = |steps: &[(usize, u64)]| {
+            let mut wait = ReplacementWait::NotBegun;
+            let waits =
+                steps.iter().map(|(shards, seconds)| wait.advance(*shards, seconds * 1_000_000));
+            waits.collect::<Vec<_>>()
+        };
+        assert_eq!(follow(&[(2, 5), (1, 6), (0, 7), (1, 8)]), [true, true, false, false]);
+        assert_eq!(follow(&[(1, 5), (1, 14), (1, 15), (1, 16)]), [true, true, false, false]);
     }
 
     #[test]

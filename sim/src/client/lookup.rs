@@ -58,6 +58,7 @@ pub fn build_lookup(
         rows: vec![key],
         token: token.map_or_else(Vec::new, |token| token.as_slice().to_vec()).into(),
         event_times: with_event_times,
+        on_unavailable: v1::OnUnavailable::Serve.into(),
         ..v1::LookupRequest::default()
     };
     RecordedLookup {

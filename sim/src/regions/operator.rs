@@ -21,8 +21,8 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use wire::v1::{
-    Features, KeyColumn, LagRequest, LagResponse, LookupRequest, StatusRequest, VerifyRequest,
-    VerifyResult, admin_service_client::AdminServiceClient,
+    Features, KeyColumn, LagRequest, LagResponse, LookupRequest, OnUnavailable, StatusRequest,
+    VerifyRequest, VerifyResult, admin_service_client::AdminServiceClient,
     feature_service_client::FeatureServiceClient, lookup_request::Select,
 };
 
@@ -176,6 +176,7 @@ async fn check_views_defined(host: Host) -> Result<(), BoxError> {
         project: PROJECT.into(),
         select: Some(Select::Features(Features { names: names.into() })),
         rows: vec![KeyColumn { name: "id".into(), ints: vec![0], ..KeyColumn::default() }],
+        on_unavailable: OnUnavailable::Serve.into(),
         ..LookupRequest::default()
     };
     let mut features =

@@ -201,6 +201,7 @@ async fn look_up(
         project: PROJECT.into(),
         select: Some(Select::Features(v1::Features { names })),
         rows: vec![calls::build_key_column((0..KEYS).collect())],
+        on_unavailable: v1::OnUnavailable::Serve.into(),
         ..Default::default()
     });
     if let Some(deadline) = deadline {

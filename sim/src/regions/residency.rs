@@ -92,6 +92,7 @@ fn lookup_request() -> v1::LookupRequest {
         project: "residency".into(),
         select: Some(Select::Features(v1::Features { names: vec!["local:marker".into()] })),
         rows: vec![calls::build_key_column((0..ROWS as i64).collect())],
+        on_unavailable: v1::OnUnavailable::Serve.into(),
         ..v1::LookupRequest::default()
     }
 }

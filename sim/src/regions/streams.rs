@@ -382,6 +382,7 @@ impl StreamClients {
             select: Some(Select::Features(v1::Features { names })),
             rows: ["user_id", "item_id"].map(|name| build_key_column(name, 0..key_count)).into(),
             token: token.to_vec().into(),
+            on_unavailable: v1::OnUnavailable::Serve.into(),
             ..v1::LookupRequest::default()
         };
         let mut gateway = FeatureServiceClient::new(connect(host)?);

@@ -221,6 +221,7 @@ impl ServiceExplainer<'_> {
             project: self.project.to_owned(),
             select: Some(select),
             shared,
+            on_unavailable: v1::OnUnavailable::Serve.into(),
             ..Default::default()
         };
         let response = self.context.gateways.lookup(request, COMMAND_DEADLINE).await?;

@@ -104,6 +104,15 @@ impl<'a> ServedColumn<'a> {
 impl Assembler<'_> {
     /// Returns the values of a column whose group has been added.
     pub fn read_column(&self, column: &SelectedColumn) -> ServedColumn<'_> {
+        self.read_with_statuses(column, self.statuses_of(column))
+    }
+
+    /// Whether a value does not fit the narrower type in which a service serves the column.
+    pub fn has_misfit(&self, column: &SelectedColumn) -> bool {
+        self.read_with_statuses(column, Bytes::new()).statuses.contains(&UNAVAILABLE)
+    }
+
+    fn read_with_statuses(&self, column: &SelectedColumn, statuses: Bytes) -> ServedColumn<'_> {
         let selected = &self.selection.views[column.view];
         let staged = &selected.layout.columns()[column.column];
         let rows = &self.groups[selected.group];
@@ -113,7 +122,7 @@ impl Assembler<'_> {
             staged_rows: &rows.staged_rows,
             is_narrowed: column.ty != staged.ty,
             is_shared: self.plan.is_shared[selected.group],
-            statuses: self.statuses_of(column),
+            statuses,
         };
         if served.is_narrowed {
             let mut with_misfits = served.statuses.to_vec();

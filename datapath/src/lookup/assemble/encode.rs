@@ -3,7 +3,7 @@
 
 use super::{
     LookupOptions, ResolvedView,
-    statuses::{ArrayIndexes, ResponseArrays, ValueCounts},
+    statuses::{ArrayIndexes, ResponseArrays, ValueCounts, ValueStatus},
 };
 use crate::{
     error::ApiError,
@@ -41,6 +41,15 @@ pub struct EncodedColumns {
     pub bytes: Vec<u8>,
     pub arrays: ResponseArrays,
     pub value_counts: ValueCounts,
+    pub first_unavailable: Option<UnavailableValue>,
+}
+
+/// The place of a value with the status `UNAVAILABLE`.
+#[derive(Debug, Clone, Copy)]
+pub struct UnavailableValue {
+    /// Index into [`FeatureSelection::columns`].
+    pub column: usize,
+    pub row: usize,
 }
 
 /// Encodes the columns of `selection` from the rows of its views.
@@ -117,12 +126,21 @@ impl EncodedColumns {
         let columns = selection.columns.iter().zip(status_indexes).map(|(column, statuses)| {
             (column.view, views[column.view].row_count() as u64, *statuses)
         });
-        Self {
-            bytes,
-            value_counts: ValueCounts::new(views.len(), columns, &arrays.statuses),
-            arrays,
-        }
+        let value_counts = ValueCounts::new(views.len(), columns, &arrays.statuses);
+        let first_unavailable = match value_counts.total.with_status(ValueStatus::Unavailable) {
+            0 => None,
+            _ => find_unavailable(status_indexes, &arrays),
+        };
+        Self { bytes, arrays, value_counts, first_unavailable }
     }
+}
+
+fn find_unavailable(status_indexes: &[u32], arrays: &ResponseArrays) -> Option<UnavailableValue> {
+    status_indexes.iter().enumerate().find_map(|(column, index)| {
+        let statuses = &arrays.statuses[(*index as usize).checked_sub(1)?];
+        let row = statuses.iter().position(|status| *status == ValueStatus::Unavailable as u8)?;
+        Some(UnavailableValue { column, row })
+    })
 }
 
 fn estimate_bytes(selection: &FeatureSelection, views: &[ResolvedView<'_>]) -> usize {

@@ -169,6 +169,10 @@ pub struct StatusCounts {
 }
 
 impl StatusCounts {
+    pub(super) const fn with_status(&self, status: ValueStatus) -> u64 {
+        self.by_status[status as usize - 1]
+    }
+
     fn from_statuses(statuses: &[u8]) -> Self {
         // Sums of bytes vectorize well, so six passes are faster than one that branches.
         let count = |mask: u8, expected: u8| {

@@ -38,6 +38,7 @@ fn fetch() -> FetchRequest {
         memory: LookupMemory::default(),
         trace: None,
         replacement_ages: Vec::new(),
+        needs_all_rows: false,
         time: Default::default(),
     }
 }

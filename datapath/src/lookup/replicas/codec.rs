@@ -208,6 +208,7 @@ pub fn decode_request(
         trace,
         memory: LookupMemory::default(),
         replacement_ages: Vec::new(),
+        needs_all_rows: false,
     });
     Ok(DecodedRequest {
         request: NodeFetchRequest::all(&fetch, &token, token_wait),

@@ -87,12 +87,16 @@ impl<'a> FetchDriver<'a> {
         let token_names =
             |shard: &ShardId| token.streams().any(|(stream_id, _)| stream_id.shard == *shard);
         let is_in_token: Vec<bool> = fetch.shards.iter().map(token_names).collect();
+        let mut selector = ReplicaSelector::new(&is_in_token, fetch.deadline.0);
+        if fetch.needs_all_rows {
+            selector.require_all_rows();
+        }
         Self {
             replicas,
             fetch,
             origins,
             token,
-            selector: ReplicaSelector::new(&is_in_token, fetch.deadline.0),
+            selector,
             context: FetchRoutingContext::new(replicas, fetch, origins, eligible_regions, target),
             calls: FuturesUnordered::new(),
             attempts: Vec::new(),

@@ -17,6 +17,8 @@
 //! - If no node could read the shard, it is retried once, because the shard map may just have
 //!   changed. If the token names the shard, it is retried until the deadline, because the lookup
 //!   cannot be answered without it.
+//! - A lookup that fails without all rows retries any shard without a good response until the
+//!   deadline, because a failover or a repair may end before then.
 
 use proto::id::NodeId;
 use std::collections::BTreeMap;
@@ -88,6 +90,8 @@ pub struct FetchCommand {
 #[derive(Debug)]
 pub struct ReplicaSelector {
     deadline_micros: u64,
+    /// How many rounds a shard gets if no response suggests that waiting helps.
+    max_rounds: u32,
     shards: Vec<ShardFetch>,
     attempts: Vec<FetchAttempt>,
 }
@@ -97,9 +101,15 @@ impl ReplicaSelector {
     pub fn new(is_in_token: &[bool], deadline_micros: u64) -> Self {
         Self {
             deadline_micros,
+            max_rounds: MAX_REFUSED_ROUNDS,
             shards: is_in_token.iter().map(|is_in_token| ShardFetch::new(*is_in_token)).collect(),
             attempts: Vec::new(),
         }
+    }
+
+    /// Retries each shard without a good response until the deadline.
+    pub const fn require_all_rows(&mut self) {
+        self.max_rounds = u32::MAX;
     }
 
     /// Returns the first requests.
@@ -212,7 +222,13 @@ impl ReplicaSelector {
                         let shards_of_node = shards_by_node.entry(candidate.node).or_default();
                         shards_of_node.push((*index, candidate));
                     }
-                    None => shard.schedule_next_round(now_micros, self.deadline_micros),
+                    None => {
+                        shard.schedule_next_round(
+                            now_micros,
+                            self.deadline_micros,
+                            self.max_rounds,
+                        );
+                    }
                 }
             }
         }
@@ -414,7 +430,7 @@ impl ShardFetch {
     }
 
     /// Schedules the next round after all candidates failed, or gives up.
-    fn schedule_next_round(&mut self, now_micros: u64, deadline_micros: u64) {
+    fn schedule_next_round(&mut self, now_micros: u64, deadline_micros: u64, max_rounds: u32) {
         let (first, max) = if self.is_behind {
             (2 * BEHIND_PAUSE_MICROS, MAX_BEHIND_PAUSE_MICROS)
         } else {
@@ -426,8 +442,7 @@ impl ShardFetch {
         // A deposed primary first answers behind the token, and then refuses until the shard map changes.
         let awaits_token =
             self.is_in_token && matches!(self.fallback, Some((_, ResponseQuality::Behind)));
-        let can_improve =
-            self.is_behind || is_needed || awaits_token || self.rounds < MAX_REFUSED_ROUNDS;
+        let can_improve = self.is_behind || is_needed || awaits_token || self.rounds < max_rounds;
         if can_improve && now_micros + pause < deadline_micros {
             self.retry_at_micros = Some(now_micros + pause);
         } else {

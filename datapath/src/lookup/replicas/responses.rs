@@ -69,9 +69,10 @@ const UNKNOWN_STALENESS: Duration = Duration::from_hours(1);
 /// probably cut off, and waiting would only delay the rest of the response.
 const RECENT_REPLACEMENT: Duration = Duration::from_secs(30);
 
-/// Such a replica would answer `NOT_FOUND` for rows that exist.
-fn may_lack_replacement(shard: &ShardReadStatus, replacement_age: Duration) -> bool {
-    shard.staleness.unwrap_or(UNKNOWN_STALENESS) > replacement_age
+/// Whether a replica with this staleness may lack rows of a replacement. It would answer `NOT_FOUND`
+/// for rows that exist.
+pub fn may_lack_replacement(staleness: Option<Duration>, replacement_age: Duration) -> bool {
+    staleness.unwrap_or(UNKNOWN_STALENESS) > replacement_age
 }
 
 /// The status of a shard that no node read.
@@ -181,7 +182,7 @@ impl AttemptResponse {
             if !shard.is_read {
                 ResponseQuality::Refused
             } else if let Some(age) =
-                newest_replacement.filter(|age| may_lack_replacement(shard, *age))
+                newest_replacement.filter(|age| may_lack_replacement(shard.staleness, *age))
             {
                 ResponseQuality::BeforeReplacement { is_recent: age < RECENT_REPLACEMENT }
             } else if shard.coverage == TokenCoverage::NotYet || is_too_stale {
@@ -204,7 +205,7 @@ impl AttemptResponse {
             let lacking: Vec<_> = shard_indexes
                 .iter()
                 .zip(&self.shards)
-                .filter(|(_, shard)| may_lack_replacement(shard, *age))
+                .filter(|(_, shard)| may_lack_replacement(shard.staleness, *age))
                 .map(|(index, _)| *index)
                 .collect();
             if !lacking.is_empty() {

@@ -21,7 +21,7 @@ use datapath::{
     lookup::assemble::ValueStatus,
 };
 use prost::Message as _;
-use proto::{name::Name, reason::ErrorReason, types::FeatureType};
+use proto::{conversion::input::Rules, name::Name, types::FeatureType};
 use registry::{
     Catalog,
     catalog::{CatalogColumn, CatalogProject, CatalogService, FeatureSource},
@@ -84,17 +84,6 @@ struct RequestedFeature {
     is_hidden: bool,
 }
 
-impl RequestedFeature {
-    /// Feast has no status for an unavailable value, so the whole request fails.
-    fn check_is_available(&self) -> Result<(), FeastError> {
-        let Some(view) = self.source.view() else { return Ok(()) };
-        view.check_is_available(view.features.find(self.feature.as_str())).map_err(|error| {
-            let message = format!("{} [{}]", error.message, ErrorReason::NotReady);
-            FeastError::text(StatusCode::SERVICE_UNAVAILABLE, message)
-        })
-    }
-}
-
 /// Reads features for the entities of a request.
 pub async fn get_online_features(
     gateway: &Arc<Gateway>,
@@ -127,8 +116,6 @@ pub async fn get_online_features(
     let keys =
         guard(|| RequestedEntities::from_request(project, &features, entities, call.compat))?;
     let (complete, partial) = keys.split_by_given_keys(&features, call.compat)?;
-    let mut returned = complete.iter().filter(|requested| !requested.is_hidden);
-    returned.try_for_each(|requested| requested.check_is_available())?;
     for key in keys.columns.values() {
         reserve_vectors(&key.name, key.ty, keys.row_count, &mut pending)?;
     }
@@ -402,7 +389,7 @@ async fn look_up(
     });
     let rows = keys.columns.iter().map(|(name, key)| {
         let values = key.values.iter().map(|value| Ok(Cow::Borrowed(value)));
-        new_typed_key_column(name.as_str(), values, key.ty, "entities")
+        new_typed_key_column(name.as_str(), values, key.ty, "entities", &Rules::REQUEST)
     });
     let request = packed::LookupRequest {
         project: project.name.to_string(),
@@ -446,13 +433,6 @@ fn convert_column(
             bytes.iter().filter_map(|byte| Some(ValueStatus::from_byte(*byte)?.0)).collect()
         }
     };
-    if statuses.contains(&ValueStatus::Unavailable) {
-        let message = format!("the rows of {} cannot be read now; try again", column.feature);
-        return Err(FeastError::text(
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!("{message} [{}]", ErrorReason::NoPrimary),
-        ));
-    }
     let values =
         serde_json::to_value(ColumnValues::new(column, row_count, bytes, JsonStyle::Feast));
     let Ok(Value::Array(values)) = values else {

@@ -17,7 +17,7 @@ use datapath::{
     admission::PendingRequest,
     error::{ApiError, guard},
 };
-use proto::{limits::ROWS_PER_WRITE, reason::ErrorReason};
+use proto::{conversion::input::Rules, limits::ROWS_PER_WRITE, reason::ErrorReason};
 use registry::catalog::CatalogView;
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -194,7 +194,7 @@ fn build_request(
     rows: Range<usize>,
     pending: &mut PendingRequest,
 ) -> Result<packed::WriteRequest, FeastError> {
-    let mut columns = ViewRowsBuilder::new(view, rows.len());
+    let mut columns = ViewRowsBuilder::new(view, rows.len(), Rules::REQUEST);
     for (index, row) in rows.enumerate() {
         let object = frame.to_row_object(row, view, call.compat)?;
         let push_result = columns.push(index, &object);

@@ -8,7 +8,7 @@ use crate::http::{
 use bytes::Bytes;
 use datapath::error::ApiError;
 use proto::{
-    conversion::value_json,
+    conversion::input::{self, Rules},
     id::FeatureId,
     name::{EVENT_TIME, Name},
     reason::{ErrorReason, RequestError},
@@ -24,11 +24,13 @@ use wire::packed;
 pub struct KeyColumnsBuilder<'a> {
     entity: &'a Entity,
     buffers: Vec<KeyValueBuffer>,
+    rules: Rules<'a>,
 }
 
 impl<'a> KeyColumnsBuilder<'a> {
-    pub fn new(entity: &'a Entity) -> Self {
-        Self { entity, buffers: entity.keys.iter().map(|_| KeyValueBuffer::default()).collect() }
+    pub fn new(entity: &'a Entity, rules: Rules<'a>) -> Self {
+        let buffers = entity.keys.iter().map(|_| KeyValueBuffer::default()).collect();
+        Self { entity, buffers, rules }
     }
 
     /// Adds the join keys of a row. If one is missing or invalid, it adds placeholders and returns
@@ -47,7 +49,7 @@ impl<'a> KeyColumnsBuilder<'a> {
                     );
                     RequestError::for_field(ErrorReason::MissingKey, name, message)
                 })?;
-                parse_key_value(json, key.ty).map_err(|error| {
+                parse_key_value(json, key.ty, &self.rules).map_err(|error| {
                     let message = format!("join key {name} is {}: {error}", key.ty.as_str());
                     RequestError::for_field(ErrorReason::WrongType, name, message)
                 })
@@ -108,6 +110,7 @@ impl<'a> KeyColumnsBuilder<'a> {
 pub struct ViewRowsBuilder<'a> {
     view: &'a CatalogView,
     row_count: usize,
+    rules: Rules<'a>,
     keys: KeyColumnsBuilder<'a>,
     features: BTreeMap<FeatureId, FeatureColumnBuilder>,
     times: Vec<u8>,
@@ -125,11 +128,12 @@ struct FeatureColumnBuilder {
 
 impl<'a> ViewRowsBuilder<'a> {
     /// Prepares columns for `row_count` rows.
-    pub fn new(view: &'a CatalogView, row_count: usize) -> Self {
-        let keys = KeyColumnsBuilder::new(&view.entity);
+    pub fn new(view: &'a CatalogView, row_count: usize, rules: Rules<'a>) -> Self {
+        let keys = KeyColumnsBuilder::new(&view.entity, rules);
         Self {
             view,
             row_count,
+            rules,
             keys,
             features: BTreeMap::new(),
             times: Vec::with_capacity(row_count * 8),
@@ -162,7 +166,7 @@ impl<'a> ViewRowsBuilder<'a> {
     fn parse_event_time(&self, object: &JsonObject) -> Result<i64, RequestError> {
         match object.get(EVENT_TIME).filter(|time| !time.is_null()) {
             None => Ok(NO_EVENT_TIME),
-            Some(time) => value_json::convert_time(time).map_err(|error| {
+            Some(time) => input::convert_time(time, &self.rules).map_err(|error| {
                 RequestError::for_field(ErrorReason::WrongType, EVENT_TIME, error.0)
             }),
         }
@@ -184,7 +188,8 @@ impl<'a> ViewRowsBuilder<'a> {
                 format!("{noun} {name} is {ty}: {fault}"),
             )
         };
-        let value = value_json::convert(ty, json).map_err(|error| new_type_error(error.0))?;
+        let value =
+            input::convert(json, ty, &self.rules).map_err(|error| new_type_error(error.0))?;
         let row_count = self.row_count;
         let new_bytes = &mut self.new_bytes;
         let column = self.features.entry(feature).or_insert_with(|| {

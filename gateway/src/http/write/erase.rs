@@ -7,7 +7,7 @@ use crate::{
     erasure_receipt::describe_for_audit_log,
     http::{
         body::{RowJson, TextBody, count_elements, parse},
-        text::parse_optional_duration,
+        text::{RequestZone, parse_optional_duration},
     },
 };
 use datapath::{
@@ -34,6 +34,8 @@ pub struct EraseBody<'a> {
     #[serde(borrow)]
     #[schemars(with = "Vec<BTreeMap<String, Json>>")]
     keys: &'a RawValue,
+    /// The zone of times without one, for example "America/New_York". Without it, they are refused.
+    time_zone: Option<String>,
     /// A UUID of version 7. Use the same one in retries. It is generated if it is omitted.
     request_id: Option<String>,
     /// How long to wait for all regions, for example "10s"; 60s if it is omitted.
@@ -116,7 +118,9 @@ fn parse_erasure(
     // Callers without the permission must not find out whether the project exists.
     caller.require_in_project(Permission::Administer, &body.project)?;
     let catalog = gateway.catalog()?;
-    let mut keys = KeyColumnsBuilder::new(catalog.project(&body.project)?.entity(&body.entity)?);
+    let entity = catalog.project(&body.project)?.entity(&body.entity)?;
+    let zone = RequestZone::parse(body.time_zone.as_deref())?;
+    let mut keys = KeyColumnsBuilder::new(entity, zone.rules());
     check_key_count(key_count)?;
     for_each_row(body.keys, "keys", |row, object| {
         let pushed = match object {

@@ -150,6 +150,7 @@ fn new_fetch(revision: Revision, groups: Vec<EntityRead>) -> FetchRequest {
         memory: LookupMemory::default(),
         trace: None,
         replacement_ages: Vec::new(),
+        needs_all_rows: false,
         time: Default::default(),
     }
 }

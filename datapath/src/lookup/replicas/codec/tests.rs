@@ -74,6 +74,7 @@ fn fetch() -> Arc<FetchRequest> {
         memory: LookupMemory::default(),
         trace: Some(TraceContext::from_bytes(*b"0123456789abcdefghijklmno")),
         replacement_ages: Vec::new(),
+        needs_all_rows: false,
         time: Default::default(),
     })
 }

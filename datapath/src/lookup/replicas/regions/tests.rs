@@ -119,6 +119,7 @@ fn fetch(views: &[RowSetId]) -> FetchRequest {
         memory: crate::admission::LookupMemory::default(),
         trace: None,
         replacement_ages: Vec::new(),
+        needs_all_rows: false,
         time: Default::default(),
     }
 }

@@ -91,6 +91,7 @@ fn fetch(customers: std::ops::Range<i64>) -> Arc<FetchRequest> {
         memory: crate::admission::LookupMemory::default(),
         trace: None,
         replacement_ages: Vec::new(),
+        needs_all_rows: false,
         time: Default::default(),
     })
 }

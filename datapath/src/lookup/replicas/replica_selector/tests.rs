@@ -109,6 +109,29 @@ fn shard_named_by_a_token_is_retried_until_the_deadline() {
 }
 
 #[test]
+fn lookup_that_needs_all_rows_retries_until_a_good_response_or_the_deadline() {
+    let old_replacement = ResponseQuality::BeforeReplacement { is_recent: false };
+    for bad in [ResponseQuality::Refused, ResponseQuality::Damaged, old_replacement] {
+        for good_from in [500 * MS, DEADLINE] {
+            let mut region = region(&[&[1]]);
+            let mut selector = ReplicaSelector::new(&[false], DEADLINE);
+            selector.require_all_rows();
+            let mut attempt = selector.start(0, &mut region)[0].attempt;
+            let mut now = 0;
+            loop {
+                selector.handle_response(attempt, &[if now < good_from { bad } else { GOOD }], now);
+                if selector.is_settled() {
+                    break;
+                }
+                now = selector.next_timeout();
+                attempt = selector.handle_timeout(now, &mut region)[0].attempt;
+            }
+            assert_eq!(now, if good_from < DEADLINE { 575 * MS } else { 975 * MS }, "{bad:?}");
+        }
+    }
+}
+
+#[test]
 fn lookup_waits_for_a_recent_replacement_and_then_takes_the_other_views() {
     let too_early = ResponseQuality::BeforeReplacement { is_recent: true };
     let mut region = region(&[&[1], &[1]]);

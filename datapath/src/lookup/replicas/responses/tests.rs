@@ -50,6 +50,7 @@ fn fetch(max_staleness_micros: Option<u64>) -> Arc<FetchRequest> {
         memory: crate::admission::LookupMemory::default(),
         trace: None,
         replacement_ages: Vec::new(),
+        needs_all_rows: false,
         time: Default::default(),
     })
 }
