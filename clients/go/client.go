@@ -20,6 +20,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,17 +42,12 @@ const maxMessageBytes = 64 << 20
 // startPause is the time between two calls to a gateway that is starting.
 const startPause = 100 * time.Millisecond
 
-// A repeated write has the same request id, so Atoll applies it once.
-const serviceConfig = `{"methodConfig": [{
-	"name": [{"service": "atoll.v1.FeatureService"}, {"service": "atoll.v1.RegistryService"}],
-	"retryPolicy": {
-		"maxAttempts": 5,
-		"initialBackoff": "0.05s",
-		"maxBackoff": "1s",
-		"backoffMultiplier": 2,
-		"retryableStatusCodes": ["UNAVAILABLE"]
-	}
-}]}`
+// A gateway itself repeats what fails inside its region, so the client only bridges the loss of a gateway. A repeated
+// write has the same request id, so Atoll applies it once.
+const (
+	maxAttempts  = 5
+	firstBackoff = 50 * time.Millisecond
+)
 
 // Client reads and writes the features of one project. Several goroutines can use it.
 type Client struct {
@@ -62,6 +58,7 @@ type Client struct {
 	hasConnected atomic.Bool
 	// viewTypes has the featureTypes of each view to which the client has written vectors.
 	viewTypes sync.Map
+	uncounted uncountedLog
 }
 
 // Option configures a Client.
@@ -88,7 +85,6 @@ func NewClient(address, project string, opts ...Option) (*Client, error) {
 	connection, err := grpc.NewClient(
 		address,
 		grpc.WithTransportCredentials(o.credentials),
-		grpc.WithDefaultServiceConfig(serviceConfig),
 		grpc.WithDefaultCallOptions(
 			grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes),
 		),
@@ -117,6 +113,7 @@ func (c *Client) call(ctx context.Context, method string, request, response prot
 		ctx = metadata.AppendToOutgoingContext(ctx, "traceparent", header)
 	}
 	_, hasDeadline := ctx.Deadline()
+	failures := 0
 	for {
 		err := c.connection.Invoke(ctx, "/atoll.v1."+method, request, response)
 		if err == nil {
@@ -124,17 +121,33 @@ func (c *Client) call(ctx context.Context, method string, request, response prot
 			return nil
 		}
 		failure := newError(err)
-		isAbsent := failure.Reason == "" && failure.Code() == codes.Unavailable && !c.hasConnected.Load()
-		if !hasDeadline || (!isAbsent && failure.Reason != "NOT_READY") {
+		if !failure.isWorthRetrying() {
 			return failure
+		}
+		isStarting := failure.Reason == "NOT_READY" || (failure.Reason == "" && !c.hasConnected.Load())
+		waitsForStart := isStarting && hasDeadline
+		pause := startPause
+		if !waitsForStart {
+			failures++
+			if failures == maxAttempts {
+				return failure
+			}
+			pause = backOff(failures)
 		}
 		select {
 		case <-ctx.Done():
 			return failure
-		case <-time.After(startPause):
+		case <-time.After(pause):
+		}
+		if waitsForStart {
 			c.connection.ResetConnectBackoff()
 		}
 	}
+}
+
+// backOff returns a pause that doubles with each failure. Its jitter keeps the retries of many clients apart.
+func backOff(failures int) time.Duration {
+	return time.Duration(float64(firstBackoff<<(failures-1)) * (0.8 + 0.4*rand.Float64()))
 }
 
 // Error is the error of a call.
@@ -147,6 +160,8 @@ type Error struct {
 	RetryAfter time.Duration
 	// RequestID is set if a write failed. Repeat the write with it, so that no event counts twice; see WriteRequest.
 	RequestID []byte
+	// Result is set if a gateway answered a write, but did not store every row. It says which rows were written.
+	Result *WriteResult
 
 	status *status.Status
 }
@@ -166,6 +181,12 @@ func newError(err error) *Error {
 		}
 	}
 	return e
+}
+
+// isWorthRetrying reports whether the client repeats the call by itself. gRPC's retry policies see only the code, so
+// they would also repeat a lookup for which the gateway has already tried every replica.
+func (e *Error) isWorthRetrying() bool {
+	return e.Code() == codes.Unavailable && e.Reason != "VALUE_UNAVAILABLE"
 }
 
 // Error returns what happened and what to do.

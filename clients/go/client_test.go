@@ -82,15 +82,20 @@ func apply(path string) {
 	}
 }
 
-// addView applies a view of the entity user.
-func addView(t *testing.T, name, features string) {
+// define applies definitions to the project lab.
+func define(t *testing.T, text string) {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "view.yaml")
-	text := fmt.Sprintf("project: lab\nviews: [{ name: %s, entity: user, features: [%s] }]", name, features)
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+	path := filepath.Join(t.TempDir(), "definitions.yaml")
+	if err := os.WriteFile(path, []byte("project: lab\n"+text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	apply(path)
+}
+
+// addView applies a view of the entity user.
+func addView(t *testing.T, name, features string) {
+	t.Helper()
+	define(t, fmt.Sprintf("views: [{ name: %s, entity: user, features: [%s] }]", name, features))
 }
 
 // findPort returns a port that is free together with the following one, which HTTP uses.
@@ -143,9 +148,6 @@ func write(t *testing.T, client *atoll.Client, ctx context.Context, request atol
 	written, err := client.Write(ctx, request)
 	if err != nil {
 		t.Fatal(err)
-	}
-	if len(written.Rejected) > 0 {
-		t.Fatalf("rejected: %+v", written.Rejected)
 	}
 	return written
 }
@@ -203,13 +205,9 @@ func TestValuesOfAllTypesComeBackUnchanged(t *testing.T) {
 }
 
 func TestEventsBecomeCountsAndPaddedLists(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "view.yaml")
 	view := `{ name: reading, entity: user, events: { fields: [{ name: page, type: int32 }] }, features: [` +
 		`{ name: pages, aggregate: count, window: 1h }, { name: last, aggregate: last_n, of: page, n: 3, window: 1h }] }`
-	if err := os.WriteFile(path, []byte("project: lab\nviews: ["+view+"]"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	apply(path)
+	define(t, "views: ["+view+"]")
 	client, ctx := newClient(t)
 	written := write(t, client, ctx, atoll.WriteRequest{
 		View:       "reading",
@@ -276,25 +274,6 @@ func TestMatrixHasOneRowForEachCandidate(t *testing.T) {
 	}
 	if !reflect.DeepEqual(statuses, []atoll.Status{atoll.Present, atoll.NullValue, atoll.NotFound}) {
 		t.Errorf("the statuses are %v", statuses)
-	}
-}
-
-func TestRejectedRowHasAReason(t *testing.T) {
-	client, ctx := newClient(t)
-	written, err := client.Write(ctx, atoll.WriteRequest{
-		View:       "profile",
-		Keys:       atoll.Columns{"user_id": []int64{3, 4}},
-		Features:   atoll.Columns{"orders": []int64{1, 1}},
-		EventTimes: []time.Time{time.Now(), time.Now().AddDate(1, 0, 0)},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if written.Accepted != 1 || len(written.Rejected) != 1 {
-		t.Fatalf("the result is %+v", written)
-	}
-	if row := written.Rejected[0]; row.Row != 1 || row.Reason != "EVENT_TIME_IN_FUTURE" {
-		t.Errorf("the rejected row is %+v", row)
 	}
 }
 
@@ -468,17 +447,11 @@ services:
 }
 
 func TestEventsThatAreRepeatedWithTheirRequestIDCountOnce(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "view.yaml")
-	view := `project: lab
-views:
+	define(t, `views:
   - name: payments
     entity: user
     events: { fields: [{ name: cents, type: int64 }] }
-    features: [{ name: spend, aggregate: sum, of: cents, window: 1h }]`
-	if err := os.WriteFile(path, []byte(view), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	apply(path)
+    features: [{ name: spend, aggregate: sum, of: cents, window: 1h }]`)
 	client, ctx := newClient(t)
 	keys := atoll.Columns{"user_id": []int64{1}}
 	request := atoll.WriteRequest{

@@ -146,7 +146,9 @@ func (r *caseRunner) write(step conformanceStep) {
 		request.EventTimes = append(request.EventTimes, eventTime)
 	}
 	result, err := r.client.Write(r.ctx, request)
-	if r.checkError(step, err) {
+	if len(step.Written.Rejected) > 0 {
+		result = expectFailure(r.T, err, step.Written.Rejected[0].Reason).Result
+	} else if r.checkError(step, err) {
 		return
 	}
 	r.token = result.Token

@@ -1,6 +1,7 @@
 package atoll
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math"
@@ -22,7 +23,7 @@ const (
 	NotFound Status = 3
 	// OutsideMaxAge means that the value is older than the ttl of its view.
 	OutsideMaxAge Status = 4
-	// Unavailable means that the value could not be read now.
+	// Unavailable means that the value could not be read now. Only lookups with ServeUnavailable return it.
 	Unavailable Status = 5
 )
 
@@ -46,6 +47,9 @@ type LookupRequest struct {
 	MaxStaleness time.Duration
 	// ServeStale returns older data with Stale set. Otherwise the lookup fails with the reason STALE.
 	ServeStale bool
+	// ServeUnavailable returns the other values if some cannot be read; see Complete. Otherwise the lookup fails with
+	// the reason VALUE_UNAVAILABLE.
+	ServeUnavailable bool
 	// NoDefaults leaves values missing that features with a default would have.
 	NoDefaults bool
 	// RequestID is your name for this lookup, of at most 128 bytes. If the service logs the lookup, the log contains
@@ -89,6 +93,9 @@ func (c *Client) Lookup(ctx context.Context, request LookupRequest) (*LookupResu
 	if request.ServeStale {
 		message.OnStale = wire.OnStale_SERVE
 	}
+	if request.ServeUnavailable {
+		message.OnUnavailable = wire.OnUnavailable_ON_UNAVAILABLE_SERVE
+	}
 	for name, value := range request.Shared {
 		column, err := encodeShared(name, value)
 		if err != nil {
@@ -121,6 +128,14 @@ func (c *Client) Lookup(ctx context.Context, request LookupRequest) (*LookupResu
 		result.Columns = append(result.Columns, column.Feature)
 	}
 	return result, nil
+}
+
+// Complete reports whether Atoll could read every value, so that none has the status Unavailable. Values that are
+// null, expired or were never written do not make a result incomplete.
+func (r *LookupResult) Complete() bool {
+	return !slices.ContainsFunc(r.response.Statuses, func(statuses []byte) bool {
+		return bytes.IndexByte(statuses, byte(Unavailable)) >= 0
+	})
 }
 
 // Values returns one feature for all rows. T is the type of a value, as in Columns; vectors of float16 have []float32,

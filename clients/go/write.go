@@ -40,48 +40,33 @@ type WriteRequest struct {
 	Ack Ack
 	// Token is the token of an earlier result that this write must follow.
 	Token []byte
-	// RequestID makes a write of events safe to repeat. After an error or with Unknown rows, set it to the RequestID of
-	// the Error or WriteResult, and send the same request to the same region within ten minutes. Each event then counts
-	// once. Keep the id also if a repeat rejects valid rows, because they may have counted the first time. Leave it empty
-	// for a new write.
+	// RequestID makes a write of events safe to repeat. After an error, set it to the RequestID of the Error, and send
+	// the same request to the same region within ten minutes. Each event then counts once. Keep the id also if a repeat
+	// rejects valid rows, because they may have counted the first time. Leave it empty for a new write.
 	RequestID []byte
+	// SkipRejected lets the write succeed without the rows that Atoll rejects, which the result lists. Unknown rows
+	// still fail the write.
+	SkipRejected bool
 }
 
-// WriteResult says what happened to the rows of a write.
-type WriteResult struct {
-	// Accepted is the number of durable rows, including superseded and expired ones.
-	Accepted int
-	// Superseded counts accepted rows that changed nothing, because a newer event was stored already.
-	Superseded int
-	// Expired counts accepted rows that are older than the ttl of the view, so that lookups ignore them.
-	Expired int
-	// Rejected lists the rows that were not written.
-	Rejected []RejectedRow
-	// Unknown lists the rows without a result by the deadline. They may have been written. Repeat the whole request
-	// with RequestID, because events count again under a new id.
-	Unknown []int
-	// RequestID identifies the write; see WriteRequest.
-	RequestID []byte
-	// Token can be given to a later call that must see this write.
-	Token []byte
-}
-
-// RejectedRow is a row that was not written, and why.
-type RejectedRow struct {
-	// Row is the index of the row in the request.
-	Row int
-	// Reason is the stable name of the error, such as "EVENT_TIME_IN_FUTURE".
-	Reason string
-	// Field is the key or feature at fault.
-	Field string
-	// Message says what is wrong.
-	Message string
-}
-
-// Write writes rows to a feature view. A rejected row is not an error; see WriteResult.
+// Write writes rows to a feature view. If a row is rejected or its outcome is unknown, Write returns the result
+// together with an *Error, and the accepted rows stay written. Superseded, expired and erased rows are no error.
 //
 // The first write of [][]float32 or [][]int8 to a view also reads its definition, which the client then remembers.
 func (c *Client) Write(ctx context.Context, request WriteRequest) (*WriteResult, error) {
+	result, err := c.writeWithTypes(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	c.uncounted.warn(ctx, request.View, result)
+	if len(result.Unknown) > 0 || (len(result.Rejected) > 0 && !request.SkipRejected) {
+		return result, newIncompleteError(request.View, result)
+	}
+	return result, nil
+}
+
+// writeWithTypes reads the types of the view first if the features can be vectors.
+func (c *Client) writeWithTypes(ctx context.Context, request WriteRequest) (*WriteResult, error) {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(request.Features)), canBeVectors) {
 		return c.write(ctx, request, nil)
 	}
@@ -147,17 +132,7 @@ func (c *Client) write(ctx context.Context, request WriteRequest, types featureT
 	if err := c.call(ctx, "FeatureService/Write", message, response); err != nil {
 		return nil, withRequestID(err, id)
 	}
-	return &WriteResult{
-		RequestID:  id,
-		Accepted:   int(response.Accepted),
-		Superseded: int(response.Superseded),
-		Expired:    int(response.Expired),
-		Rejected: convert(response.Rejected, func(row *wire.RejectedRow) RejectedRow {
-			return RejectedRow{Row: int(row.Row), Reason: row.Reason, Field: row.Field, Message: row.Message}
-		}),
-		Unknown: convert(response.Unknown, func(row uint32) int { return int(row) }),
-		Token:   response.Token,
-	}, nil
+	return newWriteResult(id, response), nil
 }
 
 // newRequestID returns a UUID of version 7, which starts with the time in milliseconds.

@@ -123,7 +123,8 @@ const (
 	// The value is older than the ttl of its view. The default replaces it, as for NOT_FOUND.
 	ValueStatus_OUTSIDE_MAX_AGE ValueStatus = 4
 	// The shard could not be read, the feature is still being built, or the value does not fit the
-	// type that the service has. Such a value is never replaced by a default.
+	// type that the service has. Such a value is never replaced by a default. Only lookups with
+	// ON_UNAVAILABLE_SERVE return this status, and the others fail.
 	ValueStatus_UNAVAILABLE ValueStatus = 5
 )
 
@@ -274,6 +275,55 @@ func (OnStale) EnumDescriptor() ([]byte, []int) {
 	return file_atoll_client_proto_rawDescGZIP(), []int{3}
 }
 
+// What to do if a value is still UNAVAILABLE after the gateway has tried the other replicas.
+type OnUnavailable int32
+
+const (
+	// Return the error VALUE_UNAVAILABLE.
+	OnUnavailable_ON_UNAVAILABLE_FAIL OnUnavailable = 0
+	// Return the other values, and give the missing ones the status UNAVAILABLE.
+	OnUnavailable_ON_UNAVAILABLE_SERVE OnUnavailable = 1
+)
+
+// Enum value maps for OnUnavailable.
+var (
+	OnUnavailable_name = map[int32]string{
+		0: "ON_UNAVAILABLE_FAIL",
+		1: "ON_UNAVAILABLE_SERVE",
+	}
+	OnUnavailable_value = map[string]int32{
+		"ON_UNAVAILABLE_FAIL":  0,
+		"ON_UNAVAILABLE_SERVE": 1,
+	}
+)
+
+func (x OnUnavailable) Enum() *OnUnavailable {
+	p := new(OnUnavailable)
+	*p = x
+	return p
+}
+
+func (x OnUnavailable) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (OnUnavailable) Descriptor() protoreflect.EnumDescriptor {
+	return file_atoll_client_proto_enumTypes[4].Descriptor()
+}
+
+func (OnUnavailable) Type() protoreflect.EnumType {
+	return &file_atoll_client_proto_enumTypes[4]
+}
+
+func (x OnUnavailable) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use OnUnavailable.Descriptor instead.
+func (OnUnavailable) EnumDescriptor() ([]byte, []int) {
+	return file_atoll_client_proto_rawDescGZIP(), []int{4}
+}
+
 // When a write is acknowledged.
 type Ack int32
 
@@ -311,11 +361,11 @@ func (x Ack) String() string {
 }
 
 func (Ack) Descriptor() protoreflect.EnumDescriptor {
-	return file_atoll_client_proto_enumTypes[4].Descriptor()
+	return file_atoll_client_proto_enumTypes[5].Descriptor()
 }
 
 func (Ack) Type() protoreflect.EnumType {
-	return &file_atoll_client_proto_enumTypes[4]
+	return &file_atoll_client_proto_enumTypes[5]
 }
 
 func (x Ack) Number() protoreflect.EnumNumber {
@@ -324,7 +374,7 @@ func (x Ack) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Ack.Descriptor instead.
 func (Ack) EnumDescriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{4}
+	return file_atoll_client_proto_rawDescGZIP(), []int{5}
 }
 
 // The values of one join key, or of a request feature, for all rows. Exactly one of these is set:
@@ -786,7 +836,8 @@ type LookupRequest struct {
 	ExactValues bool `protobuf:"varint,13,opt,name=exact_values,json=exactValues,proto3" json:"exact_values,omitempty"`
 	// The caller's name for this lookup, of at most 128 bytes. If the service logs the lookup, the log contains it, so
 	// that labels can be joined to the features later. Unlike the id of a write, it has no effect on retries.
-	RequestId     string `protobuf:"bytes,14,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId     string        `protobuf:"bytes,14,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	OnUnavailable OnUnavailable `protobuf:"varint,15,opt,name=on_unavailable,json=onUnavailable,proto3,enum=atoll.client.v1.OnUnavailable" json:"on_unavailable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -928,6 +979,13 @@ func (x *LookupRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *LookupRequest) GetOnUnavailable() OnUnavailable {
+	if x != nil {
+		return x.OnUnavailable
+	}
+	return OnUnavailable_ON_UNAVAILABLE_FAIL
 }
 
 type isLookupRequest_Select interface {
@@ -1514,6 +1572,10 @@ type WriteResponse struct {
 	SupersededValues uint64 `protobuf:"varint,13,opt,name=superseded_values,json=supersededValues,proto3" json:"superseded_values,omitempty"`
 	// For a backfill: when it began, in microseconds since 1970.
 	BackfillTimeUs *uint64 `protobuf:"varint,14,opt,name=backfill_time_us,json=backfillTimeUs,proto3,oneof" json:"backfill_time_us,omitempty"`
+	// How many of the accepted events no view can count.
+	Uncounted uint64 `protobuf:"varint,15,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
+	// The first of those events, and why no view counts it.
+	FirstUncounted *RejectedRow `protobuf:"bytes,16,opt,name=first_uncounted,json=firstUncounted,proto3" json:"first_uncounted,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1644,6 +1706,20 @@ func (x *WriteResponse) GetBackfillTimeUs() uint64 {
 		return *x.BackfillTimeUs
 	}
 	return 0
+}
+
+func (x *WriteResponse) GetUncounted() uint64 {
+	if x != nil {
+		return x.Uncounted
+	}
+	return 0
+}
+
+func (x *WriteResponse) GetFirstUncounted() *RejectedRow {
+	if x != nil {
+		return x.FirstUncounted
+	}
+	return nil
 }
 
 // A row that was not accepted.
@@ -2543,7 +2619,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\bFeatures\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\x1f\n" +
 	"\x05Times\x12\x16\n" +
-	"\x06micros\x18\x01 \x03(\fR\x06micros\"\xd3\x04\n" +
+	"\x06micros\x18\x01 \x03(\fR\x06micros\"\x9a\x05\n" +
 	"\rLookupRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1a\n" +
 	"\aservice\x18\x02 \x01(\tH\x00R\aservice\x127\n" +
@@ -2563,7 +2639,8 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x06matrix\x18\f \x01(\x0e2\x1b.atoll.client.v1.MatrixTypeR\x06matrix\x12!\n" +
 	"\fexact_values\x18\r \x01(\bR\vexactValues\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0e \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0e \x01(\tR\trequestId\x12E\n" +
+	"\x0eon_unavailable\x18\x0f \x01(\x0e2\x1e.atoll.client.v1.OnUnavailableR\ronUnavailableB\b\n" +
 	"\x06selectB\x13\n" +
 	"\x11_max_staleness_us\"\xb0\x03\n" +
 	"\x0eLookupResponse\x121\n" +
@@ -2612,7 +2689,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\areplace\x18\x04 \x01(\bR\areplace\x12!\n" +
 	"\fdeleted_rows\x18\x05 \x03(\rR\vdeletedRowsB\x11\n" +
 	"\x0f_known_after_usB\x13\n" +
-	"\x11_backfill_time_us\"\x94\x04\n" +
+	"\x11_backfill_time_us\"\xf9\x04\n" +
 	"\rWriteResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -2631,7 +2708,9 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\aexpired\x18\v \x01(\x04R\aexpired\x12-\n" +
 	"\x10superseded_by_us\x18\f \x01(\x10H\x00R\x0esupersededByUs\x88\x01\x01\x12+\n" +
 	"\x11superseded_values\x18\r \x01(\x04R\x10supersededValues\x12-\n" +
-	"\x10backfill_time_us\x18\x0e \x01(\x04H\x01R\x0ebackfillTimeUs\x88\x01\x01B\x13\n" +
+	"\x10backfill_time_us\x18\x0e \x01(\x04H\x01R\x0ebackfillTimeUs\x88\x01\x01\x12\x1c\n" +
+	"\tuncounted\x18\x0f \x01(\x04R\tuncounted\x12E\n" +
+	"\x0ffirst_uncounted\x18\x10 \x01(\v2\x1c.atoll.client.v1.RejectedRowR\x0efirstUncountedB\x13\n" +
 	"\x11_superseded_by_usB\x13\n" +
 	"\x11_backfill_time_us\"}\n" +
 	"\vRejectedRow\x12\x14\n" +
@@ -2747,7 +2826,10 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\aFLOAT64\x10\x02*\x1e\n" +
 	"\aOnStale\x12\b\n" +
 	"\x04FAIL\x10\x00\x12\t\n" +
-	"\x05SERVE\x10\x01*)\n" +
+	"\x05SERVE\x10\x01*B\n" +
+	"\rOnUnavailable\x12\x17\n" +
+	"\x13ON_UNAVAILABLE_FAIL\x10\x00\x12\x18\n" +
+	"\x14ON_UNAVAILABLE_SERVE\x10\x01*)\n" +
 	"\x03Ack\x12\n" +
 	"\n" +
 	"\x06REGION\x10\x00\x12\r\n" +
@@ -2766,67 +2848,70 @@ func file_atoll_client_proto_rawDescGZIP() []byte {
 	return file_atoll_client_proto_rawDescData
 }
 
-var file_atoll_client_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_atoll_client_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
 var file_atoll_client_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_atoll_client_proto_goTypes = []any{
 	(Type)(0),               // 0: atoll.client.v1.Type
 	(ValueStatus)(0),        // 1: atoll.client.v1.ValueStatus
 	(MatrixType)(0),         // 2: atoll.client.v1.MatrixType
 	(OnStale)(0),            // 3: atoll.client.v1.OnStale
-	(Ack)(0),                // 4: atoll.client.v1.Ack
-	(*KeyColumn)(nil),       // 5: atoll.client.v1.KeyColumn
-	(*Column)(nil),          // 6: atoll.client.v1.Column
-	(*Features)(nil),        // 7: atoll.client.v1.Features
-	(*Times)(nil),           // 8: atoll.client.v1.Times
-	(*LookupRequest)(nil),   // 9: atoll.client.v1.LookupRequest
-	(*LookupResponse)(nil),  // 10: atoll.client.v1.LookupResponse
-	(*OriginStaleness)(nil), // 11: atoll.client.v1.OriginStaleness
-	(*ViewRows)(nil),        // 12: atoll.client.v1.ViewRows
-	(*WriteRequest)(nil),    // 13: atoll.client.v1.WriteRequest
-	(*PastEvents)(nil),      // 14: atoll.client.v1.PastEvents
-	(*Backfill)(nil),        // 15: atoll.client.v1.Backfill
-	(*WriteResponse)(nil),   // 16: atoll.client.v1.WriteResponse
-	(*RejectedRow)(nil),     // 17: atoll.client.v1.RejectedRow
-	(*WriteAck)(nil),        // 18: atoll.client.v1.WriteAck
-	(*WriteError)(nil),      // 19: atoll.client.v1.WriteError
-	(*EraseRequest)(nil),    // 20: atoll.client.v1.EraseRequest
-	(*EraseResponse)(nil),   // 21: atoll.client.v1.EraseResponse
-	(*ErasedRegion)(nil),    // 22: atoll.client.v1.ErasedRegion
-	(*DeleteRequest)(nil),   // 23: atoll.client.v1.DeleteRequest
-	(*ScanRequest)(nil),     // 24: atoll.client.v1.ScanRequest
-	(*ScanPage)(nil),        // 25: atoll.client.v1.ScanPage
+	(OnUnavailable)(0),      // 4: atoll.client.v1.OnUnavailable
+	(Ack)(0),                // 5: atoll.client.v1.Ack
+	(*KeyColumn)(nil),       // 6: atoll.client.v1.KeyColumn
+	(*Column)(nil),          // 7: atoll.client.v1.Column
+	(*Features)(nil),        // 8: atoll.client.v1.Features
+	(*Times)(nil),           // 9: atoll.client.v1.Times
+	(*LookupRequest)(nil),   // 10: atoll.client.v1.LookupRequest
+	(*LookupResponse)(nil),  // 11: atoll.client.v1.LookupResponse
+	(*OriginStaleness)(nil), // 12: atoll.client.v1.OriginStaleness
+	(*ViewRows)(nil),        // 13: atoll.client.v1.ViewRows
+	(*WriteRequest)(nil),    // 14: atoll.client.v1.WriteRequest
+	(*PastEvents)(nil),      // 15: atoll.client.v1.PastEvents
+	(*Backfill)(nil),        // 16: atoll.client.v1.Backfill
+	(*WriteResponse)(nil),   // 17: atoll.client.v1.WriteResponse
+	(*RejectedRow)(nil),     // 18: atoll.client.v1.RejectedRow
+	(*WriteAck)(nil),        // 19: atoll.client.v1.WriteAck
+	(*WriteError)(nil),      // 20: atoll.client.v1.WriteError
+	(*EraseRequest)(nil),    // 21: atoll.client.v1.EraseRequest
+	(*EraseResponse)(nil),   // 22: atoll.client.v1.EraseResponse
+	(*ErasedRegion)(nil),    // 23: atoll.client.v1.ErasedRegion
+	(*DeleteRequest)(nil),   // 24: atoll.client.v1.DeleteRequest
+	(*ScanRequest)(nil),     // 25: atoll.client.v1.ScanRequest
+	(*ScanPage)(nil),        // 26: atoll.client.v1.ScanPage
 }
 var file_atoll_client_proto_depIdxs = []int32{
 	0,  // 0: atoll.client.v1.Column.type:type_name -> atoll.client.v1.Type
-	7,  // 1: atoll.client.v1.LookupRequest.features:type_name -> atoll.client.v1.Features
-	5,  // 2: atoll.client.v1.LookupRequest.shared:type_name -> atoll.client.v1.KeyColumn
-	5,  // 3: atoll.client.v1.LookupRequest.rows:type_name -> atoll.client.v1.KeyColumn
+	8,  // 1: atoll.client.v1.LookupRequest.features:type_name -> atoll.client.v1.Features
+	6,  // 2: atoll.client.v1.LookupRequest.shared:type_name -> atoll.client.v1.KeyColumn
+	6,  // 3: atoll.client.v1.LookupRequest.rows:type_name -> atoll.client.v1.KeyColumn
 	3,  // 4: atoll.client.v1.LookupRequest.on_stale:type_name -> atoll.client.v1.OnStale
 	2,  // 5: atoll.client.v1.LookupRequest.matrix:type_name -> atoll.client.v1.MatrixType
-	6,  // 6: atoll.client.v1.LookupResponse.columns:type_name -> atoll.client.v1.Column
-	8,  // 7: atoll.client.v1.LookupResponse.times:type_name -> atoll.client.v1.Times
-	11, // 8: atoll.client.v1.LookupResponse.staleness:type_name -> atoll.client.v1.OriginStaleness
-	5,  // 9: atoll.client.v1.ViewRows.keys:type_name -> atoll.client.v1.KeyColumn
-	6,  // 10: atoll.client.v1.ViewRows.features:type_name -> atoll.client.v1.Column
-	12, // 11: atoll.client.v1.WriteRequest.writes:type_name -> atoll.client.v1.ViewRows
-	4,  // 12: atoll.client.v1.WriteRequest.ack:type_name -> atoll.client.v1.Ack
-	15, // 13: atoll.client.v1.WriteRequest.backfill:type_name -> atoll.client.v1.Backfill
-	14, // 14: atoll.client.v1.WriteRequest.past_events:type_name -> atoll.client.v1.PastEvents
-	17, // 15: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
-	16, // 16: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
-	19, // 17: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
-	5,  // 18: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	22, // 19: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
-	5,  // 20: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	4,  // 21: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
-	5,  // 22: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
-	6,  // 23: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
-	8,  // 24: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	4,  // 6: atoll.client.v1.LookupRequest.on_unavailable:type_name -> atoll.client.v1.OnUnavailable
+	7,  // 7: atoll.client.v1.LookupResponse.columns:type_name -> atoll.client.v1.Column
+	9,  // 8: atoll.client.v1.LookupResponse.times:type_name -> atoll.client.v1.Times
+	12, // 9: atoll.client.v1.LookupResponse.staleness:type_name -> atoll.client.v1.OriginStaleness
+	6,  // 10: atoll.client.v1.ViewRows.keys:type_name -> atoll.client.v1.KeyColumn
+	7,  // 11: atoll.client.v1.ViewRows.features:type_name -> atoll.client.v1.Column
+	13, // 12: atoll.client.v1.WriteRequest.writes:type_name -> atoll.client.v1.ViewRows
+	5,  // 13: atoll.client.v1.WriteRequest.ack:type_name -> atoll.client.v1.Ack
+	16, // 14: atoll.client.v1.WriteRequest.backfill:type_name -> atoll.client.v1.Backfill
+	15, // 15: atoll.client.v1.WriteRequest.past_events:type_name -> atoll.client.v1.PastEvents
+	18, // 16: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
+	18, // 17: atoll.client.v1.WriteResponse.first_uncounted:type_name -> atoll.client.v1.RejectedRow
+	17, // 18: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
+	20, // 19: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
+	6,  // 20: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	23, // 21: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
+	6,  // 22: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	5,  // 23: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
+	6,  // 24: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
+	7,  // 25: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
+	9,  // 26: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_atoll_client_proto_init() }
@@ -2858,7 +2943,7 @@ func file_atoll_client_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_atoll_client_proto_rawDesc), len(file_atoll_client_proto_rawDesc)),
-			NumEnums:      5,
+			NumEnums:      6,
 			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
