@@ -66,6 +66,7 @@ public final class AtollClient implements AutoCloseable {
     private final String project;
     private final Gateways gateways;
     private final CombinedFeatureCache combinedFeatures;
+    private final UncountedLog uncountedLog = new UncountedLog(System::nanoTime);
 
     private AtollClient(String project, Gateways gateways) {
         this.project = project;
@@ -99,8 +100,10 @@ public final class AtollClient implements AutoCloseable {
     }
 
     /**
-     * Writes rows to a feature view, or events to a stream, and returns when they are durable. A rejected row does not
-     * cause an exception, so check {@link WriteResult#rejected} and {@link WriteResult#unknown}.
+     * Writes rows to a feature view, or events to a stream, and returns when they are durable. Superseded, expired
+     * and erased rows are no failure.
+     *
+     * @throws AtollException.IncompleteWrite if a row is rejected or its outcome is unknown
      */
     public WriteResult write(WriteRequest request) {
         return await(writeAsync(request), true);
@@ -113,7 +116,7 @@ public final class AtollClient implements AutoCloseable {
         Gateways.checkSize(message);
         boolean hasRegion = !request.message.getValueRegion().isEmpty();
         if (!gateways.hasSeveralAddresses() || hasRegion || request.delivery.get() != null) {
-            return send(message, request.timeout, new Delivery(request.delivery, false));
+            return send(request, message, request.timeout, new Delivery(request.delivery, false));
         }
         long start = System.nanoTime();
         CompletableFuture<WriteResult> result = new CompletableFuture<>();
@@ -125,14 +128,27 @@ public final class AtollClient implements AutoCloseable {
                 result.completeExceptionally(failure);
             } else if (!result.isDone()) {
                 Duration remaining = request.timeout.minusNanos(System.nanoTime() - start);
-                forward(() -> send(message, remaining, new Delivery(request.delivery, needsFirstGateway)), result);
+                Delivery delivery = new Delivery(request.delivery, needsFirstGateway);
+                forward(() -> send(request, message, remaining, delivery), result);
             }
         }));
         return result;
     }
 
-    private CompletableFuture<WriteResult> send(Wire.WriteRequest message, Duration timeout, Delivery delivery) {
-        return gateways.call(WRITE, message, timeout, delivery, WriteResult::from);
+    private CompletableFuture<WriteResult> send(
+            WriteRequest request, Wire.WriteRequest message, Duration timeout, Delivery delivery) {
+        return gateways.call(WRITE, message, timeout, delivery, response -> {
+            WriteResult result = WriteResult.from(response);
+            uncountedLog.warn(request.view(), result);
+            if (isFailure(result, request.skipsRejected)) {
+                throw new AtollException.IncompleteWrite("the write to " + request.view(), result);
+            }
+            return result;
+        });
+    }
+
+    private static boolean isFailure(WriteResult result, boolean skipsRejected) {
+        return !result.unknown().isEmpty() || (!result.rejected().isEmpty() && !skipsRejected);
     }
 
     /** Starts a call that completes {@code result}. {@code thenCompose} would not pass a cancellation on. */
@@ -152,7 +168,11 @@ public final class AtollClient implements AutoCloseable {
         }
     }
 
-    /** Deletes rows from a view. Their earlier values stay in the history, which only {@link #erase} changes. */
+    /**
+     * Deletes rows from a view. Their earlier values stay in the history, which only {@link #erase} changes.
+     *
+     * @throws AtollException.IncompleteWrite if a row is rejected or its outcome is unknown
+     */
     public WriteResult delete(DeleteRequest request) {
         return await(deleteAsync(request), true);
     }
@@ -161,7 +181,13 @@ public final class AtollClient implements AutoCloseable {
     public CompletableFuture<WriteResult> deleteAsync(DeleteRequest request) {
         Wire.DeleteRequest message = request.message.toBuilder().setProject(project).build();
         Delivery delivery = new Delivery(request.delivery, false);
-        return gateways.call(DELETE, message, request.timeout, delivery, WriteResult::from);
+        return gateways.call(DELETE, message, request.timeout, delivery, response -> {
+            WriteResult result = WriteResult.from(response);
+            if (isFailure(result, request.skipsRejected)) {
+                throw new AtollException.IncompleteWrite("the deletion from " + message.getView(), result);
+            }
+            return result;
+        });
     }
 
     /**

@@ -92,7 +92,10 @@ public class AtollException extends RuntimeException {
         }
     }
 
-    /** The client could not reach any gateway, or Atoll cannot read or write the data at the moment. */
+    /**
+     * The client could not reach any gateway, or Atoll cannot read or write the data at the moment. If only some values
+     * of a lookup cannot be read, the reason is {@code VALUE_UNAVAILABLE}.
+     */
     public static final class Unavailable extends AtollException {
         private static final long serialVersionUID = 1;
 
@@ -116,6 +119,53 @@ public class AtollException extends RuntimeException {
 
         DeadlineExceeded(String message, CallFailure failure, boolean mayHaveBeenApplied) {
             super(message, failure, mayHaveBeenApplied);
+        }
+    }
+
+    /**
+     * A write or deletion has rows that Atoll rejected, or whose outcome is unknown. The other rows have been applied.
+     * The {@link #reason} is {@code DEADLINE} if any outcome is unknown, and otherwise that of the first rejected row.
+     */
+    public static final class IncompleteWrite extends AtollException {
+        private static final long serialVersionUID = 1;
+
+        private final transient WriteResult result;
+
+        /** {@code subject} names the call, as in "the write to clicks". */
+        IncompleteWrite(String subject, WriteResult result) {
+            // Even if every row is rejected now, an earlier attempt of the same request may have applied some.
+            super(describe(subject, result), findFailure(result), true);
+            this.result = result;
+        }
+
+        /** Returns what happened to each row. */
+        public WriteResult result() {
+            return result;
+        }
+
+        private static CallFailure findFailure(WriteResult result) {
+            if (!result.unknown().isEmpty()) {
+                return new CallFailure(Status.DEADLINE_EXCEEDED, "DEADLINE", null, null, true);
+            }
+            WriteResult.RejectedRow first = result.rejected().get(0);
+            String field = first.field().isEmpty() ? null : first.field();
+            return new CallFailure(Status.ABORTED, first.reason(), field, null, true);
+        }
+
+        private static String describe(String subject, WriteResult result) {
+            long rows = result.accepted() + result.rejected().size() + result.unknown().size();
+            String message = subject + " applied " + result.accepted() + " of " + rows + " rows";
+            if (!result.rejected().isEmpty()) {
+                WriteResult.RejectedRow first = result.rejected().get(0);
+                message += ". Atoll rejected " + result.rejected().size() + ", starting with row " + first.row()
+                        + " (" + first.reason() + ": " + first.message() + ")";
+            }
+            if (!result.unknown().isEmpty()) {
+                return message + ". The outcome is unknown for " + result.unknown().size() + ", starting with row "
+                        + result.unknown().get(0) + ", so repeat the call with the same request object";
+            }
+            return message + ". Remove the cause and send only the rejected rows again, or add skipRejected() to the"
+                    + " request to drop them";
         }
     }
 

@@ -2,9 +2,13 @@ package atoll;
 
 import io.grpc.ChannelCredentials;
 import io.grpc.ConnectivityState;
-import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
+import io.grpc.LoadBalancerRegistry;
 import io.grpc.ManagedChannel;
+import io.grpc.NameResolverRegistry;
+import io.grpc.internal.DnsNameResolverProvider;
+import io.grpc.internal.PickFirstLoadBalancerProvider;
+import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import java.time.Duration;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
@@ -36,7 +40,7 @@ final class Connection {
         ChannelCredentials credentials = address.startsWith(TLS_PREFIX) ? tls : InsecureChannelCredentials.create();
         // The target is a URI, whose path cannot contain the brackets of an IPv6 address.
         String path = address.replaceFirst("^https?://", "").replace("[", "%5B").replace("]", "%5D");
-        channel = Grpc.newChannelBuilder("dns:///" + path, credentials)
+        channel = newChannelBuilder("dns:///" + path, credentials)
                 .maxInboundMessageSize(MAX_MESSAGE_BYTES)
                 .maxInboundMetadataSize(MAX_METADATA_BYTES)
                 // The client decides on retries itself, since only it knows which ones are safe.
@@ -45,6 +49,23 @@ final class Connection {
                 .keepAliveTime(30, TimeUnit.SECONDS)
                 .keepAliveTimeout(10, TimeUnit.SECONDS)
                 .build();
+    }
+
+    /**
+     * Returns a builder that does not depend on {@code META-INF/services}, where gRPC looks for its transport, name
+     * resolver and load balancer. Several of gRPC's jars have files of the same name there, which overwrite each other
+     * when an application is packed into one jar. Providers that gRPC has found stay in use.
+     */
+    private static NettyChannelBuilder newChannelBuilder(String target, ChannelCredentials credentials) {
+        NameResolverRegistry resolvers = NameResolverRegistry.getDefaultRegistry();
+        if (resolvers.getProviderForScheme("dns") == null) {
+            resolvers.register(new DnsNameResolverProvider());
+        }
+        LoadBalancerRegistry balancers = LoadBalancerRegistry.getDefaultRegistry();
+        if (balancers.getProvider("pick_first") == null) {
+            balancers.register(new PickFirstLoadBalancerProvider());
+        }
+        return NettyChannelBuilder.forTarget(target, credentials);
     }
 
     /** Makes a failed channel connect now, because gRPC's own backoff would delay the calls that need the gateway. */

@@ -9,6 +9,7 @@ import java.util.concurrent.atomic.AtomicReference;
 public final class DeleteRequest {
     final Wire.DeleteRequest message;
     final Duration timeout;
+    final boolean skipsRejected;
 
     /** The address at which the deletion may have arrived, or null. */
     final AtomicReference<String> delivery = new AtomicReference<>();
@@ -16,6 +17,7 @@ public final class DeleteRequest {
     private DeleteRequest(Builder builder) {
         message = builder.message.setRequestId(RequestIds.encode(RequestIds.create())).build();
         timeout = builder.timeout;
+        skipsRejected = builder.skipsRejected;
     }
 
     /** Begins a deletion from a view, which is written as {@code view} or {@code view@2}. */
@@ -27,6 +29,7 @@ public final class DeleteRequest {
     public static final class Builder {
         private final Wire.DeleteRequest.Builder message;
         private Duration timeout = Duration.ofSeconds(10);
+        private boolean skipsRejected;
 
         private Builder(String view) {
             message = Wire.DeleteRequest.newBuilder().setView(view);
@@ -41,6 +44,15 @@ public final class DeleteRequest {
         /** Sets the event time of the deletion. Values with a later event time are kept. The default is now. */
         public Builder eventTime(Instant time) {
             message.setEventTimeUs(Times.toMicros(time));
+            return this;
+        }
+
+        /**
+         * Lets the deletion succeed without the rows that Atoll rejects, which {@link WriteResult#rejected} lists. Rows
+         * with an unknown outcome still fail the call.
+         */
+        public Builder skipRejected() {
+            skipsRejected = true;
             return this;
         }
 

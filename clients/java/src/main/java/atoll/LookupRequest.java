@@ -85,6 +85,15 @@ public final class LookupRequest {
             return this;
         }
 
+        /**
+         * Accepts a result with {@link ValueStatus#UNAVAILABLE} values instead of failing with the reason
+         * {@code VALUE_UNAVAILABLE}. {@link LookupResult#isComplete} then says whether the result contains any.
+         */
+        public Builder serveUnavailable() {
+            message.setOnUnavailable(Wire.OnUnavailable.ON_UNAVAILABLE_SERVE);
+            return this;
+        }
+
         /** Leaves values missing even if their feature has a default. */
         public Builder withoutDefaults() {
             message.setNoDefaults(true);

@@ -1,6 +1,7 @@
 package atoll;
 
 import atoll.internal.Wire;
+import com.google.protobuf.ByteString;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.time.Duration;
@@ -205,6 +206,21 @@ public final class LookupResult {
     /** Returns a feature of type {@code vector<int8, N>}, as {@code N} numbers for each row. */
     public byte[][] int8Vectors(String feature) {
         return split(findValues(feature, "vector<int8>"), byte[][]::new, LookupResult::readInt8s);
+    }
+
+    /**
+     * Returns whether Atoll could read every value. Only {@link LookupRequest.Builder#serveUnavailable} allows an
+     * incomplete result. Values that are null, expired or were never written do not make a result incomplete.
+     */
+    public boolean isComplete() {
+        for (ByteString statuses : response.getStatusesList()) {
+            for (int row = 0; row < statuses.size(); row++) {
+                if (statuses.byteAt(row) == Wire.ValueStatus.UNAVAILABLE_VALUE) {
+                    return false;
+                }
+            }
+        }
+        return true;
     }
 
     /** Returns whether the data is older than requested, which only {@link LookupRequest.Builder#serveStale} allows. */

@@ -165,6 +165,10 @@ final class RetryPolicy {
             if (failure.retryAfter() != null) {
                 return Optional.of(failure.retryAfter().compareTo(MIN_PAUSE) > 0 ? failure.retryAfter() : MIN_PAUSE);
             }
+            // The gateway has already tried the other replicas, as it has before it answers STALE.
+            if (failure.hasReason("VALUE_UNAVAILABLE")) {
+                return Optional.empty();
+            }
             boolean isUnavailable = failure.code() == Status.Code.UNAVAILABLE;
             if (!tried.contains(address) && (isUnavailable || FAILOVER_REASONS.stream().anyMatch(failure::hasReason))) {
                 return Optional.of(Duration.ZERO);

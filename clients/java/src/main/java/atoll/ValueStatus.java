@@ -10,6 +10,9 @@ public enum ValueStatus {
     NOT_FOUND,
     /** The value is older than the {@code ttl} of its view. */
     OUTSIDE_MAX_AGE,
-    /** The value could not be read now. A default never replaces such a value. */
+    /**
+     * The value could not be read now, and no default replaces it. Only lookups with
+     * {@link LookupRequest.Builder#serveUnavailable} return this status.
+     */
     UNAVAILABLE
 }

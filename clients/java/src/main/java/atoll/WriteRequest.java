@@ -11,14 +11,15 @@ import java.util.stream.Collectors;
 /**
  * One write of up to 10,000 rows to a feature view, or of as many events to a stream.
  *
- * <p>A request gets its id when it is built, and Atoll applies each id once. After a failure, a cancellation or a
- * result with unknown rows, send the same object again within ten minutes. The client then calls the gateway that may
- * have received the write, and no event counts twice. To write the same rows a second time, build a new request. Do not
- * send one request from several threads at once.
+ * <p>A request gets its id when it is built, and Atoll applies each id once. After a failure or a cancellation, send
+ * the same object again within ten minutes. The client then calls the gateway that may have received the write, and no
+ * event counts twice. To write the same rows a second time, build a new request. Do not send one request from several
+ * threads at once.
  */
 public final class WriteRequest {
     final Wire.WriteRequest message;
     final Duration timeout;
+    final boolean skipsRejected;
 
     /** The address at which the write may have arrived, or null. Only that gateway's region knows the request id. */
     final AtomicReference<String> delivery = new AtomicReference<>();
@@ -27,6 +28,7 @@ public final class WriteRequest {
         UUID id = builder.requestId == null ? RequestIds.create() : builder.requestId;
         message = builder.message.clone().addWrites(builder.rows).setRequestId(RequestIds.encode(id)).build();
         timeout = builder.timeout;
+        skipsRejected = builder.skipsRejected;
     }
 
     /** Begins a write to a view, which is written as {@code view} or {@code view@2}, or to a stream. */
@@ -56,6 +58,7 @@ public final class WriteRequest {
         private final Wire.ViewRows.Builder rows;
         private UUID requestId;
         private Duration timeout = Duration.ofSeconds(10);
+        private boolean skipsRejected;
 
         private Builder(String view) {
             rows = Wire.ViewRows.newBuilder().setView(view);
@@ -89,6 +92,15 @@ public final class WriteRequest {
                 }
                 rows.addEventTimesUs(Times.toMicros(times[row]));
             }
+            return this;
+        }
+
+        /**
+         * Lets the write succeed without the rows that Atoll rejects, which {@link WriteResult#rejected} lists. Rows
+         * with an unknown outcome still fail the call.
+         */
+        public Builder skipRejected() {
+            skipsRejected = true;
             return this;
         }
 

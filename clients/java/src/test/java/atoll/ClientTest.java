@@ -10,6 +10,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.opentelemetry.api.trace.Span;
 import io.opentelemetry.sdk.trace.SdkTracerProvider;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
@@ -106,9 +107,70 @@ class ClientTest {
         ErasureReceipt receipt = client.erase("user", Map.of("user_id", Column.ofLongs(4, 4)), PATIENCE);
         assertEquals(1, receipt.keys());
         assertTrue(receipt.regions().get(0).unreadableSince().isPresent());
+        assertEquals(1, client.write(writeLevel(4, 2).build()).superseded());
         assertArrayEquals(
                 new ValueStatus[] {ValueStatus.NOT_FOUND, ValueStatus.NOT_FOUND, ValueStatus.PRESENT},
                 client.lookup(lookUp("scalars:level", 3, 4, 5).build()).statuses("scalars:level"));
+    }
+
+    @Test
+    void rejectedRowFailsTheWriteUnlessItIsSkipped() {
+        WriteRequest.Builder write = WriteRequest.to("scalars")
+                .key("user_id", Column.ofLongs(10, 11))
+                .feature("level", Column.ofInts(5, 6))
+                .eventTimes(Instant.now(), Instant.now().plus(Duration.ofDays(365)));
+        var error = assertThrows(AtollException.IncompleteWrite.class, () -> client.write(write.build()));
+        String cause = error.result().rejected().get(0).message();
+        assertEquals(
+                "the write to scalars applied 1 of 2 rows. Atoll rejected 1, starting with row 1"
+                        + " (EVENT_TIME_IN_FUTURE: " + cause + "). Remove the cause and send only the rejected rows"
+                        + " again, or add skipRejected() to the request to drop them",
+                error.getMessage());
+        assertEquals(Optional.of("EVENT_TIME_IN_FUTURE"), error.reason());
+        var lookup = lookUp("scalars:level", 10, 11).consistencyToken(error.result().consistencyToken());
+        assertArrayEquals(new int[] {5, 0}, client.lookup(lookup.build()).ints("scalars:level"));
+
+        assertEquals(1, client.write(write.skipRejected().build()).rejected().get(0).row());
+    }
+
+    /** An {@link Instant} needs no zone, so text is the only way to pass a local time. */
+    @Test
+    void textIsNotReadAsATime() {
+        Column local = Column.ofStrings("2026-06-01T12:00:00");
+        WriteRequest write = writeLevel(12, 1).feature("seen_at", local).build();
+        LookupRequest lookup = LookupRequest.features("calendar:flag").rows("date", local).timeout(PATIENCE).build();
+        for (Executable call : List.<Executable>of(() -> client.write(write), () -> client.lookup(lookup))) {
+            assertEquals(Optional.of("WRONG_TYPE"), assertThrows(AtollException.class, call).reason());
+        }
+    }
+
+    @Test
+    void unavailableValueFailsTheLookupUnlessItIsServed(@TempDir Path folder) throws Exception {
+        // A service keeps the type int32, into which the value of user 2 does not fit.
+        String definitions = """
+                project: conformance
+                views: [{ name: wallet, entity: user, features: [{ name: cents, type: %s }] }]
+                services: [{ name: narrow, features: ["wallet:cents"] }]
+                """;
+        for (String type : List.of("int32", "int64")) {
+            server.apply(Files.writeString(folder.resolve("wallet.yaml"), definitions.formatted(type)));
+        }
+        client.write(WriteRequest.to("wallet")
+                .key("user_id", Column.ofLongs(1, 2))
+                .feature("cents", Column.ofLongs(23, 1L << 40))
+                .build());
+        var lookup = LookupRequest.service("narrow").rows("user_id", Column.ofLongs(1, 2, 3)).timeout(PATIENCE);
+        var error = assertThrows(AtollException.Unavailable.class, () -> client.lookup(lookup.build()));
+        assertEquals(Optional.of("VALUE_UNAVAILABLE"), error.reason());
+
+        LookupResult served = client.lookup(lookup.serveUnavailable().build());
+        assertArrayEquals(
+                new ValueStatus[] {ValueStatus.PRESENT, ValueStatus.UNAVAILABLE, ValueStatus.NOT_FOUND},
+                served.statuses("wallet:cents"));
+        assertFalse(served.isComplete());
+        assertFalse(client.lookup(lookup.matrix(MatrixType.FLOAT32).build()).isComplete());
+        var readable = LookupRequest.service("narrow").rows("user_id", Column.ofLongs(1, 3)).timeout(PATIENCE);
+        assertTrue(client.lookup(readable.serveUnavailable().build()).isComplete());
     }
 
     @Test

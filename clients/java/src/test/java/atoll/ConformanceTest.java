@@ -79,6 +79,9 @@ class ConformanceTest {
                 WriteRequest request = newWrite(step.get("write"), types);
                 if (step.has("error")) {
                     checkError(step, () -> client.write(request));
+                } else if (!step.get("written").get("rejected").isEmpty()) {
+                    var error = assertThrows(AtollException.IncompleteWrite.class, () -> client.write(request));
+                    token = checkWritten(step.get("written"), error.result()).consistencyToken();
                 } else {
                     token = checkWritten(step.get("written"), client.write(request)).consistencyToken();
                 }

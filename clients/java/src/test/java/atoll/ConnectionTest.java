@@ -6,13 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import atoll.internal.Wire;
-import io.grpc.Grpc;
-import io.grpc.InsecureServerCredentials;
 import io.grpc.Metadata;
-import io.grpc.Server;
-import io.grpc.ServerCall;
-import io.grpc.ServerServiceDefinition;
 import io.grpc.Status;
 import java.io.DataInputStream;
 import java.io.IOException;
@@ -72,12 +66,11 @@ class ConnectionTest {
 
     @Test
     void callLeavesAGatewayThatNeverAnswersItsConnection() throws Exception {
-        Server far = startRefusingServer("answer from far");
-        AtollClient.Builder builder = AtollClient.builder(address + ",127.0.0.1:" + far.getPort(), "shop");
-        try (AtollClient client = builder.connectTimeout(Duration.ofSeconds(1)).build()) {
+        try (FakeGateway far = FakeGateway.refusing(Status.NOT_FOUND.withDescription("answer from far"));
+                AtollClient client = AtollClient.builder(address + "," + far.address(), "shop")
+                        .connectTimeout(Duration.ofSeconds(1))
+                        .build()) {
             assertInstanceOf(AtollException.NotFound.class, awaitError(client.lookupAsync(LOOKUP)));
-        } finally {
-            far.shutdownNow().awaitTermination();
         }
     }
 
@@ -107,13 +100,11 @@ class ConnectionTest {
     @Test
     void longErrorReachesItsCaller() throws Exception {
         String description = "x".repeat(100_000);
-        Server server = startRefusingServer(description);
-        try (AtollClient client = AtollClient.builder("127.0.0.1:" + server.getPort(), "shop").build()) {
+        try (FakeGateway gateway = FakeGateway.refusing(Status.NOT_FOUND.withDescription(description));
+                AtollClient client = AtollClient.builder(gateway.address(), "shop").build()) {
             AtollException error = awaitError(client.lookupAsync(LOOKUP));
             assertEquals(Status.Code.NOT_FOUND, error.code());
             assertTrue(error.getMessage().endsWith(description));
-        } finally {
-            server.shutdownNow().awaitTermination();
         }
     }
 
@@ -190,22 +181,6 @@ class ConnectionTest {
             lengthAndType = input.readInt();
             input.skipNBytes(5 + (lengthAndType >>> 8));
         } while ((lengthAndType & 0xff) != type);
-    }
-
-    /** Starts a server that answers each lookup with NOT_FOUND. */
-    private static Server startRefusingServer(String description) throws IOException {
-        var method = Gateways.newMethod(
-                "FeatureService/Lookup",
-                Wire.LookupRequest.getDefaultInstance(),
-                Wire.LookupResponse.getDefaultInstance());
-        var service = ServerServiceDefinition.builder("atoll.v1.FeatureService").addMethod(method, (call, headers) -> {
-            call.close(Status.NOT_FOUND.withDescription(description), new Metadata());
-            return new ServerCall.Listener<Wire.LookupRequest>() {};
-        });
-        return Grpc.newServerBuilderForPort(0, InsecureServerCredentials.create())
-                .addService(service.build())
-                .build()
-                .start();
     }
 
     private static AtollException awaitError(Future<?> future) {

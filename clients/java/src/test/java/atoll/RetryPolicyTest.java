@@ -64,6 +64,14 @@ class RetryPolicyTest {
     }
 
     @Test
+    void lookupIsNotRepeatedAfterTheGatewayHasTriedTheOtherReplicas() {
+        assertEquals("eu gave up", call(null, new CallFailure(Status.ABORTED, "STALE", null, null, true)));
+        CallFailure unavailable = new CallFailure(Status.UNAVAILABLE, "VALUE_UNAVAILABLE", null, null, true);
+        assertEquals("eu gave up", call(null, unavailable));
+        assertEquals("eu", call(null));
+    }
+
+    @Test
     void onlyThreeTimeoutsInARowCauseAFailover() {
         for (int count = 0; count < 3; count++) {
             assertEquals("eu gave up", call(null, TIMEOUT));

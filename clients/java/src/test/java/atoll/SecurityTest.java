@@ -1,7 +1,5 @@
 package atoll;
 
-import static atoll.TestServer.BINARY;
-import static atoll.TestServer.LISTENERS;
 import static atoll.TestServer.PATIENCE;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -10,12 +8,10 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
-import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -28,11 +24,10 @@ class SecurityTest {
     void secureGatewayRequiresTrustACertificateAndAToken() throws Exception {
         Path certificate = folder.resolve("client.pem");
         Path key = folder.resolve("client.key");
-        TestServer.run("../python/tests/create-client-certificate.sh", folder.toString());
-        try (TestServer server = startSecureNode()) {
+        try (TestServer server = TestServer.startSecure(folder)) {
             String address = "https://" + server.address();
-            Path authority = findFile("authority.pem");
-            Path tokenFile = findFile(".*admin.*token.*");
+            Path authority = server.findSecret("authority.pem");
+            Path tokenFile = server.findSecret(".*admin.*token.*");
             String token = Files.readString(tokenFile).strip();
 
             // Only a caller who has passed all checks learns that the project does not exist.
@@ -93,45 +88,6 @@ class SecurityTest {
         try (AtollClient client = builder.build()) {
             LookupRequest request = LookupRequest.service("ranking").timeout(timeout).build();
             return assertThrows(AtollException.class, () -> client.lookup(request));
-        }
-    }
-
-    private TestServer startSecureNode() throws Exception {
-        int port = TestServer.findPort();
-        String peer = "127.0.0.1:" + (port + LISTENERS.indexOf("peer"));
-        StringBuilder node = new StringBuilder("""
-                node = { name = "eu-0", region = "eu", data_dir = "%1$s/data" }
-                cluster.seeds = ["%2$s"]
-                tls.client_ca_file = "%1$s/client-ca.pem"
-                """.formatted(folder, peer));
-        for (String listener : LISTENERS) {
-            node.append("listen.%s = \"127.0.0.1:%d\"\n".formatted(listener, port + LISTENERS.indexOf(listener)));
-        }
-        Path nodeFile = Files.writeString(folder.resolve("node.toml"), node);
-        Path clusterFile = Files.writeString(folder.resolve("cluster.toml"), """
-                cluster = { name = "lab", shards = 4, secure = true }
-                region = [{ name = "eu", copies = 1 }]
-                """);
-        TestServer server = new TestServer(folder, port, Map.of(), "--config", nodeFile.toString());
-        ProcessBuilder init = new ProcessBuilder(BINARY, "init", "--at", peer, "--config", clusterFile.toString());
-        try {
-            TestServer.waitFor("the cluster", () -> init.start().waitFor() == 0);
-        } catch (Exception | AssertionError error) {
-            server.close();
-            throw error;
-        }
-        return server;
-    }
-
-    /** Waits until the node has written a file whose name matches a pattern. */
-    private Path findFile(String pattern) throws Exception {
-        TestServer.waitFor(pattern, () -> searchFile(pattern).isPresent());
-        return searchFile(pattern).orElseThrow();
-    }
-
-    private Optional<Path> searchFile(String pattern) throws Exception {
-        try (Stream<Path> files = Files.list(folder.resolve("data/secrets"))) {
-            return files.filter(file -> file.getFileName().toString().matches(pattern)).findFirst();
         }
     }
 }

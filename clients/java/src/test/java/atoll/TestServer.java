@@ -14,8 +14,10 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 
 /** A real server: the program in ATOLL_BINARY, or {@code atoll} on the PATH. */
 final class TestServer implements AutoCloseable {
@@ -34,12 +36,14 @@ final class TestServer implements AutoCloseable {
     private static final int END_PORT = 27500;
 
     final int port;
+    private final Path folder;
     private final Path log;
     private final ProcessBuilder command;
     private Process process;
 
     TestServer(Path folder, int port, Map<String, String> variables, String... arguments) throws IOException {
         this.port = port;
+        this.folder = folder;
         log = Files.createDirectories(folder).resolve("log");
         List<String> words = new ArrayList<>(List.of(BINARY, "serve"));
         words.addAll(List.of(arguments));
@@ -60,6 +64,47 @@ final class TestServer implements AutoCloseable {
             throw error;
         }
         return server;
+    }
+
+    /** Starts a node that requires TLS, an access token, and the certificate {@code client.pem} in the folder. */
+    static TestServer startSecure(Path folder) throws Exception {
+        run("../python/tests/create-client-certificate.sh", folder.toString());
+        int port = findPort();
+        String peer = "127.0.0.1:" + (port + LISTENERS.indexOf("peer"));
+        StringBuilder node = new StringBuilder("""
+                node = { name = "eu-0", region = "eu", data_dir = "%1$s/data" }
+                cluster.seeds = ["%2$s"]
+                tls.client_ca_file = "%1$s/client-ca.pem"
+                """.formatted(folder, peer));
+        for (String listener : LISTENERS) {
+            node.append("listen.%s = \"127.0.0.1:%d\"\n".formatted(listener, port + LISTENERS.indexOf(listener)));
+        }
+        Path nodeFile = Files.writeString(folder.resolve("node.toml"), node);
+        Path clusterFile = Files.writeString(folder.resolve("cluster.toml"), """
+                cluster = { name = "lab", shards = 4, secure = true }
+                region = [{ name = "eu", copies = 1 }]
+                """);
+        TestServer server = new TestServer(folder, port, Map.of(), "--config", nodeFile.toString());
+        ProcessBuilder init = new ProcessBuilder(BINARY, "init", "--at", peer, "--config", clusterFile.toString());
+        try {
+            waitFor("the cluster", () -> init.start().waitFor() == 0);
+        } catch (Exception | AssertionError error) {
+            server.close();
+            throw error;
+        }
+        return server;
+    }
+
+    /** Waits until the node has written a secret whose name matches a pattern. */
+    Path findSecret(String pattern) throws Exception {
+        waitFor(pattern, () -> searchSecret(pattern).isPresent());
+        return searchSecret(pattern).orElseThrow();
+    }
+
+    private Optional<Path> searchSecret(String pattern) throws Exception {
+        try (Stream<Path> files = Files.list(folder.resolve("data/secrets"))) {
+            return files.filter(file -> file.getFileName().toString().matches(pattern)).findFirst();
+        }
     }
 
     /** Returns the first of enough free ports for a node. */
@@ -125,11 +170,12 @@ final class TestServer implements AutoCloseable {
         kill();
     }
 
-    /** Runs a program, and fails with its output unless it succeeds. */
-    static void run(String... words) throws Exception {
+    /** Runs a program, and returns its output. Fails with that output unless the program succeeds. */
+    static String run(String... words) throws Exception {
         Process process = new ProcessBuilder(words).redirectErrorStream(true).start();
         String output = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
         assertEquals(0, process.waitFor(), output);
+        return output;
     }
 
     static void waitFor(String description, Callable<Boolean> condition) throws Exception {
