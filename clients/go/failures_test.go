@@ -136,6 +136,20 @@ func TestUncountedEventsAreInEachResultButLoggedOnceForEachStream(t *testing.T) 
 	}
 }
 
+func TestEventWithoutAKeyIsUncounted(t *testing.T) {
+	define(t, `streams: [{ name: taps, fields: [{ name: user_id, type: int64 }] }]
+views: [{ name: tapping, entity: user, stream: taps, features: [{ name: taps, aggregate: count, window: 1h }] }]`)
+	client, ctx := newClient(t)
+	written := write(t, client, ctx, atoll.WriteRequest{
+		View:       "taps",
+		Features:   atoll.Columns{"user_id": atoll.Nullable{Values: []int64{1, 0}, Null: []bool{false, true}}},
+		EventTimes: []time.Time{time.Now()},
+	})
+	if written.Accepted != 2 || written.Uncounted != 1 || written.FirstUncounted.Row != 1 {
+		t.Errorf("the result is %+v", written)
+	}
+}
+
 // A time.Time always has a zone, so text is the only way to pass a time without one.
 func TestTextIsNotReadAsATime(t *testing.T) {
 	apply(conformanceFolder + "definitions.yaml")
