@@ -13,6 +13,7 @@ pub mod merge;
 pub mod primaries;
 pub mod rows;
 pub mod stream;
+mod uncounted;
 pub mod writer;
 
 use crate::{
@@ -31,6 +32,7 @@ use proto::{
     panic_guard::catch_async_decoder_panic,
     reason::{ErrorReason, RequestError},
     request::{RequestId, RowRejection},
+    time::EventTime,
 };
 use registry::{
     Catalog,
@@ -38,6 +40,7 @@ use registry::{
 };
 use rows::{ParsedRows, RowParser, count_deleted_rows, count_written_rows};
 use std::{sync::Arc, time::Duration};
+use uncounted::UncountedEvents;
 use wire::packed::{self, delete_request::What as DeleteTarget};
 use writer::{AckLevel, BatchKind, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome};
 
@@ -138,12 +141,19 @@ impl WriteExecutor {
         } else {
             context.id
         };
+        let now = EventTime::saturating(self.clock.now().wall_micros);
+        let mut uncounted = UncountedEvents::default();
         for (write_index, view_rows) in (0..).zip(&request.writes) {
+            let first = rows.rows.len();
             let parse = parser.parse_writes(Some(routing_id), write_index, view_rows, &mut rows);
             catch_async_decoder_panic(parse).await??;
+            let parsed = &rows.rows[first..];
+            uncounted.add_write(catalog, &view_rows.view, parsed, &context.row_counts, now);
         }
         self.violations.add(&rows.violations);
-        self.execute(catalog, project, rows, context).await
+        let mut completed = self.execute(catalog, project, rows, context).await?;
+        uncounted.report(&mut completed.response);
+        Ok(completed)
     }
 
     /// Executes one deletion with the definitions of `catalog`. The protocol handler has already

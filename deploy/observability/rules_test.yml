@@ -655,6 +655,17 @@ tests:
           - { labels: '{alertname="AtollValuesMissing", view="users@1"}', value: 1 }
           - { labels: '{alertname="AtollCheckViolations", view="users@1"}', value: 1 }
           - { labels: '{alertname="AtollViewFailsChecks", view="users@1"}', value: 1 }
+  - name: one filter keeps matching no event, and another one is empty in a single sample
+    interval: 1m
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x120' }
+      - { series: 'atoll_view_unmatched_filters{cluster="c",instance="a",project="shop",view="buying@1"}', values: '1x120' }
+      - { series: 'atoll_view_unmatched_filters{cluster="c",instance="a",project="shop",view="rare@1"}', values: '0x59 1x60' }
+    promql_expr_test:
+      - expr: count by (alertname, view) (ALERTS{alertstate="firing"})
+        eval_time: 119m
+        exp_samples:
+          - { labels: '{alertname="AtollFilterMatchesNothing", view="buying@1"}', value: 1 }
   - name: a source lags, and some of its records cannot be used
     interval: 15s
     input_series:

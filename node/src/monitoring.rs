@@ -127,6 +127,8 @@ pub struct Monitor {
     /// Locked while summaries move from `pending` into a file, so that a reader sees them once.
     files: Mutex<SummaryFiles>,
     pub findings: Mutex<Findings>,
+    /// For each owned aggregate view: how many of its filters match no event in its last sample.
+    pub unmatched_filters: Mutex<BTreeMap<ViewId, usize>>,
     /// The last day of each owned service that has models. A column takes about 1 KB, and the
     /// registry limits the columns of all models.
     pub last_days: Mutex<BTreeMap<ServiceId, Arc<Served>>>,
@@ -194,6 +196,7 @@ impl Monitor {
             pending: Mutex::default(),
             files: Mutex::new(SummaryFiles(disk)),
             findings: Mutex::default(),
+            unmatched_filters: Mutex::default(),
             last_days: Mutex::default(),
         }
     }

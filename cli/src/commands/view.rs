@@ -203,7 +203,7 @@ fn format_stats(stats: &ViewStatsResponse) -> String {
         [feature.name.clone(), feature.r#type.clone(), nulls, min, q25, median, q75, max]
     };
     let header = ["feature", "type", "nulls", "min", "25 %", "median", "75 %", "max"];
-    format!(
+    let mut text = format!(
         "view {}: {}, {}\nnewest event time: {newest}{freshness}\nlast write: {}\nlast hour: {} \
          written, {}\n\nfrom a sample of {}:\n{}",
         stats.view,
@@ -214,5 +214,7 @@ fn format_stats(stats: &ViewStatsResponse) -> String {
         counted(stats.lookups_last_hour, "lookup"),
         counted(stats.sampled_rows, "row"),
         format_table(header, stats.features.iter().map(to_line))
-    )
+    );
+    text.extend(stats.warnings.iter().map(|warning| format!("\n! {warning}")));
+    text
 }

@@ -77,10 +77,10 @@ fn stream_counts_each_record_once_across_a_kill_and_in_a_later_view() {
     // The checkpoints are behind, so the next readers repeat records.
     send(6_000..6_600);
     node.kill_and_restart();
-    let not_a_number = json!({ "user_id": 0, "score": "NaN", "ts": now });
+    let not_a_number = json!({ "user_id": 0, "score": "high", "ts": now });
     topic.send([(0, not_a_number), (0, json!({ "other": 1 }))]);
     let letters = topic.dead_letters("feed", 2);
-    for (letter, words) in letters.iter().zip(["NaN", "none of the stream's fields"]) {
+    for (letter, words) in letters.iter().zip(["score", "none of the stream's fields"]) {
         assert!(letter.headers["atoll-message"].contains(words), "{letter:?}");
     }
     check(&node, "by_user:all_1d", "user_id", 2_200);

@@ -193,12 +193,10 @@ fn check_transactions_and_bad_records(cluster: &MultiRegionCluster, feed: &mut F
     };
     let tomorrow = feed.start_millis + 24 * HOUR_MILLIS;
     topic.send(
-        [json!({ "ts": null }), json!({ "ts": tomorrow }), json!({ "score": "NaN" })].map(with),
+        [json!({ "ts": null }), json!({ "ts": tomorrow }), json!({ "score": "high" })].map(with),
     );
     let letters = topic.dead_letters("feed_a", 3);
-    for (letter, words) in
-        letters.iter().zip(["the event time is null", "ahead", "field score is NaN"])
-    {
+    for (letter, words) in letters.iter().zip(["the event time is null", "ahead", "score"]) {
         assert!(letter.headers["atoll-message"].contains(words), "{letter:?}");
     }
     let line =

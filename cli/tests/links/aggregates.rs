@@ -176,8 +176,7 @@ fn check_hot_key_and_bad_events(cluster: &MultiRegionCluster) {
     let bad_events = [
         (json!({ "event_time": null }), "needs an event_time"),
         (json!({ "event_time": minutes_ago(-60) }), "ahead"),
-        (json!({ "dwell": "NaN" }), "field dwell is NaN"),
-        (json!({ "item": "x".repeat(65) }), "field item has more than the 64 bytes"),
+        (json!({ "item": "x".repeat(70_000) }), "an event may take at most"),
         (json!({ "views_1h": 3 }), "no event field \"views_1h\""),
     ];
     let mut rows: Vec<_> = bad_events.iter().map(|(changes, _)| event(changes.clone())).collect();

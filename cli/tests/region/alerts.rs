@@ -25,11 +25,12 @@ const MINUTES_OF_UPGRADE: usize = 130;
 /// Alerts about speed. The test does not depend on how busy the machine is.
 const SPEED_ALERTS: [&str; 2] = ["AtollLookupsSlow", "AtollWritesSlow"];
 /// The alerts whose series this cluster lacks. Other tests or `rules_test.yml` check them.
-const COVERED_BY_OTHER_TESTS: [&str; 19] = [
+const COVERED_BY_OTHER_TESTS: [&str; 20] = [
     "AtollModelDrift",
     "AtollValuesMissing",
     "AtollCheckViolations",
     "AtollViewFailsChecks",
+    "AtollFilterMatchesNothing",
     "AtollNoBackup",
     "AtollBackupOld",
     "AtollWindowBuildSlow",

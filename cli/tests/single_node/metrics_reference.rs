@@ -34,7 +34,7 @@ const SECTIONS: [(&str, &[&str]); 9] = [
 
 /// Only a series shows labels. These metrics may have none on a single node: they need other nodes,
 /// other regions, a topic, a certificate, a backup, a window build, a `freshness`, checks or a model.
-const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 23] = [
+const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 24] = [
     ("atoll_check_failing_features", &["project", "view"]),
     ("atoll_check_violations", &["project", "view", "feature", "check"]),
     ("atoll_model_drift", &["project", "service", "model", "version"]),
@@ -56,6 +56,7 @@ const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 23] = [
     ("atoll_shard_messages_ignored", &["reason"]),
     ("atoll_view_event_age_seconds", &["project", "view"]),
     ("atoll_view_freshness_seconds", &["project", "view"]),
+    ("atoll_view_unmatched_filters", &["project", "view"]),
     ("atoll_backup_age_seconds", &["state"]),
     ("atoll_window_build_age_seconds", &["project", "view"]),
 ];

@@ -110,7 +110,7 @@ fn find_error_of_all_parts(
     Some(failure)
 }
 
-fn row_number(row: &super::writer::WriteRow, row_counts: &[usize]) -> u32 {
+pub(super) fn row_number(row: &super::writer::WriteRow, row_counts: &[usize]) -> u32 {
     let earlier_rows: usize = row_counts[..row.write as usize].iter().sum();
     u32::try_from(earlier_rows).expect("rows of a write are limited") + row.row
 }

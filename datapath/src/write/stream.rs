@@ -5,7 +5,7 @@ use super::{
     rows::RoutedRow,
     writer::{WriteContent, WriteRow},
 };
-use aggregate::{Event, EventError, limits::LIST_STRING_BYTES};
+use aggregate::EventError;
 use proto::{
     cell_list::{CellList, CellListBuilder},
     event_stream::{EVENT_BYTES, LoadPart, StreamPartition, StreamRowKey, StreamRowKind},
@@ -14,7 +14,6 @@ use proto::{
     reason::{ErrorReason, RequestError},
     request::RequestId,
     shard::Sharding,
-    time::EventTime,
     types::{FeatureType, ScalarType},
 };
 use registry::{Catalog, catalog::CatalogView};
@@ -190,39 +189,26 @@ pub(super) fn find_destination(
     Ok(StreamRowKey { partition, kind: StreamRowKind::LoadedEvent(part) })
 }
 
-/// Checks the fields of an event before its stream accepts it, and returns the fields to store. No
-/// view can reject the event later.
-pub fn check_event(
-    stream: &CatalogView,
-    fields: &CellList,
-    catalog: &Catalog,
-) -> Result<CellList, RequestError> {
+/// Checks the fields of an event before its stream accepts it, and returns the fields to store.
+///
+/// The stream's views have no say in this, because the limit of one feature must not cost the others
+/// an event. A view skips a key that is too long, and a list skips a text that is too long. NaN and
+/// infinity would spoil a whole window, so they become null.
+pub fn check_event(stream: &CatalogView, fields: &CellList) -> Result<CellList, RequestError> {
     if fields.as_bytes().len() > EVENT_BYTES {
         let message = format!("an event may take at most {EVENT_BYTES} bytes; send shorter values");
         return Err(RequestError::new(ErrorReason::TooLarge, message));
     }
-    let mut has_long_value = false;
-    let mut has_nan = false;
+    let mut is_finite = true;
     for (field, value) in fields.iter().filter_map(|(field, value)| Some((field, value?))) {
         match check_value(stream, field, value) {
-            // A view with inline events refuses NaN and infinity only where a feature reads them.
-            Err(EventError::NotFinite(_)) if stream.definition.owner_id().is_some() => {
-                has_nan = true;
-            }
+            Err(EventError::NotFinite(_)) => is_finite = false,
             result => result.map_err(|error| stream.definition.describe_event_error(error))?,
         }
-        has_long_value |= value.len() > LIST_STRING_BYTES;
     }
-    if has_long_value || has_nan {
-        let views = catalog.registry().views_of_stream(stream.definition.id);
-        for view in views.filter_map(|view| catalog.current_view(view.id)) {
-            check_view_can_count(view, fields)?;
-        }
-    }
-    if !has_nan {
+    if is_finite {
         return Ok(fields.clone());
     }
-    // A feature that is added later may read these fields, so they become null.
     let mut cells = CellListBuilder::new(1, fields.count().into());
     for (field, value) in fields.iter() {
         cells.push(field, value.filter(|value| check_value(stream, field, value).is_ok()));
@@ -244,19 +230,6 @@ fn check_value(stream: &CatalogView, field: FeatureId, value: &[u8]) -> Result<(
         true
     };
     if is_finite { Ok(()) } else { Err(EventError::NotFinite(field)) }
-}
-
-/// Refuses a value that a view would have to leave out, because it is too long for a list or for a
-/// key, or because it is not finite.
-fn check_view_can_count(view: &CatalogView, fields: &CellList) -> Result<(), RequestError> {
-    if let Some(aggregate) = view.as_aggregate() {
-        Event::new(&aggregate.defined_schema, EventTime::default(), fields, None)
-            .map_err(|error| view.definition.describe_event_error(error))?;
-    }
-    find_key(view, fields).map(drop).map_err(|error| {
-        let message = format!("view {} cannot count the event: {error}", view.definition.name);
-        RequestError::new(ErrorReason::TooLarge, message)
-    })
 }
 
 /// The key under which a view of a stream counts an event. `None` if one of its join keys is null.
@@ -320,7 +293,7 @@ views:
         let stream = catalog.view(row.row_set).unwrap();
         let view = find_view(&catalog);
         assert_eq!(stream.definition.owner_id(), Some(view.definition.id));
-        let fields = check_event(stream, row.content.cells().unwrap(), &catalog).unwrap();
+        let fields = check_event(stream, row.content.cells().unwrap()).unwrap();
         let mut key = EntityKey::new();
         key.push_number(-7).unwrap();
         key.push_string("tea").unwrap();
@@ -329,16 +302,18 @@ views:
     }
 
     #[test]
-    fn private_stream_refuses_nan_only_if_a_feature_reads_it() {
+    fn nan_and_infinity_become_null_whether_or_not_a_feature_reads_them() {
         let catalog = new_catalog(ClusterFormat::EVENT_STREAMS);
         let id = find_view(&catalog).definition.private_stream_id().unwrap();
-        let check_nan_in = |field| {
-            let nan = CellValue::Value(f64::NAN.to_le_bytes().to_vec().into());
-            let fields = CellList::from_iter([(FeatureId(field), nan)]);
-            check_event(catalog.current_view(id).unwrap(), &fields, &catalog)
-        };
-        assert_eq!(check_nan_in(0).unwrap_err().field, "price");
-        assert!(check_nan_in(1).unwrap().has_null());
+        let stream = catalog.current_view(id).unwrap();
+        let to_cell = |number: f64| CellValue::Value(number.to_le_bytes().to_vec().into());
+        let to_fields = |cells: [CellValue; 2]| (0..).map(FeatureId).zip(cells).collect();
+        for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
+            let stored = check_event(stream, &to_fields([to_cell(number), to_cell(1.0)]));
+            assert_eq!(stored.unwrap(), to_fields([CellValue::Null, to_cell(1.0)]));
+            let stored = check_event(stream, &to_fields([to_cell(1.0), to_cell(number)]));
+            assert_eq!(stored.unwrap(), to_fields([to_cell(1.0), CellValue::Null]));
+        }
     }
 
     #[test]

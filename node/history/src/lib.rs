@@ -103,6 +103,7 @@ use std::{
 pub use stream_reader::{
     StreamReader,
     completeness::BuildBlockedError,
+    load_effect::{PeriodCounts, ViewCounter},
     summaries::{EventCounts, PartSummary},
 };
 use tokio::{

@@ -1,6 +1,7 @@
 //! Reads each event of a stream's table once, for builds, for recoveries and to check loads.
 
 pub(crate) mod completeness;
+pub(crate) mod load_effect;
 mod seen_events;
 pub(crate) mod summaries;
 

@@ -9,13 +9,13 @@ mod shuffle;
 pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
-mod totals;
+pub(crate) mod totals;
 
 use crate::{History, run_in_background};
 use aggregate::{AggregateSchema, WindowBuild};
 use proto::{
     hlc::Hlc,
-    id::RegionId,
+    id::{FeatureId, RegionId},
     key::EntityKey,
     row::{EventWriter, PartialAggregate, Row},
     time::EventTime,
@@ -25,6 +25,8 @@ use registry::catalog::CatalogView;
 use runtime::BlockingExecutor;
 use shuffle::{BUCKET_COUNT, Shuffle, ShuffleFullError, ShuffleLimits, bucket_of, last_hash_of};
 use std::{
+    collections::BTreeSet,
+    mem,
     ops::{Range, RangeInclusive},
     sync::Arc,
     time::Duration,
@@ -40,6 +42,8 @@ const FREE_SPACE_DIVISOR: u64 = 4;
 pub struct EarlierEvents {
     /// The history may have lacked the events before this time, in milliseconds since 1970.
     pub lacks_before_millis: u64,
+    /// The lists that have left out an event so far, because its text is too long.
+    pub lists_with_long_texts: BTreeSet<FeatureId>,
     selection: Arc<Selection>,
     blocking: BlockingExecutor,
     disk: Arc<dyn Disk>,
@@ -58,8 +62,10 @@ struct ShuffledEvents {
 }
 
 /// The rows of all keys from one hash up to `next_hash`.
+#[derive(Default)]
 struct ComputedRows {
     rows: Vec<(EntityKey, Row)>,
+    lists_with_long_texts: BTreeSet<FeatureId>,
     next_hash: Option<u128>,
 }
 
@@ -90,6 +96,7 @@ impl EarlierEvents {
         let (_, total_bytes) = store.free_and_total_bytes();
         Self {
             lacks_before_millis,
+            lists_with_long_texts: BTreeSet::new(),
             selection: Arc::new(selection),
             blocking: history.blocking,
             disk,
@@ -125,6 +132,7 @@ impl EarlierEvents {
             run_in_background(self.blocking, move || Ok(selection.finish_pass(pass))).await?
         };
         self.next_hash = computed.next_hash;
+        self.lists_with_long_texts.extend(computed.lists_with_long_texts);
         Ok(Some(computed.rows))
     }
 
@@ -183,10 +191,11 @@ impl Selection {
         Pass::new(hashes, self.max_bytes, fields)
     }
 
-    fn finish_pass(&self, pass: Pass) -> ComputedRows {
+    fn finish_pass(&self, mut pass: Pass) -> ComputedRows {
+        let lists_with_long_texts = mem::take(&mut pass.lists_with_long_texts);
         let next_hash = pass.next_hash();
         let rows = pass.into_keys().filter_map(|totals| self.to_row(totals)).collect();
-        ComputedRows { rows, next_hash }
+        ComputedRows { rows, lists_with_long_texts, next_hash }
     }
 }
 
@@ -206,7 +215,7 @@ impl ShuffledEvents {
         selection: &Selection,
     ) -> anyhow::Result<ComputedRows> {
         let build = selection.build();
-        let mut computed = ComputedRows { rows: Vec::new(), next_hash: Some(first_hash) };
+        let mut computed = ComputedRows { next_hash: Some(first_hash), ..ComputedRows::default() };
         let mut bytes = 0;
         while let Some(hash) = computed.next_hash
             && self.buckets.contains(&bucket_of(hash))
@@ -215,12 +224,14 @@ impl ShuffledEvents {
             let bucket = bucket_of(hash);
             let mut pass = selection.begin_pass(hash..=last_hash_of(bucket));
             self.shuffle.read(bucket, |events| pass.add_events(events, &build))?;
-            let ComputedRows { rows, next_hash } = selection.finish_pass(pass);
+            let ComputedRows { rows, lists_with_long_texts, next_hash } =
+                selection.finish_pass(pass);
             for (key, row) in &rows {
                 bytes += size_of::<(EntityKey, Row, PartialAggregate)>();
                 bytes += key.as_bytes().len() + row.partials()[0].bytes.len();
             }
             computed.rows.extend(rows);
+            computed.lists_with_long_texts.extend(lists_with_long_texts);
             computed.next_hash = next_hash;
         }
         Ok(computed)

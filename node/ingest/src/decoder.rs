@@ -612,7 +612,7 @@ fn route_stream_event(
         );
         return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
     }
-    check_event(stream, &event.fields, catalog)?;
+    check_event(stream, &event.fields)?;
     // Only a record that is explained, and never written, has no offset.
     let partition = event.offset.map_or(SourcePartition(0), |offset| offset.partition);
     let key = StreamRowKey {

@@ -1,6 +1,7 @@
 //! Reports what this gateway serves for the views of streams, and how far their builds are.
 
 use super::AdminHandler;
+use aggregate::limits::LIST_STRING_BYTES;
 use datapath::error::ApiError;
 use gateway::{
     access::{Caller, Permission},
@@ -145,6 +146,7 @@ impl AdminHandler {
                 .map(|(_, feature)| feature.name.to_string())
                 .collect(),
             withheld_features: withheld.collect(),
+            warnings: warn_of_long_texts(view, &feed.build),
             complete_from_us: find_complete_from(view, catalog)
                 .map(|time| time.micros().cast_signed()),
             ..Default::default()
@@ -171,6 +173,18 @@ impl AdminHandler {
         }
         Some(status)
     }
+}
+
+fn warn_of_long_texts(view: &CatalogView, build: &Build) -> Vec<String> {
+    let lists = build.lists_with_long_texts.iter().map(|id| {
+        format!(
+            "the build of view {} has left events out of the list {}, because their texts have more \
+             than {LIST_STRING_BYTES} bytes; to keep them, list a field with a shorter id or a hash",
+            view.definition.label(),
+            view.features[*id].name
+        )
+    });
+    lists.collect()
 }
 
 fn list_pending_origins(build: &Build) -> impl Iterator<Item = RegionId> {

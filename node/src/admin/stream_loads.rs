@@ -12,7 +12,7 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use gateway::{access::Permission, admin::AdminContext};
-use history::{EventCounts, PartSummary, StreamReader};
+use history::{EventCounts, PartSummary, PeriodCounts, StreamReader, ViewCounter};
 use parking_lot::Mutex;
 use proto::{
     conversion::value_text::format_micros,
@@ -22,7 +22,7 @@ use proto::{
     time::EventTime,
 };
 use registry::{
-    RegistryRequest,
+    Catalog, RegistryRequest,
     aggregation::EventsStart,
     catalog::CatalogView,
     stream::{
@@ -319,12 +319,12 @@ impl LoadCheck {
             written_before,
             abandoned_parts,
         };
-        let mut hidden = reader.count_events(state, catalog.revision(), period).await;
-        if hidden.is_err() {
-            // A compaction may have replaced a file during the first scan.
-            hidden = reader.count_events(state, catalog.revision(), period).await;
-        }
-        let hidden = match hidden {
+        let counter = Arc::new(if request.allow_smaller {
+            ViewCounter::default()
+        } else {
+            ViewCounter::new(&history, stream, &catalog).await.map_err(unreadable)?
+        });
+        let hidden = match reader.count_period(state, catalog.revision(), period, &counter).await {
             Ok(hidden) => hidden,
             // A load must be able to repair a period whose files are damaged.
             Err(_) if request.allow_smaller && request.period.is_some() => {
@@ -339,11 +339,15 @@ impl LoadCheck {
             }
         };
         if request.period.is_none() {
-            check_hides_only_its_predecessor(period, span, &hidden, &state.loads)?;
+            check_hides_only_its_predecessor(period, span, &hidden.by_load, &state.loads)?;
         }
-        let hidden_events = hidden.values().sum();
+        let hidden_events = hidden.by_load.values().sum();
         if !request.allow_smaller {
             check_size(&load, hidden_events)?;
+        }
+        if hidden.by_view.values().any(|count| *count > 0) {
+            let loaded = reader.count_load(&load, &counter).await.map_err(unreadable)?;
+            check_views_keep_events(&load, &hidden, &loaded, &catalog)?;
         }
         Ok(CheckedLoad { load, hidden_events: Some(hidden_events) })
     }
@@ -466,6 +470,31 @@ fn check_size(load: &LoadRequest, hidden_events: u64) -> Result<(), ApiError> {
         load.period
     );
     Err(invalid("allow_smaller", message))
+}
+
+/// A load of the usual size can still empty a view, for example if a failed join has left its keys null.
+fn check_views_keep_events(
+    load: &LoadRequest,
+    hidden: &PeriodCounts,
+    loaded: &PeriodCounts,
+    catalog: &Catalog,
+) -> Result<(), ApiError> {
+    for (id, &before) in &hidden.by_view {
+        let after = loaded.by_view.get(id).copied().unwrap_or(0);
+        if 2 * after < before {
+            let message = format!(
+                "view {} would count only {after} of the load's {}, in place of the {before} that \
+                 it counts {}; check that the join keys and the aggregated fields are not null, and \
+                 that the values match each `where`, or accept that with --allow-smaller \
+                 (allow_smaller)",
+                catalog.registry().views[id].label(),
+                counted(load.event_count, "event"),
+                load.period
+            );
+            return Err(invalid("allow_smaller", message));
+        }
+    }
+    Ok(())
 }
 
 fn state_of(stream: &CatalogView) -> &Stream {

@@ -1,5 +1,6 @@
 //! Counts the rows of a view in this region, and describes its features from a sample. Neither reads all rows.
 
+mod filters;
 mod histogram;
 
 use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
@@ -179,6 +180,7 @@ impl AdminHandler {
         let now = EventTime::saturating(self.node.clock().now().wall_micros);
         let records =
             self.sample_rows(view.row_set, oldest_served_micros(view, now), &shards).await?;
+        let warnings = self.warn_of_unmatched_filters(view, &records, &catalog, now).await?;
         let mut columns =
             to_json_columns(&records, &catalog, project, view, described.clone(), &*catalog, now)?;
         columns.iter_mut().for_each(|column| column.truncate(SAMPLE_ROWS));
@@ -203,6 +205,7 @@ impl AdminHandler {
             view.definition.features[described].iter().zip(&columns[view.entity.keys.len()..]);
         Ok(v1::ViewStatsResponse {
             view: view.definition.label(),
+            warnings,
             rows: counts().map(|count| count.rows).sum(),
             bytes: counts().map(|count| count.bytes).sum(),
             newest_event_time_us: newest.map(u64::cast_signed),

@@ -35,6 +35,7 @@ impl Collector for MonitoringMetrics {
         self.encode_missing_values(&catalog, &mut encoder)?;
         self.encode_violations(&catalog, &mut encoder)?;
         self.encode_failing_features(&catalog, &mut encoder)?;
+        self.encode_unmatched_filters(&catalog, &mut encoder)?;
         let traces = self.observers.traces.as_ref();
         let dropped = traces.map_or(0, |traces| traces.dropped.load(Ordering::Relaxed));
         let help = "Sampled calls whose spans did not reach the OpenTelemetry collector";
@@ -138,6 +139,25 @@ impl MonitoringMetrics {
                     ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    fn encode_unmatched_filters(
+        &self,
+        catalog: &Catalog,
+        encoder: &mut DescriptorEncoder<'_>,
+    ) -> fmt::Result {
+        let name = "atoll_view_unmatched_filters";
+        let help = "How many filters of an aggregate view match no event in the hourly sample of its \
+                    keys, although events arrive. One node of a region reports it";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        let registry = catalog.registry();
+        for (view, count) in &*self.admin.monitor.unmatched_filters.lock() {
+            let Some(view) = registry.views.get(view) else { continue };
+            let labels =
+                [("project", registry.projects[&view.project].as_str()), ("view", &view.label())];
+            ConstGauge::new(*count as f64).encode(family.encode_family(&labels)?)?;
         }
         Ok(())
     }

@@ -155,6 +155,7 @@ impl Worker {
             .collect();
         self.last_samples.retain(|id, _| owned.contains_key(id));
         self.admin.monitor.findings.lock().failing_features.retain(|id, _| owned.contains_key(id));
+        self.admin.monitor.unmatched_filters.lock().retain(|id, _| owned.contains_key(id));
 
         let is_current = |last: &ViewSample, view| {
             let is_of_this_hour = to_hour(last.at_micros) == to_hour(now_micros);
@@ -187,6 +188,12 @@ impl Worker {
         let now = EventTime::saturating(self.admin.node.clock().now().wall_micros);
         // Other alerts report a shard that cannot be read, and the next round tries again.
         let Ok(records) = self.admin.sample_view(view, now).await else { return Ok(false) };
+        if view.feed().is_some()
+            && let Ok(warnings) =
+                self.admin.warn_of_unmatched_filters(view, &records, catalog, now).await
+        {
+            self.admin.monitor.unmatched_filters.lock().insert(view.definition.id, warnings.len());
+        }
         let catalog = Arc::clone(catalog);
         let view = Arc::clone(view);
         self.run_blocking(move |monitor| {

@@ -63,8 +63,8 @@ impl EventError {
 }
 
 impl<'a> Event<'a> {
-    /// Checks an event. The ids of its cells are the indexes of the schema's fields. An event with an
-    /// offset counts once, however often it is added.
+    /// Checks an event for a view without a stream. The ids of its cells are the indexes of the
+    /// schema's fields. An event with an offset counts once, however often it is added.
     pub fn new(
         schema: &AggregateSchema,
         time: EventTime,
@@ -120,8 +120,7 @@ impl<'a> Event<'a> {
 
     fn is_read_by_list(&self, list: &List, field: FeatureId) -> bool {
         list.columns.iter().any(|(operand, _)| *operand == Operand::Field(field))
-            && list.columns.iter().all(|(operand, _)| self.has_value(*operand))
-            && self.matches(&list.filter)
+            && list.selects(self)
     }
 
     /// An event that an earlier version of the view has added, with the stored bytes of each field.
@@ -167,6 +166,19 @@ impl<'a> Event<'a> {
     /// Whether the `where` of any feature selects it.
     pub fn is_selected(&self, schema: &AggregateSchema) -> bool {
         schema.filters().any(|filter| self.matches(filter))
+    }
+
+    /// Whether any feature takes a value from it.
+    pub fn is_counted(&self, schema: &AggregateSchema) -> bool {
+        let mut totals = schema.totals.iter();
+        let mut lists = schema.lists.iter();
+        totals.any(|total| self.has_value(total.operand) && self.matches(&total.filter))
+            || lists.any(|list| list.selects(self) && list.find_long_text(self).is_none())
+    }
+
+    /// A field whose text is so long that a list leaves the event out.
+    pub fn find_long_text(&self, schema: &AggregateSchema) -> Option<FeatureId> {
+        schema.lists.iter().find_map(|list| list.find_long_text(self))
     }
 
     pub(crate) fn field(&self, field: FeatureId) -> Option<&'a [u8]> {

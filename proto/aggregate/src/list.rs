@@ -17,7 +17,7 @@ use crate::{
 };
 use proto::{
     codec::{ByteReader, DecodeError, put_difference, put_varint},
-    id::SchemaVersion,
+    id::{FeatureId, SchemaVersion},
     time::EventTime,
     types::ScalarType,
 };
@@ -122,6 +122,27 @@ impl List {
         2 + self.n * (NUMBER_BYTES + self.columns.iter().map(value_bytes).sum::<usize>())
     }
 
+    /// Whether the event passes the filter, and has a value for each column.
+    pub(crate) fn selects(&self, event: &Event<'_>) -> bool {
+        self.columns.iter().all(|(operand, _)| event.has_value(*operand))
+            && event.matches(&self.filter)
+    }
+
+    /// The fields whose texts the list keeps only up to [`LIST_STRING_BYTES`].
+    pub(crate) fn text_fields(&self) -> impl Iterator<Item = FeatureId> {
+        self.columns.iter().filter_map(|(operand, ty)| match operand {
+            Operand::Field(field) if ty.width().is_none() && !self.kind.is_sketch() => Some(*field),
+            Operand::Field(_) | Operand::EventTime => None,
+        })
+    }
+
+    /// The field whose text is too long, if the list leaves out an event that it selects.
+    pub(crate) fn find_long_text(&self, event: &Event<'_>) -> Option<FeatureId> {
+        let is_long = |text: &[u8]| text.len() > LIST_STRING_BYTES;
+        let field = self.text_fields().find(|field| event.field(*field).is_some_and(is_long))?;
+        self.selects(event).then_some(field)
+    }
+
     /// The entry of an event, if the list takes it.
     pub(crate) fn entry_of(&self, event: &Event<'_>) -> Option<ListEntry> {
         event.matches(&self.filter).then_some(())?;
@@ -146,7 +167,6 @@ impl List {
         if self.kind == ListKind::DistinctHashes && bytes.len() >= HASH_BYTES {
             return Some(ListValue::Bytes(digest(&SHA256, bytes).as_ref()[..HASH_BYTES].into()));
         }
-        // Only an event that precedes the list can have a longer string.
         (bytes.len() <= LIST_STRING_BYTES).then(|| ListValue::Bytes(bytes.into()))
     }
 

@@ -284,7 +284,15 @@ impl AggregateSchema {
         columns.map(|(operand, _)| *operand).collect()
     }
 
-    fn list_of(&self, feature: FeatureId) -> Option<&List> {
+    /// The features that leave out an event whose text is longer than a list keeps.
+    pub fn text_lists(&self) -> impl Iterator<Item = FeatureId> {
+        let features = (0..).map(FeatureId).take(self.features.len());
+        features.filter(|feature| {
+            self.list_of(*feature).is_some_and(|list| list.text_fields().next().is_some())
+        })
+    }
+
+    pub(crate) fn list_of(&self, feature: FeatureId) -> Option<&List> {
         let (Formula::List { list, .. }, _) = self.features[usize::from(feature.0)] else {
             return None;
         };

@@ -12,7 +12,11 @@ use crate::{
     schema::AggregateSchema,
     tiles::{SeparateTiles, TileGrid},
 };
-use proto::{id::SchemaVersion, time::EventTime};
+use proto::{
+    id::{FeatureId, SchemaVersion},
+    time::EventTime,
+};
+use std::collections::BTreeSet;
 
 /// Fills what one version has added, for lookups from one time on.
 #[derive(Debug)]
@@ -65,6 +69,18 @@ impl<'a> WindowBuild<'a> {
                 }
             }
         }
+    }
+
+    /// Adds the lists to `features` that lack this event, because its text is too long.
+    pub fn note_long_text(&self, event: &Event<'_>, features: &mut BTreeSet<FeatureId>) {
+        if event.find_long_text(self.schema).is_none() {
+            return;
+        }
+        features.extend(self.schema.text_lists().filter(|feature| {
+            self.schema.list_of(*feature).is_some_and(|list| {
+                event.time >= list.window.start(self.now) && list.find_long_text(event).is_some()
+            })
+        }));
     }
 
     /// The bytes of the key's partial aggregate; `None` if it would add nothing to any feature.

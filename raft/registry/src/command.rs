@@ -328,6 +328,10 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 .max()
                 .unwrap_or(ClusterFormat::PACKED_ROWS),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
+            RegistryRequest::ChangeBuild {
+                change: BuildChange::FinishSlices { lists_with_long_texts, .. },
+                ..
+            } if !lists_with_long_texts.is_empty() => ClusterFormat::SAFE_DEFAULTS,
             RegistryRequest::ChangeStream { .. }
             | RegistryRequest::RecordInheritedDeletions { .. }
             | RegistryRequest::ChangeBuild { .. }
@@ -392,6 +396,11 @@ fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
 
 /// The format that a cluster needs to restore the definitions of a backup.
 pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
+    let mut builds =
+        registry.generations.values().flat_map(|generations| generations.builds.values());
+    if builds.any(|build| !build.lists_with_long_texts.is_empty()) {
+        return ClusterFormat::SAFE_DEFAULTS;
+    }
     if !registry.models.is_empty()
         || !registry.skew_reports.is_empty()
         || registry.views.values().any(|view| view.has_checks())

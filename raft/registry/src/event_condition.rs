@@ -60,7 +60,7 @@ impl FieldCondition {
     }
 
     /// The text for plans. They are replicated, so that of an equality must stay as in 0.2.0.
-    pub(crate) fn describe(&self, field: &str) -> String {
+    pub fn describe(&self, field: &str) -> String {
         let parts = self.comparisons().into_iter().map(|(comparison, values)| {
             let verb = match comparison {
                 Comparison::Equal => "is",

@@ -48,13 +48,22 @@ pub async fn run(context: &CommandContext, arguments: BuildsArguments) -> anyhow
     };
     let mut response = context.gateways.list_builds(request.clone(), COMMAND_DEADLINE).await?;
     if arguments.wait {
-        response = wait(context, &request).await?;
+        response = show_progress(context, &request).await?;
     }
     Ok(context.output.print_response(&response, |response| format_builds(&response.views))?)
 }
 
+/// Waits for the builds that another command has caused, and shows what they have left out.
+pub async fn wait(context: &CommandContext, request: &ListBuildsRequest) -> anyhow::Result<()> {
+    let response = show_progress(context, request).await?;
+    for warning in format_warnings(&response.views) {
+        context.output.print_note(&warning);
+    }
+    Ok(())
+}
+
 /// Shows the progress until none of the views is being built.
-pub async fn wait(
+async fn show_progress(
     context: &CommandContext,
     request: &ListBuildsRequest,
 ) -> anyhow::Result<ListBuildsResponse> {
@@ -118,6 +127,7 @@ fn format_builds(views: &[ViewBuildStatus]) -> String {
         ["view", "stream", "state", "complete from", "waiting for", "unavailable features"];
     let mut lines = vec![format_table(header, views.iter().map(to_row))];
     lines.extend(views.iter().filter_map(describe_problem).map(|problem| format!("! {problem}")));
+    lines.extend(format_warnings(views));
     for view in views.iter().filter(|view| !view.withheld_features.is_empty()) {
         lines.push(format!(
             "! view {} withholds {}, because an erasure has reached its deadline. The erased \
@@ -127,6 +137,10 @@ fn format_builds(views: &[ViewBuildStatus]) -> String {
         ));
     }
     lines.join("\n")
+}
+
+fn format_warnings(views: &[ViewBuildStatus]) -> impl Iterator<Item = String> {
+    views.iter().flat_map(|view| &view.warnings).map(|warning| format!("! {warning}"))
 }
 
 fn format_progress(view: &ViewBuildStatus) -> String {

@@ -1548,7 +1548,7 @@ class ViewStatsRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., sample_rows: _Optional[int] = ..., feature_offset: _Optional[int] = ..., feature_limit: _Optional[int] = ...) -> None: ...
 
 class ViewStatsResponse(_message.Message):
-    __slots__ = ("view", "rows", "bytes", "newest_event_time_us", "is_fresh", "sampled_rows", "features", "sample", "last_write_us", "writes_last_hour", "lookups_last_hour")
+    __slots__ = ("view", "rows", "bytes", "newest_event_time_us", "is_fresh", "sampled_rows", "features", "sample", "last_write_us", "writes_last_hour", "lookups_last_hour", "warnings")
     VIEW_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -1560,6 +1560,7 @@ class ViewStatsResponse(_message.Message):
     LAST_WRITE_US_FIELD_NUMBER: _ClassVar[int]
     WRITES_LAST_HOUR_FIELD_NUMBER: _ClassVar[int]
     LOOKUPS_LAST_HOUR_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     view: str
     rows: int
     bytes: int
@@ -1571,7 +1572,8 @@ class ViewStatsResponse(_message.Message):
     last_write_us: int
     writes_last_hour: int
     lookups_last_hour: int
-    def __init__(self, view: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ..., newest_event_time_us: _Optional[int] = ..., is_fresh: _Optional[bool] = ..., sampled_rows: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureStats, _Mapping]]] = ..., sample: _Optional[_Iterable[str]] = ..., last_write_us: _Optional[int] = ..., writes_last_hour: _Optional[int] = ..., lookups_last_hour: _Optional[int] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, view: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ..., newest_event_time_us: _Optional[int] = ..., is_fresh: _Optional[bool] = ..., sampled_rows: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureStats, _Mapping]]] = ..., sample: _Optional[_Iterable[str]] = ..., last_write_us: _Optional[int] = ..., writes_last_hour: _Optional[int] = ..., lookups_last_hour: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PurgeViewRequest(_message.Message):
     __slots__ = ("project", "view")
@@ -3513,7 +3515,7 @@ class ListBuildsResponse(_message.Message):
     def __init__(self, views: _Optional[_Iterable[_Union[ViewBuildStatus, _Mapping]]] = ...) -> None: ...
 
 class ViewBuildStatus(_message.Message):
-    __slots__ = ("project", "view", "stream", "is_building", "progress", "began_at_us", "waiting_for", "problem", "unavailable_features", "complete_from_us", "withheld_features")
+    __slots__ = ("project", "view", "stream", "is_building", "progress", "began_at_us", "waiting_for", "problem", "unavailable_features", "complete_from_us", "withheld_features", "warnings")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     STREAM_FIELD_NUMBER: _ClassVar[int]
@@ -3525,6 +3527,7 @@ class ViewBuildStatus(_message.Message):
     UNAVAILABLE_FEATURES_FIELD_NUMBER: _ClassVar[int]
     COMPLETE_FROM_US_FIELD_NUMBER: _ClassVar[int]
     WITHHELD_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     project: str
     view: str
     stream: str
@@ -3536,7 +3539,8 @@ class ViewBuildStatus(_message.Message):
     unavailable_features: _containers.RepeatedScalarFieldContainer[str]
     complete_from_us: int
     withheld_features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., stream: _Optional[str] = ..., is_building: _Optional[bool] = ..., progress: _Optional[float] = ..., began_at_us: _Optional[int] = ..., waiting_for: _Optional[_Iterable[str]] = ..., problem: _Optional[str] = ..., unavailable_features: _Optional[_Iterable[str]] = ..., complete_from_us: _Optional[int] = ..., withheld_features: _Optional[_Iterable[str]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., stream: _Optional[str] = ..., is_building: _Optional[bool] = ..., progress: _Optional[float] = ..., began_at_us: _Optional[int] = ..., waiting_for: _Optional[_Iterable[str]] = ..., problem: _Optional[str] = ..., unavailable_features: _Optional[_Iterable[str]] = ..., complete_from_us: _Optional[int] = ..., withheld_features: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StatusDetails(_message.Message):
     __slots__ = ("code", "message", "details")

@@ -325,6 +325,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The stored rows of view {{ $labels.project }}/{{ $labels.view }} in {{ $labels.cluster }} fail the checks of {{ $value }} of its features"
+      - alert: AtollFilterMatchesNothing
+        expr: max by (cluster, project, view) (atoll_view_unmatched_filters) > 0
+        # A view is sampled once an hour, so two samples must agree.
+        for: 90m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} of the filters of view {{ $labels.project }}/{{ $labels.view }} in {{ $labels.cluster }} match no event"
       - alert: AtollReplicasDiffered
         expr: increase(atoll_divergent_rows_total[1h]) > 0
         labels: { severity: critical }

@@ -35,6 +35,11 @@ pub struct WriteResponseBody<'a> {
     /// The number of accepted rows that lookups do not return, because they are older than the ttl
     /// of their view. They do not count as superseded.
     expired: u64,
+    /// The number of accepted events that no view can count, for example because their join keys
+    /// are null.
+    uncounted: u64,
+    /// The first of those events, and the reason; null if there is none.
+    first_uncounted: Option<RejectedRowBody<'a>>,
     rejected: Vec<RejectedRowBody<'a>>,
     /// The rows without a result by the deadline, numbered over all writes. Retry with the same
     /// request_id.
@@ -53,7 +58,7 @@ pub struct WriteResponseBody<'a> {
     token: String,
 }
 
-/// One row that was rejected.
+/// One row that was rejected, or that no view can count.
 #[derive(Serialize, JsonSchema)]
 struct RejectedRowBody<'a> {
     /// The index in `writes`; omitted if the request had a single view.
@@ -69,6 +74,16 @@ impl WriteJsonResponse {
     /// The status of a response without an accepted row. It is not a success, because many clients
     /// check nothing else.
     pub const STATUS_WITHOUT_ACCEPTED_ROWS: StatusCode = StatusCode::BAD_REQUEST;
+
+    fn describe_row<'a>(&self, row: &'a packed::RejectedRow) -> RejectedRowBody<'a> {
+        RejectedRowBody {
+            write: self.has_several_writes.then_some(row.write),
+            row: row.row,
+            reason: &row.reason,
+            field: &row.field,
+            message: &row.message,
+        }
+    }
 }
 
 impl IntoResponse for WriteJsonResponse {
@@ -86,20 +101,15 @@ impl Serialize for WriteJsonResponse {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let response = &self.response;
         let id = RequestId::from_bytes(&response.request_id).map(|id| id.to_string());
-        let rejected = response.rejected.iter().map(|rejected| RejectedRowBody {
-            write: self.has_several_writes.then_some(rejected.write),
-            row: rejected.row,
-            reason: &rejected.reason,
-            field: &rejected.field,
-            message: &rejected.message,
-        });
         WriteResponseBody {
             request_id: id.unwrap_or_default(),
             accepted: response.accepted,
             superseded: response.superseded,
             superseded_by: response.superseded_by_us.and_then(format_timestamp),
             expired: response.expired,
-            rejected: rejected.collect(),
+            uncounted: response.uncounted,
+            first_uncounted: response.first_uncounted.as_ref().map(|row| self.describe_row(row)),
+            rejected: response.rejected.iter().map(|row| self.describe_row(row)).collect(),
             unknown: &response.unknown,
             region: &response.region,
             forwarded_to: &response.forwarded_to,

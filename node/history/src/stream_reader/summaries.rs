@@ -1,4 +1,4 @@
-//! Counts the events that a load contains and hides, and finds the last archived Kafka records.
+//! Counts the events that a load contains, and finds the last archived Kafka records.
 
 use super::{EventFile, StreamReader, VisibleEvents, micros, numbers, to_time};
 use crate::{
@@ -10,12 +10,11 @@ use anyhow::ensure;
 use arrow_array::{Array as _, RecordBatch, cast::AsArray as _, types::Int32Type};
 use proto::{
     event_stream::{KafkaOffset, KafkaOffsets, LoadId},
-    id::{RegionId, Revision, SourceId, SourcePartition},
+    id::{RegionId, SourceId, SourcePartition},
     name::{EVENT_TIME, KNOWN_TIME},
     time::EventTime,
 };
-use registry::stream::{Stream, load::Period};
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 /// Far more than the tasks of a Spark job. The summaries of all parts are in memory.
 const MAX_PARTS: usize = 200_000;
@@ -75,24 +74,6 @@ impl StreamReader {
             }
         }
         Ok(surplus)
-    }
-
-    /// Counts the events of all regions that count in a period at a revision of the registry.
-    pub async fn count_events(
-        &self,
-        stream: &Stream,
-        revision: Revision,
-        period: Period,
-    ) -> anyhow::Result<EventCounts> {
-        let visible = Arc::new(VisibleEvents::new(stream, &stream.timeline_at(revision), period));
-        let mut files = self.list_files().await?;
-        files.retain(|file| visible.may_be_in(file));
-        let columns = VisibleEvents::COLUMNS.map(str::to_owned);
-        self.scan(files, &columns, EventCounts::new(), move |counts, batch, load| {
-            *counts.entry(load).or_default() += visible.list_rows(&batch, load).count() as u64;
-            Ok(())
-        })
-        .await
     }
 
     /// Finds the last record of each Kafka partition. If a topic was created again, only the

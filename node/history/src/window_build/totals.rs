@@ -11,11 +11,12 @@ use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer};
 use hashbrown::{HashTable, hash_table::Entry};
 use proto::{
     codec::{ByteReader, DecodeError, put_varint},
+    id::FeatureId,
     key::EntityKey,
     time::EventTime,
     types::ScalarType,
 };
-use std::ops::RangeInclusive;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// What precedes the fields of an event in the shuffle.
@@ -38,7 +39,7 @@ impl<'a> EventHeader<'a> {
 }
 
 /// Encodes the values of one field. Arrow's bytes of a value are also its stored bytes, except for booleans.
-pub(super) struct FieldEncoder {
+pub(crate) struct FieldEncoder {
     nulls: Option<NullBuffer>,
     values: FieldValues,
 }
@@ -125,11 +126,19 @@ pub(super) struct Pass {
     max_bytes: usize,
     /// The indexes of the fields that the encoded events contain, in ascending order.
     fields: Vec<usize>,
+    pub lists_with_long_texts: BTreeSet<FeatureId>,
 }
 
 impl Pass {
     pub const fn new(hashes: RangeInclusive<u128>, max_bytes: usize, fields: Vec<usize>) -> Self {
-        Self { hashes, keys: HashTable::new(), bytes: 0, max_bytes, fields }
+        Self {
+            hashes,
+            keys: HashTable::new(),
+            bytes: 0,
+            max_bytes,
+            fields,
+            lists_with_long_texts: BTreeSet::new(),
+        }
     }
 
     pub fn add_events(&mut self, encoded: &[u8], build: &WindowBuild<'_>) -> anyhow::Result<()> {
@@ -176,7 +185,9 @@ impl Pass {
                 })
                 .into_mut(),
         };
-        build.add(&mut key.events, &Event::archived(header.time, fields.iter().copied()));
+        let event = Event::archived(header.time, fields.iter().copied());
+        build.add(&mut key.events, &event);
+        build.note_long_text(&event, &mut self.lists_with_long_texts);
         self.bytes += key.bytes();
         self.leave_excess_keys();
     }

@@ -4,6 +4,7 @@
 //! store for its history.
 
 use super::{RegistryHandler, responses};
+use aggregate::{AggregateSchema, limits::LIST_STRING_BYTES};
 use datapath::error::ApiError;
 use proto::{
     id::ProjectId,
@@ -55,6 +56,7 @@ impl RegistryHandler {
         for view in next.declared_views().filter(|view| projects.contains(&view.project)) {
             review.refusals.extend(refuse_window_before_conversion(present, view));
             review.warnings.extend(describe_short_history(present, view));
+            review.warnings.extend(describe_new_text_lists(present, view));
             if view.stream.is_some() && present.stored_view(view.id).is_none() {
                 review.warnings.extend(describe_surviving_fields(next, view));
             }
@@ -178,6 +180,26 @@ fn describe_short_history(present: &Registry, view: &View) -> Option<String> {
         stream.settings.history,
         feature.name
     ))
+}
+
+/// Warns of the lists that begin to depend on the length of a text.
+fn describe_new_text_lists(present: &Registry, view: &View) -> Option<String> {
+    let find_text_lists = |view: &View| -> BTreeSet<_> {
+        let schema = view.aggregate_schema().ok().flatten();
+        schema.iter().flat_map(AggregateSchema::text_lists).collect()
+    };
+    let known = present.views.get(&view.id).map(|before| find_text_lists(before));
+    let added = &find_text_lists(view) - &known.unwrap_or_default();
+    let names: Vec<_> =
+        added.iter().map(|id| view.features[usize::from(id.0)].name.as_str()).collect();
+    (view.stream_id().is_some() && !names.is_empty()).then(|| {
+        format!(
+            "view {} will leave an event out of {} if its text has more than the \
+             {LIST_STRING_BYTES} bytes that a list keeps; other features still count the event",
+            view.label(),
+            shorten_list(&names.join(", "))
+        )
+    })
 }
 
 fn missing_store_error(view: &View, region: &Name) -> RequestError {

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use proto::{
     conversion::value_text::format_micros,
     event_stream::{KafkaOffsets, StreamPartition},
+    format::ClusterFormat,
     id::{RegionId, Revision, SourceId, ViewId},
     injected_bug::InjectedBug,
     key::EntityKey,
@@ -244,12 +245,17 @@ impl StreamBuilder {
             if is_last || !slices.is_empty() && reported_at.elapsed() >= REPORT_INTERVAL {
                 self.check_no_loss(attempt)?;
                 let remaining = &pending - &slices;
+                let mut lists_with_long_texts = events.lists_with_long_texts.clone();
+                if attempt.catalog.registry().format < ClusterFormat::SAFE_DEFAULTS {
+                    lists_with_long_texts.clear();
+                }
                 let change = BuildChange::FinishSlices {
                     origin,
                     slices,
                     lacks_before_millis,
                     includes_history: true,
                     offsets_at_cut: offsets_at_cut.clone(),
+                    lists_with_long_texts,
                 };
                 match self.change_build(&view, change).await {
                     Ok(()) => pending = remaining,
@@ -295,6 +301,7 @@ impl StreamBuilder {
             lacks_before_millis,
             includes_history: false,
             offsets_at_cut,
+            lists_with_long_texts: BTreeSet::new(),
         };
         self.change_build(&view, change).await
     }

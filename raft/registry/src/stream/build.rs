@@ -97,6 +97,9 @@ pub struct Build {
     /// Whether these are the rows of a converted view, in which features that were added later
     /// have totals of their own.
     pub has_old_layout: bool,
+    /// The lists from which the build has left out events, because their texts are too long.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lists_with_long_texts: BTreeSet<FeatureId>,
 }
 
 /// A step of a build.
@@ -110,6 +113,8 @@ pub enum BuildChange {
         includes_history: bool,
         /// The share of [`Build::offsets_at_cut`] in the stream's partitions that the proposer leads.
         offsets_at_cut: BTreeMap<SourceId, KafkaOffsets>,
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        lists_with_long_texts: BTreeSet<FeatureId>,
     },
     ReportProblem {
         message: String,
@@ -443,6 +448,7 @@ impl Registry {
             takes_replays: false,
             has_lost_history: false,
             has_old_layout: false,
+            lists_with_long_texts: BTreeSet::new(),
         }
     }
 
@@ -518,7 +524,9 @@ impl Registry {
                 lacks_before_millis,
                 includes_history,
                 offsets_at_cut,
+                lists_with_long_texts,
             } => {
+                build.lists_with_long_texts.extend(lists_with_long_texts);
                 build.includes_history |= includes_history;
                 for (source, offsets) in offsets_at_cut {
                     let known = build.offsets_at_cut.entry(source).or_default();

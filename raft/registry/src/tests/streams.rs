@@ -115,6 +115,7 @@ fn finish_build(registry: &mut Registry) {
             slices,
             lacks_before_millis: 0,
             includes_history: true,
+            lists_with_long_texts: [].into(),
             offsets_at_cut: [(SourceId(1), KafkaOffsets([(SourcePartition(0), record(7))].into()))]
                 .into(),
         };
@@ -465,6 +466,7 @@ fn build_without_a_history_is_served_once_its_longest_window_has_passed() {
                 slices,
                 lacks_before_millis: day(first_day).micros() / 1_000,
                 includes_history: false,
+                lists_with_long_texts: [].into(),
                 offsets_at_cut: BTreeMap::new(),
             };
             change_build(&mut registry, generation, finish);

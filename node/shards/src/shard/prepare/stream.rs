@@ -212,7 +212,7 @@ fn admit_event(
 ) -> Result<StreamEvent, RequestError> {
     let time = check_time(row, stream, context)?;
     let event = row.content.as_event().expect("only events are appended");
-    let fields = check_event(stream, &event.fields, context.catalog)?;
+    let fields = check_event(stream, &event.fields)?;
     let fields = if event.is_erased { CellList::default() } else { fields };
     let mut record = None;
     if matches!(origin, ChunkOrigin::Kafka { .. }) {
