@@ -282,7 +282,7 @@ def test_manifest_notices_a_backfill_that_was_running(store: Shop) -> None:
 
     stream = pa.RecordBatchReader.from_batches(batch.schema, read_batches())
     store.backfill("plans", stream, event_time=PAST, known_after="0s")
-    with pytest.warns(atoll.HistoryWarning, match="a backfill was still running"):
+    with pytest.raises(atoll.IncompleteHistory, match="a backfill was still running"):
         store.training_set(examples, manifest=manifests[0])
 
 
@@ -330,12 +330,16 @@ def test_manifest_pins_the_definitions_and_notices_a_changed_past(
     with monkeypatch.context() as patch:
         gap = Gap(0, 2**51, "its changes are older than the `history` of the view")
         patch.setattr("atoll._training.read_gaps", lambda *_: [gap])
-        with pytest.warns(atoll.HistoryWarning, match="older than the `history`"):
+        with pytest.raises(atoll.IncompleteHistory, match=r"older than the `history`.*allow_gaps=True"):
             store.training_set(examples, manifest=manifest)
+        with pytest.warns(atoll.HistoryWarning, match="older than the `history`"):
+            store.training_set(examples, manifest=manifest, allow_gaps=True)
 
     store.backfill("plans", {"id": 1, "cost": 7}, event_time=PAST, known_after="0s")
+    with pytest.raises(atoll.IncompleteHistory, match=r"a backfill has added 1 row for.*the manifest"):
+        store.training_set(examples, manifest=manifest)
     with pytest.warns(atoll.HistoryWarning, match="a backfill has added 1 row for"):
-        assert store.training_set(examples, manifest=manifest).to_numpy()[0, 0] == 7
+        assert store.training_set(examples, manifest=manifest, allow_gaps=True).to_numpy()[0, 0] == 7
 
 
 @pytest.mark.filterwarnings("ignore:some features do not cover")

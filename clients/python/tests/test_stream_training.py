@@ -31,9 +31,11 @@ def new_view(name: str = "engagement", entity: str = "user", **where: str) -> di
     return {"name": name, "entity": entity, "stream": "activity", "features": [feature]}
 
 
-def load(client: atoll.Client, actions: list[str]) -> None:
+def load(client: atoll.Client, actions: list[str], **options: Any) -> None:
     events = [{"user_id": 1, "item_id": 7, "action": action, "ts": START} for action in actions]
-    client.load("activity", events, event_time="ts", period=(START, START + 24 * HOUR), known_after="1h")
+    client.load(
+        "activity", events, event_time="ts", period=(START, START + 24 * HOUR), known_after="1h", **options
+    )
 
 
 def new_examples() -> list[dict[str, Any]]:
@@ -57,7 +59,8 @@ def client(address: str) -> Iterator[atoll.Client]:
             }
         )
         event = {"user_id": 1, "item_id": 7, "action": "click", "ts": START + 30 * HOUR}
-        client.write("activity", [event, event | {"user_id": None}], event_time="ts")
+        with pytest.warns(UserWarning, match="user_id is null"):
+            client.write("activity", [event, event | {"user_id": None}], event_time="ts")
         yield client
 
 
@@ -81,7 +84,7 @@ def test_loads_and_corrections_change_neither_a_manifest_nor_what_was_served(cli
         first = client.training_set(examples, "feed")
     assert first.to_numpy()[:, 0].tolist() == [0, 2, 3]
 
-    load(client, ["view"] * 4)
+    load(client, ["view"] * 4, allow_smaller=True)
     assert client.training_set(examples, "feed", known="served").to_numpy()[:, 0].tolist() == [0, 0, 3]
     client.apply({"views": [new_view(action="view")]}, break_readers=True)
     assert train(client, "feed") == [0, 4, 4]

@@ -141,16 +141,29 @@ def write_query(read: ViewRead, survey: EventSurvey) -> Query:
 
 def is_selected(read: ViewRead, events: messages.WindowEvents, without_nulls: Collection[str] = ()) -> str:
     """The condition under which a step reads the event `c`, apart from its window."""
-    types = read.view.events.fields
     needed = [name for name in events.list_fields or [events.field] if name != "event_time"]
     conditions = [f"{read.column(name)} IS NOT NULL" for name in needed if name not in without_nulls]
-    for condition in events.conditions:
-        conditions.append(_write_condition(read.column(condition.field), types[condition.field], condition))
-    # Events that are older than a list may have longer strings than it keeps.
-    for name in events.list_fields:
-        if types.get(name) in ("string", "bytes"):
-            conditions.append(f"length(hex({read.column(name)})) <= {2 * LIST_STRING_BYTES}")
+    conditions += list_filter_conditions(read, events)
+    conditions += list_length_conditions(read, events).values()
     return " AND ".join(conditions) or "TRUE"
+
+
+def list_filter_conditions(read: ViewRead, events: messages.WindowEvents) -> list[str]:
+    """The conditions that the `where` of a step puts on the event `c`."""
+    types = read.view.events.fields
+    return [
+        _write_condition(read.column(condition.field), types[condition.field], condition)
+        for condition in events.conditions
+    ]
+
+
+def list_length_conditions(read: ViewRead, events: messages.WindowEvents) -> dict[str, str]:
+    """For each field of texts in a list, the condition that the event `c` is short enough for it."""
+    return {
+        name: f"length(hex({read.column(name)})) <= {2 * LIST_STRING_BYTES}"
+        for name in events.list_fields
+        if read.view.events.fields.get(name) in ("string", "bytes")
+    }
 
 
 def _write_condition(column: str, kind: str, condition: messages.EventCondition) -> str:

@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from . import _messages as messages
 from ._calls import Operation, Pause
 from ._features import EPOCH
+from ._history import warn
 from .errors import DeadlineExceeded, Error, Overloaded, Unavailable
 
 POLL_SECONDS = 0.25
@@ -40,6 +41,7 @@ class BuildStatus:
             may undercount. None until the view's first build is done. A load moves this time back only if it
             leaves no hole. If you create a stream at 14:00 and load a year up to midnight, the year counts,
             but this time stays at 14:00 until you also load the 14 hours between.
+        warnings: What the build of the served totals has left out, such as texts too long for a list.
     """
 
     view: str
@@ -51,6 +53,7 @@ class BuildStatus:
     problem: str | None
     unavailable_features: list[str]
     complete_from: datetime | None
+    warnings: list[str]
 
 
 def new_build_status(status: messages.ViewBuildStatus) -> BuildStatus:
@@ -67,13 +70,14 @@ def new_build_status(status: messages.ViewBuildStatus) -> BuildStatus:
         problem=status.problem or None,
         unavailable_features=list(status.unavailable_features),
         complete_from=read_time("complete_from_us"),
+        warnings=list(status.warnings),
     )
 
 
 def poll_builds(
     list_builds: Callable[[], Operation[list[BuildStatus]]], timeout: float, *, progress: bool
 ) -> Operation[None]:
-    """Ends when none of the listed views is being built."""
+    """Ends when none of the listed views is being built, and warns of what their builds have left out."""
     healthy_at = time.monotonic()
     deadline = healthy_at + timeout
     with _display_progress(is_wanted=progress) as show:
@@ -87,6 +91,9 @@ def poll_builds(
                 continue
             running = [build for build in builds if build.is_building]
             if not running:
+                for build in builds:
+                    for warning in build.warnings:
+                        warn(warning)
                 return
             show(sum(build.progress for build in builds) / len(builds))
             stuck = next((build for build in running if build.problem), None)

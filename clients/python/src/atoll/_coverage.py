@@ -115,6 +115,10 @@ class Coverage:
         self._shortfalls = sorted(shortfalls, key=lambda shortfall: -shortfall.count)
         self._example_count = example_count
 
+    def find(self, reason: Reason) -> Shortfall | None:
+        """Returns the largest shortfall with this reason."""
+        return next((shortfall for shortfall in self._shortfalls if shortfall.reason == reason), None)
+
     def to_arrow(self) -> pyarrow.Table:
         import pyarrow as pa
 

@@ -43,10 +43,6 @@ class Gap:
     folded_through: int = 0
     baseline_end: int = 0
 
-    @property
-    def is_from_retention(self) -> bool:
-        return "older than" in self.reason
-
     def __str__(self) -> str:
         start = f"from {format_micros(self.start)} " if self.start > 0 else ""
         return f"{start}until {format_micros(self.end)}, because {self.reason}"

@@ -192,9 +192,7 @@ def find_stream_gaps(
                 if missing[0] < missing[1]:
                     examples = timeline.find_examples(missing, reach)
                     gaps += [Gap(start, end - 1, gap.reason) for start, end in examples]
-    # A rebuild only warns of retention, so such a gap must not swallow another one.
-    of_retention = merge_gaps([gap for gap in gaps if gap.is_from_retention])
-    return of_retention + merge_gaps([gap for gap in gaps if not gap.is_from_retention])
+    return merge_gaps(gaps)
 
 
 def _list_restored_builds(read: ViewRead, latest: int) -> list[Gap]:

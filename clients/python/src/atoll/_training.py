@@ -1,4 +1,8 @@
-"""Builds a training set: waits for the history, runs the queries, and warns of what the examples lack."""
+"""Builds a training set: waits for the history, runs the queries, and checks what the examples lack.
+
+A training set that is known to differ from what was served fails. One that only lacks what lookups lacked
+too, such as the start of a young window, causes a warning.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +23,12 @@ from ._history import Gap, read_gaps, read_recorded_gaps, read_statistics, selec
 from ._history_access import HistoryAccess
 from ._manifest import Manifest
 from ._plan import Primitive, check_plan, list_rounds, list_used_columns
+from ._skipped_events import warn_of_long_texts, warn_of_unmatched_filters
 from ._sources import Source, ViewHistory, find_oldest_needed_time
 from ._spark_engine import SparkEngine, is_spark_frame
 from ._stream_history import find_stream_gaps, list_stream_files, plan_scan
 from ._stream_sql import add_archived_events
-from ._stream_timeline import INHERITED_LOAD, list_build_periods
+from ._stream_timeline import INHERITED_LOAD, list_build_periods, list_erasure_rules
 from ._training_set import TrainingSet
 from ._training_sql import Known, Query, ViewRead, Visibility
 from .errors import IncompleteHistory, InvalidArgument, NotFound
@@ -125,10 +130,10 @@ def _confirm_new_fields(
     return {name: fields[name] for number, name in enumerate(fields) if not row[f"values{number}"]}
 
 
-def _warn_of_changed_settings(
+def _list_changed_settings(
     engine: Engine, plan: messages.DescribeTrainingSetResponse, known: Known
-) -> None:
-    """A model will be served with today's TTLs and defaults, so it is trained with them too."""
+) -> list[str]:
+    """Describes the settings that were different at the time of some examples."""
     settings = {f"the ttl of view {view.name}": view.other_ttls for view in plan.views}
     for column in [*list_used_columns(plan).values(), *plan.computed]:
         settings[f"the default of {column.name}"] = column.other_defaults
@@ -140,18 +145,12 @@ def _warn_of_changed_settings(
         if known == "served" and column.feature in build.corrected_features
     ]
     if not changes:
-        return
+        return []
     counts = engine.count_examples([(period.since_us, period.until_us - 1) for _, period in changes])
     examples: Counter[str] = Counter()
     for (setting, _), count in zip(changes, counts):
         examples[setting] += count
-    if affected := [
-        f"{setting} ({format_count(count, 'example')})" for setting, count in examples.items() if count
-    ]:
-        warn(
-            f"these settings have changed since the time of some examples: {', '.join(affected)}. The"
-            " training set uses today's settings, so it may differ from what was served"
-        )
+    return [f"{setting} ({format_count(count, 'example')})" for setting, count in examples.items() if count]
 
 
 def _warn_of_canceling_divisors(read: ViewRead, signed_fields: set[str]) -> None:
@@ -228,6 +227,7 @@ class TrainingJob:
             select_regions(self.status, view, self.access, allow_gaps=self.allow_gaps)
             for view in self.plan.views
         ]
+        self._check_regions_archive(engine, _list_distinct(holders))
         histories = self._open_histories(own, holders, visibility, latest) if holders else []
         # A gap is published before its baseline, so it is read after the changes.
         gap_tables = self.access.open_tables(_list_distinct(holders), "gaps")
@@ -238,15 +238,15 @@ class TrainingJob:
         gaps = [find_gaps(*of_view, engine.period) for of_view in zip(reads, histories, holders)]
         self._check_gaps(engine, gaps)
         if self.pinned is None:
-            _warn_of_changed_settings(engine, self.plan, self.known)
+            self._check_settings(engine)
         reads = [note_gaps(read, of_view) for read, of_view in zip(reads, gaps)]
 
         result, queries = _read_views(engine, self.plan, reads, histories)
         # This needs the keys that features supply.
         manifest = self._write_manifest(engine, reads, histories)
         coverage = _measure_coverage(engine, result, queries)
-        if warning := coverage.to_warning():
-            warn(warning)
+        self._check_coverage(coverage)
+        self._warn_of_skipped_events(engine, reads, histories)
         texts = [query.sql for query in queries]
         if self.plan.computed:
             expressions = _expression_sql.write_query(self.plan, engine.dialect, engine.columns.reasons)
@@ -274,12 +274,6 @@ class TrainingJob:
         latest: int,
     ) -> list[ViewHistory]:
         regions = _list_distinct(holders)
-        for region in regions:
-            if not region.is_writing and not region.is_removed:
-                warn(
-                    f"region {region.name} no longer archives its writes, so its last writes may be missing"
-                    " from the history"
-                )
         if visibility.needs_delays:
             self.wait_for_arrivals({region.name for region in regions}, latest)
         # Old examples also need what is new: arrivals, erasures and gaps. A region that holds the views knows
@@ -306,6 +300,63 @@ class TrainingJob:
             self.flush(regions, None)
             return open_all()
 
+    def _refuse_unless_allowed(self, problem: str, remedy: str) -> None:
+        if not self.allow_gaps:
+            raise IncompleteHistory(f"{problem}; {remedy}, or pass allow_gaps=True")
+        warn(problem)
+
+    def _check_regions_archive(self, engine: Engine, regions: list[messages.HistoryRegion]) -> None:
+        for region in regions:
+            is_new = not region.complete_through_us and not region.problem
+            if region.is_writing or region.is_removed or is_new:
+                continue
+            start = 0 if self.known == "event" else region.complete_through_us
+            if count := engine.count_examples([(start, NEVER)])[0]:
+                self._refuse_unless_allowed(
+                    f"region {region.name} no longer archives its writes, so the history may lack those"
+                    f" since {format_micros(region.complete_through_us)}, and"
+                    f" {format_count(count, 'example')} may get old values",
+                    "drop the affected examples, return the region to service",
+                )
+
+    def _check_settings(self, engine: Engine) -> None:
+        changed = _list_changed_settings(engine, self.plan, self.known)
+        if not changed:
+            return
+        problem = (
+            f"these settings have changed since the time of some examples: {', '.join(changed)}. The"
+            " training set uses today's settings, so it may differ from what was served"
+        )
+        if self.known == "served":
+            self._refuse_unless_allowed(problem, "drop the affected examples, use client.logged_features")
+        else:
+            # The model will be served with today's TTLs and defaults, so it is trained with them too.
+            warn(problem)
+
+    def _check_coverage(self, coverage: Coverage) -> None:
+        if not self.allow_gaps and (lost := coverage.find(Reason.CORRECTED_AFTER_RETENTION)):
+            examples = format_count(lost.count, "example")
+            raise IncompleteHistory(
+                f"{lost.feature}: for {examples}, {lost.explain()}, or pass allow_gaps=True"
+            )
+        if warning := coverage.to_warning():
+            warn(warning)
+
+    def _warn_of_skipped_events(
+        self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory]
+    ) -> None:
+        for read, history in zip(reads, histories):
+            if not read.has_events:
+                continue
+            sources = history.list_sources(read, *engine.period)
+            select_row = partial(_select_from_events, engine, read, sources["changes"])
+            pending = [rule for rule in list_erasure_rules(read) if sources["erasures"].list_files()]
+            erased_fields = {field for rule in pending for field in rule.blanked_fields}
+            warn_of_unmatched_filters(read, select_row, erased_fields)
+            # For a list that is applied, the plan and the build have said so.
+            if self.definitions:
+                warn_of_long_texts(read, select_row)
+
     def _check_gaps(self, engine: Engine, gaps_by_view: list[list[Gap]]) -> None:
         gaps = [(view, gap) for view, of_view in zip(self.plan.views, gaps_by_view) for gap in of_view]
         # The events of the missing changes can be older than the gap.
@@ -319,10 +370,7 @@ class TrainingJob:
             )
             if self.known == "event":
                 message += ', since with known="event" a missing change can belong to any earlier example'
-            # In time, retention reaches the examples of every model.
-            if not self.allow_gaps and not (self.pinned and gap.is_from_retention):
-                raise IncompleteHistory(f"{message}; drop the affected examples, or pass allow_gaps=True")
-            warn(message)
+            self._refuse_unless_allowed(message, "drop the affected examples")
 
     def _write_manifest(
         self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory]
@@ -368,9 +416,10 @@ class TrainingJob:
             ):
                 changes[read.view.name] = "a backfill was still running when the manifest was written"
         for view, change in changes.items():
-            warn(
+            self._refuse_unless_allowed(
                 f"the history of view {view} has changed since the manifest was written: {change}. The"
-                " values may differ from those that the model was trained on"
+                " values may differ from those that the model was trained on",
+                "build a new training set without the manifest",
             )
         return manifest if changes else self.pinned
 
@@ -393,6 +442,13 @@ def _read_views(
         result = engine.compute(queries)
         finished += [query for query, _ in queries]
     return result, finished
+
+
+def _select_from_events(
+    engine: Engine, read: ViewRead, events: Source, sql: str, fields: list[str]
+) -> dict[str, Any]:
+    columns = dict.fromkeys([*_aggregate_sql.list_surveyed_columns(replace(read, columns={})), *fields])
+    return engine.select_row(sql, read, {"changes": events.select(columns)})
 
 
 def _count_backfilled_rows(engine: Engine, read: ViewRead, history: ViewHistory, manifest: Manifest) -> int:

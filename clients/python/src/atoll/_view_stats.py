@@ -52,6 +52,7 @@ class ViewStats:
         writes_last_hour: The number of rows that writes from any region changed in the last hour.
         lookups_last_hour: The number of lookups that this region answered in the last hour. A node that
             restarts loses its part of this count and of `writes_last_hour`.
+        warnings: One for each `where` that matches no event of any sampled key, although events arrive.
     """
 
     view: str
@@ -64,12 +65,15 @@ class ViewStats:
     last_write: datetime | None
     writes_last_hour: int
     lookups_last_hour: int
+    warnings: list[str]
 
     def __str__(self) -> str:
-        return f"{self._summarize()}\n\n{to_text_table(self._list_features())}"
+        warnings = "".join(f"\n! {warning}" for warning in self.warnings)
+        return f"{self._summarize()}\n\n{to_text_table(self._list_features())}{warnings}"
 
     def _repr_html_(self) -> str:
-        return f"<p>{escape(self._summarize())}</p>{to_html_table(self._list_features())}"
+        warnings = "".join(f"<p>{escape(warning)}</p>" for warning in self.warnings)
+        return f"<p>{escape(self._summarize())}</p>{to_html_table(self._list_features())}{warnings}"
 
     def _summarize(self) -> str:
         freshness = {True: ", within its freshness", False: ", NOT within its freshness", None: ""}
@@ -112,4 +116,5 @@ def new_view_stats(response: messages.ViewStatsResponse) -> ViewStats:
         else None,
         response.writes_last_hour,
         response.lookups_last_hour,
+        list(response.warnings),
     )
