@@ -137,3 +137,11 @@ def test_message_is_readable_although_grpcio_has_not_decoded_it() -> None:
     details = messages.StatusDetails(message="try again").SerializeToString()
     assert parse_failure(14, "try%20again", details).message == "try again"
     assert parse_failure(14, "Socket closed", None).message == "Socket closed"
+
+
+def test_lookup_of_an_unavailable_value_is_not_repeated() -> None:
+    network = Network("a:1", "b:1")
+    with pytest.raises(atoll.Unavailable) as error:
+        network.run(LOOKUP, CallFailure(14, "still being built", "VALUE_UNAVAILABLE", retry_after=0.1))
+    assert (error.value.reason, network.now) == ("VALUE_UNAVAILABLE", 0.0)
+    assert network.run(LOOKUP, None) == ["a:1"]

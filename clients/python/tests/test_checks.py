@@ -7,6 +7,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import numpy as np
+import pandas as pd
 import pytest
 import yaml
 from server import read_metrics
@@ -95,7 +96,7 @@ def test_bad_replacement_does_not_switch_and_says_by_how_much_it_fails(client: a
 
 def test_write_counts_violations_and_rejects_only_where_declared(client: atoll.Client, address: str) -> None:
     rows = {"article_id": [1, 2, 3, 4], "words": [5, -1, 5, 5], "channel": ["tech", "tech", "sports", None]}
-    written = client.write("content", rows)
+    written = client.write("content", rows, on_rejected="skip")
     [rejected] = written.rejected_rows
     assert (written.accepted, rejected.row, rejected.reason, rejected.field) == (
         3,
@@ -121,6 +122,31 @@ def test_bad_load_leaves_its_stream_unchanged_but_a_live_event_counts(
     client.wait_for_builds("reads")
     assert read(client, "attention:dwell_7d", 1) == -1.0
     assert count_violations(address, client) == {'view="reads",feature="dwell",check="min"': 2}
+
+
+def test_nan_of_pandas_fails_the_check_finite(client: atoll.Client) -> None:
+    checked = {"name": "ctr", "type": "float64", "checks": {"finite": True, "on_violation": "reject"}}
+    features = [checked, {"name": "plain", "type": "float64", "checks": {"min": 0}}]
+    client.apply({"views": [{"name": "rates", "entity": "article", "features": features}]})
+    columns = [
+        (pd.Series([0.5, np.nan, 0.25]), [1]),
+        (pd.Series([None, np.nan, pd.NA], dtype=object), [1]),
+        (pd.Series([0.5, pd.NA, None], dtype="Float64"), []),
+        (pd.Series([0.5, None, 0.5], dtype="category"), []),
+    ]
+    for column, failing in columns:
+        frame = pd.DataFrame({"article_id": [0, 1, 2], "ctr": column, "plain": np.nan})
+        for call in (client.write, client.load):
+            result = call("rates", frame, on_rejected="skip")
+            assert [row.row for row in result.rejected_rows] == failing
+            assert [read(client, "rates:ctr", 1), read(client, "rates:plain", 0)] == [None, None]
+    with pytest.raises(atoll.RowsRejected, match="ctr fails its checks"):
+        client.replace("rates", pd.DataFrame({"article_id": [0, 1, 2], "ctr": np.nan, "plain": 1.0}))
+
+    # The values of a deletion are ignored.
+    gone = pd.DataFrame({"article_id": [0], "ctr": [np.nan], "gone": [True]})
+    past = datetime.now(timezone.utc) - timedelta(days=1)
+    assert client.backfill("rates", gone, event_time=past, known_after="0s", deleted="gone").accepted == 1
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
 from pyiceberg.catalog.sql import SqlCatalog
+from shop import Shop
 
 import atoll
 
@@ -32,7 +33,9 @@ def test_stream_is_loaded_and_its_rejected_rows_are_counted(client: atoll.Client
     query = """SELECT 'stream' || n AS code, n AS units, 'x' AS other,
         CASE WHEN n % 10 = 9 THEN 4000000000 ELSE 1700000000 END AS ts FROM range(25000) AS t(n)"""
     stream = duckdb.connect().sql(query).to_arrow_reader(4_000)
-    loaded = client.load("sales", stream, event_time="ts:s", columns=["code", "units", "ts"])
+    loaded = client.load(
+        "sales", stream, event_time="ts:s", columns=["code", "units", "ts"], on_rejected="skip"
+    )
     assert (loaded.accepted, loaded.rejected, loaded.position) == (22_500, 2_500, None)
     assert [row.row for row in loaded.rejected_rows] == list(range(9, 10_000, 10))
     assert look_up(client, "stream24998", "stream24999") == [24_998, None]
@@ -112,6 +115,78 @@ def test_table_with_two_rows_of_one_key_and_time_is_refused(client: atoll.Client
     assert look_up(client, "twice") == [None]
     client.load("sales", DeltaTable(tmp_path), event_time="ts")
     assert look_up(client, "twice") == [2]
+
+
+def test_duplicates_are_found_at_the_end_of_a_large_table(client: atoll.Client, tmp_path: Path) -> None:
+    ids = pa.array([*range(2_200_000), 2_199_999])
+    write_deltalake(tmp_path, pa.table({"user_id": ids, "orders": ids}))
+    with pytest.raises(atoll.InvalidArgument, match="several rows with user_id=2199999"):
+        client.load("profile", DeltaTable(tmp_path))
+
+
+def test_commit_with_two_rows_of_one_key_and_time_is_refused(client: atoll.Client, tmp_path: Path) -> None:
+    write_deltalake(tmp_path, new_rows({"ca": 1}), configuration=WITH_FEED)
+    position = client.load("sales", DeltaTable(tmp_path), event_time="ts").position
+    write_deltalake(tmp_path, pa.concat_tables([new_rows({"cb": 1}), new_rows({"cb": 2})]), mode="append")
+    with pytest.raises(atoll.InvalidArgument, match="version 1 of the table adds several rows with code=cb"):
+        client.load("sales", DeltaTable(tmp_path), event_time="ts", after=position)
+
+
+@pytest.mark.parametrize("change", ["update", "restore", "return after a loaded deletion"])
+def test_event_time_that_moves_backwards_fails_the_load(store: Shop, tmp_path: Path, change: str) -> None:
+    store.define("views: [{ name: sales, features: [{ name: units, type: int64 }] }]")
+
+    def commit(units: int, day: int) -> None:
+        rows = pa.table({"id": [1, 2], "units": [units, 0], "ts": [MONDAY + timedelta(days=day), MONDAY]})
+        write_deltalake(tmp_path / "lake", rows, mode="overwrite", configuration=WITH_FEED)
+
+    def load(after: str | None) -> str | None:
+        return store.load("sales", DeltaTable(tmp_path / "lake"), event_time="ts", after=after).position
+
+    commit(units=1, day=1)
+    commit(units=5, day=5)
+    position = load(None)
+    if change == "restore":
+        DeltaTable(tmp_path / "lake").restore(0)
+    else:
+        if change != "update":
+            DeltaTable(tmp_path / "lake").delete("id = 1")
+            position = load(position)
+        commit(units=1, day=1)
+    with pytest.raises(
+        atoll.InvalidArgument, match=r"id=1 from 2024-01-06T.* to 2024-01-02T.*replace"
+    ) as error:
+        load(position)
+    assert error.value.result.position is None
+
+    replaced = store.replace("sales", DeltaTable(tmp_path / "lake"), event_time="ts")
+    assert isinstance(replaced, atoll.LoadResult) and store.served("sales:units", [1, 2]) == [1, 0]
+    commit(units=2, day=2)
+    load(replaced.position)
+    assert store.served("sales:units", [1, 2]) == [2, 0]
+
+
+def test_changes_that_end_right_are_no_failure(client: atoll.Client, tmp_path: Path) -> None:
+    write_deltalake(tmp_path, new_rows({"ea": 1, "eb": 1, "ec": 1}, day=5), configuration=WITH_FEED)
+    position = client.load("sales", DeltaTable(tmp_path), event_time="ts").position
+    client.write("sales", new_rows({"ec": 9}, day=9), event_time="ts")
+    write_deltalake(tmp_path, new_rows({"ea": 2, "eb": 2, "ec": 2}, day=2), mode="overwrite")
+    write_deltalake(tmp_path, new_rows({"ea": 7, "ec": 7}, day=7), mode="overwrite")
+    for _ in range(2):
+        client.load("sales", DeltaTable(tmp_path), event_time="ts", after=position)
+        assert look_up(client, "ea", "eb", "ec") == [7, None, 9]
+
+
+def test_view_that_is_ordered_by_writes_follows_an_earlier_time(store: Shop, tmp_path: Path) -> None:
+    store.define("views: [{ name: sales, order_by: write_time, features: [{ name: units, type: int64 }] }]")
+    position = None
+    for day in (5, 1):
+        rows = pa.table({"id": [1], "units": [day], "ts": [MONDAY + timedelta(days=day)]})
+        write_deltalake(tmp_path / "lake", rows, mode="overwrite", configuration=WITH_FEED)
+        position = store.load(
+            "sales", DeltaTable(tmp_path / "lake"), event_time="ts", after=position
+        ).position
+    assert store.served("sales:units", [1]) == [1]
 
 
 def test_table_without_change_feed_is_refused(client: atoll.Client, tmp_path: Path) -> None:

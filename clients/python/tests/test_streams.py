@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
 from server import wait_for
@@ -107,7 +108,9 @@ def test_new_features_are_unavailable_until_they_are_right(shop: Shop) -> None:
 
     def is_served() -> bool:
         assert shop.served("habits:clicks", IDS) == count(events, "click")
-        found = shop.lookup(features=["habits:views", "later:views"], rows={"id": IDS}, timeout=30)
+        found = shop.lookup(
+            features=["habits:views", "later:views"], rows={"id": IDS}, on_unavailable="serve", timeout=30
+        )
         is_right = found.to_numpy() == np.array(count(events, "view"))[:, None]
         assert (is_right | (found.statuses == atoll.Status.UNAVAILABLE)).all()
         return bool(is_right.all())
@@ -208,9 +211,38 @@ def test_bad_input_is_refused_and_changes_nothing(shop: Shop) -> None:
     check_totals(shop, events[24:])
 
 
-def test_load_warns_of_dates_in_any_time_zone(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_load_of_midnights_needs_known_after(shop: Shop) -> None:
     events = new_events(0, 2)
-    midnights = events["ts"].dt.tz_convert("America/New_York").dt.normalize()
+    in_new_york = events["ts"].dt.tz_convert("America/New_York").dt.normalize()
+    in_utc = events["ts"].dt.normalize()
+    midnights = [
+        events.assign(ts=in_utc),
+        events.assign(ts=in_utc.dt.tz_convert("Asia/Tokyo")),
+        events.assign(ts=in_new_york),
+        events.assign(ts=in_new_york.astype(object)),
+        pa.table(events.assign(ts=in_new_york)),
+        pa.table(events.assign(ts=events["ts"].dt.tz_convert("+05:30").dt.normalize())),
+        pl.from_pandas(events.assign(ts=in_new_york)),
+    ]
+    for data in midnights:
+        with pytest.raises(
+            atoll.InvalidArgument, match=r"only times at midnight.*known_after.*has not changed"
+        ):
+            shop.load("activity", data, event_time="ts")
+    with atoll.Client(shop.address, project=shop.project, time_zone="America/New_York") as client:
+        for times in (in_new_york.dt.tz_localize(None), in_new_york.dt.tz_convert("UTC")):
+            with pytest.raises(atoll.InvalidArgument, match="only times at midnight"):
+                client.load("activity", events.assign(ts=times), event_time="ts")
+    assert shop.load("activity", midnights[0], event_time="ts", known_after="1d").accepted == 48
+
+    # One time of day in the last batch is enough.
+    batches = pa.table(events.assign(ts=[*in_utc[:-1], events["ts"].iloc[-1]])).to_reader(10)
+    assert shop.load("activity", batches, event_time="ts", period=days(0, 2)).accepted == 48
+
+
+def test_load_warns_of_dates_in_an_unknown_time_zone(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    events = new_events(0, 2)
+    midnights = events["ts"].dt.tz_convert("America/New_York").dt.normalize().dt.tz_convert("UTC")
     shop.load("activity", events.assign(ts=midnights), event_time="ts")
     assert 'known_after="1d"' in caplog.text
 

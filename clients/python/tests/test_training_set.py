@@ -173,15 +173,6 @@ def test_backfill_is_known_from_its_declared_time_and_never_served(shop: atoll.C
         shop.backfill("brief", {"user_id": 1, "x": 1}, event_time=JANUARY, known_after="0s")
 
 
-def test_backfill_warns_of_times_without_a_zone(shop: atoll.Client) -> None:
-    row, local = {"user_id": 1, "code": "a", "clicks": 1}, JANUARY.replace(tzinfo=None)
-    for rows in ([row | {"day": local}], pd.DataFrame([row | {"day": local}]), [row | {"day": local.date()}]):
-        with pytest.warns(atoll.HistoryWarning, match="without a time zone"):
-            shop.backfill("pair", rows, event_time="day", known_after="0s")
-    with pytest.warns(atoll.HistoryWarning, match="without a time zone"):
-        shop.backfill("pair", row, event_time=local, known_after="0s")
-
-
 @pytest.mark.parametrize("is_stream", [False, True], ids=["table", "stream"])
 def test_last_row_of_a_large_backfill_wins(shop: atoll.Client, is_stream: bool) -> None:
     rows = pd.DataFrame({"user_id": np.arange(25_000) % 2, "code": "a", "clicks": np.arange(25_000)})

@@ -89,10 +89,10 @@ def test_missing_strings_and_integers_of_pandas_become_null(client: atoll.Client
     assert read_back(client, written, [21, 22], "country", "orders") == [["AT", None], [3, None]]
 
 
-def test_timestamps_with_and_without_zone_mean_the_right_instant(client: atoll.Client) -> None:
+def test_timestamps_of_any_zone_mean_the_right_instant(client: atoll.Client) -> None:
     ids = [31, 32]
     in_vienna = pd.Series(pd.to_datetime(["2026-06-01 14:00", None])).dt.tz_localize("Europe/Vienna")
-    in_utc = pd.Series(pd.to_datetime(["2026-06-01 12:00", None]))
+    in_utc = pd.Series(pd.to_datetime(["2026-06-01 12:00", None], utc=True))
     frames = [
         pd.DataFrame({"user_id": ids, "seen_at": in_vienna}),
         pd.DataFrame({"user_id": ids, "seen_at": in_utc}),
@@ -168,7 +168,7 @@ def test_rejected_rows_are_a_frame_with_reasons(client: atoll.Client, library: s
     data: Any = {"user_id": [81, 82], "orders": [1, 2], "event_time": times}
     convert = {"pandas": pd.DataFrame, "polars": pl.DataFrame, "pyarrow": pa.table, "dict": dict}[library]
     data = convert(data)
-    written = client.write("profile", data)
+    written = client.write("profile", data, on_rejected="skip")
     assert written.accepted == 1
     rejected = written.rejected
     if library != "dict":
@@ -204,11 +204,14 @@ def test_write_without_an_accepted_row_raises(client: atoll.Client) -> None:
     assert error.value.reason == "EVENT_TIME_IN_FUTURE"
 
 
-def test_writer_raises_only_if_it_has_no_accepted_row(client: atoll.Client) -> None:
+def test_skipping_writer_raises_only_if_it_has_no_accepted_row(client: atoll.Client) -> None:
     early = {"user_id": 85, "orders": 1, "event_time": datetime.now(timezone.utc) + timedelta(hours=3)}
-    with pytest.raises(atoll.InvalidArgument, match="every row"), client.writer("profile") as writer:
+    with (
+        pytest.raises(atoll.InvalidArgument, match="every row"),
+        client.writer("profile", on_rejected="skip") as writer,
+    ):
         writer.write(early)
-    with client.writer("profile", batch_rows=1) as writer:
+    with client.writer("profile", batch_rows=1, on_rejected="skip") as writer:
         writer.write(early)
         writer.write({"user_id": 85, "orders": 1})
     assert (writer.result.accepted, writer.result.rejected_count) == (1, 1)

@@ -29,9 +29,7 @@ LOOKUP_ROWS = 10_000
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 # Python 3.11 needs a microsecond to find a member of an enum.
-PRESENT, NULL_VALUE, UNAVAILABLE = (
-    int(status) for status in (atoll.Status.PRESENT, atoll.Status.NULL_VALUE, atoll.Status.UNAVAILABLE)
-)
+PRESENT, NULL_VALUE = int(atoll.Status.PRESENT), int(atoll.Status.NULL_VALUE)
 
 # The types whose values are the same in Python as in the field of Feast's `Value`.
 PLAIN_FIELDS = {
@@ -97,15 +95,8 @@ class Lookup:
             }
 
     def read_columns(self, result: atoll.LookupResult) -> dict[str, ReadColumn]:
-        """Returns the columns of the result by "view:feature".
-
-        Raises:
-            atoll.Unavailable: A value could not be read. Feast has no status for this.
-        """
+        """Returns the columns of the result by "view:feature"."""
         statuses = np.ascontiguousarray(result.statuses.T)
-        if (statuses == UNAVAILABLE).any():
-            views = ", ".join(view.name for view, _ in self.views)
-            raise atoll.Unavailable(f"some rows of {views} cannot be read now; try again")
         missing = (statuses != PRESENT) & ~result.defaulted.T
         event_times = np.ascontiguousarray(result.event_times.T)
         return {

@@ -6,7 +6,8 @@ import copy
 import logging
 import re
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, Literal
 
@@ -131,7 +132,8 @@ class AtollOnlineStore(OnlineStore):
     ) -> None:
         if data:
             client = self._connect_for(config, [table], _settings(config).write_timeout)
-            _check_write(client.write(**_new_write(config, table, data)), table, data)
+            with _rewording_rejections(table, data):
+                client.write(**_new_write(config, table, data))
         if progress:
             progress(len(data))
 
@@ -144,7 +146,8 @@ class AtollOnlineStore(OnlineStore):
     ) -> None:
         if data:
             client = await self._connect_async_for(config, [table], _settings(config).write_timeout)
-            _check_write(await client.write(**_new_write(config, table, data)), table, data)
+            with _rewording_rejections(table, data):
+                await client.write(**_new_write(config, table, data))
         if progress:
             progress(len(data))
 
@@ -383,6 +386,8 @@ def _connection(config: RepoConfig) -> dict[str, Any]:
     return {
         "address": settings.address,
         "project": _project(config).name,
+        # Feast's times have no zone, and are in UTC whatever ATOLL_TIME_ZONE says.
+        "time_zone": "UTC",
         "token": settings.token,
         "token_file": settings.token_file,
         "ca_file": settings.ca_file,
@@ -417,22 +422,23 @@ def _new_write(config: RepoConfig, view: FeatureView, rows: list[WrittenRow]) ->
     }
 
 
-def _check_write(result: atoll.WriteResult, view: FeatureView, rows: list[WrittenRow]) -> None:
-    """Raises an error unless all rows are written."""
-    if result.rejected_rows:
-        first = result.rejected_rows[0]
-        raise atoll.Error(
+@contextmanager
+def _rewording_rejections(view: FeatureView, rows: list[WrittenRow]) -> Iterator[None]:
+    """Names Feast's view, and leaves out the advice on `on_rejected`, which Feast's users cannot pass."""
+    try:
+        yield
+    except atoll.RowsRejected as error:
+        result, first = error.result, error.result.rejected_rows[0]
+        reworded = atoll.RowsRejected(
             f"Atoll rejected {len(result.rejected_rows)} of {len(rows)}"
             f" {'row' if len(rows) == 1 else 'rows'} of feature view {view.name}; the first one is row"
-            f" {first.row}: {first.message}",
-            reason=first.reason,
-            argument=first.field,
+            f" {first.row}: {first.message}. It has written {result.accepted}; resolve the cause, and write"
+            " all rows again",
+            reason=error.reason,
+            argument=error.argument,
         )
-    if result.unknown:
-        raise atoll.DeadlineExceeded(
-            f"Atoll did not confirm some rows of feature view {view.name} before the timeout"
-            f" ({len(result.unknown)} of {len(rows)}); write the rows again, or use a longer write_timeout"
-        )
+        reworded.result = result
+        raise reworded from None
 
 
 def _without_vectors(features: list[str] | FeatureService) -> list[str] | FeatureService:

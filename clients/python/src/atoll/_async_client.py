@@ -18,13 +18,15 @@ from ._connection import Channels, ConnectionConfig, read_failure
 from ._core import Ack, Core, Nulls, WriteOptions
 from ._deprecation import resolve_token
 from ._erasure import ErasureReceipt, ErasureStatus
-from ._lookup_request import Matrix, OnStale, new_lookup_request
+from ._lookup_request import Matrix, OnStale, OnUnavailable, new_lookup_request
 from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from ._view_stats import ViewStats
 from ._write_result import WriteResult
+from ._write_rule import OnRejected, WriteRule
 from ._write_stream import AsyncWriteStream
 from ._writer import AsyncWriter
+from ._zones import resolve_zone
 from .errors import Error
 
 
@@ -45,6 +47,7 @@ class AsyncClient:
         address: str | list[str] | None = None,
         *,
         project: str,
+        time_zone: str | None = None,
         token: str | Callable[[], str] | None = None,
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | os.PathLike[str] | None = None,
@@ -56,7 +59,7 @@ class AsyncClient:
         )
         self._channels = Channels(config, grpc.aio)
         self._config = config
-        self._core = Core(project, Caller(config.addresses))
+        self._core = Core(project, Caller(config.addresses), resolve_zone(time_zone))
         self._is_closed = False
 
     async def lookup(
@@ -68,6 +71,7 @@ class AsyncClient:
         rows: Any = None,
         max_staleness: str | float | timedelta | None = None,
         on_stale: OnStale = "fail",
+        on_unavailable: OnUnavailable = "fail",
         consistency_token: bytes | None = None,
         timeout: float = 1.0,
         defaults: bool = True,
@@ -87,11 +91,13 @@ class AsyncClient:
             rows=rows,
             max_staleness=max_staleness,
             on_stale=on_stale,
+            on_unavailable=on_unavailable,
             consistency_token=consistency_token,
             defaults=defaults,
             event_times=event_times,
             matrix=matrix,
             request_id=request_id,
+            zone=self._core.zone,
         )
         return await self._run(self._core.lookup(request, timeout))
 
@@ -103,6 +109,7 @@ class AsyncClient:
         event_time: str | date | None = None,
         ack: Ack = "region",
         nulls: Nulls = "value",
+        on_rejected: OnRejected = "fail",
         consistency_token: bytes | None = None,
         value_region: str | None = None,
         timeout: float = 10.0,
@@ -112,7 +119,7 @@ class AsyncClient:
         if token is not None:
             consistency_token = resolve_token("write", token, consistency_token)
         options = WriteOptions(event_time, ack, nulls, consistency_token, value_region)
-        return await self._run(self._core.write(view, data, options, timeout))
+        return await self._run(self._core.write(view, data, options, on_rejected, timeout))
 
     def writer(
         self,
@@ -121,6 +128,7 @@ class AsyncClient:
         event_time: str | None = None,
         ack: Ack = "region",
         nulls: Nulls = "value",
+        on_rejected: OnRejected = "fail",
         value_region: str | None = None,
         batch_rows: int = 1_000,
         max_delay: float = 0.05,
@@ -131,8 +139,9 @@ class AsyncClient:
         options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_streamed=True)
         stream = AsyncWriteStream(self._channels, self._config)
         return AsyncWriter(
-            lambda rows: self._run(self._core.write(view, rows, options, timeout), stream),
+            lambda rows: self._run(self._core.write_part(view, rows, options, timeout), stream),
             stream.close,
+            WriteRule(view, on_rejected),
             batch_rows=batch_rows,
             max_delay=max_delay,
             queue_rows=queue_rows,
@@ -145,10 +154,11 @@ class AsyncClient:
         *,
         event_time: date | None = None,
         ack: Ack = "region",
+        on_rejected: OnRejected = "fail",
         timeout: float = 10.0,
     ) -> WriteResult:
         """Deletes rows from a view. See `Client.delete`."""
-        return await self._run(self._core.delete(view, keys, event_time, ack, timeout))
+        return await self._run(self._core.delete(view, keys, event_time, ack, on_rejected, timeout))
 
     async def erase(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureReceipt:
         """Permanently erases all data about some keys. See `Client.erase`."""

@@ -206,6 +206,9 @@ class Caller:
     @staticmethod
     def _pause_before_retry(failure: CallFailure, failures: int, *, is_other: bool) -> float | None:
         """Returns the seconds to wait, or None if a retry does not help."""
+        # The gateway has already spent the deadline on other replicas.
+        if failure.reason == "VALUE_UNAVAILABLE":
+            return None
         if failure.retry_after is not None:
             return max(failure.retry_after, MIN_PAUSE_SECONDS)
         if is_other and (failure.reason in FAILOVER_REASONS or failure.code == UNAVAILABLE):

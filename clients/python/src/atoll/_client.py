@@ -11,6 +11,7 @@ from datetime import date, datetime, timedelta
 from functools import partial
 from html import escape
 from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
 
 import grpc
 from google.protobuf.message import Message
@@ -19,6 +20,7 @@ from . import _messages as messages
 from . import _monitoring
 from ._builds import BuildStatus
 from ._calls import Call, Caller, Method, Operation, Result
+from ._change_load import ChangeLoader
 from ._command import format_key, format_time, run_command
 from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from ._core import Ack, BackfillRun, Core, Nulls, WriteOptions
@@ -27,15 +29,15 @@ from ._erasure import ErasureReceipt, ErasureStatus
 from ._features import ViewSchema, datetime_to_micros
 from ._history import list_paths, select_regions, select_store
 from ._history_access import Access, HistoryAccess, StorageOptions
-from ._load import ChangeLoader, Loader, LoadResult, is_stream, read_batches
+from ._load import Loader, LoadResult, is_stream, read_batches
 from ._logged_features import read_logged_features
 from ._lookup_log import MARGIN_MICROS, LookupLog
-from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
+from ._lookup_request import Matrix, OnStale, OnUnavailable, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
 from ._manifest import Manifest
 from ._monitoring import RegisteredModel
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
-from ._replacement import LEASE_SECONDS, keep_alive, require_complete
+from ._replacement import LEASE_SECONDS, keep_alive, require_unexpired_row
 from ._restatements import count_restated_rows
 from ._skew import SkewCheck
 from ._skew_report import SkewReport
@@ -46,8 +48,10 @@ from ._training_set import TrainingSet
 from ._training_sql import Known
 from ._view_stats import ViewStats
 from ._write_result import WriteResult
+from ._write_rule import OnRejected, WriteRule
 from ._write_stream import WriteStream
 from ._writer import Writer, WriterSet
+from ._zones import resolve_zone
 from .errors import Error, InvalidArgument, require_type
 
 if TYPE_CHECKING:
@@ -71,6 +75,10 @@ class Client:
             failed gateway again after 30 seconds. Defaults to the environment variable `ATOLL_GATEWAY`, or
             else 127.0.0.1:6570.
         project: The name of the project that contains your views and services.
+        time_zone: The zone of all times that you pass without one, such as "UTC" or "America/New_York". If
+            you declare no zone, the client refuses such times. It always refuses a time that the zone's
+            clocks skip or repeat. Dates mean midnight UTC in every zone. Defaults to the environment
+            variable `ATOLL_TIME_ZONE`.
         token: The access token for a secure cluster, issued by Atoll or by your identity provider. For tokens
             that expire, pass a function that returns the current token. A busy client calls the function
             about once a second, so the function should cache its result. Defaults to the environment variable
@@ -96,6 +104,7 @@ class Client:
         address: str | list[str] | None = None,
         *,
         project: str,
+        time_zone: str | None = None,
         token: str | Callable[[], str] | None = None,
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | os.PathLike[str] | None = None,
@@ -105,12 +114,12 @@ class Client:
         config = ConnectionConfig.new(
             address, token, token_file, ca_file, client_certificate_file, client_key_file
         )
-        self._connect(config, project)
+        self._connect(config, project, resolve_zone(time_zone))
 
-    def _connect(self, config: ConnectionConfig, project: str) -> None:
+    def _connect(self, config: ConnectionConfig, project: str, zone: ZoneInfo | None) -> None:
         self._channels = Channels(config, grpc)
         self._config = config
-        self._core = Core(project, Caller(config.addresses))
+        self._core = Core(project, Caller(config.addresses), zone)
         self._writers = WriterSet()
         self._is_closed = False
 
@@ -123,6 +132,7 @@ class Client:
         rows: Any = None,
         max_staleness: str | float | timedelta | None = None,
         on_stale: OnStale = "fail",
+        on_unavailable: OnUnavailable = "fail",
         consistency_token: bytes | None = None,
         timeout: float = 1.0,
         defaults: bool = True,
@@ -153,6 +163,9 @@ class Client:
                 ago. To limit the age of the values themselves, set the view's `ttl` instead.
             on_stale: What happens if Atoll cannot meet `max_staleness` or `consistency_token`. "fail" raises
                 `Stale`. "serve" returns the available values, and sets `stale` in the result.
+            on_unavailable: What happens if no replica can provide a value in time, or if a feature is still
+                being built. "fail" raises `Unavailable`. "serve" returns the other values, and gives the
+                missing ones the status `UNAVAILABLE`. In a matrix, they are NaN like any missing value.
             consistency_token: The `consistency_token` from an earlier write or lookup. This lookup then sees
                 everything that the earlier call wrote or saw (read-your-writes consistency).
             timeout: The time limit in seconds.
@@ -176,7 +189,8 @@ class Client:
                 length.
             Stale: Atoll cannot meet `max_staleness` or `consistency_token`.
             DeadlineExceeded: No answer arrived within `timeout`.
-            Overloaded, Unavailable: No gateway can answer at the moment.
+            Overloaded: The gateway is too busy.
+            Unavailable: No gateway can answer, or a value is unavailable (see `on_unavailable`).
 
         Examples:
             >>> written = client.write("item_sales", {"stock_code": "85123A", "units_30d": 120})
@@ -199,11 +213,13 @@ class Client:
             rows=rows,
             max_staleness=max_staleness,
             on_stale=on_stale,
+            on_unavailable=on_unavailable,
             consistency_token=consistency_token,
             defaults=defaults,
             event_times=event_times,
             matrix=matrix,
             request_id=request_id,
+            zone=self._core.zone,
         )
         return self._run(self._core.lookup(request, timeout))
 
@@ -215,6 +231,7 @@ class Client:
         event_time: str | date | None = None,
         ack: Ack = "region",
         nulls: Nulls = "value",
+        on_rejected: OnRejected = "fail",
         consistency_token: bytes | None = None,
         value_region: str | None = None,
         timeout: float = 10.0,
@@ -238,14 +255,17 @@ class Client:
                 for a single row. The client splits more than 10,000 rows into several requests.
             event_time: The name of the column that says when each row's values became true, or one datetime
                 for all rows. For a column of integers, append the unit (s, ms, us or ns), as in "ts:ms".
-                Times without a time zone are read as UTC, except that a stream refuses them. Defaults to
-                the column `event_time` if it exists, or else the time of the write. Events must have a
-                time, and never get the time of the write.
+                Times need a time zone, unless the client has a `time_zone`. Defaults to the column
+                `event_time` if it exists, or else the time of the write. Events must have a time, and never
+                get the time of the write.
             ack: Which regions must store the rows before the call returns. "region" waits until the rows are
                 durable in one region, "one_other" also waits for a second region, and "all" waits for all
                 regions.
             nulls: "value" stores each null. "skip" ignores nulls, so those features keep their current
                 values. With "skip", Atoll rejects a row whose features are all null.
+            on_rejected: What happens if Atoll rejects rows, for example because they fail a check. The other
+                rows are written either way. "fail" then raises `RowsRejected`. "skip" lists the rejected rows
+                in the result, and raises only if Atoll rejected every row.
             consistency_token: The `consistency_token` from an earlier call. Atoll orders this write after
                 that call.
             value_region: The region whose value to set, for a feature that stores one value for each region
@@ -256,17 +276,20 @@ class Client:
             token: The deprecated name of `consistency_token`.
 
         Returns:
-            A `WriteResult` with the row counts. Check its `rejected` rows, because the call succeeds as long
-            as Atoll accepts at least one row.
+            A `WriteResult` with the row counts. Superseded and expired rows are no failure.
 
         Raises:
             NotFound: The project or view does not exist.
-            InvalidArgument: A column is missing, unknown or of the wrong type. Nothing was written, because
-                the client checks all rows before it sends any.
-            RowsRejected: Atoll rejected every row.
+            InvalidArgument: A column is missing, unknown or of the wrong type, or a time has no zone. Nothing
+                was written, because the client checks all rows before it sends any.
+            RowsRejected: Atoll rejected rows, and wrote the others. The error's `result` lists the rejected
+                rows.
             DeadlineExceeded, Overloaded, Unavailable: Some rows may have been written. For a feature view,
                 you can safely write the same rows with the same event times again. For events, repeat the
                 whole call within ten minutes, with the same data and the same client object.
+
+        Warns:
+            HistoryWarning: No view can count some of the events. The message names the first such row.
 
         Examples:
             >>> client.write("item_catalog", {"stock_code": ["22752", "21730"], "unit_price": [7.65, 4.25]})
@@ -277,13 +300,13 @@ class Client:
             null. The elements of a list or a vector cannot be null. A date is written as midnight UTC.
 
             NaN in a pandas column of plain floats or objects is written as null, because pandas marks missing
-            values that way. Any other NaN stays NaN in a float feature, and becomes null in a feature of
-            another type.
+            values that way. For a feature with the check `finite`, it stays NaN and fails the check. Any
+            other NaN stays NaN in a float feature, and becomes null in a feature of another type.
         """
         if token is not None:
             consistency_token = resolve_token("write", token, consistency_token)
         options = WriteOptions(event_time, ack, nulls, consistency_token, value_region)
-        return self._run(self._core.write(view, data, options, timeout))
+        return self._run(self._core.write(view, data, options, on_rejected, timeout))
 
     def writer(
         self,
@@ -292,6 +315,7 @@ class Client:
         event_time: str | None = None,
         ack: Ack = "region",
         nulls: Nulls = "value",
+        on_rejected: OnRejected = "fail",
         value_region: str | None = None,
         batch_rows: int = 1_000,
         max_delay: float = 0.05,
@@ -305,7 +329,7 @@ class Client:
         client, or when the program exits normally.
 
         Args:
-            view, event_time, ack, nulls, value_region, timeout: See `Client.write`.
+            view, event_time, ack, nulls, on_rejected, value_region, timeout: See `Client.write`.
             batch_rows: The maximum number of rows in one request.
             max_delay: How long to wait for more rows before sending an incomplete batch, in seconds.
             queue_rows: The maximum number of waiting rows. `Writer.write` blocks while the queue is full.
@@ -323,8 +347,9 @@ class Client:
         options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_streamed=True)
         stream = WriteStream(self._channels, self._config)
         writer = Writer(
-            lambda rows: self._run(self._core.write(view, rows, options, timeout), stream),
+            lambda rows: self._run(self._core.write_part(view, rows, options, timeout), stream),
             stream.close,
+            WriteRule(view, on_rejected),
             batch_rows=batch_rows,
             max_delay=max_delay,
             queue_rows=queue_rows,
@@ -339,6 +364,7 @@ class Client:
         *,
         event_time: date | None = None,
         ack: Ack = "region",
+        on_rejected: OnRejected = "fail",
         timeout: float = 10.0,
     ) -> WriteResult:
         """Deletes rows from a view, so that lookups no longer find them.
@@ -350,7 +376,7 @@ class Client:
         sets, and ignores the key's events of the next five minutes. Such a deletion takes no `event_time`.
 
         Args:
-            view, ack, timeout: See `Client.write`.
+            view, ack, on_rejected, timeout: See `Client.write`.
             keys: The join keys of the rows to delete, as a dict for one row or as a table. For a view without
                 an entity, pass `{}`.
             event_time: The event time of the deletion. Values with a later event time are kept. Defaults to
@@ -363,7 +389,7 @@ class Client:
             >>> client.delete("customer_activity", {"customer_id": [1, 2]}).accepted
             2
         """
-        return self._run(self._core.delete(view, keys, event_time, ack, timeout))
+        return self._run(self._core.delete(view, keys, event_time, ack, on_rejected, timeout))
 
     def load(
         self,
@@ -378,6 +404,7 @@ class Client:
         allow_smaller: bool = False,
         ack: Ack = "region",
         nulls: Nulls = "value",
+        on_rejected: OnRejected = "fail",
         value_region: str | None = None,
         timeout: float = 60.0,
     ) -> LoadResult:
@@ -385,18 +412,19 @@ class Client:
 
         A load runs at a lower priority than lookups, and you can safely repeat it.
 
-        A load into a feature view is not atomic, so a failure can leave some rows written. To switch all rows
-        at once, use `Client.replace`.
+        A load into a feature view is not atomic, so a failure can leave some rows written, which the error
+        reports. To switch all rows at once, use `Client.replace`.
 
         A load into a stream is atomic, and hides all other events of its period. The table needs a column for
-        every field, and event times with a time zone or a unit. Training sets include the events when the
-        call returns. To wait until lookups include them too, call `Client.wait_for_builds`.
+        every field, and one rejected event fails the load even with `on_rejected="skip"`. Training sets
+        include the events when the call returns. To wait until lookups include them too, call
+        `Client.wait_for_builds`.
 
         A view with inline `events` is loaded like a stream, and takes the same arguments. If the view has a
         `since`, the default period ends at that time.
 
         Args:
-            view, event_time, ack, nulls, value_region, timeout: See `Client.write`.
+            view, event_time, ack, nulls, on_rejected, value_region, timeout: See `Client.write`.
             source: A DataFrame, a `deltalake.DeltaTable`, a pyiceberg table or scan, or any Arrow stream,
                 such as the result of a DuckDB query. For a feature view, a Delta or Iceberg table must not
                 contain two rows with the same key and event time, because it has no row order to decide which
@@ -405,13 +433,15 @@ class Client:
             after: For an incremental load, the `position` that the previous load of this Delta table
                 returned. The client then loads only the later changes, from the table's change data feed. A
                 key that was removed from the table is deleted in Atoll too, unless Atoll stores a newer
-                value. Incremental loads require a table with at most one row for each key.
+                value. Incremental loads require a table with at most one row for each key, and fail if a
+                key's event time has moved backwards.
             period: For a stream, the event times to replace, as `(start, end)`. The end is not included. Pass
-                datetimes with a time zone, or dates, which mean midnight UTC, or either as ISO 8601 strings.
+                datetimes, or dates, which mean midnight UTC, or either as ISO 8601 strings.
                 By default, the load covers its first through its last event, and may hide only an earlier
                 load of the same period.
             known_after: For a stream, how long after its own time each event counts in training sets, such as
-                "5s" if live events usually take that long to arrive. Required if the event times are dates.
+                "5s" if live events usually take that long to arrive. Required if the event times are dates,
+                or are all at midnight.
             allow_smaller: For a stream, whether to accept a load that has no events, or fewer than half as
                 many as it hides.
 
@@ -421,7 +451,7 @@ class Client:
         Raises:
             InvalidArgument: You named a stream's view instead of the stream. For a stream, a field has no
                 column, an event is outside the period, the period is in the future, or the load is too small.
-            RowsRejected: Atoll rejected an event, so the stream is unchanged.
+            RowsRejected: Atoll rejected rows. A view has received the other rows, and a stream is unchanged.
             Error: Any error that `Client.write` raises.
 
         Examples:
@@ -434,11 +464,12 @@ class Client:
         options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_bulk=True)
 
         def write(rows: Any) -> WriteResult:
-            return self._run(self._core.write(view, rows, options, timeout))
+            return self._run(self._core.write_part(view, rows, options, timeout))
 
-        def delete(keys: Any, time: date | None) -> WriteResult:
-            return self._run(self._core.delete(view, keys, time, ack, timeout))
+        def delete(keys: Any, event_time_us: int | None) -> WriteResult:
+            return self._run(self._core.delete_part(view, keys, event_time_us, ack, timeout))
 
+        rule, zone = WriteRule(view, on_rejected), self._core.zone
         schema = self._read_schema(view, timeout)
         schema.refuse_view_of_stream()
         if schema.takes_events:
@@ -461,6 +492,7 @@ class Client:
                 known_after=known_after,
                 allow_smaller=allow_smaller,
                 timeout=timeout,
+                zone=zone,
             )
             self._run(load.begin(self._core))
             part = self._run(load.send(read_batches(source), columns=columns))
@@ -472,8 +504,10 @@ class Client:
             allow_smaller=allow_smaller,
         )
         if after is None:
-            return Loader(schema, write, event_time, columns).load(source)
-        return ChangeLoader(schema, write, event_time, columns, delete=delete).load_changes(source, after)
+            return Loader(schema, write, rule, zone, event_time, columns).load(source)
+        return ChangeLoader(schema, write, rule, zone, event_time, columns, delete=delete).load_changes(
+            source, after
+        )
 
     def builds(self, name: str | None = None, *, timeout: float = 30.0) -> list[BuildStatus]:
         """Reports which aggregate views are being built, and from when their totals are complete.
@@ -555,7 +589,7 @@ class Client:
             with keep_alive(lambda: self._run(self._core.renew_replacement(target))):
                 write = self.load if is_stream(data) else self.write
                 result = write(target, data, event_time=event_time, timeout=timeout)
-                require_complete(result, view)
+                require_unexpired_row(result, view)
                 complete = self._core.complete_replacement(
                     target, wait_seconds, allow_smaller=allow_smaller, token=result.consistency_token
                 )
@@ -601,8 +635,8 @@ class Client:
 
         Args:
             view: The name of the view to restore.
-            as_of: The time to go back to, as a datetime with a time zone. Atoll reads the rows from the
-                view's history. Pass either `as_of` or `backup`.
+            as_of: The time to go back to, as a datetime. Atoll reads the rows from the view's history. Pass
+                either `as_of` or `backup`.
             backup: The folder or URL of the backup to read the rows from.
             allow_smaller: Whether to proceed if the view would become empty or lose more than half of its
                 rows.
@@ -616,7 +650,8 @@ class Client:
         """
         if (as_of is None) == (backup is None):
             raise InvalidArgument("give either as_of or backup", argument="as_of")
-        options = [f"--from={backup}" if as_of is None else f"--as-of={format_time('as_of', as_of)}"]
+        zone = self._core.zone
+        options = [f"--from={backup}" if as_of is None else f"--as-of={format_time('as_of', as_of, zone)}"]
         if allow_smaller:
             options.append("--allow-smaller")
         return self._run_command(["view", "restore"], [*options, "--", view], timeout)
@@ -637,7 +672,7 @@ class Client:
         Args:
             view: The name of the view to export.
             to: The destination: a local folder, or a URL such as `s3://bucket/folder`.
-            since: Export only rows whose event time is at or after this datetime, which needs a time zone.
+            since: Export only rows whose event time is at or after this datetime.
             timeout: The time limit in seconds. By default, there is no limit.
 
         Returns:
@@ -648,7 +683,7 @@ class Client:
         """
         options = [f"--view={view}", f"--to={to}"]
         if since is not None:
-            options.append(f"--since={format_time('since', since)}")
+            options.append(f"--since={format_time('since', since, self._core.zone)}")
         return self._run_command(["export"], options, timeout)
 
     def explain(self, view: str, key: Mapping[str, Any], *, timeout: float = 60.0) -> dict[str, Any]:
@@ -669,10 +704,13 @@ class Client:
         Raises:
             Error: The view or the key is unknown or invalid.
         """
-        return self._run_command(["explain"], [f"--view={view}", "--", *format_key(key)], timeout)
+        return self._run_command(
+            ["explain"], [f"--view={view}", "--", *format_key(key, self._core.zone)], timeout
+        )
 
     def _run_command(self, name: list[str], options: list[str], timeout: float | None) -> dict[str, Any]:
-        return run_command(self._config, [*name, f"--project={self._core.project}", *options], timeout)
+        arguments = [*name, f"--project={self._core.project}", *options]
+        return run_command(self._config, self._core.zone, arguments, timeout)
 
     def erase(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureReceipt:
         """Permanently erases all data about some keys, for example to fulfill a GDPR request.
@@ -730,6 +768,7 @@ class Client:
         deleted: str | None = None,
         replace: bool = False,
         nulls: Nulls = "value",
+        on_rejected: OnRejected = "fail",
         value_region: str | None = None,
         timeout: float = 60.0,
     ) -> WriteResult | LoadResult:
@@ -742,7 +781,7 @@ class Client:
         prevents label leakage. Set the known time with either `known_after` or `known_time`.
 
         Args:
-            view, event_time, nulls, value_region, timeout: See `Client.write`.
+            view, event_time, nulls, on_rejected, value_region, timeout: See `Client.write`.
             data: The past rows, in any form that `Client.write` or `Client.load` accepts.
             known_after: How long after its event time each row would have become available to lookups, such
                 as "26h" for a nightly job, or "0s" for no delay.
@@ -797,15 +836,19 @@ class Client:
             )
         run = BackfillRun(micros, known_time, deleted, replace)
         options = WriteOptions(event_time, nulls=nulls, value_region=value_region, backfill=run)
-
-        def write(rows: Any) -> WriteResult:
-            return self._run(self._core.write(view, rows, options, timeout))
-
         if is_stream(data):
-            schema = self._read_schema(view, timeout)
-            result = Loader(schema, write, event_time, known_time=known_time, deleted=deleted).load(data)
+            loader = Loader(
+                self._read_schema(view, timeout),
+                lambda rows: self._run(self._core.write_part(view, rows, options, timeout)),
+                WriteRule(view, on_rejected),
+                self._core.zone,
+                event_time,
+                known_time=known_time,
+                deleted=deleted,
+            )
+            result = loader.load(data)
         else:
-            result = write(data)
+            result = self._run(self._core.write(view, data, options, on_rejected, timeout))
         if result.accepted and not replace:
             result.restated = self._count_restated_rows(view, run, timeout)
         return result
@@ -879,8 +922,9 @@ class Client:
             manifest: The `TrainingSet.manifest` of an earlier training set that you want to reproduce. The
                 manifest records that training set's arguments, so omit `service`, `features`, `definitions`
                 and `known`. Pass `time` only if your timestamp column now has another name.
-            time: The name of the timestamp column, by default "event_time". The timestamps need a time zone.
-                For a column of integers, append the unit (s, ms, us or ns), as in "ts:ms".
+            time: The name of the timestamp column, by default "event_time". The timestamps need a time zone,
+                unless the client has a `time_zone`. For a column of integers, append the unit (s, ms, us or
+                ns), as in "ts:ms".
             known: How to treat data that reached Atoll late: "available" (the default), "event" or "served".
                 The notes below describe each choice.
             allow_gaps: Whether to warn instead of failing if examples fall into a period for which the
@@ -980,6 +1024,7 @@ class Client:
             known="available" if known is None else known,
             allow_gaps=allow_gaps,
             access=tables,
+            zone=self._core.zone,
         )
         with tables:
             return job.run(examples, progress=progress, memory_limit=memory_limit)
@@ -1003,7 +1048,7 @@ class Client:
         Args:
             service: The name of the feature service.
             since: The period to check, which ends now. Pass its length, such as "7d", "2h" or a number of
-                seconds, or its start as a datetime with a time zone.
+                seconds, or its start as a datetime.
             baseline: The length of the earlier period that drift is measured against. By default, it is as
                 long as the checked period, and it always comes directly before it. For example, `since="7d"`
                 compares the last week with the week before.
@@ -1028,7 +1073,7 @@ class Client:
             the role writer.
         """
         status = self._run(self._core.history_status(timeout))
-        period = _to_period(since, status.now_us)
+        period = _to_period(since, status.now_us, self._core.zone)
         earlier = period if baseline is None else round(parse_seconds(baseline, "baseline") * 1e6)
         described = self._run(self._core.describe_training_set(service, None, timeout))
         with self._access_history(access, storage_options, timeout) as tables:
@@ -1087,7 +1132,7 @@ class Client:
             examples = served.merge(clicks, on=["request_id", "article_id"], how="left")
         """
         status = self._run(self._core.history_status(timeout))
-        start = max(status.now_us - _to_period(since, status.now_us), 0)
+        start = max(status.now_us - _to_period(since, status.now_us, self._core.zone), 0)
         plan = self._run(self._core.describe_training_set(service, None, timeout))
         _, service_revision = self._run(self._core.read_revisions(service, timeout))
         flush = self._new_flush(list_paths(plan.views, with_lookups=True), timeout)
@@ -1411,13 +1456,11 @@ class Client:
             return read_failure(error)
 
 
-def _to_period(since: str | float | timedelta | datetime, now_micros: int) -> int:
+def _to_period(since: str | float | timedelta | datetime, now_micros: int, zone: ZoneInfo | None) -> int:
     """Returns the microseconds from the beginning of a period until now."""
     if not isinstance(since, datetime):
         return round(parse_seconds(since, "since") * 1e6)
-    if since.tzinfo is None:
-        raise InvalidArgument("since has no time zone; add one, or give a duration", argument="since")
-    return now_micros - datetime_to_micros(since)
+    return now_micros - datetime_to_micros("since", since, zone)
 
 
 def _refuse_arguments(target: str, **is_given: bool) -> None:
@@ -1447,7 +1490,7 @@ class _HistoryGateway:
         cls, config: ConnectionConfig, token: str | None, project: str, timeout: float
     ) -> _HistoryGateway:
         client = Client.__new__(Client)
-        client._connect(config.with_token(TokenSource.new(token, None)), project)
+        client._connect(config.with_token(TokenSource.new(token, None)), project, None)
         return cls(client, timeout)
 
     def close(self) -> None:

@@ -11,20 +11,28 @@ from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 from ._connection import CREDENTIAL_VARIABLES, ConnectionConfig
-from .errors import DeadlineExceeded, Error, InvalidArgument
+from ._features import datetime_to_micros, format_micros
+from ._zones import ZONE_VARIABLE
+from .errors import DeadlineExceeded, Error, InvalidArgument, require_type
 
 USAGE_ERROR = 2
 
 
-def run_command(config: ConnectionConfig, arguments: list[str], timeout: float | None) -> dict[str, Any]:
+def run_command(
+    config: ConnectionConfig, zone: ZoneInfo | None, arguments: list[str], timeout: float | None
+) -> dict[str, Any]:
     """Returns what the command prints with `--output json`."""
     # That module imports the client, which imports this one.
     from ._local import find_program
 
     environment = {name: value for name, value in os.environ.items() if name not in CREDENTIAL_VARIABLES}
     environment["ATOLL_GATEWAY"] = ",".join(config.addresses)
+    environment.pop(ZONE_VARIABLE, None)
+    if zone is not None:
+        environment[ZONE_VARIABLE] = zone.key
     # Other users of the machine could read a token among the arguments.
     if config.token:
         environment["ATOLL_TOKEN"] = config.token.get()
@@ -50,13 +58,12 @@ def run_command(config: ConnectionConfig, arguments: list[str], timeout: float |
     return json.loads(result.stdout)
 
 
-def format_time(argument: str, time: datetime) -> str:
-    if not isinstance(time, datetime) or time.utcoffset() is None:
-        raise InvalidArgument(f"{argument} is {time!r}; give a datetime with a time zone", argument=argument)
-    return time.isoformat()
+def format_time(argument: str, time: datetime, zone: ZoneInfo | None) -> str:
+    require_type(argument, time, datetime, "give a datetime with a time zone")
+    return format_micros(datetime_to_micros(argument, time, zone))
 
 
-def format_key(key: Mapping[str, Any]) -> list[str]:
+def format_key(key: Mapping[str, Any], zone: ZoneInfo | None) -> list[str]:
     """Returns the arguments KEY=VALUE."""
 
     def format_value(name: str, value: object) -> str:
@@ -66,7 +73,7 @@ def format_key(key: Mapping[str, Any]) -> list[str]:
             case bytes():
                 return base64.b64encode(value).decode()
             case datetime():
-                return format_time(name, value)
+                return format_time(name, value, zone)
             case _ if isinstance(value, str) or hasattr(value, "__index__"):
                 return str(value)
         raise InvalidArgument(f"join key {name} is {value!r}; give one value of its type", argument=name)

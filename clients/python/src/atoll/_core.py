@@ -11,10 +11,11 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date
 from functools import partial
 from typing import Any, Literal
+from zoneinfo import ZoneInfo
 
 import numpy as np
 
@@ -34,7 +35,7 @@ from ._features import (
     is_rounded,
     read_times,
     split_time_unit,
-    to_fixed_width,
+    to_numbers,
     wrong_type,
 )
 from ._history import warn
@@ -52,10 +53,11 @@ from ._registry import (
     new_definitions,
     read_definitions,
 )
-from ._tables import Table, TableColumn, from_objects, is_scalar, read_table
+from ._tables import Table, TableColumn, is_scalar, read_table, with_nan_as_value
 from ._unfinished_writes import EXPIRED_ADVICE, REPEAT_ADVICE, UnfinishedWrites, WriteProgress
 from ._view_stats import ViewStats, new_view_stats
-from ._write_result import RejectedRow, WriteResult, require_accepted_row
+from ._write_result import RejectedRow, WriteResult, describe_uncounted
+from ._write_rule import OnRejected, WriteRule
 from .errors import (
     DeadlineExceeded,
     Error,
@@ -193,11 +195,12 @@ class CachedSchema:
 
 
 class Core:
-    """The operations on one project."""
+    """The operations on one project. `zone` is the declared zone of times that have none."""
 
-    def __init__(self, project: str, caller: Caller) -> None:
+    def __init__(self, project: str, caller: Caller, zone: ZoneInfo | None) -> None:
         require_type("project", project, str, "give the name of a project")
         self.project = project
+        self.zone = zone
         self._caller = caller
         self._schemas: dict[str, CachedSchema] = {}
         self._unfinished_writes = UnfinishedWrites()
@@ -244,23 +247,25 @@ class Core:
         self._request_types[service] = types
         return types
 
-    def write(self, view: str, data: object, options: WriteOptions, timeout: float) -> Operation[WriteResult]:
-        """Writes all rows, in several requests if there are many."""
+    def write(
+        self, view: str, data: object, options: WriteOptions, on_rejected: OnRejected, timeout: float
+    ) -> Operation[WriteResult]:
+        """Writes all rows, and fails unless they are stored."""
+        return _require_stored(self.write_part(view, data, options, timeout), WriteRule(view, on_rejected))
+
+    def write_part(
+        self, view: str, data: object, options: WriteOptions, timeout: float
+    ) -> Operation[WriteResult]:
+        """Writes rows, in several requests if there are many. The caller applies the `WriteRule`."""
         _check_view(view)
         check_token(options.consistency_token)
         if options.value_region is not None:
             require_type("value_region", options.value_region, str, "give the name of a region")
 
-        is_stream = False
-
         def write_rows(schema: ViewSchema, is_cached: bool) -> Operation[WriteResult]:
-            nonlocal is_stream
-            is_stream = schema.is_stream
             return self._write_rows(schema, data, options, timeout, is_cached=is_cached)
 
-        result = yield from self._with_schema(view, write_rows, timeout)
-        # The batches of a writer are arbitrary, so the writer checks their sum.
-        return result if options.is_streamed else require_accepted_row(result, view, is_stream=is_stream)
+        return (yield from self._with_schema(view, write_rows, timeout))
 
     def _write_rows(
         self, schema: ViewSchema, data: object, options: WriteOptions, timeout: float, *, is_cached: bool
@@ -281,12 +286,8 @@ class Core:
         is_bulk = options.is_bulk or table.row_count > WRITE_ROWS
         # A gateway of another region would replace that region's value.
         only_first = options.value_region is None and not schema.combined.isdisjoint(table.columns)
-        if schema.is_stream:
-            require_time_zone(table, options)
-        if options.backfill is not None:
-            _warn_of_times_without_zone(table, [options.event_time, options.backfill.known_time])
         # All rows are encoded first, so that a bad one leaves nothing written.
-        requests = encode_table(self.project, schema, table, options)
+        requests = encode_table(self.project, schema, table, options, self.zone)
 
         def send(request: messages.WriteRequest, delivery: Delivery) -> Operation[messages.WriteResponse]:
             method: Method[Any] = WRITE_STREAM if options.is_streamed else WRITE
@@ -296,21 +297,21 @@ class Core:
             return reply.response if options.is_streamed else reply
 
         if schema.takes_events and options.backfill is None:
-            result = yield from self._send_events(schema, requests, send, options)
-        else:
-            result = yield from _send_rows(requests, send, options.backfill)
-        result._data = data
-        return result
+            return (yield from self._send_events(schema, data, requests, send, options))
+        return (yield from _send_rows(data, requests, send, options.backfill))
 
     def _send_events(
         self,
         schema: ViewSchema,
+        data: object,
         requests: dict[int, messages.WriteRequest],
         send: Send,
         options: WriteOptions,
     ) -> Operation[WriteResult]:
         """Sends the requests in order, and stops at the first one whose outcome is not known."""
-        progress = self._unfinished_writes.take(list(requests.values())) or WriteProgress(WriteResult())
+        progress = self._unfinished_writes.take(list(requests.values())) or WriteProgress(
+            WriteResult(_kind=schema.kind, _has_events=True)
+        )
         try:
             for start, request in list(requests.items())[progress.confirmed_requests :]:
                 if progress.delivery.address is None:
@@ -325,8 +326,8 @@ class Core:
                 progress = WriteProgress(progress.result, progress.confirmed_requests + 1)
             # A filter can turn the warning into an exception. The write must then be safe to repeat, and a
             # writer must not stop.
-            if progress.result.expired and not options.is_streamed and not schema.is_stream:
-                _warn_of_expired_events(schema.name)
+            if not options.is_streamed:
+                _warn_of_lost_events(schema, progress.result)
         except BaseException as error:
             if progress.confirmed_requests or progress.delivery.address is not None:
                 self._unfinished_writes.add(list(requests.values()), progress)
@@ -336,24 +337,42 @@ class Core:
                         f"{error.message}. Atoll has confirmed"
                         f" {format_count(progress.result.accepted, 'event')}. {advice}"
                     )
+                    error.result = _copy_result(progress.result, data)
             raise
+        progress.result._data = data
         return progress.result
 
     def delete(
-        self, view: str, keys: object, event_time: date | None, ack: Ack, timeout: float
+        self,
+        view: str,
+        keys: object,
+        event_time: date | None,
+        ack: Ack,
+        on_rejected: OnRejected,
+        timeout: float,
     ) -> Operation[WriteResult]:
+        """Deletes all rows, and fails unless the deletions are stored."""
+        micros = None
         if event_time is not None:
             require_type("event_time", event_time, TIME_TYPES, "give one datetime for all rows")
+            micros = datetime_to_micros("event_time", event_time, self.zone)
+        return _require_stored(
+            self.delete_part(view, keys, micros, ack, timeout), WriteRule(view, on_rejected)
+        )
+
+    def delete_part(
+        self, view: str, keys: object, event_time_us: int | None, ack: Ack, timeout: float
+    ) -> Operation[WriteResult]:
+        """Deletes rows. The caller applies the `WriteRule`."""
         _check_view(view)
 
         def delete_rows(schema: ViewSchema, is_cached: bool) -> Operation[WriteResult]:
-            return self._delete_rows(schema, keys, event_time, ack, timeout)
+            return self._delete_rows(schema, keys, event_time_us, ack, timeout)
 
-        result = yield from self._with_schema(view, delete_rows, timeout)
-        return require_accepted_row(result, view)
+        return (yield from self._with_schema(view, delete_rows, timeout))
 
     def _delete_rows(
-        self, schema: ViewSchema, keys: object, event_time: date | None, ack: Ack, timeout: float
+        self, schema: ViewSchema, keys: object, event_time_us: int | None, ack: Ack, timeout: float
     ) -> Operation[WriteResult]:
         if schema.is_stream or schema.fed_by is not None:
             raise InvalidArgument(
@@ -373,18 +392,22 @@ class Core:
         result = WriteResult(_data=keys)
         if table.row_count > WRITE_ROWS:
             # A bad key must be found before any row is deleted.
-            _encode_keys(table, schema)
+            _encode_keys(table, schema, self.zone)
         for start in range(0, table.row_count, WRITE_ROWS):
             part = table.slice(start, start + WRITE_ROWS)
             request = messages.DeleteRequest(
                 project=self.project,
                 view=schema.name,
-                keys=_encode_keys(part, schema),
-                event_time_us=None if event_time is None else datetime_to_micros(event_time),
+                keys=_encode_keys(part, schema, self.zone),
+                event_time_us=event_time_us,
                 request_id=new_request_id(),
                 ack=_parse_ack(ack),
             )
-            response = yield from self._caller.call(DELETE, request, timeout)
+            try:
+                response = yield from self._caller.call(DELETE, request, timeout)
+            except Error as error:
+                error.result = result if start else None
+                raise
             _add_response(result, response, start)
         return result
 
@@ -431,7 +454,7 @@ class Core:
                 f" entity {entity}: {', '.join(types)}",
                 argument="keys",
             )
-        return [encode_key(name, table.columns[name], name, kind) for name, kind in types.items()]
+        return [encode_key(name, table.columns[name], name, kind, self.zone) for name, kind in types.items()]
 
     def begin_replacement(self, view: str, lease_seconds: int) -> Operation[str]:
         """Returns the target, which stands for the view in the writes of the new rows."""
@@ -743,10 +766,22 @@ def _has_rounded_values(table: Table, schema: ViewSchema) -> bool:
     )
 
 
+def _require_stored(operation: Operation[WriteResult], rule: WriteRule) -> Operation[WriteResult]:
+    try:
+        result = yield from operation
+    except Error as error:
+        # A write of events says itself how far it has got.
+        if error.result is not None and not error.result._has_events:
+            rule.report_interruption(error, error.result)
+        raise
+    replace(rule, kind=result._kind).enforce(result)
+    return result
+
+
 def _send_rows(
-    requests: dict[int, messages.WriteRequest], send: Send, backfill: BackfillRun | None
+    data: object, requests: dict[int, messages.WriteRequest], send: Send, backfill: BackfillRun | None
 ) -> Operation[WriteResult]:
-    result = WriteResult()
+    result = WriteResult(_data=data)
     for start, request in requests.items():
         request.request_id = new_request_id()
         if backfill is not None:
@@ -761,11 +796,17 @@ def _send_rows(
                 error._reword(
                     f"{error.message}; it is safe to write the same rows with the same event times again"
                 )
+            error.result = result if start else None
             raise
         if backfill is not None:
             backfill.add_response(request, response)
         _add_response(result, response, start)
     return result
+
+
+def _copy_result(result: WriteResult, data: object) -> WriteResult:
+    """An unfinished write goes on changing its own result, and must not keep the caller's data alive."""
+    return replace(result, rejected_rows=list(result.rejected_rows), _data=data)
 
 
 def _require_known_outcome(response: messages.WriteResponse, *, is_repeat: bool) -> None:
@@ -895,41 +936,20 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
         raise InvalidArgument(f'nulls is {options.nulls!r}; use "value" or "skip"', argument="nulls")
 
 
-def _warn_of_expired_events(view: str) -> None:
-    """The text has no count, so that Python shows it only once for many writes."""
-    warn(
-        f"some events are older than all windows of view {view}, so lookups skip them as `expired`, and"
-        " training sets will lack them for past examples. The rest of the write is not affected. Add past"
-        " events with client.load instead of writing them"
-    )
-
-
-def require_time_zone(table: Table, options: WriteOptions) -> None:
-    """Refuses the events of a stream if their times could be local ones. A date means midnight UTC."""
-    name, _ = _split_event_time(options)
-    times = table.columns.get(name)
-    message = f'column {name!r} has no time zone; set it, in pandas for example with .dt.tz_localize("UTC")'
-    if isinstance(options.event_time, TIME_TYPES):
-        times = from_objects([options.event_time])
-        message = "event_time has no time zone; give one, as in datetime.now(timezone.utc)"
-    if table.row_count and times is not None and times.has_times_without_zone and not times.has_only_dates:
-        raise InvalidArgument(message, argument="event_time")
-
-
-def _warn_of_times_without_zone(table: Table, times: list[str | date | None]) -> None:
-    """Each of `times` is the name of a column, or one time for all rows."""
-    names = [split_time_unit(time, "time")[0] for time in times if isinstance(time, str)]
-    columns = [table.columns[name] for name in names if name in table.columns]
-    if any(column.has_times_without_zone for column in [*columns, from_objects(times)]):
+def _warn_of_lost_events(schema: ViewSchema, result: WriteResult) -> None:
+    if result.first_uncounted is not None:
+        warn(describe_uncounted(f"{schema.kind} {schema.name}", result.uncounted, result.first_uncounted))
+    if result.expired and not schema.is_stream:
+        # This text has no count, so that Python shows it only once for many writes.
         warn(
-            "the backfill has times without a time zone, which are taken as UTC. If they are really local"
-            " times west of UTC, training examples will see future values (label leakage); set their time"
-            ' zone, in pandas for example with .dt.tz_localize("UTC")'
+            f"some events are older than all windows of view {schema.name}, so lookups skip them as"
+            " `expired`, and training sets will lack them for past examples. The rest of the write is not"
+            " affected. Add past events with client.load instead of writing them"
         )
 
 
-def _encode_keys(table: Table, schema: ViewSchema) -> list[messages.KeyColumn]:
-    return [encode_key(key, table.columns[key], key, kind) for key, kind in schema.keys.items()]
+def _encode_keys(table: Table, schema: ViewSchema, zone: ZoneInfo | None) -> list[messages.KeyColumn]:
+    return [encode_key(key, table.columns[key], key, kind, zone) for key, kind in schema.keys.items()]
 
 
 def _parse_ack(ack: Ack) -> Any:
@@ -940,49 +960,52 @@ def _parse_ack(ack: Ack) -> Any:
 
 
 def encode_table(
-    project: str, schema: ViewSchema, table: Table, options: WriteOptions
+    project: str, schema: ViewSchema, table: Table, options: WriteOptions, zone: ZoneInfo | None
 ) -> dict[int, messages.WriteRequest]:
     """Returns the requests that write a table, by the index of their first row."""
     requests: dict[int, messages.WriteRequest] = {}
     for start in range(0, table.row_count, WRITE_ROWS):
         requests |= _new_write_requests(
-            project, schema, table.slice(start, start + WRITE_ROWS), start, options
+            project, schema, table.slice(start, start + WRITE_ROWS), start, options, zone
         )
     return requests
 
 
 def _new_write_requests(
-    project: str, schema: ViewSchema, table: Table, start: int, options: WriteOptions
+    project: str, schema: ViewSchema, table: Table, start: int, options: WriteOptions, zone: ZoneInfo | None
 ) -> dict[int, messages.WriteRequest]:
     """Returns requests of limited size, by the index of their first row. That of `table` is `start`."""
     with renumber_rows(lambda row: start + row):
-        request = _new_write_request(project, schema, table, options)
+        request = _new_write_request(project, schema, table, options, zone)
     if request.ByteSize() <= WRITE_BYTES or table.row_count == 1:
         return {start: request}
     half = table.row_count // 2
-    first = _new_write_requests(project, schema, table.slice(0, half), start, options)
+    first = _new_write_requests(project, schema, table.slice(0, half), start, options, zone)
     return first | _new_write_requests(
-        project, schema, table.slice(half, table.row_count), start + half, options
+        project, schema, table.slice(half, table.row_count), start + half, options, zone
     )
 
 
 def _new_write_request(
-    project: str, schema: ViewSchema, table: Table, options: WriteOptions
+    project: str, schema: ViewSchema, table: Table, options: WriteOptions, zone: ZoneInfo | None
 ) -> messages.WriteRequest:
+    features = []
+    for name, column in table.columns.items():
+        if name in schema.features:
+            # pandas has one NaN for a missing number and for 0/0, which the check `finite` must catch.
+            values = with_nan_as_value(column) if name in schema.finite else column
+            kind = schema.features[name]
+            features.append(encode_column(name, values, kind, zone, skip_nulls=options.nulls == "skip"))
     rows = messages.ViewRows(
         view=schema.name,
-        keys=_encode_keys(table, schema),
-        features=[
-            encode_column(name, column, schema.features[name], skip_nulls=options.nulls == "skip")
-            for name, column in table.columns.items()
-            if name in schema.features
-        ],
-        event_times_us=_encode_event_times(table, options),
+        keys=_encode_keys(table, schema, zone),
+        features=features,
+        event_times_us=_encode_event_times(table, options, zone),
     )
     backfill = None
     if (run := options.backfill) is not None:
         if run.known_time is not None:
-            rows.features.append(_encode_known_times(table, run.known_time))
+            rows.features.append(_encode_known_times(table, run.known_time, zone))
         deleted_rows = [] if run.deleted is None else _find_deleted_rows(table, run.deleted)
         backfill = messages.Backfill(
             known_after_us=run.known_after_us, replace=run.replace, deleted_rows=deleted_rows
@@ -1004,28 +1027,33 @@ def _find_deleted_rows(table: Table, name: str) -> list[int]:
     column = table.columns[name]
     if column.nulls is not None:
         raise wrong_type(name, "bool", f"row {np.argmax(column.nulls)} is null", "give True or False")
-    return np.flatnonzero(to_fixed_width(name, column.values, None, FeatureType("bool"))).tolist()
+    return np.flatnonzero(to_numbers(name, column.values, None, FeatureType("bool"))).tolist()
 
 
-def _encode_event_times(table: Table, options: WriteOptions) -> list[bytes]:
+def _encode_event_times(table: Table, options: WriteOptions, zone: ZoneInfo | None) -> list[bytes]:
     if isinstance(options.event_time, TIME_TYPES):
-        return [datetime_to_micros(options.event_time).to_bytes(8, "little", signed=True)]
+        return [datetime_to_micros("event_time", options.event_time, zone).to_bytes(8, "little", signed=True)]
     name, unit = _split_event_time(options)
     column = table.columns.get(name)
     if column is None:
         return []
-    return [read_times(name, column, unit, "event_time").astype("<i8", copy=False).tobytes()]
+    return [read_times(name, column, unit, "event_time", zone).astype("<i8", copy=False).tobytes()]
 
 
-def _encode_known_times(table: Table, known_time: str) -> messages.Column:
+def _encode_known_times(table: Table, known_time: str, zone: ZoneInfo | None) -> messages.Column:
     name, unit = split_time_unit(known_time, "known_time")
     if name not in table.columns:
         message = (
             f"the data has no column {name!r} for the known time; its columns are {', '.join(table.columns)}"
         )
         raise InvalidArgument(message, argument="known_time")
-    times = read_times(name, table.columns[name], unit, "known_time").view("datetime64[us]")
-    return encode_column("_known_time", TableColumn(times), FeatureType("timestamp"))
+    times = read_times(name, table.columns[name], unit, "known_time", zone).view("datetime64[us]")
+    return encode_column("_known_time", TableColumn(times, zone="UTC"), FeatureType("timestamp"), zone)
+
+
+def read_rejected_row(row: messages.RejectedRow, start: int) -> RejectedRow:
+    """Reads a row of a request whose first row has the index `start`."""
+    return RejectedRow(start + row.row, row.reason, row.field, row.message)
 
 
 def _add_response(result: WriteResult, response: messages.WriteResponse, start: int) -> None:
@@ -1033,9 +1061,10 @@ def _add_response(result: WriteResult, response: messages.WriteResponse, start: 
     result.accepted += response.accepted
     result.superseded += response.superseded
     result.expired += response.expired
-    result.rejected_rows += [
-        RejectedRow(start + row.row, row.reason, row.field, row.message) for row in response.rejected
-    ]
+    result.rejected_rows += [read_rejected_row(row, start) for row in response.rejected]
+    result.uncounted += response.uncounted
+    if response.uncounted and result.first_uncounted is None:
+        result.first_uncounted = read_rejected_row(response.first_uncounted, start)
     result.unknown += [start + row for row in response.unknown]
     result.consistency_token = response.token
     result.region = response.region

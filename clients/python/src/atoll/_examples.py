@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import date
 from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
 
 import numpy as np
 
@@ -19,7 +22,7 @@ from ._features import (
     to_text,
 )
 from ._frames import to_arrow_type, without_views
-from ._tables import library_of, read_column, with_nan_as_null
+from ._tables import TableColumn, is_date_type, library_of, read_column, with_nan_as_null
 from .errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -77,11 +80,20 @@ def check_names(
             )
 
 
-def without_zone(name: str, advice: str) -> InvalidArgument:
+def refuse_dates(name: str) -> InvalidArgument:
     return InvalidArgument(
-        f"column {name!r} has times without a time zone, and guessing the zone could leak future values"
-        f" into the training set; {advice}",
+        f"column {name!r} has dates, which are days without a time zone or a time of day, and guessing the"
+        " moment could leak future values into the training set; give the time of each prediction",
         argument="time",
+    )
+
+
+def _has_date(column: TableColumn) -> bool:
+    if column.values.dtype.kind != "O":
+        return is_date_type(column.values.dtype)
+    return any(
+        type(value) is date or (isinstance(value, np.datetime64) and is_date_type(value.dtype))
+        for value in column.values
     )
 
 
@@ -94,7 +106,9 @@ class Examples:
         inputs: The join keys and the request features.
     """
 
-    def __init__(self, data: Any, plan: messages.DescribeTrainingSetResponse, time: str) -> None:
+    def __init__(
+        self, data: Any, plan: messages.DescribeTrainingSetResponse, time: str, zone: ZoneInfo | None = None
+    ) -> None:
         import pyarrow as pa
 
         self._data = data = _copy_examples(data)
@@ -108,14 +122,13 @@ class Examples:
         time_column, unit = split_time_unit(time, "time")
         check_names(plan, self.names, time_column)
         self.inputs = {
-            (name, kind): _read_input(name, data[name], FeatureType.parse(kind))
+            (name, kind): _read_input(name, data[name], FeatureType.parse(kind), zone)
             for name, kind in [*list_keys(plan), *list_request_features(plan)]
         }
         times = read_column(data[time_column], time_column)
-        if times.has_times_without_zone:
-            advice = f'set their time zone, in pandas with frame["{time_column}"].dt.tz_localize("UTC")'
-            raise without_zone(time_column, advice)
-        self.times = read_times(time_column, times, unit, "time")
+        if _has_date(times):
+            raise refuse_dates(time_column)
+        self.times = read_times(time_column, times, unit, "time", zone)
         if any(len(values) != len(self.times) for values in self.inputs.values()):
             message = "the columns of the examples have different lengths; give one value for each row"
             raise InvalidArgument(message, reason="UNEQUAL_LENGTHS", argument="examples")
@@ -200,18 +213,19 @@ def _convert_matrix(column: Any) -> Any:
     return pa.FixedSizeListArray.from_arrays(pa.array(column.ravel()), column.shape[1], mask=is_null)
 
 
-def _read_input(name: str, data: object, kind: FeatureType) -> pyarrow.Array:
+def _read_input(name: str, data: object, kind: FeatureType, zone: ZoneInfo | None) -> pyarrow.Array:
     import pyarrow as pa
 
     column = read_column(data, name)
     nulls = with_nan_as_null(column).nulls
     if kind.dimension:
-        encoded = encode_column(name, column, kind)
+        encoded = encode_column(name, column, kind, zone)
         elements = np.frombuffer(encoded.raw or b"".join(encoded.f32), PACKED_FIELDS[kind.element][1])
         mask = None if nulls is None else pa.array(nulls)
         return pa.FixedSizeListArray.from_arrays(pa.array(elements), kind.dimension, mask=mask)
-    convert = to_text if kind.element in ("string", "bytes") else to_fixed_width
-    values: Any = convert(name, column.values, nulls, kind)
+    if kind.element in ("string", "bytes"):
+        return pa.array(to_text(name, column.values, nulls, kind), to_arrow_type(kind), mask=nulls)
+    values = to_fixed_width(name, replace(column, nulls=nulls), kind, zone)
     if kind.element.startswith("float"):
         values = values.astype(np.float64).astype(kind.element)
     return pa.array(values, to_arrow_type(kind), mask=nulls)

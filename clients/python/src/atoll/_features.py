@@ -8,19 +8,30 @@ import json
 import math
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
-from datetime import date, datetime, timedelta, timezone
+from dataclasses import dataclass, replace
+from datetime import date, datetime, timezone
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import numpy.typing as npt
 
 from . import _messages as messages
 from ._display import format_count
-from ._tables import Mask, TableColumn, from_objects, is_scalar, library_of, read_column, with_nan_as_null
+from ._tables import (
+    Mask,
+    TableColumn,
+    from_objects,
+    is_date_type,
+    is_scalar,
+    library_of,
+    read_column,
+    with_nan_as_null,
+)
+from ._zones import LOCAL_EPOCH, MICROSECOND, to_utc
 from .errors import InvalidArgument, describe, renumber_rows, require_type
 
 # A time after all examples.
@@ -167,6 +178,8 @@ class ViewSchema:
         takes_events: Whether it is a stream or an aggregate view.
         is_stream: Whether it is an event stream, whose fields include the join keys of its views.
         fed_by: The name of the stream that feeds the view. Such a view accepts no writes.
+        finite: The features or fields that have the check `finite`.
+        is_ordered_by_write: Whether the last write of a key wins, whatever its event time.
     """
 
     name: str
@@ -179,6 +192,8 @@ class ViewSchema:
     takes_events: bool = False
     is_stream: bool = False
     fed_by: str | None = None
+    finite: frozenset[str] = frozenset()
+    is_ordered_by_write: bool = False
 
     @property
     def kind(self) -> str:
@@ -204,8 +219,13 @@ class ViewSchema:
         def types(items: list[dict[str, str]]) -> dict[str, FeatureType]:
             return {item["name"]: FeatureType.parse(item["type"]) for item in items}
 
+        def find_finite(items: list[dict[str, Any]]) -> frozenset[str]:
+            return frozenset(item["name"] for item in items if item.get("checks", {}).get("finite"))
+
         if fields := json.loads(view).get("fields"):
-            return cls(name, {}, types(fields), set(), takes_events=True, is_stream=True)
+            return cls(
+                name, {}, types(fields), set(), takes_events=True, is_stream=True, finite=find_finite(fields)
+            )
         if stream := json.loads(view).get("stream"):
             return cls(name, {}, {}, set(), takes_events=True, fed_by=stream)
         events = json.loads(view).get("events")
@@ -222,7 +242,16 @@ class ViewSchema:
         keys = types(json.loads(entity)["keys"]) if entity else {}
         max_late = json.loads(view).get("max_late")
         return cls(
-            name, keys, types(features), combined, version, max_late, tuple(active_names), events is not None
+            name,
+            keys,
+            types(features),
+            combined,
+            version,
+            max_late,
+            tuple(active_names),
+            takes_events=events is not None,
+            finite=find_finite(features),
+            is_ordered_by_write=json.loads(view).get("order_by") == "write_time",
         )
 
 
@@ -235,7 +264,7 @@ def wrong_type(argument: str, expected: object, found: str, advice: str = "") ->
 
 
 def encode_column(
-    name: str, column: TableColumn, feature: FeatureType, *, skip_nulls: bool = False
+    name: str, column: TableColumn, feature: FeatureType, zone: ZoneInfo | None, *, skip_nulls: bool = False
 ) -> messages.Column:
     """Encodes one feature of a write.
 
@@ -250,14 +279,14 @@ def encode_column(
         dimension=feature.dimension,
     )
     if feature.is_list or feature.dimension:
-        values, ends = _flatten(name, column.values, nulls, feature)
+        elements, ends = _flatten(name, column.values, nulls, feature)
         if feature.is_list:
             encoded.ends.extend(ends.tolist())
         row_ends = ends if feature.is_list else np.arange(1, len(ends) + 1) * feature.dimension
         with renumber_rows(lambda element: int(np.searchsorted(row_ends, element, side="right"))):
-            _fill(encoded, name, values, None, feature)
+            _fill(encoded, name, elements, feature, zone)
     else:
-        _fill(encoded, name, column.values, nulls, feature)
+        _fill(encoded, name, replace(column, nulls=nulls), feature, zone)
     if nulls is not None:
         cells = np.where(nulls, 0 if skip_nulls else 2, 1).astype(np.uint8)
         if column.absent is not None:
@@ -273,7 +302,7 @@ def is_rounded(name: str, column: TableColumn, feature: FeatureType) -> bool:
     """
     if feature != FeatureType("float32") or np.can_cast(column.values.dtype, np.float32):
         return False
-    numbers = to_fixed_width(name, column.values, column.nulls, feature)
+    numbers = to_numbers(name, column.values, column.nulls, feature)
     return not np.array_equal(numbers.astype(np.float32), numbers, equal_nan=True)
 
 
@@ -288,18 +317,14 @@ def find_nulls(column: TableColumn, feature: FeatureType) -> Mask | None:
 
 
 def _fill(
-    encoded: messages.Column,
-    name: str,
-    values: npt.NDArray[Any],
-    nulls: Mask | None,
-    feature: FeatureType,
+    encoded: messages.Column, name: str, column: TableColumn, feature: FeatureType, zone: ZoneInfo | None
 ) -> None:
     if feature.element in ("string", "bytes"):
-        items = to_text(name, values, nulls, feature)
+        items = to_text(name, column.values, column.nulls, feature)
         _extend(encoded.strings if feature.element == "string" else encoded.blobs, items, name)
         return
     field, dtype = PACKED_FIELDS[feature.element]
-    packed = to_fixed_width(name, values, nulls, feature).astype(dtype, copy=False).tobytes()
+    packed = to_fixed_width(name, column, feature, zone).astype(dtype, copy=False).tobytes()
     if field == "raw":
         encoded.raw = packed
     elif packed:
@@ -337,13 +362,20 @@ def to_text(name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: Fe
 
 
 def to_fixed_width(
-    name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: FeatureType
+    name: str, column: TableColumn, feature: FeatureType, zone: ZoneInfo | None
 ) -> npt.NDArray[Any]:
     """Returns numbers, booleans or timestamps in microseconds; a null is 0."""
     if feature.element == "timestamp":
-        return _to_micros(name, values, nulls, feature)
+        return _to_micros(name, column, feature, zone)
+    return to_numbers(name, column.values, column.nulls, feature)
+
+
+def to_numbers(
+    name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: FeatureType
+) -> npt.NDArray[Any]:
+    """Returns numbers or booleans; a null is 0."""
     if values.dtype.kind == "O":
-        values = _to_numbers(name, values, nulls, feature)
+        values = _convert_objects(name, values, nulls, feature)
     elif nulls is not None and values.dtype.kind in "biuf":
         values = np.where(nulls, values.dtype.type(0), values)
     if values.dtype.kind not in "biuf":
@@ -355,7 +387,7 @@ def to_fixed_width(
     return values.astype(np.bool_ if feature.element == "bool" else np.int64)
 
 
-def _to_numbers(
+def _convert_objects(
     name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: FeatureType
 ) -> npt.NDArray[Any]:
     """Converts objects one by one, since numpy would convert a mix of types to floats."""
@@ -449,20 +481,38 @@ def _wrong_integer(name: str, values: npt.NDArray[Any], row: int, feature: Featu
 
 
 def _to_micros(
-    name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: FeatureType
+    name: str, column: TableColumn, feature: FeatureType, zone: ZoneInfo | None
 ) -> npt.NDArray[np.int64]:
+    """Converts times. Those without a zone of their own are in `zone`."""
+    values, nulls = column.values, column.nulls
+    is_local = np.zeros(len(values), np.bool_)
     if values.dtype.kind == "M":
         micros = values.astype("datetime64[us]").astype(np.int64)
-        return micros if nulls is None else np.where(nulls, 0, micros)
-    result = np.zeros(len(values), np.int64)
-    for row, value in enumerate(values.tolist()):
-        if nulls is not None and nulls[row]:
-            continue
-        if not isinstance(value, TIME_TYPES):
-            advice = "give datetimes, for example with pandas.to_datetime(column, unit=...)"
-            raise wrong_type(name, feature, f"row {row} is {describe(value)}", advice)
-        result[row] = datetime_to_micros(value)
-    return result
+        is_local[:] = column.zone is None and not is_date_type(values.dtype)
+        if nulls is not None:
+            micros[nulls], is_local[nulls] = 0, False
+    else:
+        micros = np.zeros(len(values), np.int64)
+        for row, value in enumerate(values.tolist()):
+            if nulls is not None and nulls[row]:
+                continue
+            if not isinstance(value, TIME_TYPES):
+                advice = "give datetimes, for example with pandas.to_datetime(column, unit=..., utc=True)"
+                raise wrong_type(name, feature, f"row {row} is {describe(value)}", advice)
+            micros[row], is_local[row] = _count_micros(value)
+    if is_local.any():
+        micros[is_local] = to_utc(name, micros[is_local], zone, np.flatnonzero(is_local))
+    return micros
+
+
+def _count_micros(value: date | np.datetime64) -> tuple[int, bool]:
+    """Returns the microseconds since 1970, and whether they are local. A date means midnight UTC."""
+    if isinstance(value, np.datetime64):
+        return int(value.astype("datetime64[us]").astype(np.int64)), not is_date_type(value.dtype)
+    if not isinstance(value, datetime):
+        return (value - LOCAL_EPOCH.date()) // MICROSECOND, False
+    is_local = value.utcoffset() is None
+    return (value - (LOCAL_EPOCH if is_local else EPOCH)) // MICROSECOND, is_local
 
 
 def parse_json_value(value: Any, element: str) -> object:
@@ -476,18 +526,13 @@ def parse_json_value(value: Any, element: str) -> object:
     return float(value) if element.startswith("float") else value
 
 
-def datetime_to_micros(value: date | np.datetime64) -> int:
-    """Returns microseconds since 1970. A time without a zone is in UTC, and a date is its first moment."""
+def datetime_to_micros(argument: str, value: date | np.datetime64, zone: ZoneInfo | None) -> int:
+    """Returns the microseconds since 1970 of one time. A time without a zone of its own is in `zone`."""
     # pandas.NaT is a datetime.
     if value != value:
-        raise InvalidArgument("the time is NaT; give a datetime that is not missing", argument="event_time")
-    if isinstance(value, np.datetime64):
-        return int(value.astype("datetime64[us]").astype(np.int64))
-    if not isinstance(value, datetime):
-        value = datetime(value.year, value.month, value.day)
-    if value.tzinfo is None:
-        value = value.replace(tzinfo=timezone.utc)
-    return (value - EPOCH) // timedelta(microseconds=1)
+        raise InvalidArgument("the time is NaT; give a datetime that is not missing", argument=argument)
+    micros, is_local = _count_micros(value)
+    return int(to_utc(argument, np.array([micros]), zone, None)[0]) if is_local else micros
 
 
 def parse_micros(text: str) -> int:
@@ -509,7 +554,9 @@ def split_time_unit(column: str, argument: str) -> tuple[str, str | None]:
     return name, unit or None
 
 
-def read_times(name: str, column: TableColumn, unit: str | None, argument: str) -> npt.NDArray[np.int64]:
+def read_times(
+    name: str, column: TableColumn, unit: str | None, argument: str, zone: ZoneInfo | None
+) -> npt.NDArray[np.int64]:
     """Returns the microseconds since 1970 of a column that has a time in each row."""
     for mask in (column.nulls, column.absent):
         if mask is not None and mask.any():
@@ -523,11 +570,11 @@ def read_times(name: str, column: TableColumn, unit: str | None, argument: str) 
                 reason="WRONG_TYPE",
                 argument=argument,
             )
-        return to_fixed_width(name, column.values, None, FeatureType("timestamp"))
+        return _to_micros(name, column, FeatureType("timestamp"), zone)
     if column.values.dtype.kind == "f" and (column.values != np.trunc(column.values)).any():
         advice = f'convert it, for example with pandas.to_datetime(column, unit="{unit}", utc=True)'
         raise wrong_type(name, "timestamp", "its numbers have fractions", advice)
-    numbers = to_fixed_width(name, column.values, None, FeatureType("int64"))
+    numbers = to_numbers(name, column.values, None, FeatureType("int64"))
     # An overflow would give an arbitrary time, which Atoll may accept.
     if unit != "ns" and (np.abs(numbers) > (2**63 - 1) // MICROS_PER_UNIT[unit]).any():
         raise InvalidArgument(
@@ -540,7 +587,7 @@ def read_times(name: str, column: TableColumn, unit: str | None, argument: str) 
 
 def _flatten(
     name: str, values: npt.NDArray[Any], nulls: Mask | None, feature: FeatureType
-) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
+) -> tuple[TableColumn, npt.NDArray[Any]]:
     """Returns the elements of all lists, and the end of each list. A null vector has zeros."""
     is_present = np.ones(len(values), np.bool_) if nulls is None else ~nulls
     if values.ndim == 2:
@@ -559,7 +606,7 @@ def _flatten(
         advice = "elements cannot be null, so remove or fill it, or give None for the whole row"
         raise wrong_type(name, feature, f"row {row} has a missing element", advice)
     if not feature.dimension:
-        return elements.values, ends
+        return elements, ends
     is_wrong = is_present & (lengths != feature.dimension)
     if is_wrong.any():
         row = int(np.argmax(is_wrong))
@@ -570,10 +617,10 @@ def _flatten(
             f"give {feature.dimension}",
         )
     if nulls is None:
-        return elements.values, ends
+        return elements, ends
     flat = np.zeros(len(values) * feature.dimension, elements.values.dtype)
     flat[np.repeat(is_present, feature.dimension)] = elements.values
-    return flat, ends
+    return TableColumn(flat), ends
 
 
 def _read_list(name: str, row: int, item: Any, feature: FeatureType) -> Any:
@@ -583,7 +630,12 @@ def _read_list(name: str, row: int, item: Any, feature: FeatureType) -> Any:
     if library_of(item) is None or is_scalar(item):
         raise wrong_type(name, feature, f"row {row} is {describe(item)}", "give lists or flat arrays")
     column = read_column(item, name)
-    return column.values if column.nulls is None else np.ma.array(column.values, mask=column.nulls)
+    values = column.values
+    if column.zone is not None:
+        # An array cannot say that its times are in UTC.
+        micros = _to_micros(name, column, feature, None).tolist()
+        values = np.array([EPOCH + time * MICROSECOND for time in micros], object)
+    return values if column.nulls is None else np.ma.array(values, mask=column.nulls)
 
 
 def _concatenate(name: str, rows: list[Any]) -> TableColumn:
@@ -596,7 +648,13 @@ def _concatenate(name: str, rows: list[Any]) -> TableColumn:
 
 
 def encode_key(
-    name: str, column: TableColumn, argument: str, key_type: FeatureType, *, allow_nulls: bool = False
+    name: str,
+    column: TableColumn,
+    argument: str,
+    key_type: FeatureType,
+    zone: ZoneInfo | None,
+    *,
+    allow_nulls: bool = False,
 ) -> messages.KeyColumn:
     """Encodes the values of one join key, or of a request feature.
 
@@ -625,7 +683,7 @@ def encode_key(
     elif key_type.element == "bytes":
         encoded.blobs.extend(to_text(argument, values, nulls, key_type))
     elif len(values):
-        numbers = to_fixed_width(argument, values, nulls, key_type)
+        numbers = to_fixed_width(argument, replace(column, nulls=nulls), key_type, zone)
         if key_type.element == "float64":
             encoded.floats.append(numbers.astype("<f8", copy=False).tobytes())
         else:
@@ -644,7 +702,7 @@ def encode_vectors(name: str, column: TableColumn, argument: str, feature: Featu
     if values.dtype.kind != "f" or values.shape[1:] != (feature.dimension,):
         elements, _ = _flatten(argument, values, nulls, feature)
         with renumber_rows(lambda element: element // feature.dimension):
-            values = to_fixed_width(argument, elements, None, feature)
+            values = to_numbers(argument, elements.values, None, feature)
     return messages.KeyColumn(
         name=name,
         floats=[values.astype("<f8", copy=False).tobytes()],

@@ -14,9 +14,11 @@ import time
 from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 from ._client import Client
 from ._connection import ConnectionConfig
+from ._zones import resolve_zone
 from .errors import Error, InvalidArgument
 
 START_SECONDS = 120.0
@@ -37,7 +39,9 @@ rm -rf "$folder"
 """
 
 
-def local(*, project: str = "default", data_dir: str | os.PathLike[str] | None = None) -> LocalClient:
+def local(
+    *, project: str = "default", data_dir: str | os.PathLike[str] | None = None, time_zone: str | None = None
+) -> LocalClient:
     """Starts an Atoll server on this machine, and returns a client that is connected to it.
 
     The local server listens on free ports. It stops when you close the client, when the client's `with` block
@@ -51,6 +55,7 @@ def local(*, project: str = "default", data_dir: str | os.PathLike[str] | None =
         project: The name of the project. If your definition files name a project, use the same name.
         data_dir: A folder in which to keep the definitions, rows and history between runs. Only one server
             can use the folder at a time. By default, all data is deleted when the server stops.
+        time_zone: See `Client`.
 
     Returns:
         A `LocalClient`, which offers all methods of `Client`.
@@ -62,9 +67,10 @@ def local(*, project: str = "default", data_dir: str | os.PathLike[str] | None =
         with atoll.local(project="shop") as client:
             client.apply("examples/shop")
     """
+    zone = resolve_zone(time_zone)
     server = LocalServer(data_dir)
     try:
-        return LocalClient(server, project)
+        return LocalClient(server, project, zone)
     except BaseException:
         server.stop()
         raise
@@ -78,9 +84,9 @@ class LocalClient(Client):
         console_url: The URL of the server's web console.
     """
 
-    def __init__(self, server: LocalServer, project: str) -> None:
+    def __init__(self, server: LocalServer, project: str, zone: ZoneInfo | None) -> None:
         # Credentials in the environment belong to another cluster, so this client does not read them.
-        self._connect(ConnectionConfig([server.address], token=None, certificates=None), project)
+        self._connect(ConnectionConfig([server.address], token=None, certificates=None), project, zone)
         self._server = server
         self.address = server.address
         self.console_url = server.console_url

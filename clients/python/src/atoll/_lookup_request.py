@@ -13,6 +13,7 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple
+from zoneinfo import ZoneInfo
 
 import numpy as np
 
@@ -23,6 +24,7 @@ from .errors import InvalidArgument, require_type
 
 Matrix = Literal["float32", "float64"]
 OnStale = Literal["fail", "serve"]
+OnUnavailable = Literal["fail", "serve"]
 
 DURATION_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
@@ -106,11 +108,13 @@ def new_lookup_request(
     rows: object,
     max_staleness: str | float | timedelta | None,
     on_stale: OnStale,
+    on_unavailable: OnUnavailable,
     consistency_token: bytes | None,
     defaults: bool,
     event_times: bool,
     matrix: Matrix | None,
-    request_id: str | None = None,
+    request_id: str | None,
+    zone: ZoneInfo | None,
 ) -> LookupRequest:
     """Builds the request of a lookup.
 
@@ -119,7 +123,17 @@ def new_lookup_request(
     """
     if type(features) is list:
         features = tuple(features)
-    options = (project, service, features, max_staleness, on_stale, defaults, event_times, matrix)
+    options = (
+        project,
+        service,
+        features,
+        max_staleness,
+        on_stale,
+        on_unavailable,
+        defaults,
+        event_times,
+        matrix,
+    )
     # Another collection may change while its hash stays the same.
     encode = _encode_repeated_options if features is None or type(features) is tuple else _encode_options
     try:
@@ -143,10 +157,10 @@ def new_lookup_request(
     unencoded: list[UnencodedValues] = []
     if shared:
         for name, value in shared.items():
-            encoded += _encode_shared(name, value, omitted, unencoded)
+            encoded += _encode_shared(name, value, zone, omitted, unencoded)
     # Without rows there is still the shared entity, whose features are one row for a model.
     plain = (b"", 1) if rows is None else _encode_plain_rows(rows)
-    keys, row_count = plain or _encode_table(rows, shared or (), omitted, unencoded)
+    keys, row_count = plain or _encode_table(rows, shared or (), zone, omitted, unencoded)
     lacks_rows = not keys and any(not values.is_shared for values in unencoded)
     return LookupRequest(encoded + keys, row_count, matrix, omitted, service, unencoded, lacks_rows)
 
@@ -157,6 +171,7 @@ def _encode_options(
     features: Sequence[str] | None,
     max_staleness: str | float | timedelta | None,
     on_stale: OnStale,
+    on_unavailable: OnUnavailable,
     defaults: bool,
     event_times: bool,
     matrix: Matrix | None,
@@ -173,8 +188,9 @@ def _encode_options(
         require_type("features", features, Collection, 'give a list, such as ["view:feature"]')
     for feature in () if features is None else features:
         require_type("features", feature, str, 'give names, such as "view:feature"')
-    if on_stale not in ("fail", "serve"):
-        raise InvalidArgument(f'on_stale is {on_stale!r}; use "fail" or "serve"', argument="on_stale")
+    for argument, choice in (("on_stale", on_stale), ("on_unavailable", on_unavailable)):
+        if choice not in ("fail", "serve"):
+            raise InvalidArgument(f'{argument} is {choice!r}; use "fail" or "serve"', argument=argument)
     if matrix not in (None, "float32", "float64"):
         raise InvalidArgument(f'matrix is {matrix!r}; use "float32" or "float64"', argument="matrix")
     request = messages.LookupRequest(
@@ -182,6 +198,7 @@ def _encode_options(
         service=service,
         features=None if features is None else messages.Features(names=features),
         on_stale=int(on_stale == "serve"),  # type: ignore[arg-type]
+        on_unavailable=int(on_unavailable == "serve"),  # type: ignore[arg-type]
         event_times=bool(event_times),
         no_defaults=not defaults,
         exact_values=matrix is not None,
@@ -210,6 +227,7 @@ def _encode_column_prefix(field: str, name: str, count: int) -> bytes:
 def _encode_shared(
     name: str,
     value: object,
+    zone: ZoneInfo | None,
     omitted: dict[str, InvalidArgument],
     unencoded: list[UnencodedValues],
 ) -> bytes:
@@ -219,7 +237,7 @@ def _encode_shared(
     if type(value) is str:
         column = messages.KeyColumn(name=name, strings=[value])
     elif is_scalar(value):
-        column = _encode_key(name, from_objects([value]), f"shared[{name!r}]", omitted)
+        column = _encode_key(name, from_objects([value]), f"shared[{name!r}]", zone, omitted)
     else:
         is_floats = type(value) is np.ndarray and value.dtype.kind == "f"
         vector = TableColumn(np.asarray(value)[np.newaxis]) if is_floats else from_objects([value])
@@ -267,6 +285,7 @@ def _encode_plain_column(name: object, values: Any) -> bytes | None:
 def _encode_table(
     rows: object,
     shared: Collection[str],
+    zone: ZoneInfo | None,
     omitted: dict[str, InvalidArgument],
     unencoded: list[UnencodedValues],
 ) -> tuple[bytes, int]:
@@ -278,7 +297,7 @@ def _encode_table(
     columns: list[messages.KeyColumn] = []
     for name, column in table.columns.items():
         try:
-            columns.append(_encode_key(name, column, f"rows[{name!r}]", omitted))
+            columns.append(_encode_key(name, column, f"rows[{name!r}]", zone, omitted))
         except InvalidArgument as error:
             # The gateway would use the shared value for all rows.
             if name in shared:
@@ -289,17 +308,17 @@ def _encode_table(
 
 
 def _encode_key(
-    name: str, column: TableColumn, argument: str, omitted: dict[str, InvalidArgument]
+    name: str, column: TableColumn, argument: str, zone: ZoneInfo | None, omitted: dict[str, InvalidArgument]
 ) -> messages.KeyColumn:
     """Encodes a key or a request feature."""
     element = infer_key_type(column)
     try:
-        return encode_key(name, column, argument, FeatureType(element), allow_nulls=True)
+        return encode_key(name, column, argument, FeatureType(element), zone, allow_nulls=True)
     except InvalidArgument as error:
         if element != "int64":
             raise
         with suppress(InvalidArgument):
-            floats = encode_key(name, column, argument, FeatureType("float64"), allow_nulls=True)
+            floats = encode_key(name, column, argument, FeatureType("float64"), zone, allow_nulls=True)
             omitted[name] = error
             return floats
         raise

@@ -67,7 +67,7 @@ class Status(IntEnum):
         NOT_FOUND: The row does not exist, or this feature was never written for the row.
         OUTSIDE_MAX_AGE: The value has expired, because it is older than the view's `ttl`.
         UNAVAILABLE: A failure kept Atoll from reading the value, or the feature is new and still being built
-            (see `Client.wait_for_builds`).
+            (see `Client.wait_for_builds`). Only a lookup with `on_unavailable="serve"` returns this status.
     """
 
     PRESENT = 1

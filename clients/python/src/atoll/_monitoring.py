@@ -8,10 +8,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
 
 from . import _messages as messages
 from ._calls import Method, Operation
 from ._core import Core, new_request_id
+from ._features import datetime_to_micros
 from ._frames import require_package
 from ._history import warn
 from ._lookup_request import parse_seconds
@@ -117,7 +119,7 @@ def read_drift(
         service=service,
         model=model,
         version=None if version is None else _to_version(version),
-        hours=_to_hours(since),
+        hours=_to_hours(since, core.zone),
     )
     response = yield from core.call(DRIFT, request, timeout)
     _warn_of_missing_nodes(response.unreachable_nodes)
@@ -159,7 +161,7 @@ def read_statistics(
     import pyarrow as pa
 
     request = messages.FeatureStatisticsRequest(
-        project=core.project, view=view, service=service, hours=_to_hours(since), histograms=True
+        project=core.project, view=view, service=service, hours=_to_hours(since, core.zone), histograms=True
     )
     shares = ["null_share", "default_share", "non_finite_share"]
     quartiles = ["lower_quartile", "median", "upper_quartile"]
@@ -199,14 +201,12 @@ def _to_version(version: str | int) -> str:
     return str(version)
 
 
-def _to_hours(since: str | float | timedelta | datetime) -> int:
+def _to_hours(since: str | float | timedelta | datetime, zone: ZoneInfo | None) -> int:
     """Returns how many hours before the present one a period begins."""
     if not isinstance(since, datetime):
         hours = math.ceil(parse_seconds(since, "since") / 3600)
-    elif since.tzinfo is None:
-        raise InvalidArgument("since has no time zone; add one, or give a duration", argument="since")
     else:
-        hours = int(time.time() // 3600 - since.timestamp() // 3600)
+        hours = int(time.time() // 3600) - datetime_to_micros("since", since, zone) // 3_600_000_000
     if hours < 0:
         raise InvalidArgument("since is in the future; give an earlier time, or a duration", argument="since")
     if hours > MAX_HOURS:

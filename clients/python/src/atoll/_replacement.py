@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 
 from ._load import LoadResult
 from ._write_result import WriteResult
-from .errors import DeadlineExceeded, Error, InvalidArgument, RowsRejected
+from .errors import Error, InvalidArgument
 
 # If the process is killed, other writes to the view are refused for this long.
 LEASE_SECONDS = 60
@@ -34,21 +34,8 @@ def keep_alive(renew: Callable[[], None]) -> Iterator[None]:
         thread.join()
 
 
-def require_complete(result: WriteResult | LoadResult, view: str) -> None:
-    """Raises an error unless lookups would return the rows."""
-    if result.rejected_rows:
-        first = result.rejected_rows[0]
-        message = (
-            f"view {view} was not replaced, because Atoll rejected rows; row {first.row}: {first.message}"
-        )
-        error = RowsRejected(message, reason=first.reason, argument=first.field or None)
-        error.result = (
-            result if isinstance(result, WriteResult) else WriteResult(rejected_rows=result.rejected_rows)
-        )
-        raise error
-    if isinstance(result, WriteResult) and result.unknown:
-        message = f"view {view} was not replaced, because rows were not confirmed; use a longer timeout"
-        raise DeadlineExceeded(message, reason="DEADLINE")
+def require_unexpired_row(result: WriteResult | LoadResult, view: str) -> None:
+    """Raises an error if lookups would return none of the new rows."""
     if 0 < result.accepted == result.expired:
         message = (
             f"view {view} was not replaced, because all new rows are older than its ttl; check their times"

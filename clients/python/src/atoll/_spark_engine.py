@@ -10,16 +10,20 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
+
+import numpy as np
 
 from . import _messages as messages
 from ._display import format_count
-from ._examples import Input, check_names, list_keys, list_request_features, name_inputs, without_zone
+from ._examples import Input, check_names, list_keys, list_request_features, name_inputs, refuse_dates
 from ._expression_sql import ExpressionQuery, list_inputs
 from ._features import MICROS_PER_UNIT, FeatureType, split_time_unit, wrong_type
 from ._shared_files import MIN_SKIPPED_BYTES, Gateway, SharedFiles
 from ._sources import Source, conform, new_defaults
 from ._sql import INFINITY, SPARK, exceeds_float32, listed
 from ._training_sql import Query, ResultColumns, ViewRead
+from ._zones import find_offsets, missing_zone, to_utc
 from .errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -46,7 +50,7 @@ INPUT_TYPES = {
     "float64": ("double", [*INTEGERS, "float", "double"]),
     "string": ("string", ["string"]),
     "bytes": ("binary", ["binary"]),
-    "timestamp": ("timestamp", ["timestamp"]),
+    "timestamp": ("timestamp", ["timestamp", "timestamp_ntz"]),
 }
 
 
@@ -67,7 +71,13 @@ class SparkEngine:
 
     dialect = SPARK
 
-    def __init__(self, examples: Any, plan: messages.DescribeTrainingSetResponse, time: str) -> None:
+    def __init__(
+        self,
+        examples: Any,
+        plan: messages.DescribeTrainingSetResponse,
+        time: str,
+        zone: ZoneInfo | None = None,
+    ) -> None:
         self._session = examples.sparkSession
         self.names: list[str] = examples.columns
         self.columns = ResultColumns()
@@ -81,9 +91,18 @@ class SparkEngine:
             if self._types[name] not in map(form.format, INPUT_TYPES[feature.element][1]):
                 raise wrong_type(name, kind, f"the examples have {self._types[name]}", "cast the column")
         self.own_columns = [f"_own{index}" for index in range(len(self.names))]
+        read = dict.fromkeys([time_column, *(name for name, _ in inputs)])
+        local = [name for name in read if self._types[name] == "timestamp_ntz"]
+        frame = examples.toDF(*self.own_columns)
+        for name in local:
+            if zone is None:
+                raise missing_zone(name)
+            frame = frame.withColumn(self._value_column(name), _convert_to_utc(self._own_column(name), zone))
         added = ["monotonically_increasing_id() AS _row", f"{self._to_micros(time_column, unit)} AS _time"]
         # The queries read the examples several times. A sample, also with a seed, can differ each time.
-        self._examples = examples.toDF(*self.own_columns).selectExpr("*", *added).localCheckpoint()
+        self._examples = frame.selectExpr("*", *added).localCheckpoint()
+        for name in local:
+            self._refuse_unclear_times(name, zone)
 
         checks = [f"count_if({_does_not_fit(self._own_column(name), kind)})" for name, kind in inputs]
         summary = self._examples.selectExpr("count(*)", "count(_time)", "min(_time)", "max(_time)", *checks)
@@ -145,7 +164,7 @@ class SparkEngine:
     def select_input(self, item: Input) -> str:
         """Returns the SQL for a join key or a request feature. As in a lookup, NaN is null."""
         name, kind = item
-        value = self._own_column(name)
+        value = self._value_column(name)
         if (feature := FeatureType.parse(kind)).dimension:
             value = f"CAST({value} AS ARRAY<DOUBLE>)"
             if feature.element == "float16":
@@ -158,16 +177,27 @@ class SparkEngine:
     def _own_column(self, name: str) -> str:
         return self.own_columns[self.names.index(name)]
 
+    def _value_column(self, name: str) -> str:
+        """Local times have a second column with their instants, because the examples come back unchanged."""
+        return self._own_column(name) + "_utc" * (self._types[name] == "timestamp_ntz")
+
+    def _refuse_unclear_times(self, name: str, zone: ZoneInfo | None) -> None:
+        """An executor's error would not reach the caller as such, so the driver converts that time again."""
+        own = self._own_column(name)
+        unclear = self._examples.where(f"{own} IS NOT NULL AND {self._value_column(name)} IS NULL")
+        if (row := unclear.select(own).first()) is not None:
+            to_utc(name, np.array([row[0]], "datetime64[us]").astype(np.int64), zone, None)
+
     def _to_micros(self, name: str, unit: str | None) -> str:
-        column, kind = self._own_column(name), self._types[name]
-        if kind == "timestamp" and unit is None:
+        column, kind = self._value_column(name), self._types[name]
+        if kind in ("timestamp", "timestamp_ntz") and unit is None:
             return f"unix_micros({column})"
         if kind in INTEGERS and unit == "ns":
             return f"{column} DIV 1000"
         if kind in INTEGERS and unit is not None:
             return f"try_multiply(CAST({column} AS BIGINT), {MICROS_PER_UNIT[unit]})"
-        if kind in ("timestamp_ntz", "date"):
-            raise without_zone(name, "cast it to `timestamp`, which uses the zone of the session")
+        if kind == "date":
+            raise refuse_dates(name)
         advice = f'give timestamps, or integers with their unit: time="{name}:ms"'
         raise wrong_type(name, "timestamp", f"the examples have {kind}", advice)
 
@@ -217,6 +247,20 @@ class SparkEngine:
         tasks = _divide(files)
         read = partial(_read_tasks, connect, tasks, source.schema, source.flag)
         return self._session.range(len(tasks), numPartitions=len(tasks)).mapInArrow(read, schema)
+
+
+def _convert_to_utc(column: str, zone: ZoneInfo) -> Any:
+    """Returns the instants of local times. A time that the clocks skip or repeat becomes null."""
+    import pyarrow as pa
+    from pyspark.sql import functions
+
+    def convert(times: Any) -> Any:
+        local = times.cast(pa.int64()).fill_null(0).to_numpy()
+        before, after = find_offsets(local, zone)
+        return pa.array(local - before, mask=times.is_null().to_numpy(False) | (before != after))
+
+    udf: Any = functions.arrow_udf(convert, "long", functions.ArrowUDFType.SCALAR)
+    return functions.timestamp_micros(udf(column))
 
 
 def _does_not_fit(value: str, kind: str) -> str:

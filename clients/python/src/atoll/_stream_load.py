@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import date, datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import numpy as np
 
@@ -25,13 +26,15 @@ from ._core import (
     WriteOptions,
     encode_table,
     new_request_id,
-    require_time_zone,
+    read_rejected_row,
 )
 from ._features import EPOCH, ViewSchema, datetime_to_micros, format_micros, read_times, split_time_unit
 from ._load import LoadResult
 from ._lookup_request import parse_seconds
 from ._tables import Table, read_table
-from ._write_result import RejectedRow, WriteResult
+from ._write_result import WriteResult
+from ._write_rule import describe_rejected_rows
+from ._zones import DAY_MICROS, is_all_at_midnight
 from .errors import (
     DeadlineExceeded,
     Error,
@@ -56,7 +59,6 @@ REPEAT_PAUSE_SECONDS = 1.0
 COMPLETION_SECONDS = 3_600.0
 
 HOUR_MICROS = 3_600_000_000
-DAY_MICROS = 24 * HOUR_MICROS
 
 # In UTC, the midnight of a time zone is at one time of day in winter, and at another in summer.
 MAX_MIDNIGHTS = 2
@@ -68,6 +70,7 @@ class SentPart:
 
     number: int
     events: int = 0
+    is_all_at_midnight: bool = True
     # Only as many as are needed to tell times from dates.
     times_of_day: set[int] = field(default_factory=set)
 
@@ -85,13 +88,15 @@ class StreamLoad:
         known_after: str | timedelta | None,
         allow_smaller: bool,
         timeout: float,
+        zone: ZoneInfo | None = None,
     ) -> None:
         require_type("allow_smaller", allow_smaller, bool, "give True or False")
         self._project = project
         self._schema = schema
         self._options = WriteOptions(event_time)
         self._time_column, self._time_unit = split_time_unit(event_time, "event_time")
-        self._period = None if period is None else _parse_period(period)
+        self._period = None if period is None else _parse_period(period, zone)
+        self._zone = zone
         self._known_after_us: int | None = None
         if known_after is not None:
             require_type("known_after", known_after, (str, timedelta), 'name its unit, such as "5s"')
@@ -149,26 +154,29 @@ class StreamLoad:
             for table in self._read_tables(batches, columns):
                 with renumber_rows(lambda row: part.events + row):
                     self._check_times(table, part)
-                    requests = encode_table(self._project, target, table, self._options)
+                    requests = encode_table(self._project, target, table, self._options, self._zone)
                 for start, request in requests.items():
                     yield from self._write(request, part.events + start)
                 part.events += table.row_count
         except Error as error:
             cause = error.message.removesuffix(". The write may have been applied")
-            error._reword(f"{cause}. The load has not changed {self._schema.kind} {self._schema.name}")
+            error._reword(f"{cause}. {self._describe_effect()}")
             raise
         return part
 
     def complete(self, core: Core, parts: Sequence[SentPart]) -> Operation[LoadResult]:
+        filled = [part for part in parts if part.events]
+        if self._known_after_us is None and filled and all(part.is_all_at_midnight for part in filled):
+            error = self._new_dates_error("has only times at midnight")
+            error._reword(f"{error.message}. {self._describe_effect()}")
+            raise error
         request = messages.CompleteLoadRequest(
             project=self._project,
             target=self._target,
             period=self._encode_period(),
             known_after_us=self._known_after_us,
             allow_smaller=self._allow_smaller,
-            parts=[
-                messages.LoadedPart(part=part.number, events=part.events) for part in parts if part.events
-            ],
+            parts=[messages.LoadedPart(part=part.number, events=part.events) for part in filled],
         )
         deadline = time.monotonic() + COMPLETION_SECONDS
         while True:
@@ -183,7 +191,7 @@ class StreamLoad:
                     raise
             yield Pause(REPEAT_PAUSE_SECONDS)
         core.observe_revision(response.revision)
-        if self._known_after_us is None and _is_all_at_midnight(parts):
+        if self._known_after_us is None and _has_one_time_of_day(parts):
             logging.getLogger("atoll").warning(
                 "All loaded events have the same time of day. If their times are really dates, repeat the"
                 ' load with known_after="1d", so that a training example in the morning does not see the'
@@ -193,6 +201,17 @@ class StreamLoad:
         end = EPOCH + timedelta(microseconds=response.period.end_us)
         hidden = response.hidden_events if response.HasField("hidden_events") else None
         return LoadResult(accepted=response.events, period=(start, end), hidden=hidden)
+
+    def _describe_effect(self) -> str:
+        return f"The load has not changed {self._schema.kind} {self._schema.name}"
+
+    def _new_dates_error(self, finding: str) -> InvalidArgument:
+        return InvalidArgument(
+            f"column {self._time_column!r} {finding}, so a training example in the morning would see the"
+            ' events of the whole day; say when they became known, such as known_after="1d", or "0s" if they'
+            " really happened at midnight",
+            argument="known_after",
+        )
 
     def _read_tables(self, batches: Iterable[object], columns: Sequence[str] | None) -> Iterator[Table]:
         """Yields small tables, so that a large frame is never encoded all at once."""
@@ -214,14 +233,11 @@ class StreamLoad:
     def _check_times(self, table: Table, part: SentPart) -> None:
         name = self._time_column
         column = table.columns[name]
-        times = read_times(name, column, self._time_unit, "event_time")
-        require_time_zone(table, self._options)
-        if column.has_only_dates and self._known_after_us is None:
-            raise InvalidArgument(
-                f"column {name!r} contains dates, so a training example in the morning would see the"
-                ' events of the whole day; say when they became known, such as known_after="1d"',
-                argument="known_after",
-            )
+        times = read_times(name, column, self._time_unit, "event_time", self._zone)
+        if self._known_after_us is None and part.is_all_at_midnight:
+            if column.has_only_dates:
+                raise self._new_dates_error("contains dates")
+            part.is_all_at_midnight = is_all_at_midnight(column, times, self._zone)
         if len(part.times_of_day) <= MAX_MIDNIGHTS:
             part.times_of_day.update(np.unique(times % DAY_MICROS)[: MAX_MIDNIGHTS + 1].tolist())
         if self._period is None:
@@ -253,12 +269,14 @@ class StreamLoad:
 
 
 def _require_all_events(response: messages.WriteResponse, first_row: int) -> None:
-    rejected = [
-        RejectedRow(first_row + row.row, row.reason, row.field, row.message) for row in response.rejected
-    ]
-    if invalid := next((row for row in rejected if row.reason in ROW_FAULTS), None):
-        message = f"Atoll rejected the event in row {invalid.row}: {invalid.message}"
-        error = RowsRejected(message, reason=invalid.reason, argument=invalid.field or None)
+    rejected = [read_rejected_row(row, first_row) for row in response.rejected]
+    if invalid := [row for row in rejected if row.reason in ROW_FAULTS]:
+        error = RowsRejected(
+            f"Atoll rejected the event in {describe_rejected_rows(invalid, len(invalid))}. Correct or remove"
+            " such events, and repeat the load",
+            reason=invalid[0].reason,
+            argument=invalid[0].field or None,
+        )
         error.result = WriteResult(rejected_rows=rejected)
         raise error
     if rejected:
@@ -268,32 +286,32 @@ def _require_all_events(response: messages.WriteResponse, first_row: int) -> Non
         raise DeadlineExceeded(message, reason="DEADLINE")
 
 
-def _is_all_at_midnight(parts: Sequence[SentPart]) -> bool:
-    """Whether the times look like dates that were converted in some time zone, as Spark's `cast` does."""
+def _has_one_time_of_day(parts: Sequence[SentPart]) -> bool:
+    """Whether the times look like dates that were converted in a time zone that the data does not name."""
     times = {time for part in parts for time in part.times_of_day}
     if not 0 < len(times) <= MAX_MIDNIGHTS or any(time % (HOUR_MICROS // 4) for time in times):
         return False
     return max(times) - min(times) in (0, HOUR_MICROS, DAY_MICROS - HOUR_MICROS)
 
 
-def _parse_period(period: Period) -> tuple[int, int]:
+def _parse_period(period: Period, zone: ZoneInfo | None) -> tuple[int, int]:
     limits = period.split("/") if isinstance(period, str) else period
     if not isinstance(limits, (list, tuple)) or len(limits) != 2:
         message = f'period is {period!r}; give a start and an end, as a pair or as "2026-11-01/2026-12-01"'
         raise InvalidArgument(message, argument="period")
-    return _parse_limit(limits[0]), _parse_limit(limits[1])
+    return _parse_limit(limits[0], zone), _parse_limit(limits[1], zone)
 
 
-def _parse_limit(limit: str | date) -> int:
+def _parse_limit(limit: str | date, zone: ZoneInfo | None) -> int:
     moment = limit
     if isinstance(limit, str):
-        kind = date if re.fullmatch(r"\d{4}-\d\d-\d\d", limit) else datetime
+        kind = date if re.fullmatch(r"\d{4}-?\d\d-?\d\d", limit) else datetime
         with suppress(ValueError):
             moment = kind.fromisoformat(limit.replace("Z", "+00:00"))
-    if not isinstance(moment, date) or (isinstance(moment, datetime) and moment.tzinfo is None):
+    if not isinstance(moment, date):
         raise InvalidArgument(
             f'period contains {limit!r}; give a time with a time zone, such as "2026-11-01T06:00:00Z", or a'
             " date, which means midnight UTC",
             argument="period",
         )
-    return datetime_to_micros(moment)
+    return datetime_to_micros("period", moment, zone)

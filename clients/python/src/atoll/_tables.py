@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import date
+from datetime import date, tzinfo
 from decimal import Decimal
 from typing import Any
 
@@ -34,35 +34,33 @@ class TableColumn:
 
     Attributes:
         values: One value for each row. Strings, bytes and lists are Python objects. Datetimes are
-            datetime64 in UTC. The value of a null is arbitrary.
+            objects or datetime64. The value of a null is arbitrary.
         nulls: Where the value is null; None if there is no null.
         absent: Where the row has no such field; None if every row has it.
-        had_zone: Whether values of the type datetime64 had a time zone before they were converted to UTC.
+        zone: The zone that values of the type datetime64 had before they were converted to UTC, or its name.
+            Without a zone, such values are local times.
+        nans: Where a null stands for NaN, which may be the result of a computation.
     """
 
     values: npt.NDArray[Any]
     nulls: Mask | None = None
     absent: Mask | None = None
-    had_zone: bool = False
-
-    @property
-    def has_times_without_zone(self) -> bool:
-        if self.values.dtype.kind != "O":
-            return self.values.dtype.kind == "M" and not self.had_zone
-        times = (time for time in self.values if isinstance(time, (date, np.datetime64)))
-        return any(getattr(time, "tzinfo", None) is None for time in times)
+    zone: tzinfo | str | None = None
+    nans: Mask | None = None
 
     @property
     def has_only_dates(self) -> bool:
         if self.values.dtype.kind == "O":
             return all(type(value) is date for value in self.values)
-        return self.values.dtype == np.dtype("datetime64[D]")
+        return is_date_type(self.values.dtype)
 
     def slice(self, start: int, end: int) -> TableColumn:
         def cut(mask: Mask | None) -> Mask | None:
             return mask[start:end] if mask is not None and mask[start:end].any() else None
 
-        return TableColumn(self.values[start:end], cut(self.nulls), cut(self.absent), self.had_zone)
+        return TableColumn(
+            self.values[start:end], cut(self.nulls), cut(self.absent), self.zone, cut(self.nans)
+        )
 
 
 @dataclass
@@ -82,6 +80,11 @@ def library_of(data: object, among: Sequence[str] = LIBRARIES) -> str | None:
     """Returns the library that defines the type of `data` or a base class, without importing it."""
     packages = (kind.__module__.partition(".")[0] for kind in type(data).__mro__)
     return next((package for package in packages if package in among), None)
+
+
+def is_date_type(dtype: np.dtype[Any]) -> bool:
+    """Whether a type of numpy counts days or longer periods, and so has no time of day."""
+    return dtype.kind == "M" and np.datetime_data(dtype)[0] in ("Y", "M", "W", "D")
 
 
 def is_scalar(value: object) -> bool:
@@ -223,7 +226,14 @@ def with_nan_as_null(column: TableColumn) -> TableColumn:
         is_nan = np.fromiter((isinstance(v, NAN_TYPES) and v != v for v in values), np.bool_, len(values))
     else:
         return column
-    return replace(_new_column(values, column.nulls, is_nan), absent=column.absent)
+    return replace(_new_column(values, column.nulls, is_nan), absent=column.absent, nans=is_nan)
+
+
+def with_nan_as_value(column: TableColumn) -> TableColumn:
+    """Takes back `with_nan_as_null`, for a feature whose check must see NaN."""
+    if column.nulls is None or column.nans is None:
+        return column
+    return replace(_new_column(column.values, column.nulls & ~column.nans), absent=column.absent)
 
 
 def _read_numpy(values: npt.NDArray[Any]) -> TableColumn:
@@ -261,10 +271,11 @@ def _read_pandas(data: Any) -> TableColumn:
         if has_nulls and dtype.categories.dtype.kind in "biu":
             categories = [*dtype.categories.tolist(), None]
             return from_objects([categories[code] for code in series.cat.codes])
-        return _read_pandas(series.astype(dtype.categories.dtype))
+        # NaN cannot be a category, so here it always means a missing value.
+        return replace(_read_pandas(series.astype(dtype.categories.dtype)), nans=None)
     if type(dtype).__name__ == "DatetimeTZDtype":
         column = _read_numpy(series.dt.tz_convert("UTC").dt.tz_localize(None).to_numpy())
-        return replace(column, had_zone=True)
+        return replace(column, zone=dtype.tz)
     numpy_dtype = getattr(dtype, "numpy_dtype", None)
     if numpy_dtype is not None and numpy_dtype.kind in "biuf":
         nulls = series.isna().to_numpy()
@@ -283,7 +294,7 @@ def _read_polars(series: Any) -> TableColumn:
         return TableColumn(series.fill_null(False).to_numpy(), nulls)
     if kind == "Datetime":
         instants = series.to_physical().fill_null(0).to_numpy().view(f"datetime64[{series.dtype.time_unit}]")
-        return TableColumn(instants, nulls, had_zone=series.dtype.time_zone is not None)
+        return TableColumn(instants, nulls, zone=series.dtype.time_zone)
     if kind == "Array" and nulls is None and _has_numpy_type(series.dtype.inner):
         matrix = series.to_numpy()
         # `to_numpy` turns a null element into NaN. Only lists tell the two apart.
@@ -307,7 +318,7 @@ def _read_arrow(array: Any) -> TableColumn:
     nulls = array.is_null().to_numpy(zero_copy_only=False) if array.null_count else None
     if pa.types.is_timestamp(kind):
         instants = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False)
-        return TableColumn(instants.view(f"datetime64[{kind.unit}]"), nulls, had_zone=kind.tz is not None)
+        return TableColumn(instants.view(f"datetime64[{kind.unit}]"), nulls, zone=kind.tz)
     if pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind):
         filled = pc.fill_null(array, pa.scalar(0, pa.int8()).cast(kind)) if array.null_count else array
         return TableColumn(filled.to_numpy(zero_copy_only=False), nulls)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
+from zoneinfo import ZoneInfo
 
 from . import _aggregate_sql, _expression_sql, _stored_sql
 from . import _messages as messages
@@ -191,6 +192,7 @@ class TrainingJob:
     known: Known
     allow_gaps: bool
     access: HistoryAccess
+    zone: ZoneInfo | None
 
     def run(self, examples: object, *, progress: bool, memory_limit: str | None) -> TrainingSet:
         if self.known not in ("available", "served", "event"):
@@ -203,10 +205,10 @@ class TrainingJob:
                 message = f'view {view.name} was never applied, so nothing was served; use known="available"'
                 raise InvalidArgument(message, argument="known")
         if is_spark_frame(examples):
-            return self._build(SparkEngine(examples, self.plan, self.time))
+            return self._build(SparkEngine(examples, self.plan, self.time, self.zone))
         with open_database(memory_limit) as database:
             return self._build(
-                DuckDbEngine(database, Examples(examples, self.plan, self.time), progress=progress)
+                DuckDbEngine(database, Examples(examples, self.plan, self.time, self.zone), progress=progress)
             )
 
     def _build(self, engine: Engine) -> TrainingSet:

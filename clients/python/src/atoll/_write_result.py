@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ._deprecation import TokenAttribute, accept_token_keyword
+from ._display import format_count
 from ._tables import library_of
-from .errors import DeadlineExceeded, RowsRejected
 
 
 @dataclass(frozen=True)
@@ -41,9 +41,8 @@ class WriteResult:
         expired: The number of accepted rows that lookups ignore, because the rows are older than the view's
             `ttl` or than all of its windows.
         rejected_rows: A `RejectedRow` for each row that Atoll refused.
-        unknown: The positions of the rows that Atoll did not confirm before the timeout. Write these rows
-            again with the same event times. A write of events never reports such rows, and raises
-            `DeadlineExceeded` instead.
+        unknown: In the `result` of an error, the positions of the rows that Atoll did not confirm before the
+            timeout. Write these rows again with the same event times.
         consistency_token: A token that you can pass to a later call, so that the call sees this write. The
             old name of this attribute, `token`, is deprecated.
         region: The region that accepted the write.
@@ -52,6 +51,8 @@ class WriteResult:
             gave the same key and event time a different `known_after` or `known_time`. Some training examples
             still get the old values. To remove the old rows, backfill with `replace=True`. The count is None
             if the client cannot read the history.
+        uncounted: The number of accepted events that no view can count.
+        first_uncounted: The first of those events with the reason, or None.
     """
 
     accepted: int = 0
@@ -63,7 +64,11 @@ class WriteResult:
     region: str = ""
     confirmed: list[str] = field(default_factory=list)
     restated: int | None = 0
+    uncounted: int = 0
+    first_uncounted: RejectedRow | None = None
     _data: Any = field(default=None, repr=False)
+    _kind: str = field(default="view", repr=False, compare=False)
+    _has_events: bool = field(default=False, repr=False, compare=False)
 
     token = TokenAttribute()
 
@@ -73,6 +78,9 @@ class WriteResult:
             f" rejected {len(self.rejected_rows)}, unknown {len(self.unknown)}"
             f"{describe_restated(self.restated)}>"
         )
+
+    def _count_rows(self) -> tuple[int, int]:
+        return self.accepted, len(self.rejected_rows)
 
     @property
     def rejected(self) -> Any:
@@ -125,27 +133,11 @@ def describe_restated(count: int | None) -> str:
     )
 
 
-def require_accepted_row(result: WriteResult, view: str, *, is_stream: bool = False) -> WriteResult:
-    """Returns the result, or raises an error if there were rows and none was accepted."""
-    if result.accepted:
-        return result
-    target = f"stream {view}" if is_stream else f"view {view}"
-    if result.unknown:
-        raise DeadlineExceeded(
-            f"no row of {target} was confirmed by the deadline; use a longer timeout, and write the same"
-            " rows with the same event times again",
-            reason="DEADLINE",
-        )
-    if result.rejected_rows:
-        first = result.rejected_rows[0]
-        error = RowsRejected(
-            f"Atoll rejected every row of the write to {target}; row {first.row}: {first.message}",
-            reason=first.reason,
-            argument=first.field or None,
-        )
-        error.result = result
-        raise error
-    return result
+def describe_uncounted(name: str, count: int, first: RejectedRow) -> str:
+    return (
+        f"no view can count {format_count(count, 'event')} that Atoll accepted for {name}; the first is in"
+        f" row {first.row}: {first.message}"
+    )
 
 
 def _row_of(data: Any, row: int) -> dict[str, Any]:

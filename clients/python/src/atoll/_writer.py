@@ -12,14 +12,16 @@ import time
 import weakref
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
 from ._deprecation import TokenAttribute
-from ._display import format_count
+from ._history import warn
 from ._unfinished_writes import REPEAT_ADVICE
-from ._write_result import WriteResult
+from ._write_result import RejectedRow, WriteResult, describe_uncounted
+from ._write_rule import WriteRule
 from .errors import Error, InvalidArgument, describe
 
 Row = Mapping[str, Any]
@@ -33,6 +35,10 @@ MAX_REJECTED_ROWS = 10_000
 # A writer closes its stream if no row arrives for this long. An open stream delays `fork`, and the
 # orderly stop of its gateway.
 IDLE_SECONDS = 0.5
+
+UNKNOWN_ADVICE = (
+    "use a longer timeout, and write the rows in writer.result.unconfirmed and writer.result.unsent again"
+)
 
 
 def _check_limits(batch_rows: object, max_delay: object, queue_rows: object) -> None:
@@ -55,9 +61,11 @@ class WriteTotals:
     """The running totals for all batches that a writer has sent.
 
     Attributes:
-        accepted, superseded, expired: See `WriteResult`.
+        accepted, superseded, expired, uncounted, first_uncounted, unknown: See `WriteResult`. Row positions
+            count from the writer's first row.
         rejected_count: The number of rows that Atoll rejected.
         rejected: The first 10,000 rejected rows, as dicts that also contain `reason`, `field` and `message`.
+        rejected_rows: A `RejectedRow` for each of those rows.
         consistency_token: A token that you can pass to a later call, so that the call sees the last batch.
             The old name of this attribute, `token`, is deprecated.
         error: The exception that stopped the writer, or None.
@@ -69,36 +77,49 @@ class WriteTotals:
 
     token = TokenAttribute()
 
-    def __init__(self) -> None:
+    def __init__(self, rule: WriteRule) -> None:
+        self._rule = replace(rule, unknown_advice=UNKNOWN_ADVICE)
         self.accepted = 0
         self.superseded = 0
         self.expired = 0
         self.rejected_count = 0
         self.rejected: list[dict[str, Any]] = []
+        self.rejected_rows: list[RejectedRow] = []
+        self.unknown: list[int] = []
+        self.uncounted = 0
+        self.first_uncounted: RejectedRow | None = None
         self.consistency_token = b""
         self.unconfirmed: list[Row] = []
         self.unsent: list[Row] = []
         self.error: Exception | None = None
         self._was_reported = False
+        self._has_warned = False
+
+    def _count_rows(self) -> tuple[int, int]:
+        return self.accepted, self.rejected_count
 
     def _add(self, result: WriteResult) -> None:
+        start = self.accepted + self.rejected_count
+        if result._kind != self._rule.kind:
+            self._rule = replace(self._rule, kind=result._kind)
         self.accepted += result.accepted
         self.superseded += result.superseded
         self.expired += result.expired
-        self.rejected_count += len(result.rejected_rows)
         free = MAX_REJECTED_ROWS - len(self.rejected)
         self.rejected += [
             # The index of the row in its batch means nothing to the caller.
             {name: value for name, value in row.items() if name != "row"}
             for row in result.rejected[:free]
         ]
+        self.rejected_rows += [replace(it, row=start + it.row) for it in result.rejected_rows[:free]]
+        self.rejected_count += len(result.rejected_rows)
+        self.uncounted += result.uncounted
+        if self.first_uncounted is None and (first := result.first_uncounted) is not None:
+            self.first_uncounted = replace(first, row=start + first.row)
         self.consistency_token = result.consistency_token
         if result.unknown:
-            raise Error(
-                f"Atoll did not confirm {format_count(len(result.unknown), 'row')} before the timeout; use"
-                " a longer timeout, and write the rows in writer.result.unconfirmed and"
-                " writer.result.unsent again"
-            )
+            self.unknown = [start + row for row in result.unknown]
+            self._rule.enforce(self)
 
     def _fail(self, rows: list[Row], error: Exception) -> None:
         if isinstance(error, Error) and REPEAT_ADVICE in error.message:
@@ -107,9 +128,16 @@ class WriteTotals:
                 " ten minutes, and then with writer.result.unsent"
             )
             error._reword(error.message.replace(REPEAT_ADVICE, advice))
+            error.result = self
+        elif isinstance(error, Error) and error.result is not self:
+            self._rule.report_interruption(error, self)
         self.unconfirmed = rows
         self._was_reported = False
         self.error = error
+
+    @property
+    def _has_lost_row(self) -> bool:
+        return self.rejected_count > 0 and self._rule.on_rejected == "fail"
 
     def _check(self, row: object) -> None:
         """Raises the error of an earlier batch, or an error if `row` is not a row."""
@@ -126,17 +154,21 @@ class WriteTotals:
             raise self.error
 
     def _require_success(self) -> None:
-        """Raises the error of a batch, or an error if Atoll has rejected every row so far."""
+        """Raises the error of a batch, or that of the `WriteRule` for all rows so far."""
         self._raise_error()
-        if self.rejected and not self.accepted:
-            first = self.rejected[0]
+        try:
+            self._rule.enforce(self)
+        except Error:
             self._was_reported = True
-            raise InvalidArgument(
-                f"Atoll rejected every row of the writer; `result.rejected` lists"
-                f" them, and the first reason is: {first['message']}",
-                reason=first["reason"],
-                argument=first["field"] or None,
-            )
+            raise
+        self._warn_once()
+
+    def _warn_once(self) -> None:
+        """Runs in the caller's thread, because a filter can turn the warning into an exception."""
+        if self.first_uncounted is not None and not self._has_warned:
+            self._has_warned = True
+            message = describe_uncounted(self._rule.target, self.uncounted, self.first_uncounted)
+            warn(f"{message}. The writer warns only once, and counts such events in `result.uncounted`")
 
 
 class Writer:
@@ -146,8 +178,11 @@ class Writer:
     process needs its own.
 
     If a batch fails, the writer stops sending, and the next `write`, `flush` or `close` raises the error.
-    `WriteTotals` explains how to retry the remaining rows. `flush` and `close` also raise `InvalidArgument`
-    if Atoll has rejected every row so far.
+    `WriteTotals` explains how to retry the remaining rows.
+
+    If Atoll rejects a row, the writer still sends the rows that it has queued, but takes no new ones: every
+    later `write`, `flush` or `close` raises `RowsRejected`. With `on_rejected="skip"`, only `flush` and
+    `close` raise it, and only if Atoll has rejected every row so far.
 
     A writer that is still open when the program exits sends its waiting rows then. An error at that point is
     only logged, and does not change the exit status. If a failed write should fail your job, close the writer
@@ -161,13 +196,14 @@ class Writer:
         self,
         send: Callable[[list[Row]], WriteResult],
         close_stream: Callable[[], None],
+        rule: WriteRule,
         *,
         batch_rows: int,
         max_delay: float,
         queue_rows: int,
     ) -> None:
         _check_limits(batch_rows, max_delay, queue_rows)
-        self.result = WriteTotals()
+        self.result = WriteTotals(rule)
         self._send = send
         self._close_stream = close_stream
         self._batch_rows = batch_rows
@@ -193,8 +229,12 @@ class Writer:
         with self._queue_lock:
             if self._is_closed:
                 raise Error("the writer is closed; create a new one")
+        if self.result._has_lost_row:
+            # This raises the error, once it can say what became of all earlier rows.
+            self.flush()
         self.result._check(row)
         self._queue.put(_copy_row(row))
+        self.result._warn_once()
 
     def flush(self) -> None:
         """Waits until the writer has written every row that was queued before this call."""
@@ -347,13 +387,14 @@ class AsyncWriter:
         self,
         send: Callable[[list[Row]], Awaitable[WriteResult]],
         close_stream: Callable[[], None],
+        rule: WriteRule,
         *,
         batch_rows: int,
         max_delay: float,
         queue_rows: int,
     ) -> None:
         _check_limits(batch_rows, max_delay, queue_rows)
-        self.result = WriteTotals()
+        self.result = WriteTotals(rule)
         self._send = send
         self._close_stream = close_stream
         self._batch_rows = batch_rows
@@ -365,8 +406,12 @@ class AsyncWriter:
         """Queues a copy of a row for sending. Waits while the queue is full."""
         if self._task is None:
             raise Error("the writer is not open; use it in a block: async with client.writer(view) as writer")
+        if self.result._has_lost_row:
+            # This raises the error, once it can say what became of all earlier rows.
+            await self.flush()
         self.result._check(row)
         await self._queue.put(_copy_row(row))
+        self.result._warn_once()
 
     async def flush(self) -> None:
         """Waits until the writer has written all queued rows."""

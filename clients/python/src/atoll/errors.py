@@ -10,12 +10,9 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Any
 
 from . import _messages as messages
-
-if TYPE_CHECKING:
-    from ._write_result import WriteResult
 
 
 class Error(Exception):
@@ -27,6 +24,8 @@ class Error(Exception):
             no code.
         argument: The argument, join key, column or feature that caused the error, or None.
         retry_after: How many seconds to wait before retrying, or None if the server suggested no delay.
+        result: What a failed write has stored, or None if the client knows of nothing. This is the
+            `WriteResult` or `LoadResult` that the call would have returned, or a writer's `WriteTotals`.
 
     Examples:
         >>> try:
@@ -49,20 +48,11 @@ class Error(Exception):
         self.reason = reason
         self.argument = argument
         self.retry_after = retry_after
+        self.result: Any = None
 
     def _reword(self, message: str) -> None:
         self.message = message
         self.args = (message,)
-
-    def __reduce__(self) -> tuple[object, ...]:
-        # Exceptions with keyword arguments need this to travel between processes.
-        return (_restore, (type(self), self.__dict__))
-
-
-def _restore(kind: type[Error], state: dict[str, object]) -> Error:
-    error = kind(str(state["message"]))
-    error.__dict__.update(state)
-    return error
 
 
 class NotFound(Error):
@@ -74,13 +64,11 @@ class InvalidArgument(Error, ValueError):
 
 
 class RowsRejected(InvalidArgument):
-    """Atoll rejected every row passed to `Client.write`, or at least one row passed to `Client.replace`.
+    """Atoll rejected rows of a write, a load, a backfill, a deletion or a replacement.
 
-    Attributes:
-        result: The `WriteResult`, whose `rejected_rows` give the reasons.
+    The message names the first of these rows, and says what was written. `result.rejected_rows` gives the
+    reason for each row.
     """
-
-    result: WriteResult
 
 
 class Stale(Error):
@@ -104,7 +92,10 @@ class Overloaded(Error):
 
 
 class Unavailable(Error):
-    """The client could not reach any gateway, or Atoll cannot read or write the data at the moment."""
+    """The client could not reach any gateway, or Atoll cannot read or write the data at the moment.
+
+    If a lookup cannot get one of its values, the `reason` is "VALUE_UNAVAILABLE".
+    """
 
 
 class PermissionDenied(Error):

@@ -14,10 +14,11 @@ import logging
 import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Any
 
+import numpy as np
 from pyspark.sql.datasource import (
     DataSource,
     DataSourceArrowWriter,
@@ -29,13 +30,17 @@ from ._client import Client
 from ._display import format_count
 from ._features import split_time_unit
 from ._load import LoadResult
-from ._replacement import keep_alive, require_complete
+from ._replacement import keep_alive, require_unexpired_row
 from ._stream_load import SentPart, StreamLoad
-from .errors import Error, InvalidArgument, RowsRejected
+from ._write_result import RejectedRow
+from ._write_rule import NAMED_ROWS, WriteRule, describe_rejected_rows
+from ._zones import missing_zone, resolve_zone
+from .errors import InvalidArgument, RowsRejected, renumber_rows
 
 CLIENT_OPTIONS = (
     "address",
     "project",
+    "time_zone",
     "token",
     "token_file",
     "ca_file",
@@ -117,20 +122,32 @@ def _read_allow_smaller(options: Mapping[str, str]) -> bool:
     return text == "true"
 
 
+def _read_client_options(options: Mapping[str, str], schema: Any) -> dict[str, Any]:
+    """Resolves the time zone on the driver, because the executors may have another environment."""
+    settings: dict[str, Any] = {name: options[name] for name in CLIENT_OPTIONS if name in options}
+    if (zone := resolve_zone(options.get("time_zone"))) is not None:
+        return settings | {"time_zone": zone.key}
+    for column in schema:
+        if column.dataType.simpleString() in ("timestamp_ntz", "array<timestamp_ntz>"):
+            raise missing_zone(column.name)
+    return settings
+
+
 @dataclass
 class _TaskResult(WriterCommitMessage):
-    rejected: int = 0
-    first_reason: str = ""
-    accepted: int = 0
-    expired: int = 0
+    """The outcome of one task, whose rows are numbered within its partition."""
 
-    def add(self, count: int, reason: str) -> None:
-        self.rejected, self.first_reason = self.rejected + count, self.first_reason or reason
+    loaded: LoadResult
+
+
+def _add(total: LoadResult, part: LoadResult) -> None:
+    total.accepted += part.accepted
+    total.expired += part.expired
+    total.rejected += part.rejected
+    total.rejected_rows = [*total.rejected_rows, *part.rejected_rows][:NAMED_ROWS]
 
 
 class _Writer:
-    _effect_of_rejections = "has written the others"
-
     def __init__(self, options: Mapping[str, str], schema: Any) -> None:
         _refuse_unknown_options(options, OPTIONS, "a view")
         for name in REQUIRED_OPTIONS:
@@ -143,23 +160,22 @@ class _Writer:
             raise InvalidArgument(
                 f"the frame has no column {time!r} for the event time", argument="event_time"
             )
-        if (kind := schema[time].dataType.simpleString()) in ("timestamp_ntz", "date"):
+        if schema[time].dataType.simpleString() == "date":
             raise InvalidArgument(
-                f"column {time!r} is a {kind}, which has no time zone; cast it to `timestamp`, which uses the"
+                f"column {time!r} is a date, which has no time zone; cast it to `timestamp`, which uses the"
                 " zone of the session",
                 argument="event_time",
             )
-        if (on_rejected := options.get("on_rejected", "fail")) not in ("fail", "skip"):
-            message = f'on_rejected is {on_rejected!r}; use "fail" or "skip"'
-            raise InvalidArgument(message, argument="on_rejected")
-        self._time_column, self._skips_rejected = time, on_rejected == "skip"
-        self._client: dict[str, Any] = {name: options[name] for name in CLIENT_OPTIONS if name in options}
+        on_rejected: Any = options.get("on_rejected", "fail")
+        self._rule = WriteRule(options["view"], on_rejected)
+        self._time_column = time
+        self._client = _read_client_options(options, schema)
         self._load: dict[str, Any] = {name: options[name] for name in LOAD_OPTIONS if name in options}
         if "timeout" in options:
             self._load["timeout"] = float(options["timeout"])
 
     def write(self, iterator: Iterator[Any]) -> _TaskResult:
-        result, batches = _TaskResult(), filter(len, iterator)
+        result, batches = _TaskResult(LoadResult()), filter(len, iterator)
         if (first := next(batches, None)) is None:
             return result
         with Client(**self._client) as client:
@@ -173,42 +189,46 @@ class _Writer:
                     message = f"the frame has no column {name!r}, which is a join key; add or rename one"
                     raise InvalidArgument(message, reason="MISSING_KEY", argument=name)
             for batch in chain([first], batches):
-                self._write_batch(client, batch, keys, result)
+                self._write_batch(client, batch, keys, result.loaded)
         return result
 
-    def _write_batch(self, client: Client, batch: Any, keys: list[str], result: _TaskResult) -> None:
+    def _write_batch(self, client: Client, batch: Any, keys: list[str], total: LoadResult) -> None:
+        rows = total.accepted + total.rejected + np.arange(len(batch))
         # The client would refuse the whole batch for these rows.
         for name in [*keys, self._time_column]:
-            if batch[name].null_count:
-                result.add(batch[name].null_count, f"{name} is null")
-                batch = batch.filter(batch[name].is_valid())
+            if count := batch[name].null_count:
+                is_valid = batch[name].is_valid().to_numpy(zero_copy_only=False)
+                reason = "MISSING_KEY" if name in keys else "INVALID_REQUEST"
+                first = RejectedRow(int(rows[~is_valid][0]), reason, name, f"{name} is null")
+                _add(total, LoadResult(rejected=count, rejected_rows=[first]))
+                batch, rows = batch.filter(is_valid), rows[is_valid]
+        # The driver applies the rule to the whole job.
         try:
-            loaded = client.load(source=batch, **self._load)
-            count, rows = loaded.rejected, loaded.rejected_rows
-            result.accepted, result.expired = (
-                result.accepted + loaded.accepted,
-                result.expired + loaded.expired,
-            )
+            with renumber_rows(lambda row: rows[row]):
+                loaded = client.load(source=batch, on_rejected="skip", **self._load)
         except RowsRejected as error:
-            count, rows = len(batch), error.result.rejected_rows
-        if count:
-            key = ", ".join(f"{name}={batch[name][rows[0].row]}" for name in keys)
-            result.add(count, f"{rows[0].message} ({key})")
+            loaded = error.result
 
-    def check(self, results: list[Any]) -> None:
-        """Fails the job if rows were rejected."""
-        rejecting = [result for result in results if result is not None and result.rejected]
-        if not rejecting:
-            return
-        count, reason = sum(result.rejected for result in rejecting), rejecting[0].first_reason
-        if not self._skips_rejected:
-            raise Error(
-                f"Atoll rejected {format_count(count, 'row')}, and {self._effect_of_rejections}. One"
-                f' reason: {reason}. To go on without such rows, set the option on_rejected="skip"'
+        def name_key(rejected: RejectedRow) -> RejectedRow:
+            key = ", ".join(f"{name}={batch[name][rejected.row]}" for name in keys)
+            return replace(rejected, row=int(rows[rejected.row]), message=f"{rejected.message} ({key})")
+
+        _add(total, replace(loaded, rejected_rows=list(map(name_key, loaded.rejected_rows[:NAMED_ROWS]))))
+
+    def check(self, results: list[Any]) -> LoadResult:
+        """Adds up the outcomes of the tasks, and fails the job if rows were rejected."""
+        total = LoadResult()
+        for result in filter(None, results):
+            _add(total, result.loaded)
+        # A streaming query must also get past a batch of which no row was accepted.
+        if self._rule.on_rejected == "fail":
+            self._rule.enforce(total)
+        elif total.rejected:
+            rows = describe_rejected_rows(total.rejected_rows, total.rejected)
+            logging.getLogger("atoll").warning(
+                "Atoll rejected %s; %s", format_count(total.rejected, "row"), rows
             )
-        logging.getLogger("atoll").warning(
-            "Atoll rejected %s. One reason: %s", format_count(count, "row"), reason
-        )
+        return total
 
 
 class _BatchWriter(_Writer, DataSourceArrowWriter):
@@ -219,23 +239,20 @@ class _BatchWriter(_Writer, DataSourceArrowWriter):
 class _ReplacingWriter(_Writer, DataSourceArrowWriter):
     """The mode "overwrite". Spark runs each method in another process, so no thread can renew all along."""
 
-    _effect_of_rejections = "has not replaced the view"
-
     def __init__(self, options: Mapping[str, str], schema: Any) -> None:
         super().__init__(options, schema)
         self._view = options["view"]
         self._allows_smaller = _read_allow_smaller(options)
         with Client(**self._client) as client:
             self._load["view"] = client._run(client._core.begin_replacement(self._view, LEASE_SECONDS))
+        self._rule = replace(self._rule, name=self._load["view"])
 
     def write(self, iterator: Iterator[Any]) -> _TaskResult:
         with self._keep_alive():
             return super().write(iterator)
 
     def commit(self, messages: list[Any]) -> None:
-        self.check(messages)
-        accepted, expired = sum(it.accepted for it in messages), sum(it.expired for it in messages)
-        require_complete(LoadResult(accepted=accepted, expired=expired), self._view)
+        require_unexpired_row(self.check(messages), self._view)
         with self._keep_alive() as client:
             target = self._load["view"]
             client._run(
@@ -275,7 +292,7 @@ class _PeriodWriter(DataSourceArrowWriter):
         for name in ("project", "event_time"):
             if name not in options:
                 raise InvalidArgument(f"the format atoll needs the option {name}", argument=name)
-        self._client: dict[str, Any] = {name: options[name] for name in CLIENT_OPTIONS if name in options}
+        self._client = _read_client_options(options, schema)
         timeout = float(options.get("timeout", 60.0))
         with Client(**self._client) as client:
             stream = client._read_schema(options[kind], timeout)
@@ -291,6 +308,7 @@ class _PeriodWriter(DataSourceArrowWriter):
                 known_after=options.get("known_after"),
                 allow_smaller=_read_allow_smaller(options),
                 timeout=timeout,
+                zone=client._core.zone,
             )
             self._load.check_columns(schema.names)
             client._run(self._load.begin(client._core))
