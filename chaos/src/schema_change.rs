@@ -193,11 +193,6 @@ fn read_old_rows(address: SocketAddr) -> Result<Result<ResponseRevision, String>
     let (status, response) = http::post_to(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
     ensure!(status == 200, "{status}: {response}");
     let [counts, labels] = [0, 1].map(|index| &response["features"][index]);
-    let has_unavailable_value = |column: &Json| {
-        let statuses = column["statuses"].as_array();
-        statuses.is_some_and(|statuses| statuses.contains(&json!("UNAVAILABLE")))
-    };
-    ensure!(!has_unavailable_value(counts) && !has_unavailable_value(labels), "UNAVAILABLE");
     Ok(check_columns(counts, labels, &ids))
 }
 

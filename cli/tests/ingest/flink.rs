@@ -88,7 +88,7 @@ fn read_rows(cluster: &SingleRegionCluster, node: usize) -> BTreeMap<RowKey, Opt
         ("regulars", &["id"], &users),
         ("ranked", &["shop", "place"], &places),
     ] {
-        let mut body = json!({ "project": "lab", "features": [format!("{view}:*")], "rows": {} });
+        let mut body = json!({ "project": "lab", "features": [format!("{view}:*")], "rows": {}, "on_unavailable": "serve" });
         for (index, name) in names.iter().enumerate() {
             body["rows"][name] = keys.iter().map(|key| key[index]).collect();
         }

@@ -100,9 +100,8 @@ fn replicated_durability_survives_single_kills_and_reports_the_loss_of_all_nodes
             &json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [0, 1, 2] }, "deadline": "1s" }),
         )
         .expect("the gateway responds");
-    let column = &lookup_response["features"][0];
     assert!(
-        status == 200 && column["statuses"] == json!(vec!["UNAVAILABLE"; 3]),
+        status == 503 && lookup_response["error"]["reason"] == "VALUE_UNAVAILABLE",
         "{status} {lookup_response}"
     );
     let mut late_request = create_request(9, 0);

@@ -43,7 +43,7 @@ fn write(cluster: &SingleRegionCluster, node: usize, ids: Range<i64>) -> Json {
 #[track_caller]
 fn count_present(cluster: &SingleRegionCluster, node: usize) -> Option<i64> {
     let ids: Vec<i64> = (0..ROWS).collect();
-    let body = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": ids }, "deadline": "1s" });
+    let body = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": ids }, "deadline": "1s", "on_unavailable": "serve" });
     let (200, response) = cluster.try_post(node, "/v1/lookup", &body)? else {
         return None;
     };

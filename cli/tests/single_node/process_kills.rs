@@ -223,7 +223,7 @@ fn restarted_node_serves_loaded_shards_and_reports_the_others_as_unavailable() {
     NodeProcess::start(&mut node).unwrap();
     node.wait_for_not_ready_reason("the indexes of 32 of 68 shards are loaded");
 
-    let request = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": ids } });
+    let request = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": ids }, "on_unavailable": "serve" });
     wait_for("the rows of the loaded shards", || {
         let (status, response) = node.post("/v1/lookup", &request);
         let column = &response["features"][0];
@@ -237,4 +237,28 @@ fn restarted_node_serves_loaded_shards_and_reports_the_others_as_unavailable() {
         assert!(present < 700, "half of the shards are not loaded");
         (present > 300).then_some(())
     });
+}
+
+#[test]
+fn node_that_is_ready_serves_its_replaced_view() {
+    let mut node = SingleNode::start();
+    let other = "  - { name: other, entity: thing, features: [{ name: a, type: int64 }] }";
+    node.apply(&format!("{DEFINITIONS}{other}"));
+    let ids: Vec<_> = (0..200).collect();
+    let lines: String = ids.iter().map(|id| format!("{id},{id}\n")).collect();
+    let file = node.write_file("night.csv", &format!("id,a\n{lines}"));
+    let file = file.to_str().unwrap();
+    node.atoll(&["load", "--project=lab", "--view=state", "--replace", "--file", file])
+        .expect_success();
+    let look_up = |node: &SingleNode, feature| {
+        let request = json!({ "project": "lab", "features": [feature], "rows": { "id": ids } });
+        node.post_ok("/v1/lookup", &request)
+    };
+    for _ in 0..3 {
+        node.kill_and_restart();
+        // A lookup of the replaced view would wait until the replicas know their staleness.
+        let response = look_up(&node, "other:a");
+        assert!(response["staleness"]["worst"].is_string(), "{}", response["staleness"]);
+        assert_eq!(look_up(&node, "state:a")["features"][0]["values"], json!(ids));
+    }
 }

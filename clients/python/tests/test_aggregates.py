@@ -136,7 +136,7 @@ def test_lists_are_padded_alike_in_all_matrices(feed: atoll.Client, address: str
     headers = {"Accept": "application/x-npy", "Content-Type": "application/json"}
     request = urllib.request.Request(f"http://{host}:{int(port) + 1}/v1/lookup", body, headers)
     with urllib.request.urlopen(request) as response:
-        np.testing.assert_allclose(np.load(io.BytesIO(response.read())), matrix, rtol=1e-6)
+        np.testing.assert_array_equal(np.load(io.BytesIO(response.read())), matrix)
 
 
 def test_training_set_equals_the_lookups_until_a_key_is_deleted(feed: atoll.Client) -> None:

@@ -387,6 +387,7 @@ fn request(keys: &[i64], features: &[usize], defaults: bool) -> packed::LookupRe
         }],
         event_times: true,
         no_defaults: !defaults,
+        on_unavailable: packed::OnUnavailable::Serve.into(),
         ..Default::default()
     }
 }
@@ -402,6 +403,7 @@ fn lookup(harness: &GatewayHarness, request: &packed::LookupRequest) -> packed::
     let response = lookups.lookup(&catalog, request, Deadline(u64::MAX), None);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let response = runtime.block_on(response).unwrap().response;
+    let response = response.unwrap();
     let decoded = response.decode();
     let mut other_fields = decoded.clone();
     let matrix = packed::LookupResponse {

@@ -101,7 +101,9 @@ async fn unavailable_input_never_becomes_a_default_even_inside_coalesce() {
         "computed:safe UNAVAILABLE 9.0",
         "computed:next 2.0 NOT_FOUND",
     ];
-    check_columns(&harness.look_up_model(json!({ "rows": { "id": [1, null] } })).await, &expected);
+    let fields = json!({ "rows": { "id": [1, null] } });
+    let words = "computed:cost is unavailable in row 0: no replica";
+    check_columns(&harness.look_up_incomplete_model(fields, words).await, &expected);
 }
 
 #[tokio::test]
@@ -110,7 +112,7 @@ async fn unavailable_shared_input_affects_every_row() {
     harness.rows.fail((0..8).map(ShardId));
     let fields = json!({ "shared": { "id": 1, "query": [1, 1] }, "rows": { "boost": [1, null] } });
     let expected = ["request:boost 1 NULL_VALUE", "computed:score UNAVAILABLE UNAVAILABLE"];
-    check_columns(&harness.look_up_model(fields).await, &expected);
+    check_columns(&harness.look_up_incomplete_model(fields, "computed:score").await, &expected);
 }
 
 #[tokio::test]
@@ -129,7 +131,8 @@ async fn widened_inputs_keep_the_types_that_the_service_was_defined_with() {
         "computed:safe 0.5 16777216.0",
         "computed:next 2.0 6.0",
     ];
-    check_columns(&harness.look_up_model(articles(&[1, 5])).await, &expected);
+    let words = "in row 1: a value of content:clicks does not fit int32";
+    check_columns(&harness.look_up_incomplete_model(articles(&[1, 5]), words).await, &expected);
 }
 
 #[tokio::test]
@@ -173,7 +176,7 @@ async fn hidden_inputs_count_towards_the_quota_but_leave_no_statuses_in_the_resp
     let catalog = after_applying(&[definitions(service)]);
     let lookup = executor.lookup(&catalog, &request, Deadline(u64::MAX), None).await.unwrap();
     assert_eq!(lookup.profile.input_bytes, 2 * 8 + "ann".len());
-    assert!(lookup.response.decode().statuses.is_empty());
+    assert!(lookup.response.unwrap().decode().statuses.is_empty());
 }
 
 #[tokio::test]

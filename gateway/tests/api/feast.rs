@@ -280,7 +280,7 @@ async fn failed_writes_and_reads_are_errors_and_never_not_found() {
     let body =
         json!({ "entities": { "customer_id": [1] }, "features": ["customer_activity:orders_30d"] });
     let (status, text) = harness.exchange("POST", "/get-online-features", &body.to_string()).await;
-    assert!(status == 503 && text.contains("cannot be read"), "{status} {text}");
+    assert!(status == 503 && text.contains("[VALUE_UNAVAILABLE]"), "{status} {text}");
 }
 
 /// Sends a body to a Feast endpoint of Atoll, and returns the status and the text of the response.

@@ -113,7 +113,9 @@ async fn unavailable_key_makes_all_that_depends_on_it_unavailable() {
         "author:mentor UNAVAILABLE",
         "computed:lead UNAVAILABLE",
     ];
-    check_columns(&harness.look_up_model(articles(&[1])).await, &expected);
+    let mut fields = articles(&[1]);
+    fields["on_unavailable"] = "serve".into();
+    check_columns(&harness.look_up_model(fields).await, &expected);
 }
 
 #[tokio::test]
@@ -125,7 +127,7 @@ async fn result_equals_two_lookups_by_hand_whichever_shard_fails() {
     let rows = rows.map(|(id, writer)| json!({ "id": id, "writer": writer }));
     harness.write_rows("content", rows.collect()).await;
     let look_up = async |feature: &str, rows: serde_json::Value| {
-        let body = json!({ "project": "shop", "features": [feature], "rows": rows });
+        let body = json!({ "project": "shop", "features": [feature], "rows": rows, "on_unavailable": "serve" });
         harness.post("/v1/lookup", &body.to_string()).await.1["features"][0].take()
     };
     let mut failed_rounds = BTreeSet::new();
@@ -133,7 +135,9 @@ async fn result_equals_two_lookups_by_hand_whichever_shard_fails() {
         harness.rows.fail([ShardId(shard)]);
         let first = look_up("content:writer", json!({ "id": ids })).await;
         let second = look_up("fame:fans", json!({ "writer_id": first["values"] })).await;
-        let response = harness.look_up_model(articles(&ids)).await;
+        let mut fields = articles(&ids);
+        fields["on_unavailable"] = "serve".into();
+        let response = harness.look_up_model(fields).await;
         for (row, id) in ids.iter().enumerate() {
             let failed_round = [&first, &second]
                 .iter()

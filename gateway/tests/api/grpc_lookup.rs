@@ -2,7 +2,9 @@
 
 use crate::support::{
     GatewayHarness, SECOND, START_MICROS, catalog,
-    clients::{Client, check_refused, int64s, ints, lookup, statuses, texts, write},
+    clients::{
+        Client, accept_unavailable, check_refused, int64s, ints, lookup, statuses, texts, write,
+    },
     rows::encoded_token_of_shards,
 };
 use proto::{id::ShardId, limits::ROWS_PER_LOOKUP, reason::ErrorReason};
@@ -176,7 +178,14 @@ async fn values_of_failed_shard_are_unavailable_and_never_defaults() {
     let mut client = harness.client().await;
     write_incomplete_rows(&mut client).await;
     harness.rows.fail((0..8).map(ShardId));
-    let response = client.lookup(lookup_incomplete_rows()).await.unwrap().into_inner();
+    let result = client.lookup(lookup_incomplete_rows()).await;
+    let words = "activity:orders is unavailable in row 0: no replica of shard";
+    check_refused(result, Code::Unavailable, ErrorReason::ValueUnavailable, words);
+    let metrics = harness.gateway.metrics_text().unwrap();
+    assert!(metrics.contains("atoll_lookup_values_total{status=\"UNAVAILABLE\"} 9"), "{metrics}");
+
+    let response =
+        client.lookup(accept_unavailable(lookup_incomplete_rows())).await.unwrap().into_inner();
     for column in 0..3 {
         assert_eq!(statuses(&response, column), [UNAVAILABLE; 3]);
     }
@@ -190,7 +199,8 @@ async fn rows_that_do_not_match_the_request_are_unavailable() {
     let mut client = harness.client().await;
     write_incomplete_rows(&mut client).await;
     harness.rows.return_extra_rows();
-    let response = client.lookup(lookup_incomplete_rows()).await.unwrap().into_inner();
+    let response =
+        client.lookup(accept_unavailable(lookup_incomplete_rows())).await.unwrap().into_inner();
     assert_eq!(statuses(&response, 2), [UNAVAILABLE; 3]);
 }
 
@@ -244,6 +254,10 @@ async fn service_returns_a_widened_feature_with_its_old_type() {
         select: Some(v1::lookup_request::Select::Service("sizes".into())),
         ..by_feature.clone()
     };
+    let words = "in row 1: a value of activity:small does not fit int32";
+    let result = client.lookup(by_service.clone()).await;
+    check_refused(result, Code::Unavailable, ErrorReason::ValueUnavailable, words);
+    let by_service = accept_unavailable(by_service);
     let response = client.lookup(by_service.clone()).await.unwrap().into_inner();
     let column = &response.columns[0];
     assert_eq!(

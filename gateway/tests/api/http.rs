@@ -125,7 +125,12 @@ async fn response_reports_statuses_defaults_and_staleness() {
     let response = post_ok(&harness, "/v1/lookup", lookup_body(&["activity:orders"], &[1])).await;
     assert_eq!(response["features"][0]["statuses"], json!(["OUTSIDE_MAX_AGE"]));
     harness.rows.fail((0..8).map(ShardId));
-    let response = post_ok(&harness, "/v1/lookup", lookup_body(&["activity:orders"], &[1])).await;
+    let mut body = lookup_body(&["activity:orders"], &[1]);
+    let reason = ErrorReason::ValueUnavailable;
+    check_refused(&harness, "/v1/lookup", &body.to_string(), 503, reason, "on_unavailable: serve")
+        .await;
+    body["on_unavailable"] = "serve".into();
+    let response = post_ok(&harness, "/v1/lookup", body).await;
     assert_eq!(
         (&response["features"][0]["statuses"], &response["features"][0]["values"]),
         (&json!(["UNAVAILABLE"]), &json!([null]))
@@ -205,7 +210,7 @@ async fn write_without_an_accepted_row_fails_with_the_usual_body() {
     let rows = body(json!([naive_time, seconds]));
     let (status, response) = harness.post("/v1/write", &rows.to_string()).await;
     assert_eq!((status, &response["accepted"]), (400, &json!(0)));
-    for (row, hint) in [(0, "time zone"), (1, "means seconds")] {
+    for (row, hint) in [(0, "field time_zone"), (1, "means seconds")] {
         let message = response["rejected"][row]["message"].as_str().unwrap();
         assert!(message.contains(hint), "{message}");
     }

@@ -21,3 +21,4 @@ mod registry;
 mod slow_callers;
 mod stream_views;
 mod switches;
+mod time_zones;

@@ -209,7 +209,7 @@ async fn large_matrix_is_refused_while_other_lookups_fill_the_memory() {
     let refused = lookup().await.err().unwrap();
     assert_eq!(refused.reason, ErrorReason::Overloaded);
     drop(others);
-    let matrix = lookup().await.ok().unwrap().response.decode().matrix;
+    let matrix = lookup().await.ok().unwrap().response.unwrap().decode().matrix;
     assert_eq!(matrix.len(), ROWS_PER_LOOKUP * 2 * 8);
     assert_eq!(responses.bytes(), 0);
 }
@@ -237,16 +237,16 @@ fn json_lookup(features: &[&str]) -> Value {
 async fn http_returns_the_matrix_as_a_file_of_numpy() {
     let harness = shop_with_rows().await;
     let mut request = json_lookup(FEATURES);
-    let (status, headers, short) = post(&harness, "application/x-npy", &request).await;
+    let (status, headers, file) = post(&harness, "application/x-npy", &request).await;
     assert_eq!(status, 200);
     assert_eq!(headers["content-type"], "application/x-npy");
     assert_eq!(headers["atoll-region"], "eu");
     assert_eq!(headers["atoll-stale"], "false");
     let token = proto::conversion::value_text::encode_bytes(&encoded_token_of_shards(&[0]));
     assert_eq!(headers["atoll-token"], token);
+    request["matrix"] = json!("float32");
+    let (_, _, short) = post(&harness, "application/x-npy", &request).await;
     assert_eq!(short.len(), 128 + 2 * 9 * 4);
-    request["matrix"] = json!("float64");
-    let (_, _, file) = post(&harness, "application/x-npy", &request).await;
     let (header, matrix) = file.split_at(128);
     let expected =
         b"\x93NUMPY\x01\x00\x76\x00{'descr': '<f8', 'fortran_order': False, 'shape': (2, 9), }  ";

@@ -3,7 +3,7 @@
 use crate::support::{
     GatewayHarness, START_MICROS,
     catalog::{after_applying, to_catalog},
-    clients::{ints, lookup, statuses},
+    clients::{accept_unavailable, ints, lookup, statuses},
 };
 use proto::{
     hlc::Hlc,
@@ -63,12 +63,14 @@ async fn unbuilt_features_are_unavailable_while_the_built_ones_are_served() {
     let mut client = harness.client().await;
     let features = ["recent:prices", "sold:top_price", "sold:all_1d"];
     let request = lookup(&features, vec![], vec![ints("id", &[1, 2, 3, 4])]);
-    let response = client.lookup(request).await.unwrap().into_inner();
+    let refusal = client.lookup(request.clone()).await.unwrap_err();
+    assert!(refusal.message().contains("view recent@1 is being built"), "{refusal}");
+    let response = client.lookup(accept_unavailable(request)).await.unwrap().into_inner();
     let found = [0, 1, 2].map(|column| statuses(&response, column));
     assert_eq!(found, [[UNAVAILABLE; 4], [UNAVAILABLE; 4], [PRESENT; 4]]);
     assert_eq!(response.columns[2].i64, [10, 20, 30, 40]);
 
-    let mut request = lookup(&features, vec![], vec![ints("id", &[3])]);
+    let mut request = accept_unavailable(lookup(&features, vec![], vec![ints("id", &[3])]));
     request.matrix = v1::MatrixType::Float64.into();
     let response = client.lookup(request).await.unwrap().into_inner();
     let expected = [f64::NAN, f64::NAN, f64::NAN, 30.0].map(f64::to_le_bytes).concat();
@@ -76,7 +78,7 @@ async fn unbuilt_features_are_unavailable_while_the_built_ones_are_served() {
 
     // Neither a null key nor a missing row gets the default, whether or not the view is read.
     for features in [json!(["sold:top_price"]), json!(["sold:top_price", "sold:all_1d"])] {
-        let body = json!({ "project": "shop", "features": features, "rows": { "id": [null, 9] } });
+        let body = json!({ "project": "shop", "features": features, "rows": { "id": [null, 9] }, "on_unavailable": "serve" });
         let (_, response) = harness.post("/v1/lookup", &body.to_string()).await;
         assert_eq!(response["features"][0]["statuses"], json!(["UNAVAILABLE", "UNAVAILABLE"]));
         assert_eq!(response["features"][0]["values"], json!([null, null]));

@@ -140,6 +140,11 @@ pub fn lookup(
     }
 }
 
+/// The same lookup, for a caller that accepts unavailable values.
+pub fn accept_unavailable(request: v1::LookupRequest) -> v1::LookupRequest {
+    v1::LookupRequest { on_unavailable: v1::OnUnavailable::Serve.into(), ..request }
+}
+
 /// Returns the statuses of a response column, one byte per row.
 pub fn statuses(response: &v1::LookupResponse, column: usize) -> Vec<u8> {
     let column = &response.columns[column];

@@ -84,6 +84,16 @@ impl GatewayHarness {
         fields["service"] = "model".into();
         self.post("/v1/lookup", &fields.to_string()).await.1
     }
+
+    /// Checks that the lookup fails with these words, and returns the response that a caller gets
+    /// who accepts unavailable values.
+    pub async fn look_up_incomplete_model(&self, mut fields: Value, words: &str) -> Value {
+        let error = self.look_up_model(fields.clone()).await["error"].take();
+        assert_eq!(error["reason"], "VALUE_UNAVAILABLE", "{error}");
+        assert!(error["message"].as_str().unwrap().contains(words), "{error}");
+        fields["on_unavailable"] = "serve".into();
+        self.look_up_model(fields).await
+    }
 }
 
 /// Checks all columns of a response. A cell is written as its value, its status, or `STATUS=default`.
