@@ -66,7 +66,7 @@ pub struct SourceSettings {
     pub key_format: KeyFormat,
     /// Like `schema`, for keys.
     pub key_schema: Option<String>,
-    /// The IANA name of the zone of times without one. They are in UTC without it.
+    /// The IANA name of the zone of times without one. They are refused without it.
     pub time_zone: Option<String>,
 }
 

@@ -4,7 +4,7 @@ use crate::record::{
     IngestOutcome, RecordDecoder, RecordRow, SkipReason, SourceRecord, debezium,
     field_value::FieldValue,
     hopsworks,
-    mapping::{MappedFeature, RecordFields, has_times},
+    mapping::{MappedFeature, RecordFields, RecordPath, has_times},
     record_schema::DecodedContents,
     windows::RecordWindow,
 };
@@ -43,9 +43,7 @@ pub struct RecordExplanation {
 pub(crate) struct RowFacts {
     /// The features whose fields it has.
     pub found_features: Vec<FeatureId>,
-    /// The mapped fields with a time that has no zone.
-    pub local_time_fields: Vec<String>,
-    /// The mapped fields of a change event with a time that is a plain number. It may have no zone either.
+    /// The mapped fields of a change event with a time that is a plain number. It may have no zone.
     pub numeric_time_fields: Vec<String>,
     /// Whether it has a field that the view does not use.
     pub has_other_fields: bool,
@@ -135,23 +133,19 @@ impl RecordDecoder {
         let time_features = features.filter(|feature| has_times(feature.ty));
         let event_time = self.mapping.event_time.as_ref().map(|time| &time.path);
         let time_paths = event_time.into_iter().chain(time_features.flat_map(MappedFeature::paths));
-        let find_times = |is_wanted: &dyn Fn(&FieldValue<'_>) -> bool| {
-            time_paths
-                .clone()
-                .filter(|path| fields.find(path).is_some_and(is_wanted))
-                .map(|path| path.text.clone())
-                .collect()
-        };
         let is_from_database = debezium::is_change_event(value) || debezium::is_flat_event(value);
+        let is_numeric = |path: &&RecordPath| {
+            is_from_database && matches!(fields.find(path), Some(FieldValue::Integer(_)))
+        };
         let is_used = |name: &str| {
             self.mapping.paths().any(|path| path.names.first().is_some_and(|first| first == name))
         };
         Some(RowFacts {
             found_features: found.map(|feature| feature.id).collect(),
-            local_time_fields: find_times(&|field| field.as_local_time().is_some()),
-            numeric_time_fields: find_times(&|field| {
-                is_from_database && matches!(field, FieldValue::Integer(_))
-            }),
+            numeric_time_fields: time_paths
+                .filter(is_numeric)
+                .map(|path| path.text.clone())
+                .collect(),
             has_other_fields: matches!(described.row, FieldValue::Record(all) if all.iter().any(|(name, _)| !is_used(name))),
             lacks_previous_row: described.lacks_previous_row(),
             window: RecordWindow::find(fields, event_time),

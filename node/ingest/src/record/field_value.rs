@@ -65,15 +65,6 @@ impl<'a> FieldValue<'a> {
         }
     }
 
-    /// What the clocks showed, if it is a time without a zone, with that type or as text.
-    pub fn as_local_time(&self) -> Option<i64> {
-        match self {
-            Self::LocalTime(micros) => Some(*micros),
-            Self::Text(text) => value_text::parse_local_time(text),
-            _ => None,
-        }
-    }
-
     /// Converts the value to JSON, for people.
     pub fn to_json(&self) -> Json {
         match self {

@@ -99,7 +99,7 @@ impl RecordDecoder {
             warnings.extend(self.warn_about_long_values());
         }
         warnings.extend(self.warn_about_missing_fields(sample));
-        warnings.extend(self.warn_about_local_times(sample));
+        warnings.extend(self.warn_about_numeric_times(sample));
         let windows = sample.iter().filter_map(|record| {
             let IngestOutcome::Write(row) = &record.outcome else {
                 return None;
@@ -232,25 +232,18 @@ impl RecordDecoder {
         self.mapping.features.iter().filter(is_missing).map(to_warning).collect()
     }
 
-    fn warn_about_local_times(&self, sample: &[RecordExplanation]) -> Option<String> {
-        let list = |fields: fn(&RowFacts) -> &[String]| {
-            let fields: BTreeSet<&str> =
-                written_rows(sample).flat_map(fields).map(String::as_str).collect();
-            (!fields.is_empty()).then(|| fields.into_iter().collect::<Vec<_>>().join(", "))
-        };
-        Some(match self.time_zone.as_deref() {
-            None => format!(
-                "the times in {} have no zone, and would be read as UTC; set time_zone in the source to UTC or to the zone of \
-                 the producer",
-                list(|row| &row.local_time_fields)?
-            ),
-            Some("UTC") => return None,
-            Some(zone) => format!(
-                "the times in {} are plain numbers, and would be read as UTC and not in {zone}; if their columns have no zone, \
-                 set schemas.enable=true in the connector",
-                list(|row| &row.numeric_time_fields)?
-            ),
-        })
+    /// Without a schema, Debezium sends a time without a zone as a number, like an instant.
+    fn warn_about_numeric_times(&self, sample: &[RecordExplanation]) -> Option<String> {
+        let fields = written_rows(sample).flat_map(|row| &row.numeric_time_fields);
+        let fields: BTreeSet<&str> = fields.map(String::as_str).collect();
+        if fields.is_empty() || self.time_zone.as_deref() == Some("UTC") {
+            return None;
+        }
+        Some(format!(
+            "the times in {} are plain numbers, and would be read as UTC; if their columns have no zone, set \
+             schemas.enable=true in the connector, and time_zone in the source",
+            fields.into_iter().collect::<Vec<_>>().join(", ")
+        ))
     }
 
     /// PostgreSQL stores long values apart from their row.

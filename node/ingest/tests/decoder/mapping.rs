@@ -221,7 +221,8 @@ fn nanoseconds_are_rounded_down_to_microseconds() {
     const NANOS: i64 = 1_795_168_800_123_456_789;
     let recording = Recording::parse("");
     let read = |unit, schema: Option<String>, value: &[u8]| {
-        let settings = SourceSettings { schema, ..SourceSettings::default() };
+        let time_zone = Some("UTC".to_owned());
+        let settings = SourceSettings { schema, time_zone, ..SourceSettings::default() };
         let field = "ts".to_owned();
         let mapping = ViewMapping {
             event_time: Some(EventTimeField { field, unit }),

@@ -298,15 +298,23 @@ fn plan_warnings(
 }
 
 #[test]
-fn plan_warns_of_times_without_a_zone_until_the_source_names_one() {
-    let warn = |zone: Option<&str>, at| {
-        let settings =
-            SourceSettings { time_zone: zone.map(str::to_owned), ..SourceSettings::default() };
-        plan_warnings(&settings, &dated_by("at"), "at", &[at])
-    };
-    assert!(warn(None, "2026-11-20 11:00:00").contains("the times in at have no zone"));
-    assert_eq!(warn(Some("UTC"), "2026-11-20 11:00:00"), "");
-    assert_eq!(warn(None, TIME), "");
+fn times_without_a_zone_are_refused_unless_the_source_names_one() {
+    let mut topic = stock(&SourceSettings::default(), &dated_by("at"));
+    let mut read =
+        |at: &str| send(&mut topic, json!({ "sku": 1, "units": 2, "at": at }).to_string());
+    assert_advice(&read("2026-11-20 11:00:00"), "declare the zone with the source's time_zone");
+    assert_eq!(read(TIME)["write"]["event_time"], TIME);
+    assert_eq!(read("2026-11-20")["write"]["event_time"], "2026-11-20T00:00:00Z");
+
+    let schema = json!({ "type": "record", "name": "stock", "fields": [
+        { "name": "sku", "type": "long" }, { "name": "units", "type": "long" },
+        { "name": "at", "type": { "type": "long", "logicalType": "local-timestamp-millis" } },
+    ] });
+    let mut topic = stock(&with_schema(&schema.to_string()), &dated_by("at"));
+    assert_advice(&send(&mut topic, [2, 4, 2]), "is a time without a zone");
+    let report = topic.decoder.check(None, &[], NOW);
+    let problem = report.fields.iter().find_map(|field| field.problem.as_ref());
+    assert!(format!("{problem:?}").contains("the source's time_zone"), "{problem:?}");
 }
 
 #[test]

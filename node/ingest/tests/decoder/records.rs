@@ -128,7 +128,8 @@ const ITEM: &[(&str, &str)] = &[
 fn read_items(recording: &Recording, format: &str) -> Vec<(String, Json)> {
     let mapping = mapping(&[("item_id", "id")], &[("written_at", "written_at:us")]);
     let items = view("item_id", ITEM);
-    let mut topic = RecordedTopic::new(recording, &SourceSettings::default(), items, &mapping);
+    let settings = SourceSettings { time_zone: Some("UTC".into()), ..SourceSettings::default() };
+    let mut topic = RecordedTopic::new(recording, &settings, items, &mapping);
     let results = recording
         .records
         .iter()

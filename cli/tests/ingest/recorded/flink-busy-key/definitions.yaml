@@ -5,7 +5,7 @@ entities:
   - {name: shop, type: string}
   - {name: user_id, type: string}
 sources:
-- {name: flink_busy_key, topic: flink-busy-key, brokers: lab}
+- {name: flink_busy_key, topic: flink-busy-key, brokers: lab, time_zone: UTC}
 views:
 - name: features
   entity: shop_user_id

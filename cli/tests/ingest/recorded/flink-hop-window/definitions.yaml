@@ -4,7 +4,7 @@ entities:
   keys:
   - {name: user_id, type: string}
 sources:
-- {name: flink_hop_window, topic: flink-hop-window, brokers: lab}
+- {name: flink_hop_window, topic: flink-hop-window, brokers: lab, time_zone: UTC}
 views:
 - name: features
   entity: user_id

@@ -4,7 +4,7 @@ entities:
   keys:
   - {name: id, type: int64}
 sources:
-- {name: flink_types_json, topic: flink-types-json, brokers: lab}
+- {name: flink_types_json, topic: flink-types-json, brokers: lab, time_zone: UTC}
 views:
 - name: features
   entity: id

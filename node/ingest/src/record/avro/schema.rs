@@ -174,9 +174,8 @@ impl AvroSchema {
                 FieldShape::decimal_samples(1)
             }
             AvroType::Map(_) | AvroType::Record(_) => vec![FieldValue::Record(Vec::new())],
-            AvroType::Time(_) | AvroType::LocalTime(_) | AvroType::Date => {
-                vec![FieldValue::Timestamp(0)]
-            }
+            AvroType::Time(_) | AvroType::Date => vec![FieldValue::Timestamp(0)],
+            AvroType::LocalTime(_) => vec![FieldValue::LocalTime(0)],
             AvroType::Decimal { scale, .. } => FieldShape::decimal_samples(*scale),
             AvroType::Serialized(ty) => self.samples(*ty),
         }
