@@ -1,13 +1,17 @@
 #!/usr/bin/env bash
-# The previous release of Atoll, from which the upgrade test starts.
+# The earlier releases of Atoll, from which the upgrade tests start. VERSION is 0.2.0 or 0.3.0.
 #
-#   deploy/dev/previous-release.sh install    build it once, outside the clone; takes as long as a first build
-#   deploy/dev/previous-release.sh path       print the path of its binary
+#   deploy/dev/previous-release.sh install VERSION    build it once, outside the clone; takes as long as a first build
+#   deploy/dev/previous-release.sh path VERSION       print the path of its binary
 set -euo pipefail
 
-# Release 0.2.0. The tests of the conversion need exactly this release, so keep it for them when the
-# upgrade test moves on to a later one.
-commit=e3d5b881c4a35bcab38a7ca801d1aba731bc4882
+usage() { sed -n '2,5s/^# \{0,1\}//p' "$0" && exit 2; }
+
+case "${2:-}" in
+0.2.0) commit=e3d5b881c4a35bcab38a7ca801d1aba731bc4882 ;;
+0.3.0) commit=ae7e8688e0f4764ce603eaf6f367dbc1f6a76ec0 ;;
+*) usage ;;
+esac
 tools="${ATOLL_TOOLS:-$HOME/.cache/atoll/tools}"
 program="$tools/atoll-${commit:0:12}"
 
@@ -27,8 +31,8 @@ install() {
     echo "installed: $program"
 }
 
-case "$*" in
+case "$1" in
 install) install ;;
 path) echo "$program" ;;
-*) sed -n '2,5s/^# \{0,1\}//p' "$0" && exit 2 ;;
+*) usage ;;
 esac

@@ -26,11 +26,12 @@ const SERVERS: [Server; 6] = [
     ("an OpenTelemetry Collector", &["deploy/dev/collector.sh", "install"], &[GO]),
     ("promtool", &["deploy/observability/check.sh", "install"], &[APT_OR_GO]),
 ];
-const SERVERS_OF_LONG_TESTS: [Server; 4] = [
+const SERVERS_OF_LONG_TESTS: [Server; 5] = [
     ("Valkey, Kvrocks and fio", &["deploy/dev/peers.sh"], &[MICROMAMBA]),
     ("SeaweedFS", &["deploy/dev/object-store.sh", "install", "seaweedfs"], &[MICROMAMBA]),
     ("Keycloak", &["deploy/dev/keycloak.sh", "install"], &[JAVA, MAVEN]),
-    ("the previous release", &["deploy/dev/previous-release.sh", "install"], &[]),
+    ("release 0.2.0", &["deploy/dev/previous-release.sh", "install", "0.2.0"], &[]),
+    ("release 0.3.0", &["deploy/dev/previous-release.sh", "install", "0.3.0"], &[]),
 ];
 
 /// Runs the tests of a level. If there are `names`, only the Rust tests that contain one of them run.

@@ -1,4 +1,4 @@
-//! Upgrades a secure region from the previous release, node by node, while a client writes.
+//! Upgrades a secure region from an earlier release, node by node, while a client writes.
 //!
 //! `clients/python/tests/test_upgrade.py` covers several regions, Kafka, training sets and backups.
 
@@ -31,6 +31,11 @@ views:
     features: [{ name: stars, type: int64, checks: { min: 1, max: 5 } }]
 ";
 
+const FIRST_COUNTS: &str = "
+project: shop
+views: [{ name: counts, entity: customer, features: [{ name: week, type: int64 }] }]
+";
+
 /// Writes an event through a node. Each node must then have `count` events, whichever release has added them.
 fn add_event(nodes: &SecuredTestNodes, node: usize, admin: &str, count: usize) {
     let post = |node, path, body: &Json| -> Json {
@@ -51,24 +56,58 @@ fn add_event(nodes: &SecuredTestNodes, node: usize, admin: &str, count: usize) {
     }
 }
 
+/// Inserts a feature before the one of [`FIRST_COUNTS`], and adds a service with all features.
+fn reordered_view(service: &str) -> String {
+    format!(
+        "project: shop
+views:
+  - name: counts
+    entity: customer
+    features: [{{ name: day, type: int64 }}, {{ name: week, type: int64 }}]
+services: [{{ name: {service}, features: ['counts:*'] }}]"
+    )
+}
+
+/// Waits until every node serves the columns of a service in this order.
+fn check_columns(nodes: &SecuredTestNodes, admin: &str, service: &str, expected: [&str; 2]) {
+    let lookup = json!({ "project": "shop", "service": service, "rows": { "id": [1] } });
+    for node in 0..nodes.len() {
+        let columns = wait_for("the service", || {
+            let response = nodes.post(node, "/v1/lookup", admin, &lookup.to_string());
+            serde_json::from_str::<Json>(&response).unwrap().get("features").cloned()
+        });
+        assert_eq!([&columns[0]["name"], &columns[1]["name"]], expected, "node {node}");
+    }
+}
+
 /// The binary that `deploy/dev/previous-release.sh` has built.
-fn find_previous_release() -> Option<PathBuf> {
+fn find_release(version: &str) -> Option<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/dev/previous-release.sh");
-    let path = Command::new(script).arg("path").output().unwrap().stdout;
+    let path = Command::new(script).args(["path", version]).output().unwrap().stdout;
     let path = PathBuf::from(String::from_utf8(path).unwrap().trim());
     if !path.exists() {
-        test_harness::skip(
-            "the previous release is not built: run deploy/dev/previous-release.sh install",
-        );
+        test_harness::skip(&format!(
+            "release {version} is not built: run deploy/dev/previous-release.sh install {version}"
+        ));
     }
     path.exists().then_some(path)
 }
 
 #[test]
-fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
-    let Some(old) = find_previous_release() else {
+fn region_of_release_0_2_is_upgraded_under_load_and_can_go_back_until_that_is_final() {
+    upgrade_under_load("0.2.0");
+}
+
+#[test]
+fn region_of_release_0_3_is_upgraded_under_load_and_can_go_back_until_that_is_final() {
+    upgrade_under_load("0.3.0");
+}
+
+fn upgrade_under_load(version: &str) {
+    let Some(old) = find_release(version) else {
         return;
     };
+    let predates_streams = version == "0.2.0";
     let new = atoll_path().unwrap();
     let mut nodes = SecuredTestNodes::with_program(Some(&old));
     nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
@@ -111,16 +150,21 @@ fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
 
     replace(&mut nodes, 1, &new);
     replace(&mut nodes, 0, &new);
-    // The format of the cluster is the newest one of the previous release.
-    let has_new_format = run(&nodes, 0, "status").stdout.contains("the upgrade is not final");
-    if has_new_format {
-        run(&nodes, 0, "upgrade finalize")
-            .expect_failure(1, &["eu-2 in region eu runs an earlier release"]);
+    assert!(run(&nodes, 0, "status").stdout.contains("the upgrade is not final"));
+    run(&nodes, 0, "upgrade finalize")
+        .expect_failure(1, &["eu-2 in region eu runs an earlier release"]);
+    let apply = |nodes: &SecuredTestNodes, node, definitions: &str| {
+        let file = nodes[0].write_file("definitions.yaml", definitions);
+        run(nodes, node, &format!("apply --yes {}", file.display()))
+    };
+    if predates_streams {
+        // That release would ignore checks, and does not know the calls for statistics.
+        apply(&nodes, 0, CHECKED_VIEW).expect_failure(1, &["upgrade finalize"]);
     }
-    // The previous release would ignore checks, and does not know the calls for statistics.
-    let checked = nodes[0].write_file("ratings.yaml", CHECKED_VIEW);
-    let apply_checks = format!("apply --yes {}", checked.display());
-    run(&nodes, 0, &apply_checks).expect_failure(1, &["upgrade finalize"]);
+    // Both releases must plan this change alike.
+    apply(&nodes, 0, FIRST_COUNTS).expect_success();
+    apply(&nodes, 0, &reordered_view("early")).expect_success();
+    check_columns(&nodes, &admin, "early", ["counts:week", "counts:day"]);
     for page in ["", "catalog", "projects/shop/views/restarts", "operations/nodes/eu-2"] {
         assert!(nodes.get(0, &format!("/console/{page}"), &admin).is_some(), "{page}");
     }
@@ -132,17 +176,18 @@ fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
     assert!(run(&nodes, 0, "token list").expect_success().contains("half-way"));
 
     (0..3).for_each(|node| replace(&mut nodes, node, &new));
-    assert!(run(&nodes, 1, "upgrade status").expect_success().contains("shop/restarts@1: waiting"));
+    let status = run(&nodes, 1, "upgrade status");
+    assert_eq!(status.expect_success().contains("shop/restarts@1: waiting"), predates_streams);
     assert!(!run(&nodes, 1, "upgrade finalize").expect_success().contains("restarts"));
     // The converted view keeps its totals, although this region has no history.
     replace(&mut nodes, 2, &new);
     assert!(!run(&nodes, 1, "status").stdout.contains("the upgrade is not final"));
-    run(&nodes, 1, &apply_checks).expect_success();
+    apply(&nodes, 1, CHECKED_VIEW).expect_success();
+    apply(&nodes, 1, &reordered_view("late")).expect_success();
+    check_columns(&nodes, &admin, "early", ["counts:week", "counts:day"]);
+    check_columns(&nodes, &admin, "late", ["counts:day", "counts:week"]);
     run(&nodes, 1, "authority rotate").expect_success();
     assert_eq!(writer.finish(), [""; 0]);
-    if !has_new_format {
-        return;
-    }
 
     // Now the previous release says that it is too old, with its data or without.
     nodes[2].stop(DEADLINE).unwrap();

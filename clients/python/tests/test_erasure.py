@@ -516,7 +516,7 @@ def test_upgrade_keeps_the_erasures_of_the_previous_release(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     script = Path(__file__).parents[3] / "deploy" / "dev" / "previous-release.sh"
-    monkeypatch.setenv("ATOLL_BINARY", subprocess.check_output([script, "path"], text=True).strip())
+    monkeypatch.setenv("ATOLL_BINARY", subprocess.check_output([script, "path", "0.2.0"], text=True).strip())
     views = {name: VIEWS[name] for name in ["profile", "session", "clicks"]}
     returner = {"user_id": "returner"}
 

@@ -30,9 +30,10 @@ DAY = timedelta(days=1)
 
 @contextmanager
 def use_previous_release() -> Iterator[None]:
-    subprocess.run([PREVIOUS_RELEASE, "install"], check=True)
+    subprocess.run([PREVIOUS_RELEASE, "install", "0.2.0"], check=True)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("ATOLL_BINARY", subprocess.check_output([PREVIOUS_RELEASE, "path"], text=True).strip())
+        program = subprocess.check_output([PREVIOUS_RELEASE, "path", "0.2.0"], text=True)
+        patch.setenv("ATOLL_BINARY", program.strip())
         yield
 
 
