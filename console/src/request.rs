@@ -106,6 +106,7 @@ impl PageRequest {
             object: kind.into(),
             name: name.into(),
             include_streams: true,
+            in_file_order: false,
         };
         let object = self.client.get(request).await?;
         if object.object != kind {

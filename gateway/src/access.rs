@@ -27,7 +27,7 @@ use proto::{
     reason::{CallerAction, ErrorReason},
 };
 use registry::{
-    REVISION_CHANGED_PREFIX, Registry,
+    Registry,
     access::{AccessRole, AccessToken, RoleGrant, TokenPurpose, TokenSecret},
 };
 use std::{
@@ -552,17 +552,6 @@ impl Caller {
     /// Returns whether the caller may know that the project exists.
     pub fn can_see(&self, project: &str) -> bool {
         self.require_in_project(Permission::See, project).is_ok()
-    }
-
-    /// Removes from an error the changes that it quotes, unless the caller may see those of all projects.
-    pub fn redact(&self, failure: ApiError) -> ApiError {
-        let quotes_changes = failure.reason == ErrorReason::RevisionChanged
-            && failure.message.starts_with(REVISION_CHANGED_PREFIX);
-        if quotes_changes && self.require_in_cluster(Permission::See).is_err() {
-            let message = "definitions have changed since the expected revision; plan again";
-            return ApiError::new(failure.reason, message);
-        }
-        failure
     }
 
     fn require(

@@ -107,8 +107,7 @@ impl AdminCalls {
         let unhandled = || ApiError::internal(format!("the call {} has no handler", method.name));
         let guard = guard.clone();
         let caller = context.caller.clone();
-        let responses = self.0.get(method.name).ok_or_else(unhandled)?(context, request).await;
-        let responses = responses.map_err(|failure| caller.redact(failure))?;
+        let responses = self.0.get(method.name).ok_or_else(unhandled)?(context, request).await?;
         if !method.is_streaming {
             return Ok(responses);
         }
@@ -124,8 +123,8 @@ pub(crate) fn max_request_bytes(method: &AdminMethod) -> usize {
     match requirement {
         Some(AccessRequirement::InCluster(Permission::Administer)) => MESSAGE_BYTES,
         Some(AccessRequirement::Open) => 1 << 10,
-        // The summary of a column takes about 250 bytes, and a service can have 4,096 columns.
-        _ if method.name == "RegisterModel" => 2 << 20,
+        // A service can have 4,096 columns, each with a summary, a computation and categories.
+        _ if matches!(method.name, "RegisterModel" | "CheckManifest") => 16 << 20,
         _ => 256 << 10,
     }
 }

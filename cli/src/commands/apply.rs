@@ -22,7 +22,7 @@ use wire::v1::{ApplyRequest, ApplyResponse, PlanRequest};
 /// The arguments of `atoll apply`.
 #[derive(Debug, Args)]
 pub struct ApplyArguments {
-    /// Definition files, or folders that contain them
+    /// Definition files, or folders that contain them, also in subfolders
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
 
@@ -44,7 +44,8 @@ pub struct ApplyArguments {
     #[arg(long)]
     pub break_readers: bool,
 
-    /// Fail if the definitions have changed since this registry revision, and show what changed
+    /// Fail if the project's definitions have changed since this registry revision, and show what
+    /// changed
     #[arg(long, value_name = "REVISION")]
     pub expect_revision: Option<u64>,
 

@@ -1,25 +1,36 @@
 //! Reads definition files, and the schema files that their sources name. A folder means all definition
-//! files in it.
+//! files in it and in its subfolders, except hidden ones.
 
 use super::exit_status::UsageError;
-use anyhow::Context as _;
-use proto::name::Name;
+use anyhow::{Context as _, anyhow, ensure};
+use proto::{limits::MESSAGE_BYTES, name::Name, reason::RequestError};
 use registry::{
     parse_yaml_for,
     source::{is_schema_path, schema_file_name},
+    yaml::check_file_size,
 };
 use std::{
     collections::BTreeSet,
+    ffi::OsStr,
     fs,
     path::{Path, PathBuf},
 };
+use walkdir::{DirEntry, WalkDir};
 use wire::v1::DefinitionFile;
 
-/// Reads the files. Those of a folder are sorted by name. Schema files stand at the end.
+/// The limit for all files of one request, which also needs room for its other fields.
+const TOTAL_BYTES: u64 = (MESSAGE_BYTES - (4 << 20)) as u64;
+
+/// Reads the files. Those of a folder are sorted by path. Schema files stand at the end.
 pub fn read(paths: &[PathBuf], project: Option<&Name>) -> anyhow::Result<Vec<DefinitionFile>> {
-    let mut files = read_definitions(paths)?;
+    let mut paths = expand_folders(paths)?;
+    check_sizes(&paths)?;
+    let mut files: Vec<_> =
+        paths.iter().map(|path| read_one(path)).collect::<anyhow::Result<_>>()?;
     let schemas: BTreeSet<String> =
         files.iter().flat_map(|file| schema_files(file, project)).collect();
+    paths.extend(schemas.iter().map(PathBuf::from));
+    check_sizes(&paths)?;
     for name in schemas {
         files.push(read_one(Path::new(&name))?);
     }
@@ -39,44 +50,77 @@ fn schema_files(file: &DefinitionFile, project: Option<&Name>) -> Vec<String> {
         .collect()
 }
 
-fn read_definitions(paths: &[PathBuf]) -> anyhow::Result<Vec<DefinitionFile>> {
+fn expand_folders(paths: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for path in paths {
         if path.is_dir() {
-            let folder_files = list_definition_files(path)?;
-            if folder_files.is_empty() {
-                let message = format!("{} contains no .yaml, .yml or .json file", path.display());
-                return Err(UsageError(message).into());
-            }
-            for path in folder_files {
-                files.push(read_one(&path)?);
-            }
+            files.extend(list_definition_files(path)?);
         } else {
-            files.push(read_one(path)?);
+            files.push(path.clone());
         }
     }
     Ok(files)
 }
 
+/// Hidden folders hold the files of other tools, or copies such as Jupyter's checkpoints.
 fn list_definition_files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let entries =
-        fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
-    let mut definition_files = Vec::new();
-    for entry in entries {
-        let path = entry.with_context(|| format!("cannot read {}", folder.display()))?.path();
-        let ending = path.extension().and_then(|ending| ending.to_str());
-        if matches!(ending, Some("yaml" | "yml" | "json")) {
-            definition_files.push(path);
+    let is_hidden = |name: &OsStr| name.as_encoded_bytes().starts_with(b".");
+    let is_visible = |entry: &DirEntry| entry.depth() == 0 || !is_hidden(entry.file_name());
+    let entries = WalkDir::new(folder).follow_links(true).sort_by_file_name();
+    let mut files = Vec::new();
+    for entry in entries.into_iter().filter_entry(is_visible) {
+        match entry {
+            Ok(entry) if has_definition_ending(entry.path()) && !entry.file_type().is_dir() => {
+                files.push(entry.into_path());
+            }
+            Ok(_) => {}
+            // Editors lock a file with a hidden link that leads nowhere.
+            Err(error)
+                if error.path().and_then(Path::file_name).is_some_and(is_hidden)
+                    && error.depth() > 0 => {}
+            Err(error) => {
+                return Err(error).with_context(|| format!("cannot read {}", folder.display()));
+            }
         }
     }
-    definition_files.sort();
-    Ok(definition_files)
+    if files.is_empty() {
+        let message = format!("{} contains no .yaml, .yml or .json file", folder.display());
+        return Err(UsageError(message).into());
+    }
+    Ok(files)
+}
+
+fn has_definition_ending(path: &Path) -> bool {
+    let ending = path.extension().unwrap_or_default();
+    ["yaml", "yml", "json"].iter().any(|known| ending.eq_ignore_ascii_case(known))
+}
+
+/// Refuses files that are too large, before they are read and sent.
+fn check_sizes(paths: &[PathBuf]) -> anyhow::Result<()> {
+    let mut total = 0;
+    for path in paths {
+        let name = path.display().to_string();
+        let bytes = fs::metadata(path).with_context(|| format!("cannot read {name}"))?.len();
+        check_file_size(&name, bytes).map_err(RequestError::from)?;
+        total += bytes;
+    }
+    ensure!(
+        total <= TOTAL_BYTES,
+        "the definition files have {total} bytes together, but at most {TOTAL_BYTES} are allowed; \
+         apply them in several parts"
+    );
+    Ok(())
 }
 
 fn read_one(path: &Path) -> anyhow::Result<DefinitionFile> {
-    let text =
-        fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(DefinitionFile { name: path.display().to_string(), text })
+    let name = path.display().to_string();
+    let bytes = fs::read(path).with_context(|| format!("cannot read {name}"))?;
+    let text = String::from_utf8(bytes).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        anyhow!("{name}:{line}: the text is not UTF-8; save the file with the encoding UTF-8")
+    })?;
+    Ok(DefinitionFile { name, text })
 }
 
 #[cfg(test)]
@@ -84,15 +128,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folder_gives_its_definition_files_sorted_by_name() {
+    fn folder_gives_its_visible_definition_files_sorted_by_path() {
         let folder = tempfile::tempdir().unwrap();
-        for (name, text) in [("b.yaml", "b"), ("a.yml", "a"), ("README.md", "no"), ("c.json", "c")]
-        {
-            fs::write(folder.path().join(name), text).unwrap();
+        for (name, text) in [
+            ("b.yaml", "b"),
+            ("a.yml", "a"),
+            ("README.md", "no"),
+            ("c.json", "c"),
+            ("team/deep/d.YAML", "d"),
+            ("team/.ipynb_checkpoints/d.yaml", "no"),
+            ("._a.yml", "no"),
+        ] {
+            let path = folder.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
         }
+        std::os::unix::fs::symlink("nowhere", folder.path().join(".#b.yaml")).unwrap();
         let files = read(&[folder.path().to_owned()], None).unwrap();
         let texts: Vec<&str> = files.iter().map(|file| file.text.as_str()).collect();
-        assert_eq!(texts, ["a", "b", "c"]);
+        assert_eq!(texts, ["a", "b", "c", "d"]);
+    }
+
+    #[test]
+    fn files_above_the_limits_are_refused_before_they_are_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let create = |name: &str, bytes| {
+            fs::File::create(folder.path().join(name)).unwrap().set_len(bytes).unwrap()
+        };
+        let refusal = || read(&[folder.path().to_owned()], None).unwrap_err().to_string();
+        (0..8).for_each(|number| create(&format!("{number}.yaml"), 8 << 20));
+        assert!(refusal().contains("have 67108864 bytes together"), "{}", refusal());
+        create("0.yaml", 1 << 40);
+        assert!(
+            refusal().contains("0.yaml:1:1: the file has 1099511627776 bytes"),
+            "{}",
+            refusal()
+        );
+    }
+
+    #[test]
+    fn text_in_another_encoding_is_refused_with_its_line() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("a.yaml"), b"project: p\n# caf\xe9\n").unwrap();
+        let message = read(&[folder.path().to_owned()], None).unwrap_err().to_string();
+        assert!(message.contains("a.yaml:2: the text is not UTF-8"), "{message}");
     }
 
     #[test]

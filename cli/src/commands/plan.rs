@@ -17,7 +17,7 @@ use wire::v1::{Change, ChangeAction, PlanError, PlanRequest, PlanResponse, Sourc
 /// The arguments of `atoll plan`.
 #[derive(Debug, Args)]
 pub struct PlanArguments {
-    /// Definition files, or folders that contain them
+    /// Definition files, or folders that contain them, also in subfolders
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
 
@@ -34,7 +34,8 @@ pub struct PlanArguments {
     #[arg(long)]
     pub break_readers: bool,
 
-    /// Fail if the definitions have changed since this registry revision, and show what changed
+    /// Fail if the project's definitions have changed since this registry revision, and show what
+    /// changed
     #[arg(long, value_name = "REVISION")]
     pub expect_revision: Option<u64>,
 

@@ -247,7 +247,7 @@ async fn show_object(
         None => choose_project(context, &name).await?,
     };
     let object = object.map_or("", ObjectKind::as_str).to_owned();
-    let request = GetRequest { project, object, name, include_streams: true };
+    let request = GetRequest { project, object, name, include_streams: true, in_file_order: true };
     let object = context.gateways.get(request, COMMAND_DEADLINE).await?;
     context.output.print_result(|| format_object(&object), || json::object(&object))?;
     Ok(())

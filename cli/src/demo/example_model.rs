@@ -42,6 +42,7 @@ pub async fn register(gateways: &GatewayClient, keys: &LookupKeys) -> anyhow::Re
         name: "example_ranker".into(),
         version: "1".into(),
         columns: columns.into_iter().filter_map(to_baseline).collect(),
+        plan: None,
     };
     // On a very busy machine, the gateway's samples may not have arrived in time.
     if !request.columns.is_empty() {

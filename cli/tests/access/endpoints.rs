@@ -93,6 +93,7 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "FeatureStatistics"
         | "RegisterModel"
         | "UnregisterModel"
+        | "CheckManifest"
         | "ListModels"
         | "Drift"
         | "RecordSkewReport"

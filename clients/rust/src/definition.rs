@@ -307,6 +307,7 @@ pub async fn fetch_object(
         object: object.to_owned(),
         name: name.to_owned(),
         include_streams: true,
+        in_file_order: false,
     };
     gateways.get(request, COMMAND_DEADLINE).await
 }

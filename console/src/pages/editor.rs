@@ -64,6 +64,7 @@ pub async fn open(request: Arc<PageRequest>) -> PageResult {
             object: kind.into(),
             name: request.get("name").into(),
             include_streams: true,
+            in_file_order: true,
         };
         to_yaml(&request.client.get(get).await?)?
     };

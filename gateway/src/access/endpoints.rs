@@ -196,6 +196,7 @@ const ENDPOINTS: &[Endpoint] = &[
     // A training job registers its model, and needs no right to change definitions for that.
     audited_grpc_endpoint("/atoll.v1.AdminService/RegisterModel", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/UnregisterModel", InProject(Write)),
+    grpc_endpoint("/atoll.v1.AdminService/CheckManifest", InProject(See)),
     grpc_endpoint("/atoll.v1.AdminService/ListModels", InProject(See)),
     grpc_endpoint("/atoll.v1.AdminService/Drift", InProject(Read)),
     audited_grpc_endpoint("/atoll.v1.AdminService/RecordSkewReport", InProject(Write)),

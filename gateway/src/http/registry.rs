@@ -149,7 +149,13 @@ pub async fn object(
     caller: Caller,
     Path((project, name)): Path<(String, String)>,
 ) -> JsonResult<RegistryObjectJson> {
-    let request = v1::GetRequest { project, object: String::new(), name, include_streams: true };
+    let request = v1::GetRequest {
+        project,
+        object: String::new(),
+        name,
+        include_streams: true,
+        in_file_order: true,
+    };
     let object = gateway.registry().get(&caller, request).await?;
     Ok(Json(registry_json::object(&object)))
 }

@@ -419,7 +419,7 @@ pub fn new_record_decoder(
         schema: options.schema.clone(),
         key_format: options.key_format,
         key_schema: options.key_schema.clone(),
-        time_zone: options.time_zone.clone(),
+        time_zone: plan.source.time_zone().map(str::to_owned),
     };
     let fields = ViewFields {
         view: view.label.clone(),

@@ -626,6 +626,19 @@ impl AdminCallHandler<v1::RegisterModelRequest> for AdminHandler {
     }
 }
 
+impl AdminCallHandler<v1::CheckManifestRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CheckManifestRequest,
+    ) -> Result<v1::CheckManifestResponse> {
+        context.caller.require_in_project(Permission::See, &request.project)?;
+        let plan = request.plan.unwrap_or_default();
+        self.check_manifest(&request.project, &request.service, &plan).await?;
+        Ok(v1::CheckManifestResponse {})
+    }
+}
+
 impl AdminCallHandler<v1::UnregisterModelRequest> for AdminHandler {
     async fn handle(
         &self,

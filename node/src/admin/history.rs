@@ -586,6 +586,7 @@ impl AdminHandler {
             now_us: now.cast_signed(),
             regions,
             tables,
+            cluster_id: self.node.cluster.to_string(),
         })
     }
 

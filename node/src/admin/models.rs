@@ -1,10 +1,14 @@
-//! Registers models with their services, and records skew reports.
+//! Registers models with their services, checks their manifests, and records skew reports.
+
+mod manifest;
 
 use super::AdminHandler;
 use datapath::error::ApiError;
 use gateway::admin::AdminContext;
 use metadata::registry_client::idempotency_key;
-use proto::{reason::ErrorReason, state_machine::IdempotencyKey, suggestion::suggest_names};
+use proto::{
+    plural::counted, reason::ErrorReason, state_machine::IdempotencyKey, suggestion::suggest_names,
+};
 use registry::{
     Catalog, RegistryRequest,
     catalog::CatalogService,
@@ -12,7 +16,7 @@ use registry::{
 };
 use statistics::{Bin, Distribution, Measure, Summary, drift::to_baseline_bins};
 use std::{collections::BTreeMap, sync::Arc};
-use wire::v1;
+use wire::{TRAINING_PLAN_VERSION, v1};
 
 const MAX_NAME_BYTES: usize = 128;
 const MAX_GIVEN_BINS: usize = 64;
@@ -20,6 +24,8 @@ const MAX_GIVEN_BINS: usize = 64;
 const MAX_COUNT: u64 = 1 << 48;
 const MAX_SKEWED_FEATURES: usize = 50;
 const MAX_CAUSES: usize = 16;
+/// The number of differences between a manifest and a service that a refusal names.
+const QUOTED_DIFFERENCES: usize = 4;
 
 impl AdminHandler {
     pub(super) async fn register_model(
@@ -31,6 +37,9 @@ impl AdminHandler {
         context.note.write(format!("model {name} {version} of {project}/{service}"));
         check_name("name", name)?;
         check_name("version", version)?;
+        if let Some(plan) = &request.plan {
+            self.check_manifest(project, service, plan).await?;
+        }
         let catalog = self.catalog_feed.current();
         let service = catalog.project(project)?.service(service)?;
         let model = Model {
@@ -47,6 +56,45 @@ impl AdminHandler {
         let catalog = self.node.global.catalog();
         let model = find_model(&catalog, &request.project, &request.service, &name, &version)?;
         Ok(describe_model(&request.service, model))
+    }
+
+    /// Fails unless a service returns the columns of the training set that had the plan `trained`.
+    pub(super) async fn check_manifest(
+        &self,
+        project: &str,
+        service: &str,
+        trained: &v1::DescribeTrainingSetResponse,
+    ) -> Result<(), ApiError> {
+        if trained.plan_version != TRAINING_PLAN_VERSION {
+            let message = format!(
+                "the manifest has a plan of version {}, but this server reads version \
+                 {TRAINING_PLAN_VERSION}; send the plan unchanged, or upgrade the server",
+                trained.plan_version
+            );
+            return Err(invalid("manifest", message));
+        }
+        let request = v1::DescribeTrainingSetRequest {
+            project: project.to_owned(),
+            service: service.to_owned(),
+            plan_version: TRAINING_PLAN_VERSION,
+            ..Default::default()
+        };
+        let served = self.describe_training_set(&request).await?;
+        let mut differences = manifest::list_differences(trained, &served)?;
+        if differences.is_empty() {
+            return Ok(());
+        }
+        let more = differences.len().saturating_sub(QUOTED_DIFFERENCES);
+        if more > 0 {
+            differences.truncate(QUOTED_DIFFERENCES);
+            differences.push(format!("and {}", counted(more, "more difference")));
+        }
+        let message = format!(
+            "service {service} would not give the model what it was trained on: {}. Train the model on \
+             this service, or apply the definitions of its training set under a new service name",
+            differences.join("; ")
+        );
+        Err(invalid("manifest", message))
     }
 
     pub(super) async fn unregister_model(

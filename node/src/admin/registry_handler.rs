@@ -118,6 +118,7 @@ impl RegistryHandler {
         let warnings = of_builds
             .chain(of_streams.warnings)
             .chain(next.warn_of_keys_named_like_features(catalog.registry()))
+            .chain(next.warn_of_outdated_wildcards(definitions))
             .chain(definitions.iter().flat_map(|file| next.warn_of_kept_ttls(file, now)))
             .chain(services.flat_map(|service| next.warn_of_partial_windows(service, now)));
         (plan, checked.mappings, warnings.collect())
@@ -192,8 +193,9 @@ impl RegistryBackend for RegistryHandler {
         let definitions = responses::parse_files(&request.files, &request.project)?;
         require_in_projects(caller, Permission::See, &definitions)?;
         let catalog = self.catalog();
-        check_expected_revision(&catalog, request.expect_revision)
-            .map_err(|error| caller.redact(error))?;
+        catalog
+            .registry()
+            .check_revision_of_files(request.expect_revision.map(Revision), &definitions)?;
         let omitted = omitted_objects(request.prune);
         // Warnings quote records. Only a caller who could apply the source and read its rows sees them.
         let reads_records = |project: &str| {
@@ -232,9 +234,7 @@ impl RegistryBackend for RegistryHandler {
             breaking_changes: breaking_changes(request.break_readers),
             keeps_removed_rows: true,
         };
-        self.change(&caller.author(), key, command, &request.files)
-            .await
-            .map_err(|error| caller.redact(error))
+        self.change(&caller.author(), key, command, &request.files).await
     }
 
     async fn get(
@@ -289,6 +289,11 @@ impl RegistryBackend for RegistryHandler {
             && !request.include_streams
         {
             service.check_readable_by_old_clients()?;
+        }
+        if let RegistryItem::View(view) = objects[index]
+            && !request.in_file_order
+        {
+            return Ok(objects::describe_in_stored_order(registry, view));
         }
         Ok(objects::describe(registry, objects[index]))
     }
@@ -391,7 +396,7 @@ impl RegistryBackend for RegistryHandler {
         request: v1::RollbackRequest,
     ) -> Result<v1::PlanResponse, ApiError> {
         let catalog = self.catalog();
-        check_expected_revision(&catalog, request.expect_revision)?;
+        catalog.registry().check_revision(request.expect_revision.map(Revision))?;
         let (mut plan, next) = catalog.registry().draft_rollback(Revision(request.revision))?;
         let of_streams = self.review_streams(catalog.registry(), &next, &plan);
         plan.refusals.extend(of_streams.refusals);
@@ -439,11 +444,6 @@ const fn omitted_objects(prune: bool) -> OmittedObjects {
 
 const fn breaking_changes(is_allowed: bool) -> BreakingChanges {
     if is_allowed { BreakingChanges::Allowed } else { BreakingChanges::Refused }
-}
-
-fn check_expected_revision(catalog: &Catalog, revision: Option<u64>) -> Result<(), ApiError> {
-    let expected = catalog.registry().check_revision(revision.map(Revision));
-    expected.map_err(|refusals| responses::refusals_to_error(refusals, &[]))
 }
 
 fn project_id(

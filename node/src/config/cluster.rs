@@ -274,6 +274,16 @@ mod tests {
     }
 
     #[test]
+    fn object_store_as_a_url_is_refused_with_the_right_form() {
+        let region = |store: &str| {
+            RegionConfigFile::parse(&format!("[[region]]\nname = \"eu\"\nobject_store = {store}"))
+        };
+        let reason = region("\"file:///data\"").unwrap_err().to_string();
+        assert!(reason.contains("object_store = { url = \"file:///PATH\" }"), "{reason}");
+        assert!(region("{ url = \"file:///data\" }").is_ok());
+    }
+
+    #[test]
     fn invalid_region_settings_are_refused_with_what_to_change() {
         let wrong = [
             ("[\"127.0.0.1:9092\"]", "[]", "kafka.brokers is empty"),

@@ -61,7 +61,10 @@ pub enum KafkaSecurity {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a table, such as object_store = { url = \"file:///PATH\" }"
+)]
 pub struct ObjectStoreSection {
     /// The URL of the bucket or folder, beginning with `s3://`, `gs://`, `az://` or `file://`.
     pub url: String,

@@ -128,7 +128,8 @@ impl Registry {
                 keeps_removed_rows,
             } => {
                 self.check_not_restoring().map_err(|error| vec![error])?;
-                self.check_revision(expect_revision)?;
+                self.check_revision_of_files(expect_revision, &definitions)
+                    .map_err(|error| vec![error])?;
                 let omitted_objects =
                     if prune { OmittedObjects::Remove } else { OmittedObjects::Keep };
                 let (plan, mut next) = self.draft(&definitions, omitted_objects);
@@ -139,7 +140,7 @@ impl Registry {
             }
             RegistryRequest::Rollback { target_revision, expect_revision, breaking_changes } => {
                 self.check_not_restoring().map_err(|error| vec![error])?;
-                self.check_revision(expect_revision)?;
+                self.check_revision(expect_revision).map_err(|error| vec![error])?;
                 let (plan, next) =
                     self.draft_rollback(target_revision).map_err(|error| vec![error])?;
                 return self.apply_plan(plan, next, breaking_changes);

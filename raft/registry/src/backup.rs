@@ -143,6 +143,7 @@ impl Registry {
                 && *id == view.id
                 && entity.is_some_and(|entity| entity.project == view.project)
                 && view.schema > SchemaVersion(0)
+                && has_valid_feature_order(view)
                 && view.aggregate_schema().is_ok()
                 && self.has_stream_and_builds_of(view)
                 && view.sources().all(|source| self.sources.contains_key(&source))
@@ -306,4 +307,11 @@ impl Registry {
             None => Ok(()),
         }
     }
+}
+
+/// Whether the order of a view names each of its first features once.
+fn has_valid_feature_order(view: &View) -> bool {
+    let count = view.feature_order.len();
+    let ids: BTreeSet<_> = view.feature_order.iter().map(|id| usize::from(id.0)).collect();
+    count <= view.features.len() && ids.into_iter().eq(0..count)
 }

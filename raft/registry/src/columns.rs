@@ -4,12 +4,12 @@
 use super::{
     computed::ComputedFeature,
     definition::{RequestFeature, find_extension},
-    plan::{DefinitionAction, RegistryChange},
+    plan::{DefinitionAction, ORDER_FIELD, RegistryChange},
     reference::{FeatureReference, Role, ViewReference},
-    state::{Feature, Registry, Service, ServiceColumn, View, feature_id},
+    state::{Feature, Registry, Service, ServiceColumn, View},
 };
 use proto::{
-    id::{FeatureId, ProjectId, ViewId},
+    id::{FeatureId, ProjectId, ServiceId, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
     suggestion,
@@ -63,14 +63,14 @@ impl Service {
 }
 
 impl Registry {
-    /// Returns the columns that a reference selects now. `*` selects all features that are not
-    /// deprecated, and a view without a version means the newest one.
+    /// Returns the columns that a reference selects now in its view. `*` selects all features that
+    /// are not deprecated, in the order of the view's file.
     pub(super) fn select_columns(
         &self,
-        project: ProjectId,
+        view: &View,
         reference: &FeatureReference,
     ) -> Result<Vec<ServiceColumn>, RequestError> {
-        let view = self.find_view(project, reference)?;
+        view.check_has_features()?;
         reference.role.iter().try_for_each(|role| self.check_role(role, view))?;
         let column = |id, feature: &Feature, name: &Name| ServiceColumn {
             view: view.id,
@@ -79,11 +79,8 @@ impl Registry {
             role: reference.role.clone(),
         };
         let Some(name) = &reference.feature else {
-            let current =
-                view.features.iter().enumerate().filter(|(_, feature)| !feature.deprecated);
-            return Ok(current
-                .map(|(index, feature)| column(feature_id(index), feature, &feature.name))
-                .collect());
+            let current = view.listed_features().filter(|(_, feature)| !feature.deprecated);
+            return Ok(current.map(|(id, feature)| column(id, feature, &feature.name)).collect());
         };
         if let Some((id, feature)) = view.feature(name) {
             return Ok(vec![column(id, feature, name)]);
@@ -122,42 +119,26 @@ impl Registry {
         ))
     }
 
-    fn find_view(
-        &self,
-        project: ProjectId,
-        reference: &FeatureReference,
-    ) -> Result<&Arc<View>, RequestError> {
-        let ViewReference { name, version } = &reference.view;
-        let found = self.view(project, name.as_str(), *version);
-        if let Some(view) = found {
-            view.check_has_features()?;
-        }
-        found.ok_or_else(|| {
-            let views = self.declared_views().filter(|view| view.project == project);
-            let hint = if self.view(project, name.as_str(), None).is_some() {
-                let versions: Vec<String> = views
-                    .filter(|view| view.name == *name)
-                    .map(|view| view.version.to_string())
-                    .collect();
-                format!("its versions are {}", versions.join(", "))
-            } else if name.as_str() == ComputedFeature::PREFIX {
-                "a service returns all features that it lists under `computed`, so remove this \
+    /// Says what a reference to a view that does not exist may have meant.
+    pub(super) fn suggest_view(&self, project: ProjectId, name: &Name) -> String {
+        let views = self.declared_views().filter(|view| view.project == project);
+        if self.view(project, name.as_str(), None).is_some() {
+            let versions: Vec<String> = views
+                .filter(|view| view.name == *name)
+                .map(|view| view.version.to_string())
+                .collect();
+            format!("its versions are {}", versions.join(", "))
+        } else if name.as_str() == ComputedFeature::PREFIX {
+            "a service returns all features that it lists under `computed`, so remove this \
                  reference"
-                    .to_owned()
-            } else if name.as_str() == RequestFeature::PREFIX {
-                "a service returns the features that it lists under `request`, so declare the \
+                .to_owned()
+        } else if name.as_str() == RequestFeature::PREFIX {
+            "a service returns the features that it lists under `request`, so declare the \
                  feature there, and remove this reference"
-                    .to_owned()
-            } else {
-                suggestion::suggest_names(
-                    name.as_str(),
-                    views.map(|view| view.name.as_str()),
-                    "views",
-                )
-            };
-            let message = format!("{reference}: there is no view {}; {hint}", reference.view);
-            RequestError::new(ErrorReason::UnknownView, message)
-        })
+                .to_owned()
+        } else {
+            suggestion::suggest_names(name.as_str(), views.map(|view| view.name.as_str()), "views")
+        }
     }
 
     /// How many of its feature's categories a column of a service has. They are always the first ones.
@@ -169,9 +150,14 @@ impl Registry {
 
     /// Lets a service keep the categories that it had in an earlier registry. Its model was trained on
     /// them, and would misread the code of a new category.
-    pub(super) fn keep_categories(&mut self, earlier: &Self, earlier_service: &Service) {
-        let present = self.service(earlier_service.project, earlier_service.name.as_str());
-        let Some(service) = present.filter(|_| self.has_reproducible_training()) else {
+    pub(super) fn keep_categories(
+        &mut self,
+        id: ServiceId,
+        earlier: &Self,
+        earlier_service: &Service,
+    ) {
+        let Some(service) = self.services.get(&id).filter(|_| self.has_reproducible_training())
+        else {
             return;
         };
         let mut category_counts = BTreeMap::new();
@@ -203,32 +189,11 @@ impl Registry {
         columns.iter().map(reference).collect()
     }
 
-    /// Whether a service's references would select the same columns if it were created now.
-    pub(super) fn is_expansion_current(&self, service: &Service) -> bool {
-        let mut columns = Vec::with_capacity(service.columns.len());
-        for reference in &service.references {
-            match self.select_columns(service.project, reference) {
-                Ok(selected) => columns.extend(selected),
-                Err(_) => return false,
-            }
-        }
-        if columns != service.columns {
-            return false;
-        }
-        let inputs = service.input_references.iter();
-        for reference in inputs.filter(|input| !input.is_of_request(&service.request)) {
-            let Ok(mut selected) = self.select_columns(service.project, reference) else {
-                return false;
-            };
-            selected.retain(|column| !columns.contains(column));
-            columns.extend(selected);
-        }
-        columns.iter().eq(service.read_columns())
-    }
-
     /// The services that a plan changes, and those that read a view or a feature that it changes.
     pub fn affected_services(&self, changes: &[RegistryChange]) -> Vec<&Arc<Service>> {
-        let changed = changes.iter().filter(|change| change.action != DefinitionAction::Create);
+        let changed = changes.iter().filter(|change| {
+            change.action != DefinitionAction::Create && change.field != ORDER_FIELD
+        });
         let changed: BTreeSet<_> = changed
             .filter_map(|change| {
                 Some((self.project(change.project.as_str())?, change.object.as_str()))

@@ -77,7 +77,7 @@ pub enum RegistryRequest {
         definitions: Vec<DefinitionFile>,
         /// Whether objects that the files omit are removed.
         prune: bool,
-        /// The command is refused if definitions have changed since this revision.
+        /// The command is refused if the definitions of its projects have changed since this revision.
         expect_revision: Option<Revision>,
         /// Whether requests that work now may fail afterwards. Since version 2.
         #[serde(default)]
@@ -314,7 +314,7 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 13;
+    const VERSION: u8 = 14;
 
     fn required_format(&self) -> ClusterFormat {
         match &self.request {
@@ -357,8 +357,10 @@ impl state_machine::VersionedCommand for RegistryCommand {
             | RegistryRequest::RaiseFormat { format } => format,
             _ => self.required_format(),
         };
-        if format >= ClusterFormat::ERASURE_LISTS {
+        if format >= ClusterFormat::SAFE_DEFAULTS {
             Self::VERSION
+        } else if format >= ClusterFormat::ERASURE_LISTS {
+            13
         } else if format >= ClusterFormat::REPRODUCIBLE_TRAINING {
             12
         } else {
@@ -398,7 +400,10 @@ fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
 pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut builds =
         registry.generations.values().flat_map(|generations| generations.builds.values());
-    if builds.any(|build| !build.lists_with_long_texts.is_empty()) {
+    if builds.any(|build| !build.lists_with_long_texts.is_empty())
+        || registry.views.values().any(|view| !view.feature_order.is_empty())
+        || registry.sources.values().any(|source| source.requires_time_zone)
+    {
         return ClusterFormat::SAFE_DEFAULTS;
     }
     if !registry.models.is_empty()

@@ -83,7 +83,8 @@ impl ComputedFeature {
         }
         if let Some(default) = &self.default {
             let value = default.value(ty).map_err(|error| {
-                refuse(format!("the default must have the expression's type, {ty}: {error}"))
+                let problem = default.explain_error(ty, &error);
+                refuse(format!("the default must have the expression's type, {ty}: {problem}"))
             })?;
             if matches!(value, TypedValue::Float64(number) if !number.is_finite()) {
                 return Err(refuse(

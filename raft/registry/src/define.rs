@@ -15,70 +15,14 @@ use super::{
 };
 use proto::{
     id::Revision,
-    plural::counted,
     reason::{ErrorReason, RequestError},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Begins the message of the refusal that quotes the changes of all projects.
-pub const REVISION_CHANGED_PREFIX: &str = "the registry is at revision";
-/// The number of revisions that a refusal describes, since it is one line.
-const QUOTED_REVISIONS: usize = 3;
-/// The number of changes that a refusal quotes for each revision.
-const QUOTED_CHANGES: usize = 3;
 /// The number of breaking changes that a refusal lists.
 const QUOTED_BREAKS: usize = 20;
 
 impl Registry {
-    /// Refuses a plan if definitions have changed since the expected revision, and describes these
-    /// changes. Any later revision with the same definitions is as good.
-    pub fn check_revision(&self, expected: Option<Revision>) -> Result<(), Vec<RequestError>> {
-        let same_definitions = self.definitions_revision..=self.revision;
-        let Some(expected) = expected.filter(|expected| !same_definitions.contains(expected))
-        else {
-            return Ok(());
-        };
-        let message = format!(
-            "{REVISION_CHANGED_PREFIX} {} and {expected} was expected{}; plan again",
-            self.definitions_revision,
-            self.describe_changes_since(expected)
-        );
-        Err(vec![RequestError::new(ErrorReason::RevisionChanged, message)])
-    }
-
-    /// Describes the changes of definitions after a revision, the newest first.
-    fn describe_changes_since(&self, revision: Revision) -> String {
-        let later: Vec<_> = self
-            .history
-            .iter()
-            .rev()
-            .take_while(|entry| entry.revision > revision)
-            .filter(|entry| entry.plan.is_some())
-            .collect();
-        let quote = |changes: &[String]| {
-            let more = changes.len().saturating_sub(QUOTED_CHANGES);
-            let shown = changes.iter().take(QUOTED_CHANGES).cloned();
-            let more = (more > 0).then(|| format!("and {more} more"));
-            shown.chain(more).collect::<Vec<_>>().join(", ")
-        };
-        let mut texts: Vec<String> = later
-            .iter()
-            .take(QUOTED_REVISIONS)
-            .map(|entry| {
-                let revision = entry.revision;
-                let author = &entry.author;
-                format!("revision {revision} by {author}: {}", quote(&entry.changes))
-            })
-            .collect();
-        if later.len() > QUOTED_REVISIONS {
-            texts.push(format!(
-                "and {}",
-                counted(later.len() - QUOTED_REVISIONS, "earlier revision")
-            ));
-        }
-        if texts.is_empty() { String::new() } else { format!(" ({})", texts.join("; ")) }
-    }
-
     /// Plans the return to an earlier revision.
     pub fn plan_rollback(&self, to: Revision) -> Result<RegistryPlan, RequestError> {
         Ok(self.draft_rollback(to)?.0)
@@ -92,9 +36,12 @@ impl Registry {
         let (mut plan, mut next) =
             present.draft(&past.export_differences(self), OmittedObjects::Deprecate);
         for service in past.services.values() {
-            if plan.is_possible() && self.service(service.project, service.name.as_str()).is_none()
+            let name = service.name.as_str();
+            if plan.is_possible()
+                && self.service(service.project, name).is_none()
+                && let Some(id) = next.service(service.project, name).map(|recreated| recreated.id)
             {
-                next.keep_categories(&past, service);
+                next.keep_categories(id, &past, service);
             }
         }
         plan.changes.splice(..0, reinstated);

@@ -44,6 +44,11 @@ impl HumanDuration {
         Self(days * UNITS[0].1)
     }
 
+    /// Creates a duration from a number of milliseconds, and cuts it to the longest one.
+    pub fn from_millis(millis: u64) -> Self {
+        Self(millis.min(LONGEST_MILLIS))
+    }
+
     /// The duration in milliseconds.
     pub const fn millis(self) -> u64 {
         self.0

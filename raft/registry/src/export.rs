@@ -79,7 +79,12 @@ impl Registry {
             schema: schema.clone(),
             key_format: unless_default(key_format, &defaults.key_format),
             key_schema: key_schema.clone(),
-            time_zone: time_zone.clone(),
+            // A new source has no default zone, so a copy of an older source must name UTC.
+            time_zone: if self.has_safe_defaults() {
+                source.time_zone().map(str::to_owned)
+            } else {
+                time_zone.clone()
+            },
             start: unless_default(start, &defaults.start),
         }
     }
@@ -128,8 +133,18 @@ impl Registry {
             source: options.source.as_ref().map(|source| source.definition.clone()),
             stream: stream.map(|stream| stream.name.clone()),
             events: self.inline_events(view),
-            features: view.features.iter().map(feature_definition).collect(),
+            features: view
+                .listed_features()
+                .map(|(_, feature)| feature_definition(feature))
+                .collect(),
         }
+    }
+
+    /// Like [`Self::view_definition`], with the features in the order of their ids. Scans and
+    /// statistics have that order, and clients match them with the definition by position.
+    pub fn view_definition_in_stored_order(&self, view: &View) -> ViewDefinition {
+        let features = view.features.iter().map(feature_definition).collect();
+        ViewDefinition { features, ..self.view_definition(view) }
     }
 
     pub fn service_definition(&self, service: &Service) -> ServiceDefinition {

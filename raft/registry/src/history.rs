@@ -133,7 +133,7 @@ impl Registry {
     }
 
     /// The oldest revision that the history can restore.
-    fn oldest_revision(&self) -> Option<Revision> {
+    pub(super) fn oldest_revision(&self) -> Option<Revision> {
         let oldest = self.history.front()?.revision;
         Some(Revision(oldest.0.saturating_sub(1)))
     }

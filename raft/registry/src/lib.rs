@@ -43,8 +43,11 @@ pub mod stream;
 pub mod window_build;
 
 mod columns;
+mod expected_revision;
 mod likely_mistakes;
+mod name_index;
 mod service_keys;
+mod wildcards;
 
 mod apply;
 mod backup;
@@ -64,11 +67,10 @@ pub use catalog::Catalog;
 pub use command::{
     BreakingChanges, RegionTransition, RegistryCommand, RegistryOutcome, RegistryRequest,
 };
-pub use define::REVISION_CHANGED_PREFIX;
 pub use definition::DefinitionFile;
 pub use plan::{OmittedObjects, RegistryChange, RegistryPlan};
 pub use state::Registry;
-pub use yaml::{DefinitionError, locate_object, parse_yaml, parse_yaml_for};
+pub use yaml::{DefinitionError, ObjectPositions, parse_yaml, parse_yaml_for};
 
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use proto::{
         value_json,
     },
     time::TimeUnit,
-    types::FeatureType,
+    types::{FeatureType, ScalarType},
     value::TypedValue,
 };
 use schemars::JsonSchema;
@@ -50,6 +50,23 @@ impl Literal {
     pub fn value(&self, ty: FeatureType) -> Result<TypedValue, InvalidValueError> {
         let unit = Some(TimeUnit::Microseconds);
         convert(self, ty, &Rules { has_strict_numbers: true, unit, ..Rules::REQUEST })
+    }
+
+    /// Says why [`Self::value`] has failed. YAML reads an unquoted `01234` as a number.
+    pub(super) fn explain_error(&self, ty: FeatureType, error: &InvalidValueError) -> String {
+        let is_unquoted =
+            |literal: &Self| matches!(literal, Self::Bool(_) | Self::Integer(_) | Self::Float(_));
+        let lacks_quotes = match (self, ty) {
+            (Self::List(items), FeatureType::List(ScalarType::String)) => {
+                items.iter().any(is_unquoted)
+            }
+            (_, FeatureType::Scalar(ScalarType::String)) => is_unquoted(self),
+            _ => false,
+        };
+        if !lacks_quotes {
+            return error.to_string();
+        }
+        format!("{error}; put the text in quotes, or YAML reads it as a number or a boolean")
     }
 }
 

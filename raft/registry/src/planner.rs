@@ -47,7 +47,7 @@ impl Registry {
             files.iter().for_each(|file| draft.plan_views(file));
             files.iter().for_each(|file| draft.plan_services(file));
             for service in self.services.values() {
-                draft.registry.keep_categories(self, service);
+                draft.registry.keep_categories(service.id, self, service);
             }
             draft.handle_omitted();
             draft.check_view_sources();

@@ -56,7 +56,8 @@ pub struct SourceDefinition {
     /// Like `schema`, for keys that name none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_schema: Option<String>,
-    /// The zone of times that have none, such as `America/New_York`; `UTC` by default.
+    /// The zone of times that have none, such as `UTC` or `America/New_York`. Without it, records
+    /// with such times are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
     /// Where to start in a topic that was never read: `earliest` (default), `latest` or a time.
@@ -195,12 +196,22 @@ pub struct Source {
     /// under two names.
     pub value_region: RegionId,
     pub settings: SourceOptions,
+    /// Whether times without a zone need the setting `time_zone`. A source from before cluster format 7
+    /// reads them as UTC by default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub requires_time_zone: bool,
     /// When the source was given its topic, in milliseconds since 1970. `None` only in a plan.
     pub topic_since_millis: Option<u64>,
     pub revisions: ObjectRevisions,
 }
 
 impl Source {
+    /// The IANA name of the zone of times that have none. `None` if such times are refused.
+    pub fn time_zone(&self) -> Option<&str> {
+        let default = if self.requires_time_zone { None } else { Some("UTC") };
+        self.settings.time_zone.as_deref().or(default)
+    }
+
     /// The time at which a reader without a checkpoint starts, in milliseconds since 1970; `None`
     /// for the first record. `latest` is a fixed time too: otherwise each failover before the first
     /// checkpoint, each restore and each move to another region would skip records.
@@ -229,7 +240,7 @@ pub struct SourceOptions {
     /// The text of the schema for keys that name none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_schema: Option<String>,
-    /// The IANA name of the zone of times that have none.
+    /// The zone that the definition names. Most callers need [`Source::time_zone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
     pub start: SourceStart,

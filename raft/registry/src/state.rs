@@ -220,6 +220,10 @@ pub struct View {
     pub schema: SchemaVersion,
     /// The features; the id of a feature is its index here.
     pub features: Vec<Feature>,
+    /// The first features in the order in which its file lists them. The others follow in the order
+    /// of their ids. Most callers need [`Self::listed_features`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub feature_order: Vec<FeatureId>,
     /// Set if its features are computed from events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aggregation: Option<Aggregation>,
@@ -509,6 +513,7 @@ impl View {
             entity: entity.id,
             schema: SchemaVersion(1),
             features: Vec::new(),
+            feature_order: Vec::new(),
             aggregation: None,
             stream: None,
             order_by: OrderBy::EventTime,
@@ -544,10 +549,28 @@ impl View {
         (is_in_use, self.version)
     }
 
+    /// Finds a version among those of one view; without a version, by [`Self::precedence`].
+    pub(super) fn choose_version<'a>(
+        mut versions: impl Iterator<Item = &'a Arc<Self>>,
+        version: Option<u16>,
+    ) -> Option<&'a Arc<Self>> {
+        match version {
+            Some(version) => versions.find(|view| view.version == version),
+            None => versions.max_by_key(|view| view.precedence()),
+        }
+    }
+
     /// Finds a feature by its present name or a former one.
     pub fn feature(&self, name: &Name) -> Option<(FeatureId, &Feature)> {
         let index = self.features.iter().position(|feature| feature.has_name(name))?;
         Some((feature_id(index), &self.features[index]))
+    }
+
+    /// The features in the order in which the view's file lists them, which is the order of `view:*`.
+    pub fn listed_features(&self) -> impl Iterator<Item = (FeatureId, &Feature)> {
+        let later = (self.feature_order.len()..self.features.len()).map(feature_id);
+        let ids = self.feature_order.iter().copied().chain(later);
+        ids.map(|id| (id, &self.features[usize::from(id.0)]))
     }
 
     /// The stored columns of a schema version. New features are added at the end, so these are the
@@ -587,6 +610,12 @@ impl Registry {
         self.format >= ClusterFormat::REPRODUCIBLE_TRAINING
     }
 
+    /// Whether all nodes know the rules of [`ClusterFormat::SAFE_DEFAULTS`]. Until then, each node must
+    /// plan and apply a change exactly as release 0.3.0 does.
+    pub fn has_safe_defaults(&self) -> bool {
+        self.format >= ClusterFormat::SAFE_DEFAULTS
+    }
+
     /// How far an event time may lie ahead of the write time.
     pub fn max_future(&self) -> Duration {
         self.cluster_settings.as_ref().map_or(proto::limits::MAX_FUTURE, |settings| {
@@ -611,10 +640,7 @@ impl Registry {
         let named = self
             .declared_views()
             .filter(|view| view.project == project && view.name.as_str() == name);
-        match version {
-            Some(version) => { named }.find(|view| view.version == version),
-            None => named.max_by_key(|view| view.precedence()),
-        }
+        View::choose_version(named, version)
     }
 
     /// Finds a service by name.

@@ -8,7 +8,9 @@ mod computed;
 mod conversions;
 mod definitions;
 mod erasure_lists;
+mod expected_revisions;
 mod export;
+mod feature_order;
 mod generations;
 mod history;
 mod private_streams;
@@ -32,6 +34,7 @@ use super::{
     state::Registry,
 };
 use proto::{
+    format::ClusterFormat,
     id::{ClusterId, Revision},
     name::Name,
     reason::{ErrorReason, RequestError},
@@ -108,6 +111,16 @@ fn empty_registry() -> Registry {
     let outcome = registry.apply(cluster_creation());
     assert!(matches!(outcome, RegistryOutcome::Done { changed: true, .. }), "{outcome:?}");
     registry
+}
+
+fn registry_in_format(format: ClusterFormat) -> Registry {
+    let mut registry = empty_registry();
+    raise_format(&mut registry, format);
+    registry
+}
+
+fn raise_format(registry: &mut Registry, format: ClusterFormat) {
+    registry.apply(command(RegistryRequest::RaiseFormat { format }));
 }
 
 fn apply_with(

@@ -184,7 +184,10 @@ impl DefinitionValidator {
         if items.len() > limit {
             self.add_error_at(
                 field,
-                format!("{} {field} are given, but at most {limit} are allowed", items.len()),
+                format!(
+                    "{} {field} are given, but at most {limit} are allowed; split them",
+                    items.len()
+                ),
             );
             return;
         }
@@ -505,7 +508,7 @@ impl DefinitionValidator {
             return;
         };
         match default.value(ty).map(|value| value.encode(ty)) {
-            Err(error) => self.add_error_at("default", error.to_string()),
+            Err(error) => self.add_error_at("default", default.explain_error(ty, &error)),
             Ok(Ok(bytes)) if bytes.len() > DEFAULT_BYTES => {
                 self.add_error_at(
                     "default",

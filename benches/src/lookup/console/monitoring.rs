@@ -130,6 +130,7 @@ pub async fn register_models(gateway: &ServerProcess) -> Result<()> {
             name: "ranker".into(),
             version: version.into(),
             columns: columns.collect(),
+            plan: None,
         };
         client.register_model(request, TIMEOUT).await?;
     }

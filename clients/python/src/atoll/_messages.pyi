@@ -687,16 +687,18 @@ class ApplyResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("project", "object", "name", "include_streams")
+    __slots__ = ("project", "object", "name", "include_streams", "in_file_order")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     OBJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_STREAMS_FIELD_NUMBER: _ClassVar[int]
+    IN_FILE_ORDER_FIELD_NUMBER: _ClassVar[int]
     project: str
     object: str
     name: str
     include_streams: bool
-    def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., name: _Optional[str] = ..., include_streams: _Optional[bool] = ...) -> None: ...
+    in_file_order: bool
+    def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., name: _Optional[str] = ..., include_streams: _Optional[bool] = ..., in_file_order: _Optional[bool] = ...) -> None: ...
 
 class RegistryObject(_message.Message):
     __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views", "loads", "inputs", "computed")
@@ -959,18 +961,34 @@ class SummaryBin(_message.Message):
     def __init__(self, low: _Optional[float] = ..., high: _Optional[float] = ..., count: _Optional[int] = ...) -> None: ...
 
 class RegisterModelRequest(_message.Message):
-    __slots__ = ("project", "service", "name", "version", "columns")
+    __slots__ = ("project", "service", "name", "version", "columns", "plan")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
     project: str
     service: str
     name: str
     version: str
     columns: _containers.RepeatedCompositeFieldContainer[BaselineColumn]
-    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., columns: _Optional[_Iterable[_Union[BaselineColumn, _Mapping]]] = ...) -> None: ...
+    plan: DescribeTrainingSetResponse
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., columns: _Optional[_Iterable[_Union[BaselineColumn, _Mapping]]] = ..., plan: _Optional[_Union[DescribeTrainingSetResponse, _Mapping]] = ...) -> None: ...
+
+class CheckManifestRequest(_message.Message):
+    __slots__ = ("project", "service", "plan")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    plan: DescribeTrainingSetResponse
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., plan: _Optional[_Union[DescribeTrainingSetResponse, _Mapping]] = ...) -> None: ...
+
+class CheckManifestResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class BaselineColumn(_message.Message):
     __slots__ = ("name", "measure", "nulls", "non_finite", "histogram", "samples", "categories")
@@ -1786,16 +1804,18 @@ class ReadHistoryFileResponse(_message.Message):
     def __init__(self, content: _Optional[bytes] = ...) -> None: ...
 
 class HistoryStatusResponse(_message.Message):
-    __slots__ = ("region", "now_us", "regions", "tables")
+    __slots__ = ("region", "now_us", "regions", "tables", "cluster_id")
     REGION_FIELD_NUMBER: _ClassVar[int]
     NOW_US_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     TABLES_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     region: str
     now_us: int
     regions: _containers.RepeatedCompositeFieldContainer[HistoryRegion]
     tables: _containers.RepeatedCompositeFieldContainer[HistoryTable]
-    def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ...) -> None: ...
+    cluster_id: str
+    def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ..., cluster_id: _Optional[str] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
     __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch")

@@ -6,7 +6,7 @@ use registry::{
     Registry,
     reference::FeatureReference,
     search::{RegistryItem, split_query},
-    state::{Service, ServiceColumn},
+    state::{Service, ServiceColumn, View},
     stream::{Stream, load::Load},
 };
 use serde::Serialize;
@@ -115,6 +115,16 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
         changed_revision: revisions.changed.0,
         ..described
     }
+}
+
+/// Describes a view for a client that matches the columns of scans with its features by position.
+pub fn describe_in_stored_order(registry: &Registry, view: &View) -> v1::RegistryObject {
+    let described = describe(registry, RegistryItem::View(view));
+    if view.feature_order.is_empty() {
+        return described;
+    }
+    let definition = to_json(&registry.view_definition_in_stored_order(view));
+    v1::RegistryObject { definition, ..described }
 }
 
 fn list_columns(registry: &Registry, columns: &[ServiceColumn]) -> Vec<String> {

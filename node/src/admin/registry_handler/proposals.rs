@@ -1,8 +1,8 @@
 //! Handles the calls about proposals, and about projects that are managed by files.
 
 use super::{
-    RegistryHandler, breaking_changes, check_expected_revision, omitted_objects,
-    require_in_projects, responses, streams::StreamReview,
+    RegistryHandler, breaking_changes, omitted_objects, require_in_projects, responses,
+    streams::StreamReview,
 };
 use datapath::error::ApiError;
 use gateway::access::{Caller, Permission};
@@ -41,7 +41,8 @@ impl RegistryHandler {
         if let Some(id) = self.global.find_change(key)? {
             return self.summarize_proposal(id);
         }
-        check_expected_revision(&self.catalog(), request.expect_revision)?;
+        let expected = request.expect_revision.map(Revision);
+        self.catalog().registry().check_revision_of_files(expected, &definitions)?;
         let omitted_objects = omitted_objects(request.prune);
         let (plan, ..) = self.plan_definitions(&definitions, omitted_objects, |_| false).await;
         if !plan.is_possible() {

@@ -7,10 +7,11 @@ use proto::{
     reason::{ErrorReason, RequestError},
 };
 use registry::{
-    DefinitionFile, Registry, RegistryChange, RegistryPlan, locate_object, parse_yaml_for,
+    DefinitionFile, ObjectPositions, Registry, RegistryChange, RegistryPlan, parse_yaml_for,
     plan::DefinitionAction,
     source::{is_schema_file, is_schema_path, schema_file_name},
     state::HistoryEntry,
+    yaml::strip_byte_order_mark,
 };
 use wire::v1;
 
@@ -42,7 +43,7 @@ pub fn parse_files(
                     );
                     ApiError::for_field(ErrorReason::InvalidDefinition, "sources.schema", message)
                 })?;
-                path.clone_from(&schema.text);
+                strip_byte_order_mark(&schema.text).clone_into(path);
             }
         }
         all.extend(parsed);
@@ -57,13 +58,10 @@ pub fn plan_response(
     registry: &Registry,
 ) -> v1::PlanResponse {
     let breaks_readers = plan.breaks_readers();
-    let refused_change = |error: RequestError| {
-        let error = with_location(error, files);
-        v1::PlanError {
-            reason: error.reason.to_string(),
-            field: error.field,
-            message: error.message,
-        }
+    let refused_change = |error: RequestError| v1::PlanError {
+        reason: error.reason.to_string(),
+        field: error.field,
+        message: error.message,
     };
     let services = registry.affected_services(&plan.changes);
     let warnings = services.iter().filter_map(|service| {
@@ -82,7 +80,7 @@ pub fn plan_response(
         base_revision: plan.base_revision.0,
         changes: plan.changes.iter().map(change_response).collect(),
         unlisted: plan.unlisted,
-        errors: plan.refusals.into_iter().map(refused_change).collect(),
+        errors: with_positions(plan.refusals, files).into_iter().map(refused_change).collect(),
         breaks_readers,
         mappings: Vec::new(),
         warnings: warnings.collect(),
@@ -152,8 +150,7 @@ pub fn to_micros(millis: u64) -> i64 {
 /// Combines several refusals into one error. The first one decides the reason; the message has all
 /// of them.
 pub fn refusals_to_error(refusals: Vec<RequestError>, files: &[v1::DefinitionFile]) -> ApiError {
-    let refusals: Vec<RequestError> =
-        refusals.into_iter().map(|error| with_location(error, files)).collect();
+    let refusals = with_positions(refusals, files);
     let Some(first) = refusals.first() else {
         return ApiError::internal("the registry refused without a reason");
     };
@@ -163,16 +160,22 @@ pub fn refusals_to_error(refusals: Vec<RequestError>, files: &[v1::DefinitionFil
     failure
 }
 
-/// Adds the file, line and column of the refused object to the message, if a file defines it.
-fn with_location(mut error: RequestError, files: &[v1::DefinitionFile]) -> RequestError {
-    let location = files.iter().find_map(|file| {
-        let (line, column) = locate_object(&file.text, &error.field)?;
-        Some(format!("{}:{line}:{column}", file.name))
-    });
-    if let Some(location) = location {
-        error.message = format!("{location}: {}", error.message);
+/// Adds the file, line and column of each refused object to its message, if a file defines it.
+fn with_positions(
+    mut refusals: Vec<RequestError>,
+    files: &[v1::DefinitionFile],
+) -> Vec<RequestError> {
+    if refusals.is_empty() {
+        return refusals;
     }
-    error
+    let positions =
+        ObjectPositions::new(files.iter().map(|file| (file.name.as_str(), file.text.as_str())));
+    for error in &mut refusals {
+        if let Some(position) = positions.find(&error.field) {
+            error.message = format!("{position}: {}", error.message);
+        }
+    }
+    refusals
 }
 
 /// Converts one change.

@@ -196,7 +196,7 @@ impl CatalogProject {
     }
 
     /// The columns that feature references select: `view:feature`, `view@version:feature`, or
-    /// `view:*` for all features of a view that are not deprecated.
+    /// `view:*` for all features of a view that are not deprecated, in the order of its file.
     pub fn features(&self, references: &[String]) -> Result<Vec<CatalogColumn>, RequestError> {
         let mut columns = Vec::with_capacity(references.len());
         for reference in references {
@@ -217,9 +217,8 @@ impl CatalogProject {
                 columns.push(CatalogColumn::new(FeatureSource::for_view(view), feature, label));
             };
             if feature == "*" {
-                for (id, feature) in
-                    view.features.iter().filter(|(_, feature)| !feature.is_deprecated)
-                {
+                let listed = view.definition.listed_features();
+                for (id, feature) in listed.filter(|(_, feature)| !feature.deprecated) {
                     push(id, feature.name.as_str());
                 }
             } else {

@@ -2,9 +2,10 @@
 
 use super::super::{
     definition::DefinitionFile,
+    name_index::NameIndex,
     object::ObjectInfo,
     plan::{DefinitionAction, OmittedObjects, RegistryChange, RegistryPlan},
-    state::Registry,
+    state::{Registry, View},
     validate,
 };
 use proto::{
@@ -12,10 +13,14 @@ use proto::{
     name::Name,
     reason::{ErrorReason, RequestError},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Only a plan's first refusals suggest similar names, because each suggestion compares all names.
+const REFUSALS_WITH_SUGGESTIONS: usize = 100;
 
 pub(super) struct PlanDraft {
     pub(super) registry: Registry,
+    pub(super) names: NameIndex,
     /// The registry before the plan. Readers are looked up in it, since the same plan may remove
     /// the services that read an object.
     pub(super) original_registry: Registry,
@@ -39,6 +44,7 @@ impl PlanDraft {
         };
         Self {
             registry: registry.clone(),
+            names: NameIndex::new(registry),
             original_registry: registry.clone(),
             plan,
             omitted_objects,
@@ -91,6 +97,30 @@ impl PlanDraft {
 
     pub(super) fn refuse(&mut self, reason: ErrorReason, object: &str, message: String) {
         self.plan.refusals.push(RequestError::for_field(reason, object, message));
+    }
+
+    /// The advice in the refusal of an unknown name.
+    pub(super) fn suggest(&self, find_similar_names: impl FnOnce() -> String) -> String {
+        if self.plan.refusals.len() < REFUSALS_WITH_SUGGESTIONS {
+            return find_similar_names();
+        }
+        "check its name".to_owned()
+    }
+
+    /// Finds a view or a stream as the plan has left it so far.
+    pub(super) fn find_view(
+        &self,
+        project: ProjectId,
+        name: &Name,
+        version: Option<u16>,
+    ) -> Option<&Arc<View>> {
+        self.names.view(&self.registry, project, name, version)
+    }
+
+    /// Adds a view or a stream that a file declares.
+    pub(super) fn add_view(&mut self, view: View) {
+        self.names.add_view(&view);
+        self.registry.views.insert(view.id, Arc::new(view));
     }
 
     /// Adds a change of a complete object and returns it, so that the caller can add details.

@@ -1,12 +1,12 @@
-//! Features of an existing view. A file can add, rename, widen and deprecate them, but not remove them. New
-//! ones stand at the end of the view, wherever the file lists them.
+//! Features of an existing view. A file can add, rename, reorder, widen and deprecate them, but not remove
+//! them. New ones are stored at the end of the view, wherever the file lists them.
 
 use super::{
     super::{
         checks::Checks,
         definition::{FeatureDefinition, ViewDefinition},
         literal::Literal,
-        plan::{DefinitionAction, OmittedObjects, shorten_list},
+        plan::{DefinitionAction, ORDER_FIELD, OmittedObjects, shorten_list},
         schema::MAX_FORMER_NAMES,
         state::{Feature, View, feature_id},
         validate,
@@ -14,13 +14,14 @@ use super::{
     draft::PlanDraft,
 };
 use proto::{
-    id::{ProjectId, SchemaVersion},
+    id::{FeatureId, ProjectId, SchemaVersion},
     limits::FEATURES_PER_VIEW,
     name::Name,
     reason::ErrorReason,
     suggestion::suggest_names,
     types::FeatureType,
 };
+use std::collections::BTreeSet;
 
 /// Why a definition cannot be matched with a feature that the view has.
 #[derive(Debug, thiserror::Error)]
@@ -53,16 +54,27 @@ impl PlanDraft {
             );
         };
         let old_features = view.features.clone();
+        let mut listed = Vec::with_capacity(definition.features.len());
         for feature in &definition.features {
             match self.find_feature(&old_features, definition, feature) {
-                Ok(Some(index)) => self.alter_feature(view, index, feature, next_schema, object),
-                Ok(None) => self.add_feature(view, feature, next_schema, object),
+                Ok(Some(index)) => {
+                    listed.push(feature_id(index));
+                    self.alter_feature(view, index, feature, next_schema, object);
+                }
+                Ok(None) => {
+                    listed.push(feature_id(view.features.len()));
+                    self.add_feature(view, feature, next_schema, object);
+                }
                 Err(reason) => self.refuse(
                     ErrorReason::InvalidDefinition,
                     object,
                     format!("{object}: {reason}"),
                 ),
             }
+        }
+        // Two definitions of a refused file can claim the same feature.
+        if self.registry.has_safe_defaults() && self.plan.is_possible() {
+            self.order_features(view, &listed, old_features.len(), object);
         }
         self.deprecate_omitted_features(view, definition, object);
         if column_types(&old_features) != column_types(&view.features) {
@@ -78,6 +90,38 @@ impl PlanDraft {
                 validate::row_too_large_message(fixed)
             };
             self.refuse(ErrorReason::InvalidDefinition, object, reason);
+        }
+    }
+
+    /// Gives the `listed` features the order of the file. Features that the file omits keep their
+    /// places. The plan shows a change if any of the `old_count` earlier features swap places.
+    fn order_features(
+        &mut self,
+        view: &mut View,
+        listed: &[FeatureId],
+        old_count: usize,
+        object: &str,
+    ) {
+        let places: BTreeSet<_> = listed.iter().collect();
+        let mut in_file_order = listed.iter().copied();
+        let before: Vec<_> = view.listed_features().map(|(id, _)| id).collect();
+        let mut after = before.clone();
+        for id in after.iter_mut().filter(|id| places.contains(&**id)) {
+            *id = in_file_order.next().expect("the file lists a feature for each of these places");
+        }
+        let describe = |order: &[FeatureId]| {
+            let old = order.iter().map(|id| usize::from(id.0)).filter(|index| *index < old_count);
+            old.map(|index| view.features[index].name.as_str()).collect::<Vec<_>>().join(", ")
+        };
+        self.add_setting_change(
+            view.project,
+            object,
+            ORDER_FIELD,
+            describe(&before),
+            describe(&after),
+        );
+        if after != before {
+            view.feature_order = if after.is_sorted() { Vec::new() } else { after };
         }
     }
 

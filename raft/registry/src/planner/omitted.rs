@@ -13,8 +13,11 @@ use super::{
     draft::PlanDraft,
 };
 use crate::state::Entity;
-use proto::id::ProjectId;
-use std::sync::Arc;
+use proto::id::{ProjectId, ViewId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 impl PlanDraft {
     /// Removes or keeps the objects that the files' projects have and the files do not name.
@@ -56,11 +59,11 @@ impl PlanDraft {
             .filter(|view| view.project == project)
             .cloned()
             .collect();
+        let mut readers_by_view = self.list_defined_readers(project);
         let mut needed_views = Vec::new();
         for view in views {
             let object = view.object_name();
-            let mut readers = self.registry.readers(view.id);
-            readers.retain(|reader| self.is_defined(project, &format!("service {reader}")));
+            let readers = readers_by_view.remove(&view.id).unwrap_or_default();
             if self.is_defined(project, &object) {
                 needed_views.push(view);
             } else if self.omitted_objects == OmittedObjects::Deprecate {
@@ -80,6 +83,21 @@ impl PlanDraft {
             }
         }
         needed_views
+    }
+
+    /// For each view, the names of the services that the files define and that read it.
+    fn list_defined_readers(&self, project: ProjectId) -> BTreeMap<ViewId, Vec<String>> {
+        let mut readers = BTreeMap::<_, Vec<_>>::new();
+        for service in self.registry.services.values().filter(|service| service.project == project)
+        {
+            if self.is_defined(project, &format!("service {}", service.name)) {
+                let views: BTreeSet<_> = service.read_columns().map(|column| column.view).collect();
+                for view in views {
+                    readers.entry(view).or_default().push(service.name.to_string());
+                }
+            }
+        }
+        readers
     }
 
     /// Deprecates all features of a view that was created after the target revision. Its rows stay.

@@ -31,7 +31,7 @@ impl PlanDraft {
             if !self.register_object(project, &object) {
                 continue;
             }
-            let present = self.registry.service(project, definition.name.as_str()).cloned();
+            let present = self.names.service(&self.registry, project, &definition.name).cloned();
             let present =
                 present.map(|present| self.update_settings(&present, definition, &object));
             let unchanged = present.as_ref().filter(|present| {
@@ -44,7 +44,8 @@ impl PlanDraft {
             if unchanged.is_some() {
                 continue;
             }
-            let planned = match (self.resolve_columns(project, definition), present) {
+            let resolved = self.resolve_columns(project, definition, present.as_deref());
+            let planned = match (resolved, present) {
                 (Err(error), _) => Err(RequestError { field: object, ..error }),
                 (Ok(resolved), None) => self.create_service(project, definition, resolved, object),
                 (Ok(resolved), Some(present)) => {
@@ -176,6 +177,7 @@ impl PlanDraft {
         if service.extension().is_some() {
             self.show_computation(&service, program.as_ref());
         }
+        self.names.add_service(&service);
         self.registry.services.insert(id, Arc::new(service));
         Ok(())
     }

@@ -5,8 +5,8 @@ use super::{
     super::{
         computed::ComputedFeature,
         definition::{RequestFeature, ServiceDefinition},
-        reference::FeatureReference,
-        state::ServiceColumn,
+        reference::{FeatureReference, ViewReference},
+        state::{Service, ServiceColumn},
     },
     draft::PlanDraft,
 };
@@ -26,12 +26,14 @@ pub(super) struct ResolvedColumns {
 }
 
 impl PlanDraft {
-    /// The columns that a service's references select now.
+    /// The columns that a service's references select now. `present` is the service, if it exists.
     pub(super) fn resolve_columns(
         &self,
         project: ProjectId,
         definition: &ServiceDefinition,
+        present: Option<&Service>,
     ) -> Result<ResolvedColumns, RequestError> {
+        let present_places = self.find_places(present);
         let returned = definition.columns.as_ref().unwrap_or(&definition.features);
         let hidden = definition.input_columns.as_ref().unwrap_or(&definition.inputs);
         let hidden = hidden.iter().filter(|input| !input.is_of_request(&definition.request));
@@ -41,7 +43,11 @@ impl PlanDraft {
         let mut rows_by_prefix = BTreeMap::new();
         for (index, reference) in returned.iter().chain(hidden).enumerate() {
             let is_input = index >= returned.len();
-            for column in self.registry.select_columns(project, reference)? {
+            let mut expansion = self.select_columns(project, reference)?;
+            expansion.sort_by_cached_key(|column| {
+                present_places.get(&self.registry.column_name(column)).unwrap_or(&usize::MAX)
+            });
+            for column in expansion {
                 if reference.feature.is_none()
                     && self.omitted_features.contains(&(column.view, column.feature))
                 {
@@ -85,6 +91,30 @@ impl PlanDraft {
         Ok(ResolvedColumns { columns, inputs })
     }
 
+    /// The place of each column of an existing service, by its name. Its `*` keeps this order, in
+    /// whichever order the view's file lists the features by now.
+    fn find_places(&self, present: Option<&Service>) -> BTreeMap<String, usize> {
+        let Some(service) = present.filter(|_| self.registry.has_safe_defaults()) else {
+            return BTreeMap::new();
+        };
+        service.read_columns().map(|column| self.registry.column_name(column)).zip(0..).collect()
+    }
+
+    /// A view without a version means the newest one.
+    fn select_columns(
+        &self,
+        project: ProjectId,
+        reference: &FeatureReference,
+    ) -> Result<Vec<ServiceColumn>, RequestError> {
+        let ViewReference { name, version } = &reference.view;
+        let view = self.find_view(project, name, *version).ok_or_else(|| {
+            let hint = self.suggest(|| self.registry.suggest_view(project, name));
+            let message = format!("{reference}: there is no view {}; {hint}", reference.view);
+            RequestError::new(ErrorReason::UnknownView, message)
+        })?;
+        self.registry.select_columns(view, reference)
+    }
+
     /// Checks a stored column against the names of request features and computed features. A
     /// request feature may be a join key too, if it has the key's type.
     fn check_names(
@@ -122,13 +152,10 @@ impl PlanDraft {
         project: ProjectId,
         columns: &[ServiceColumn],
     ) -> Vec<String> {
-        let mut version_counts = BTreeMap::<_, usize>::new();
-        for view in self.registry.declared_views().filter(|view| view.project == project) {
-            *version_counts.entry(&view.name).or_default() += 1;
-        }
         let describe = |mut column: FeatureReference| {
-            column.view.version =
-                column.view.version.filter(|_| version_counts[&column.view.name] > 1);
+            if self.names.versions(&self.registry, project, &column.view.name).count() == 1 {
+                column.view.version = None;
+            }
             column.to_string()
         };
         self.registry.column_references(columns).into_iter().map(describe).collect()

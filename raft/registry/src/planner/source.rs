@@ -110,6 +110,7 @@ impl PlanDraft {
             region,
             value_region: region,
             settings,
+            requires_time_zone: self.registry.has_safe_defaults(),
             topic_since_millis: None,
             revisions: Default::default(),
         };
@@ -124,13 +125,6 @@ impl PlanDraft {
         object: &str,
     ) {
         let settings = self.resolve_source_options(definition, &present.settings);
-        let from = describe_options(&present.settings);
-        let to = describe_options(&settings);
-        let regions = ("region", self.region_name(present.region), self.region_name(region));
-        let fields = from.into_iter().zip(to).map(|((field, from), (_, to))| (field, from, to));
-        for (field, from, to) in std::iter::once(regions).chain(fields) {
-            self.add_setting_change(present.project, object, field, from, to);
-        }
         let has_same_topic = settings.topic == present.settings.topic;
         let source = Source {
             region,
@@ -138,10 +132,34 @@ impl PlanDraft {
             settings,
             ..Source::clone(present)
         };
+        let from = self.describe_source(present);
+        let to = self.describe_source(&source);
+        for ((field, from), (_, to)) in from.into_iter().zip(to) {
+            self.add_setting_change(present.project, object, field, from, to);
+        }
         self.check_event_source_change(present, &source, object);
         if source != **present {
             self.registry.sources.insert(source.id, Arc::new(source));
         }
+    }
+
+    /// The settings of a source as text, in a fixed order.
+    fn describe_source(&self, source: &Source) -> [(&'static str, String); 10] {
+        let options = &source.settings;
+        let key_format = serde_json::json!(options.key_format);
+        let text = |text: &Option<String>| text.clone().unwrap_or_default();
+        [
+            ("region", self.region_name(source.region)),
+            ("topic", options.topic.clone()),
+            ("brokers", text(&options.brokers)),
+            ("format", format!("{:?}", options.format).to_lowercase()),
+            ("registry", text(&options.registry)),
+            ("schema", text(&options.schema)),
+            ("key_format", key_format.as_str().unwrap_or_default().to_owned()),
+            ("key_schema", text(&options.key_schema)),
+            ("time_zone", text(&self.registry.source_definition(source).time_zone)),
+            ("start", options.start.to_string()),
+        ]
     }
 
     fn resolve_source_options(
@@ -206,7 +224,7 @@ impl PlanDraft {
         let sources = self.registry.sources.values();
         let names =
             sources.filter(|source| source.project == project).map(|source| source.name.as_str());
-        let hint = suggestion::suggest_names(name.as_str(), names, "sources");
+        let hint = self.suggest(|| suggestion::suggest_names(name.as_str(), names, "sources"));
         let message =
             format!("{object} names source {name}, which does not exist; define it ({hint})");
         self.refuse(ErrorReason::InvalidDefinition, object, message);
@@ -273,23 +291,6 @@ impl PlanDraft {
             }
         }
     }
-}
-
-/// The settings of a source as text, in a fixed order.
-fn describe_options(options: &SourceOptions) -> [(&'static str, String); 9] {
-    let key_format = serde_json::json!(options.key_format);
-    let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    [
-        ("topic", options.topic.clone()),
-        ("brokers", text(&options.brokers)),
-        ("format", format!("{:?}", options.format).to_lowercase()),
-        ("registry", text(&options.registry)),
-        ("schema", text(&options.schema)),
-        ("key_format", key_format.as_str().unwrap_or_default().to_owned()),
-        ("key_schema", text(&options.key_schema)),
-        ("time_zone", text(&options.time_zone)),
-        ("start", options.start.to_string()),
-    ]
 }
 
 /// The source of a view as text. Different sources have different texts.

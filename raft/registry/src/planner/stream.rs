@@ -36,7 +36,7 @@ impl PlanDraft {
                     continue;
                 }
             };
-            match self.registry.view(project, definition.name.as_str(), None).cloned() {
+            match self.find_view(project, &definition.name, None).cloned() {
                 None => {
                     let residency = residency.unwrap_or(ALL_REGIONS);
                     self.create_stream(project, definition, residency, &object);
@@ -87,7 +87,7 @@ impl PlanDraft {
         let fields: Vec<_> = definition.fields.iter().map(|field| field.name.as_str()).collect();
         let summary = format!("fields {}; history {}", fields.join(", "), view.settings.history);
         self.add_change(project, DefinitionAction::Create, object.to_owned()).to = Some(summary);
-        self.registry.views.insert(id, Arc::new(view));
+        self.add_view(view);
     }
 
     fn alter_stream(&mut self, present: &View, definition: &StreamDefinition, object: &str) {
@@ -280,7 +280,7 @@ impl PlanDraft {
         let Some(name) = &definition.stream else {
             return Some(definition.clone());
         };
-        let found = self.registry.view(project, name.as_str(), None).cloned();
+        let found = self.find_view(project, name, None).cloned();
         let Some((view, stream)) =
             found.as_ref().and_then(|view| Some((view, view.stream.as_ref()?)))
         else {
@@ -292,8 +292,9 @@ impl PlanDraft {
             } else {
                 let views = self.registry.declared_views();
                 let streams = views.filter(|view| view.project == project && view.stream.is_some());
-                let hint =
-                    suggest_names(name.as_str(), streams.map(|view| view.name.as_str()), "streams");
+                let hint = self.suggest(|| {
+                    suggest_names(name.as_str(), streams.map(|view| view.name.as_str()), "streams")
+                });
                 format!("{object} names stream {name}, which does not exist; define it ({hint})")
             };
             self.refuse(ErrorReason::InvalidDefinition, object, message);
@@ -341,7 +342,7 @@ impl PlanDraft {
         project: ProjectId,
         definition: &ViewDefinition,
     ) -> Option<StreamInput> {
-        let stream = self.registry.view(project, definition.stream.as_ref()?.as_str(), None)?.id;
+        let stream = self.find_view(project, definition.stream.as_ref()?, None)?.id;
         Some(StreamInput::new(stream))
     }
 

@@ -1,6 +1,6 @@
 //! Feature views: which changes a version accepts, and which need a new version.
 //!
-//! A version accepts new and renamed features, wider types, defaults, deprecations, another TTL, and
+//! A version accepts new, renamed and reordered features, wider types, defaults, deprecations, another TTL, and
 //! information for people. All other changes (entity, order_by, residency, removal of features, other
 //! types) would alter the meaning of stored rows or the columns of running readers.
 
@@ -38,7 +38,7 @@ impl PlanDraft {
             let Some(entity) = self.resolve_entity(project, definition, &object) else {
                 continue;
             };
-            let namesake = self.registry.view(project, definition.name.as_str(), None).cloned();
+            let namesake = self.find_view(project, &definition.name, None).cloned();
             if let Some(stream) = namesake.filter(|view| view.stream.is_some()) {
                 self.refuse_shared_name(&stream, &object);
                 continue;
@@ -74,11 +74,7 @@ impl PlanDraft {
                     continue;
                 }
             };
-            match self
-                .registry
-                .view(project, definition.name.as_str(), Some(definition.version))
-                .cloned()
-            {
+            match self.find_view(project, &definition.name, Some(definition.version)).cloned() {
                 None => {
                     self.create_view(definition, &entity, residency.unwrap_or(ALL_REGIONS), object);
                 }
@@ -133,7 +129,7 @@ impl PlanDraft {
         }
         let entities = self.registry.entities.values().filter(|other| other.project == project);
         let names = entities.filter_map(|other| other.declared_name()).map(Name::as_str);
-        let hint = suggestion::suggest_names(entity.as_str(), names, "entities");
+        let hint = self.suggest(|| suggestion::suggest_names(entity.as_str(), names, "entities"));
         let message =
             format!("{object} names entity {entity}, which does not exist; define it ({hint})");
         self.refuse(ErrorReason::UnknownEntity, object, message);
@@ -195,7 +191,7 @@ impl PlanDraft {
             describe_entity(entity)
         );
         self.add_change(entity.project, DefinitionAction::Create, object).to = Some(summary);
-        self.registry.views.insert(id, Arc::new(view));
+        self.add_view(view);
     }
 
     fn alter_view(
@@ -335,10 +331,8 @@ impl PlanDraft {
                  (atoll registry export --revision), keep the present value of this setting, and apply them"
             )
         } else {
-            let newest = self
-                .registry
-                .view(view.project, view.name.as_str(), None)
-                .map_or(view.version, |v| v.version);
+            let newest =
+                self.find_view(view.project, &view.name, None).map_or(view.version, |v| v.version);
             let next = newest.saturating_add(1);
             let fill = if view.private_stream_id().is_some() {
                 "load its past events"

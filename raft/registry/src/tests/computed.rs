@@ -2,10 +2,9 @@
 
 use super::*;
 use crate::{
-    Catalog,
+    Catalog, ObjectPositions,
     catalog::{CatalogColumn, CatalogService},
     command::format_of_backup,
-    locate_object,
 };
 use proto::{
     format::ClusterFormat,
@@ -126,7 +125,8 @@ fn refusal_of_a_computed_feature_leads_to_its_line() {
         let yaml = news().replace(from, to);
         let refusal = apply(&mut empty_registry(), &yaml).unwrap_err().remove(0);
         assert!(refusal.message.contains(message), "{refusal:?}");
-        assert_eq!(locate_object(&yaml, &refusal.field).unwrap().0, line as u64);
+        let positions = ObjectPositions::new([("news.yaml", yaml.as_str())]);
+        assert_eq!(positions.find(&refusal.field).unwrap().line, line as u64);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests which definition files the parser accepts and refuses, and the position of each error.
 
 use super::{SHOP, parse_yaml};
-use crate::{definition::ViewResidency, literal::Literal, locate_object};
+use crate::{ObjectPositions, definition::ViewResidency, literal::Literal};
 
 fn check_error(yaml: &str, line: u64, words: &[&str]) {
     let error = parse_yaml("shop.yaml", yaml).unwrap_err();
@@ -93,8 +93,67 @@ fn oversized_files_are_refused() {
     check_error(&view, 6, &["split the view"]);
     let nested = format!("project: p\nviews: {}{}\n", "[".repeat(200), "]".repeat(200));
     assert!(parse_yaml("n.yaml", &nested).is_err());
+    let with_default = |default: String| SHOP.replace("default: 0", &format!("default: {default}"));
+    for depth in [13, 200, 100_000] {
+        check_error(
+            &with_default("[".repeat(depth) + &"]".repeat(depth)),
+            19,
+            &["more than 16 levels"],
+        );
+    }
+    let documents = "---\nproject: p\n".repeat(4_097);
+    check_error(&documents, 8_193, &["more than 4096 YAML documents"]);
     let long = format!("project: p # {}\n", "x".repeat(9 << 20));
     assert!(parse_yaml("n.yaml", &long).unwrap_err().to_string().contains("split it"));
+}
+
+#[test]
+fn all_features_of_a_view_may_merge_one_anchor() {
+    let mut yaml = "project: p\nviews:\n".to_owned();
+    yaml += "  - { name: first, features: [&base { name: f, type: float64, default: 0.5 }] }\n";
+    let features: Vec<_> =
+        (0..2_000).map(|number| format!("{{ <<: *base, name: f{number} }}")).collect();
+    for number in 0..6 {
+        yaml += &format!("  - {{ name: v{number}, features: [{}] }}\n", features.join(", "));
+    }
+    let files = parse_yaml("p.yaml", &yaml).unwrap();
+    let last = &files[0].views[6].features[1_999];
+    assert_eq!((last.name.as_str(), &last.default), ("f1999", &Some(Literal::Float(0.5))));
+}
+
+#[test]
+fn aliases_cannot_repeat_more_text_than_a_file_may_have() {
+    let yaml = format!(
+        "project: p\nviews: [{{ tags: [&long {}{}] }}]\n",
+        "x".repeat(1 << 20),
+        ", *long".repeat(20)
+    );
+    check_error(&yaml, 2, &["8388608 bytes of text, including what its aliases repeat"]);
+}
+
+#[test]
+fn errors_name_causes_that_are_hard_to_see() {
+    check_error("project: shop\nservices:\n", 2, &["services is empty, but must be a list"]);
+    check_error("project: shop\nviews:\n# none yet\nservices: []\n", 2, &["views is empty"]);
+    check_error(&SHOP.replace("name: model_v1", "name:"), 23, &["name is empty"]);
+    check_error(
+        &SHOP.replace("type: int32, default: 0", "type: string, default: 01234"),
+        19,
+        &["in quotes"],
+    );
+    check_error(&SHOP.replace("project: ", "project:\u{a0}"), 2, &["no-break space", "U+00A0"]);
+    check_error(&SHOP.replace("    ttl", "  \u{a0} ttl"), 15, &["no-break space"]);
+    let harmless_space = SHOP.replace("30 days", "30\u{a0}days");
+    check_error(&harmless_space.replace("combine:", "combin:"), 20, &["did you mean combine?"]);
+}
+
+#[test]
+fn byte_order_mark_and_crlf_change_nothing() {
+    let yaml = SHOP
+        .trim_start()
+        .replace("    tags:", "    description: |\n      two\n      lines\n    tags:");
+    let from_windows = format!("\u{feff}{}", yaml.replace('\n', "\r\n"));
+    assert_eq!(parse_yaml("a.yaml", &from_windows).unwrap(), parse_yaml("a.yaml", &yaml).unwrap());
 }
 
 #[test]
@@ -148,7 +207,9 @@ fn errors_name_the_column_and_suggest_a_correction() {
 
 #[test]
 fn planned_objects_are_located_in_their_file() {
-    let position = |object| locate_object(SHOP, object);
+    let positions = ObjectPositions::new([("click.avsc", "\"long\""), ("shop.yaml", SHOP)]);
+    let position = |object| positions.find(object).map(|found| (found.line, found.column));
+    assert_eq!(positions.find("entity customer").unwrap().to_string(), "shop.yaml:4:5");
     assert_eq!(position("entity customer_item"), Some((6, 5)));
     assert_eq!(position("view activity@1"), Some((13, 5)));
     assert_eq!(position("feature activity@1:views"), Some((13, 5)));

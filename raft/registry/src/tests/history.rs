@@ -145,7 +145,7 @@ fn refusal_of_an_outdated_plan_lists_later_changes() {
     let mut registry = shop_registry();
     apply(&mut registry, &SHOP.replace("ttl: 30d", "ttl: 7d")).unwrap();
     let request = RegistryRequest::Apply {
-        definitions: vec![],
+        definitions: parse_yaml("shop.yaml", SHOP).unwrap(),
         prune: false,
         expect_revision: Some(Revision(2)),
         breaking_changes: BreakingChanges::Allowed,

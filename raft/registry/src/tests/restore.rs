@@ -33,7 +33,11 @@ fn registry_with_regions(regions: &[&str]) -> Registry {
     registry
 }
 
-fn restore(registry: &mut Registry, source: &Registry, part_count: u32) -> Result<bool, String> {
+pub(super) fn restore(
+    registry: &mut Registry,
+    source: &Registry,
+    part_count: u32,
+) -> Result<bool, String> {
     let decoded = Registry::from_backup(&source.to_backup()).unwrap();
     into_result(registry.apply(command(RegistryRequest::Restore {
         source: RestoreSource { id: "first".into(), part_count },

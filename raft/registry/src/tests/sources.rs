@@ -1,10 +1,11 @@
 //! Tests of sources and of the views that they feed.
 
 use super::{
-    SHOP, apply, apply_with, check_refused, empty_registry, history::check_round_trip, rollback,
+    SHOP, apply, apply_with, check_refused, empty_registry, history::check_round_trip,
+    raise_format, registry_in_format, restore::restore, rollback,
 };
 use crate::{Registry, RegistryOutcome};
-use proto::{id::RegionId, reason::ErrorReason};
+use proto::{format::ClusterFormat, id::RegionId, reason::ErrorReason};
 
 const SOURCE: &str = "sources:
   - { name: activity, topic: shop.activity.v1, region: eu, registry: main, start: latest }
@@ -86,4 +87,49 @@ fn source_that_feeds_a_view_stays_until_the_view_no_longer_names_it() {
     let outcome = rollback(&mut registry, 2);
     assert!(matches!(outcome, RegistryOutcome::Done { .. }), "{outcome:?}");
     assert_eq!(registry.sources.len(), 1, "a rollback restores it");
+}
+
+fn time_zone(registry: &Registry) -> Option<&str> {
+    registry.sources.values().next().unwrap().time_zone()
+}
+
+fn export(registry: &Registry) -> String {
+    serde_saphyr::to_string(&registry.export(registry.project("shop").unwrap()).unwrap()).unwrap()
+}
+
+#[test]
+fn new_source_has_only_the_time_zone_that_it_names() {
+    let mut registry = registry_in_format(ClusterFormat::SAFE_DEFAULTS);
+    apply(&mut registry, &fed_shop()).unwrap();
+    assert_eq!(time_zone(&registry), None);
+    assert!(!export(&registry).contains("time_zone"));
+    let changes = apply(&mut registry, &fed_shop().replace("start:", "time_zone: UTC, start:"));
+    assert_eq!(changes.unwrap(), ["alter source activity: time_zone nothing → UTC"]);
+    assert_eq!(time_zone(&registry), Some("UTC"));
+}
+
+#[test]
+fn source_from_before_format_7_keeps_utc() {
+    let mut upgraded = registry_in_format(ClusterFormat::ERASURE_LISTS);
+    apply(&mut upgraded, &fed_shop()).unwrap();
+    assert!(!upgraded.to_backup().contains("time_zone"), "release 0.3.0 stores the same");
+    let mut restored = registry_in_format(ClusterFormat::SAFE_DEFAULTS);
+    restore(&mut restored, &upgraded, 0).unwrap();
+    raise_format(&mut upgraded, ClusterFormat::SAFE_DEFAULTS);
+
+    for mut registry in [upgraded, restored] {
+        let exported = export(&registry);
+        for (yaml, prune) in [(&fed_shop(), false), (&fed_shop(), true), (&exported, true)] {
+            assert_eq!(apply_with(&mut registry, yaml, prune).unwrap(), Vec::<String>::new());
+            assert_eq!(time_zone(&registry), Some("UTC"));
+        }
+        let mut copy = registry_in_format(ClusterFormat::SAFE_DEFAULTS);
+        apply(&mut copy, &exported).unwrap();
+        assert_eq!(time_zone(&copy), Some("UTC"));
+
+        let before_removal = registry.revision;
+        apply_with(&mut registry, SHOP, true).unwrap();
+        rollback(&mut registry, before_removal.0);
+        assert_eq!(time_zone(&registry), Some("UTC"));
+    }
 }
