@@ -46,7 +46,9 @@ def check_write(client: atoll.Client, step: dict[str, Any], types: dict[str, str
     data = parse_columns(write["keys"] | write["features"], types) or {}
     if "event_times" in write:
         data["at"] = parse(write["event_times"], "timestamp")
-    result = client.write(write["view"], data, event_time="at" if "at" in data else None, timeout=60)
+    result = client.write(
+        write["view"], data, event_time="at" if "at" in data else None, on_rejected="skip", timeout=60
+    )
     outcome = {name: getattr(result, name) for name in ("accepted", "superseded", "expired")}
     rejected = [{"row": row.row, "reason": row.reason} for row in result.rejected_rows]
     assert outcome | {"rejected": rejected} == step.get("written")

@@ -84,10 +84,10 @@ def list_rows(result: atoll.LookupResult) -> list[list[Cell]]:
 
 
 def look_up_by_hand(client: atoll.Client, **options: Any) -> list[list[Cell]]:
-    first = client.lookup(features=["content:author"], rows=ARTICLES, **options)
+    first = client.lookup(features=["content:author"], rows=ARTICLES, on_unavailable="serve", **options)
     authors = [author for [author] in list_rows(first)]
     keys = {"writer_id": [author.value for author in authors]}
-    second = client.lookup(features=["fame:*"], rows=keys, **options)
+    second = client.lookup(features=["fame:*"], rows=keys, on_unavailable="serve", **options)
     rows = []
     for author, [fans, title] in zip(authors, list_rows(second)):
         coalesced = FAILED if fans == FAILED else Cell(-2 if fans.value is None else fans.value)
@@ -108,7 +108,9 @@ def test_one_lookup_equals_two_by_hand_while_a_node_is_frozen_or_dead(nodes: lis
     def compare(timeout: float, *, defaults: bool = True) -> set[int]:
         """Returns how many of a row's four values fail: none, three with the author, or all with the key."""
         expected = look_up_by_hand(client, timeout=timeout, defaults=defaults)
-        served = client.lookup("feed", rows=ARTICLES, timeout=2 * timeout, defaults=defaults)
+        served = client.lookup(
+            "feed", rows=ARTICLES, on_unavailable="serve", timeout=2 * timeout, defaults=defaults
+        )
         assert list_rows(served) == expected
         return {row.count(FAILED) for row in expected}
 
@@ -117,3 +119,6 @@ def test_one_lookup_equals_two_by_hand_while_a_node_is_frozen_or_dead(nodes: lis
     assert compare(2) == {0, 3, 4}
     nodes[2].kill()
     assert compare(2) == {0, 3, 4}
+    with pytest.raises(atoll.Unavailable) as error:
+        client.lookup("feed", rows=ARTICLES, timeout=4)
+    assert error.value.reason == "VALUE_UNAVAILABLE"

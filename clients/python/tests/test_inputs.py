@@ -38,7 +38,7 @@ TYPES = {
 @pytest.fixture(scope="module")
 def client(address: str) -> Any:
     features = [{"name": name, "type": kind} for name, kind in TYPES.items()]
-    with atoll.Client(address, project="inputs") as client:
+    with atoll.Client(address, project="inputs", time_zone="UTC") as client:
         client.apply(
             {
                 "project": "inputs",
@@ -101,7 +101,7 @@ def test_missing_value_is_null(client: atoll.Client, feature: str, column: Any, 
 
 def test_nan_from_pandas_is_skipped_like_other_nulls(client: atoll.Client) -> None:
     store(client, "amount", [1.0, 2.0])
-    assert store(client, "amount", pd.Series([3.0, NAN]), nulls="skip") == [3.0, 2.0]
+    assert store(client, "amount", pd.Series([3.0, NAN]), nulls="skip", on_rejected="skip") == [3.0, 2.0]
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,9 @@ def test_model_and_checks_reach_all_regions_and_outlive_the_cluster(tmp_path: Pa
         succeed(restored, "restore", "--from", tmp_path / "backup")
         assert restored.client.models("offers") == [model]
         assert read_state(restored.client) == "too_few_samples"
-        result = restored.client.write("listing", {"item_id": [1, 2], "price": [1.0, -1.0]})
+        result = restored.client.write(
+            "listing", {"item_id": [1, 2], "price": [1.0, -1.0]}, on_rejected="skip"
+        )
         assert [row.reason for row in result.rejected_rows] == ["CHECK_FAILED"]
 
 

@@ -183,7 +183,7 @@ def test_bad_input_is_refused_and_changes_nothing(shop: Shop) -> None:
         (other, days(0, 1), "row 24 .* outside the period"),
         (other, (PAST.replace(tzinfo=None), now()), "time zone"),
         (other.drop(columns="price"), days(0, 2), "no column 'price'"),
-        (other.assign(price=[1.0] * 47 + [np.inf]), days(0, 2), "rejected the event in row 47"),
+        (other.assign(action=["click"] * 47 + ["x" * 70_000]), days(0, 2), "rejected the event in row 47"),
         (other.assign(ts=other["ts"].dt.tz_localize(None)), days(0, 2), "no time zone"),
         (other.assign(ts=other["ts"].dt.date), days(0, 2), "known_after"),
         (other.assign(ts=int(PAST.timestamp())), days(0, 2), "unit"),

@@ -148,7 +148,7 @@ def test_keys_and_request_features_are_in_the_declared_zone(shop: Shop, new_york
     new_york.write("slots", {"hour": LOCAL, "n": 7})
     assert shop.lookup(features=["slots:n"], shared={"hour": INSTANT}).to_dict() == {"slots:n": [7]}
     assert new_york.lookup(features=["slots:n"], rows={"hour": [LOCAL]}).to_dict() == {"slots:n": [7]}
-    assert "2024-07-01T12:00:00" in str(new_york.explain("slots", {"hour": LOCAL}))
+    assert new_york.explain("slots", {"hour": LOCAL})["replicas"][0]["cells"][0]["value"] == 7
 
     async def ask() -> atoll.LookupResult:
         async with atoll.AsyncClient(shop.address, project=shop.project, time_zone=NEW_YORK) as client:
