@@ -1,30 +1,32 @@
 //! `atoll load`: loads a file of rows into a view, or a file of events into a stream or a view.
 
 mod stream;
+mod summary;
 
 use super::{
-    arguments::AccessArguments,
+    arguments::{AccessArguments, OnRejected},
     context::CommandContext,
-    exit_status::{PartialFailureError, UsageError},
+    exit_status::UsageError,
 };
+use crate::output::print_warning;
 use anstream::eprintln;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use client::{
     calls::COMMAND_DEADLINE,
-    definition::{self, ClientFeature, ClientView},
+    definition::{self, ClientFeature},
     duration,
     load::{
         column_binding::{ColumnBinding, ColumnMapping, PartitionColumn},
+        csv::decimal_mark::DecimalMark,
         event_time::EventTimeColumn,
         input_files::{self, InputFile, LocalInputFile},
-        load_run::{LoadError, LoadOptions, LoadSummary, load as run_load},
-        send::RetryLimits,
+        load_run::{LoadFailure, LoadOptions, LoadSummary, load as run_load},
+        send::{BYTES_PER_REQUEST, RetryLimits},
         source_row::BatchLimits,
-        state::{self, LoadIdentity, RowCounts},
+        state::{self, LoadIdentity},
     },
     replacement::Replacement,
-    value_text::format_micros,
 };
 use proto::{
     limits::{FEATURES_PER_VIEW, ROWS_PER_WRITE},
@@ -33,29 +35,18 @@ use proto::{
     schema::Combine,
     types::{FeatureType, ScalarType},
 };
-use serde::Serialize;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
+use summary::print_summary;
 use wire::{
     packed::Backfill,
-    v1::{CompleteReplacementResponse, EventPeriod, GetClusterRequest, ListRegionsRequest},
+    v1::{GetClusterRequest, ListRegionsRequest},
 };
 
-/// Approximate limit of a request in bytes. It is far below the limit of a message, so that several
-/// requests in flight fit into a gateway's memory.
-const BYTES_PER_REQUEST: usize = 4 << 20;
-
-/// How many reasons for rejected rows the summary shows.
-const REASONS_SHOWN: usize = 5;
-
 const DEFAULT_WAIT: Duration = Duration::from_hours(1);
-
-const DATES_ADVICE: &str = "A training example from the morning would then see the whole day's events (label leakage). \
-     Run the load with --known-after, such as --known-after 1d, to say when each day's events \
-     became available";
 
 /// The arguments of `atoll load`.
 #[derive(Debug, Clone, Args)]
@@ -76,16 +67,16 @@ pub struct LoadArguments {
     /// Period whose events to replace, such as 2026-11-01/2026-12-01, which includes FROM but not
     /// TO. Defaults to the time from the file's first event through its last one, or up to the
     /// view's events.since. The load may then replace only an earlier load of the same period
-    #[arg(long, value_name = "FROM/TO", value_parser = stream::parse_period)]
-    pub period: Option<EventPeriod>,
+    #[arg(long, value_name = "FROM/TO")]
+    pub period: Option<String>,
 
     /// Return as soon as the events are stored, without waiting until lookups include them
     #[arg(long)]
     pub no_wait: bool,
 
-    /// File or folder to load, in the format .parquet, .csv (with a header) or .jsonl. Give a local
-    /// path, or an s3://, az://, gs:// (untested) or file:// URL. Credentials come from the
-    /// environment
+    /// File or folder to load, in the format .parquet, .csv or .tsv (with a header), or .jsonl.
+    /// Give a local path, or an s3://, az://, gs:// (untested) or file:// URL. Credentials come
+    /// from the environment
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,
 
@@ -96,9 +87,19 @@ pub struct LoadArguments {
 
     /// Column that contains the event time. For a numeric column, add the unit (s, ms, us or ns),
     /// as in seen_at:ms. Defaults to the column event_time or event_timestamp, or to the start of
-    /// the load if neither exists. Times without a time zone are read as UTC
+    /// the load if neither exists.
     #[arg(long, value_name = "COLUMN[:UNIT]")]
     pub event_time: Option<EventTimeColumn>,
+
+    /// Whether numbers in a CSV file have a decimal point or a decimal comma. The load asks for
+    /// this option if the numbers could be read both ways
+    #[arg(long, value_name = "point|comma")]
+    pub decimal_mark: Option<DecimalMark>,
+
+    /// What to do if rows are rejected. --replace and --stream never skip a row: they fail, and
+    /// change nothing
+    #[arg(long, value_enum, default_value_t = OnRejected::Fail)]
+    pub on_rejected: OnRejected,
 
     /// Atomically replace all of the view's rows with the rows in the file. If the load fails, the
     /// view is unchanged
@@ -106,7 +107,7 @@ pub struct LoadArguments {
     pub replace: bool,
 
     /// Let --replace or a load of events accept a file that is empty, or that contains fewer than
-    /// half as many rows as it replaces
+    /// half as many rows as it replaces, in all or for one view of a stream
     #[arg(long)]
     pub allow_smaller: bool,
 
@@ -135,7 +136,7 @@ pub struct LoadArguments {
 
     /// Typical delay between an event and its availability to lookups, such as 5s for a stream or
     /// 26h for a nightly job. Applies to --stream, to --backfill, and to the past events of an
-    /// aggregate view
+    /// aggregate view. Events whose times are all dates or at midnight require it
     #[arg(long, value_name = "DURATION", group = "known", conflicts_with = "replace", value_parser = duration::parse)]
     pub known_after: Option<Duration>,
 
@@ -219,10 +220,7 @@ pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::
         );
     }
     load.remove_progress()?;
-    if load.summary.counts.rejected > 0 {
-        return Err(PartialFailureError.into());
-    }
-    Ok(())
+    arguments.on_rejected.check(load.summary.counts.accepted, load.summary.counts.rejected)
 }
 
 /// Refuses the options that would have no effect on a view that stores rows.
@@ -237,56 +235,6 @@ fn check_arguments_for_rows(arguments: &LoadArguments) -> Result<(), UsageError>
         return Ok(());
     };
     Err(UsageError(format!("view {} stores rows, so {problem}", arguments.name())))
-}
-
-/// Reads all files without sending anything, and fails unless they contain complete events. Returns
-/// the period from the first event through the last one, or `None` if there are no events.
-async fn check_events(
-    context: &CommandContext,
-    arguments: &LoadArguments,
-    definition: &ClientView,
-    files: &[InputFile],
-) -> anyhow::Result<Option<EventPeriod>> {
-    let mut oldest = i64::MAX;
-    let mut newest: Option<i64> = None;
-    // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
-    let mut unseen_fields: Vec<_> =
-        definition.written_columns().iter().map(|field| field.name.clone()).collect();
-    let mut is_all_at_midnight = true;
-    for file in files {
-        let local_file = file.fetch().await?;
-        let options = build_load_options(
-            context,
-            LoadArguments { file: local_file.path.clone(), ..arguments.clone() },
-            &local_file,
-            file.partition.clone(),
-        )
-        .await?;
-        let summary =
-            options.check_events().with_context(|| format!("load {}", file.display_name()))?;
-        if summary.has_only_dates && arguments.known_after.is_none() {
-            let message =
-                format!("the events in {} have only dates. {DATES_ADVICE}", file.display_name());
-            return Err(UsageError(message).into());
-        }
-        is_all_at_midnight &= summary.is_all_at_midnight;
-        oldest = oldest.min(summary.oldest_micros.unwrap_or(oldest));
-        newest = newest.max(summary.newest_micros);
-        unseen_fields.retain(|field| summary.unseen_fields.contains(field));
-    }
-    let Some(newest) = newest else {
-        return Ok(None);
-    };
-    if !unseen_fields.is_empty() {
-        return Err(LoadError::MissingEventFields { fields: unseen_fields.join(", ") }.into());
-    }
-    if is_all_at_midnight && arguments.known_after.is_none() {
-        let note = format!(
-            "all events have the same time of day, so their times may be only dates. {DATES_ADVICE}"
-        );
-        context.output.print_note(&note);
-    }
-    Ok(Some(EventPeriod { start_us: oldest, end_us: newest.saturating_add(1) }))
 }
 
 /// Makes the files the whole view, or changes nothing.
@@ -355,6 +303,17 @@ struct Load {
 }
 
 impl Load {
+    /// Says in the error of a file what the load had written when it failed.
+    fn add_stored_rows_to(&self, error: anyhow::Error) -> anyhow::Error {
+        let failed_file = error.downcast_ref::<LoadFailure>().map(|failure| failure.counts);
+        let counts = self.summary.counts + failed_file.unwrap_or_default();
+        if counts.accepted + counts.rejected == 0 {
+            return error;
+        }
+        let stored = counted(counts.accepted, "row");
+        error.context(format!("stored {stored} and rejected {}, and then failed", counts.rejected))
+    }
+
     fn remove_progress(&self) -> anyhow::Result<()> {
         Ok(self.state_paths.iter().try_for_each(|path| state::remove(path))?)
     }
@@ -371,7 +330,15 @@ async fn load_all(
 ) -> anyhow::Result<Load> {
     let mut load = Load::default();
     for file in files {
-        let loaded = load_one(context, arguments.clone(), file, files.len() > 1).await?;
+        let loaded = match load_one(context, arguments.clone(), file, files.len() > 1).await {
+            Ok(loaded) => loaded,
+            // The rows of a replacement, and the events of a load, count only when it is complete.
+            Err(error) if arguments.target.is_some() => return Err(error),
+            Err(error) => return Err(load.add_stored_rows_to(error)),
+        };
+        for warning in &loaded.summary.warnings {
+            print_warning(&format!("{}: {warning}", file.display_name()));
+        }
         if loaded.summary.counts.rejected > 0 {
             load.rejects.push(loaded.rejects_path.display().to_string());
         }
@@ -459,8 +426,10 @@ async fn build_load_options(
     let known_after_us = arguments.known_after.map(|delay| delay.as_micros() as u64);
     let gateways = &context.gateways;
     let cluster = gateways.get_cluster(GetClusterRequest {}, COMMAND_DEADLINE).await?;
-    let mut binding =
-        ColumnBinding::new(&schema, arguments.map, arguments.event_time)?.with_partition(partition);
+    let mut binding = ColumnBinding::new(&schema, arguments.map, arguments.event_time)?
+        .with_partition(partition)
+        .with_time_zone(context.time_zone.clone());
+    binding.decimal_mark = arguments.decimal_mark;
     if binding.features.iter().any(|feature| feature.combine == Combine::Sum) {
         let listed = gateways.list_regions(ListRegionsRequest::default(), COMMAND_DEADLINE).await?;
         binding.has_other_regions = listed.regions.len() > 1;
@@ -513,7 +482,8 @@ fn rows_per_batch(rows: usize, per_second: Option<u32>) -> usize {
 fn format_value_options(arguments: &LoadArguments, partition: &[PartitionColumn]) -> String {
     let LoadArguments { map, event_time, known_time, known_after, .. } = arguments;
     let backfill = arguments.backfill.then(|| format!(" {known_time:?} {known_after:?}"));
-    format!("{map:?} {event_time:?} {partition:?}{}", backfill.unwrap_or_default())
+    let mark = arguments.decimal_mark.map(|mark| format!(" {mark:?}")).unwrap_or_default();
+    format!("{map:?} {event_time:?} {partition:?}{}{mark}", backfill.unwrap_or_default())
 }
 
 /// Returns the path with a dot and `ending` appended.
@@ -522,146 +492,4 @@ fn append_extension(file: &Path, ending: &str) -> PathBuf {
     name.push(".");
     name.push(ending);
     name.into()
-}
-
-/// The result as `--output json` prints it.
-#[derive(Serialize)]
-struct LoadJson<'a> {
-    accepted: u64,
-    superseded: u64,
-    superseded_values: u64,
-    superseded_by: Option<String>,
-    expired: u64,
-    rejected: u64,
-    resumed_after: u64,
-    done: u64,
-    seconds: f64,
-    rows_per_second: f64,
-    rejects: Option<&'a str>,
-    reject_reasons: Vec<RejectReasonJson<'a>>,
-    absent_features: &'a [String],
-    interrupted: bool,
-    replaced: bool,
-}
-
-#[derive(Serialize)]
-struct RejectReasonJson<'a> {
-    rows: u64,
-    reason: &'a str,
-    field: &'a str,
-    example: &'a str,
-}
-
-fn print_summary(
-    context: &CommandContext,
-    load: &Load,
-    replaced: Option<&CompleteReplacementResponse>,
-) -> anyhow::Result<()> {
-    let summary = &load.summary;
-    let rejects = &load.rejects.join(", ");
-    let expired = &load.expired;
-    let counts = summary.counts;
-    let seconds = summary.elapsed.as_secs_f64();
-    let rows = summary.completed_rows - summary.resumed_rows;
-    let rate = rows as f64 / seconds.max(0.001);
-    let reject_counts = summary.reject_counts.sorted();
-    let reject_reasons = reject_counts
-        .iter()
-        .map(|count| RejectReasonJson {
-            rows: count.rows,
-            reason: &count.reason,
-            field: &count.field,
-            example: &count.example,
-        })
-        .collect();
-    let text = || {
-        let mut text = format!(
-            "accepted {}, superseded {}, rejected {} in {seconds:.1} s ({rate:.0} rows/s)",
-            counts.accepted, counts.superseded, counts.rejected
-        );
-        if let Some(note) = describe_lost_values(counts) {
-            text.push_str(&format!("\n{note}"));
-        }
-        if summary.resumed_rows > 0 {
-            text.push_str(&format!(
-                "\n{} had been loaded by an earlier run",
-                counted(summary.resumed_rows, "row")
-            ));
-        }
-        if let Some(expired) = expired {
-            text.push_str(&format!("\n{expired}"));
-        }
-        if counts.rejected > 0 {
-            text.push_str(&format!("\nrejected rows, each with its reason: {rejects}"));
-        }
-        for count in reject_counts.iter().take(REASONS_SHOWN) {
-            let field = match count.field.as_str() {
-                "" => String::new(),
-                field => format!("{field}: "),
-            };
-            text.push_str(&format!(
-                "\n  {}: {field}{} [{}]",
-                counted(count.rows, "row"),
-                count.example,
-                count.reason
-            ));
-        }
-        if !summary.absent_features.is_empty() {
-            text.push_str(&format!(
-                "\nfeatures without a column in the file, which keep their values: {}",
-                summary.absent_features.join(", ")
-            ));
-        }
-        if let Some(replaced) = replaced {
-            let count = |rows: Option<u64>| {
-                rows.map_or("an unknown number of rows".to_owned(), |count| counted(count, "row"))
-            };
-            text.push_str(&format!(
-                "\nthe view now has {} instead of {}; you can revert this for one day with \
-                 `atoll view undo`",
-                count(replaced.rows),
-                count(replaced.previous_rows)
-            ));
-        }
-        text
-    };
-    context.output.print_result(text, || LoadJson {
-        accepted: counts.accepted,
-        superseded: counts.superseded,
-        superseded_values: counts.superseded_values,
-        superseded_by: counts.superseded_by_us.map(format_micros),
-        expired: counts.expired,
-        rejected: counts.rejected,
-        resumed_after: summary.resumed_rows,
-        done: summary.completed_rows,
-        seconds,
-        rows_per_second: rate,
-        rejects: (counts.rejected > 0).then_some(rejects.as_str()),
-        reject_reasons,
-        absent_features: &summary.absent_features,
-        interrupted: summary.interrupted,
-        replaced: replaced.is_some(),
-    })?;
-    Ok(())
-}
-
-/// Says how many values had no effect, and what to do about it.
-fn describe_lost_values(counts: RowCounts) -> Option<String> {
-    let lost = counts.superseded_values;
-    let effect = if counts.superseded + counts.expired == counts.accepted {
-        "the load changed nothing: "
-    } else {
-        ""
-    };
-    let time = counts.superseded_by_us.map_or_else(
-        || "a later event time".to_owned(),
-        |micros| format!("an event time after {}", format_micros(micros)),
-    );
-    (lost > 0).then(|| {
-        format!(
-            "{effect}{} of the file lost to newer values or deletions in the view; to overwrite \
-             the newer data, give the rows {time}",
-            counted(lost, "value")
-        )
-    })
 }

@@ -58,12 +58,14 @@ fn stream_counts_each_record_once_across_a_kill_and_in_a_later_view() {
     };
     let topic = UserTopic::create(&broker, "taps", 4);
     let now = Timestamp::now().as_millisecond();
-    // A third of the events have no user.
+    // A third of the events have no user. A score of NaN must not cost the counts an event.
     let send = |numbers: Range<i32>| {
         topic.send(numbers.map(|number| {
             let user = Some(number % 3).filter(|user| *user < 2);
             let item = json!({ "id": number % 2 });
-            (number / 7 % 4, json!({ "user_id": user, "item": item, "weight": 2, "ts": now }))
+            let event =
+                json!({ "user_id": user, "item": item, "score": "NaN", "weight": 2, "ts": now });
+            (number / 7 % 4, event)
         }));
     };
     let mut process = NodeProcess::single().unwrap();

@@ -170,6 +170,7 @@ def test_commands_write_and_export(feed: atoll.Client, address: str, tmp_path: P
     assert exported[["article_id", "views_1h", "ctr_1h"]].values.tolist() == [[7, 2, 0], [8, 0, -1]]
 
 
+@pytest.mark.filterwarnings("ignore:the `where` of filled")
 def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_path: Path) -> None:
     since = datetime.now(timezone.utc) - timedelta(minutes=10)
     view = replace(ENGAGEMENT, name="filled", events=Events(FIELDS, since=since.isoformat()))
@@ -252,7 +253,7 @@ def test_backfill_names_mistakes_in_its_files_before_it_begins(
     assert found.to_numpy().tolist() == [[2, 5]]
 
 
-@pytest.mark.filterwarnings("ignore:some events are older than all windows")
+@pytest.mark.filterwarnings("ignore:no view can count")
 def test_longer_window_gets_the_events_that_had_expired(feed: atoll.Client) -> None:
     long_ago = datetime.now(timezone.utc) - timedelta(days=20)
     assert feed.write("engagement", {"article_id": 7}, event_time=long_ago).expired == 1
@@ -349,5 +350,6 @@ def test_new_list_leaves_out_earlier_strings_that_it_cannot_keep(feed: atoll.Cli
     feed.write(
         "engagement", {"article_id": [7, 7], "action": ["x" * 65, "é" * 32], "dwell": [1, 1]}, event_time=now
     )
-    add_features(feed, ENGAGEMENT, Feature("actions", aggregate="last_n", of="action", n=5, window="1h"))
+    with pytest.warns(atoll.HistoryWarning, match="has left events out of the list actions"):
+        add_features(feed, ENGAGEMENT, Feature("actions", aggregate="last_n", of="action", n=5, window="1h"))
     assert serve_and_train(feed, "engagement:actions") == [["é" * 32], [], []]

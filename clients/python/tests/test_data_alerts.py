@@ -10,8 +10,10 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
+import test_skipped_events as skipped
 from operations.cluster import Topic
 from server import read_metrics, run_server, wait_for
+from shop import Shop
 from test_drift import COUNT, DEFINITIONS, articles, random, save_each_second, serve, train  # noqa: F401
 from test_regions import run_regions
 from test_shop_events import Broker, broker  # noqa: F401
@@ -129,3 +131,15 @@ def test_kafka_records_are_counted_or_refused(broker: Broker, tmp_path: Path) ->
         assert {tuple(name.split('"')[3::2]) for name in violations} == {
             (view, *check) for view in ("profile@1", "visits") for check in [("age", "min"), ("score", "max")]
         }
+
+
+def test_filter_that_matches_no_event_reaches_the_metrics(tmp_path: Path) -> None:
+    def count_unmatched() -> list[float]:
+        metrics = read_metrics(address).items()
+        return [value for series, value in metrics if series.startswith("atoll_view_unmatched_filters{")]
+
+    with run_server(tmp_path) as address, Shop(address, tmp_path) as store:
+        store.define(skipped.STREAM + skipped.BUYING)
+        wait_for("the first sample", lambda: count_unmatched() == [0])
+        skipped.write_unmatched_events(store)
+        wait_for("a sample after the events", lambda: count_unmatched() == [1])

@@ -244,7 +244,7 @@ def test_write_warns_of_events_that_no_training_set_will_have(store: Shop) -> No
     events = {"id": [1, 1], "event_time": [now() - 20 * DAY, now()]}
     with pytest.raises(atoll.HistoryWarning):
         store.write("rides", events)
-    with pytest.warns(atoll.HistoryWarning, match="training sets will lack them"):
+    with pytest.warns(atoll.HistoryWarning, match=r"row 0: .* training sets lack it"):
         assert store.write("rides", events).expired == 1
     assert store.lookup(features=["rides:count"], rows={"id": [1]}, timeout=30).to_numpy().tolist() == [[1]]
 

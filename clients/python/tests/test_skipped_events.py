@@ -162,14 +162,23 @@ def test_load_that_takes_most_events_from_a_view_is_refused(
     load(store, 20, allow_smaller=True, **columns)
 
 
+def check_unmatched_filter(store: Shop, examples: Any) -> None:
+    """The examples are of customer 1, after `write_unmatched_events`."""
+    with pytest.warns(atoll.HistoryWarning, match=r"`where` of buying:buys .* the values 'view', 'BUY'\."):
+        store.training_set(examples, features=["buying:buys"])
+
+
+def write_unmatched_events(store: Shop) -> None:
+    store.write("visits", new_events(now(), 4, action=["view", "BUY", "view", None]))
+
+
 def test_filter_that_matches_no_event_is_reported(store: Shop) -> None:
     store.define(STREAM + BUYING)
     assert store.stats("buying").warnings == []
-    store.write("visits", new_events(now(), 4, action=["view", "BUY", "view", None]))
+    write_unmatched_events(store)
     (warning,) = store.stats("buying").warnings
     assert "action is" in warning and "nothing is counted in buys" in warning
-    with pytest.warns(atoll.HistoryWarning, match=r"`where` of buying:buys .* the values 'view', 'BUY'\."):
-        assert store.trained("buying:buys", 1, [now()]) == [0]
+    check_unmatched_filter(store, [{"id": 1, "event_time": now()}])
 
     store.write("visits", new_events(now(), 1, id=[2]))
     assert store.stats("buying").warnings == []

@@ -443,7 +443,7 @@ class Client:
                 "5s" if live events usually take that long to arrive. Required if the event times are dates,
                 or are all at midnight.
             allow_smaller: For a stream, whether to accept a load that has no events, or fewer than half as
-                many as it hides.
+                many as it hides, either in all or for one of the stream's views.
 
         Returns:
             A `LoadResult` with the row counts, and with the `position` of a Delta table.
@@ -927,8 +927,8 @@ class Client:
                 ns), as in "ts:ms".
             known: How to treat data that reached Atoll late: "available" (the default), "event" or "served".
                 The notes below describe each choice.
-            allow_gaps: Whether to warn instead of failing if examples fall into a period for which the
-                history may be missing writes.
+            allow_gaps: Whether to warn instead of failing if the training set is known to differ from what
+                was served, as under `IncompleteHistory` below.
             access: How to read the history. With "gateway", this process or Spark's executors download the
                 required files to a temporary folder, and need only the Atoll access token. With "direct",
                 they read the object stores with their own credentials. Defaults to "gateway", unless you pass
@@ -947,14 +947,15 @@ class Client:
         Raises:
             InvalidArgument: A join key or the timestamp is missing or has the wrong type, or a timestamp is
                 in the future.
-            IncompleteHistory: Some examples fall into a gap in the history, or a region keeps no history.
+            IncompleteHistory: Some examples fall into a gap in the history, a region does not archive its
+                writes, or the past has changed since `manifest` was written. With `known="served"`, also if
+                a TTL, a default or a feature's definition has changed since some examples.
             DeadlineExceeded: The history did not catch up with the latest example within `timeout`.
             NotFound: The service, a view or a history table does not exist.
 
         Warns:
-            HistoryWarning: The history does not cover some examples. With `manifest`, you also get this
-                warning if backfills, loads or retention have changed the history since the original training
-                set was built.
+            HistoryWarning: The history does not cover some examples, or a filter matches no event. With
+                `definitions`, also if a list leaves out a long text.
 
         Examples:
             >>> from datetime import datetime, timezone

@@ -939,13 +939,6 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
 def _warn_of_lost_events(schema: ViewSchema, result: WriteResult) -> None:
     if result.first_uncounted is not None:
         warn(describe_uncounted(f"{schema.kind} {schema.name}", result.uncounted, result.first_uncounted))
-    if result.expired and not schema.is_stream:
-        # This text has no count, so that Python shows it only once for many writes.
-        warn(
-            f"some events are older than all windows of view {schema.name}, so lookups skip them as"
-            " `expired`, and training sets will lack them for past examples. The rest of the write is not"
-            " affected. Add past events with client.load instead of writing them"
-        )
 
 
 def _encode_keys(table: Table, schema: ViewSchema, zone: ZoneInfo | None) -> list[messages.KeyColumn]:

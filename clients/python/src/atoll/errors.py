@@ -76,7 +76,7 @@ class Stale(Error):
 
 
 class IncompleteHistory(Error):
-    """The history is missing changes that a training set needs, so some examples could get old values."""
+    """The history lacks changes or has changed, so a training set would differ from what was served."""
 
 
 class HistoryWarning(UserWarning):
