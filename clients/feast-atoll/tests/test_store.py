@@ -348,6 +348,19 @@ def test_online_read_returns_values_of_types_without_equivalent(store: FeatureSt
     assert provider.online_read(store.config, view, [other, key]) == [(None, None), (NOW, values)]
 
 
+def test_times_are_in_utc_whatever_the_environment_says(
+    new_store: Callable[..., FeatureStore], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ATOLL_TIME_ZONE", "Asia/Tokyo")
+    store, view = new_store(), new_view("city", [CITY], {"dawn": UnixTimestamp})
+    store.apply([CITY, view])
+    key = EntityKey(join_keys=["city_id"], entity_values=[Value(string_val="x")])
+    values = {"dawn": Value(unix_timestamp_val=1_700_000_000)}
+    provider = store._get_provider()
+    provider.online_write_batch(store.config, view, [(key, values, NOW.replace(tzinfo=None), None)], None)
+    assert provider.online_read(store.config, view, [key]) == [(NOW, values)]
+
+
 def test_mistakes_have_clear_messages(store: FeatureStore, new_store: Callable[..., FeatureStore]) -> None:
     store.apply([CITY, new_view("city", [CITY], {"heat": Int32})])
     with pytest.raises(
