@@ -78,6 +78,11 @@ impl Output {
     }
 }
 
+/// Prints a warning on standard error, even with `--quiet`.
+pub fn print_warning(text: &str) {
+    eprintln!("warning: {text}");
+}
+
 /// Prints one line of JSON. The detour through a value sorts the fields by name.
 fn print_json(document: &impl Serialize) -> io::Result<()> {
     print(&serde_json::to_value(document)?.to_string())

@@ -8,6 +8,7 @@
 //! if that would make it infinite. A time is rounded down to microseconds.
 
 pub mod input;
+mod postgres_array;
 pub mod source_number;
 pub mod table_text;
 pub mod value_json;

@@ -19,7 +19,8 @@ pub enum OpenBackupError {
     ObjectStore(#[from] ObjectStoreError),
     /// The folder has no backup, or an incomplete one.
     #[error(
-        "{0} has no complete backup: {MANIFEST} is missing; `atoll backup --to {0}` continues an incomplete one"
+        "{0} has no complete backup: {MANIFEST} is missing; `atoll backup --to {quoted}` continues an incomplete one",
+        quoted = client::shell::quote_for_shell(.0)
     )]
     Incomplete(String),
     #[error(transparent)]

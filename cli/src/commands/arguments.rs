@@ -1,8 +1,10 @@
 //! The flags that several commands share.
 
 use crate::output::OutputFormat;
-use clap::Args;
+use anyhow::ensure;
+use clap::{Args, ValueEnum};
 use client::gateway_address::GatewayAddress;
+use proto::plural::counted;
 use std::path::PathBuf;
 
 /// The heading of the options that say which gateway to call, and how. It stands after all others.
@@ -65,6 +67,11 @@ pub struct GlobalArguments {
     )]
     pub client_key_file: Option<PathBuf>,
 
+    /// Time zone of the input's times that have none, such as America/New_York or UTC. Without it,
+    /// such times are refused. A plain date is always midnight UTC
+    #[arg(long, global = true, env = "ATOLL_TIME_ZONE", value_name = "ZONE", display_order = 899)]
+    pub time_zone: Option<String>,
+
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Table, display_order = 900)]
     pub output: OutputFormat,
@@ -72,6 +79,28 @@ pub struct GlobalArguments {
     /// Print only the result, without progress or notes
     #[arg(short, long, global = true, display_order = 901)]
     pub quiet: bool,
+}
+
+/// What a command that stores rows does if some of them are rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OnRejected {
+    /// Store the other rows, and exit with status 1
+    Fail,
+    /// Store the other rows, and exit with status 0
+    Skip,
+}
+
+impl OnRejected {
+    /// Ends a command whose summary is printed already.
+    pub fn check(self, accepted: u64, rejected: u64) -> anyhow::Result<()> {
+        ensure!(
+            rejected == 0 || self == Self::Skip,
+            "stored {} and rejected {rejected}; correct the rejected rows, or accept their loss with \
+             --on-rejected skip",
+            counted(accepted, "row")
+        );
+        Ok(())
+    }
 }
 
 /// The access token flag of commands without any other token flag.

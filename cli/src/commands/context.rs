@@ -3,7 +3,10 @@
 use super::{arguments::GlobalArguments, exit_status::UsageError, login::saved};
 use crate::output::Output;
 use anyhow::Context as _;
-use client::{gateway_client::GatewayClient, tls::TlsOptions, token_source::TokenSource};
+use client::{
+    gateway_client::GatewayClient, time_zone::DeclaredZone, tls::TlsOptions,
+    token_source::TokenSource,
+};
 use net::tls::ClientCertificate;
 use std::{path::PathBuf, sync::Arc};
 
@@ -13,6 +16,7 @@ pub struct CommandContext {
     pub gateways: Arc<GatewayClient>,
     pub token: Option<TokenSource>,
     pub output: Output,
+    pub time_zone: DeclaredZone,
 }
 
 impl CommandContext {
@@ -20,11 +24,19 @@ impl CommandContext {
     pub fn new(globals: &GlobalArguments, token: Option<&str>) -> anyhow::Result<Self> {
         let token = find_token(globals, token)?;
         let gateways = GatewayClient::with_tls(&globals.gateway, None, &tls_options(globals)?)?;
+        let time_zone = globals.time_zone.as_deref().unwrap_or_default().parse();
         Ok(Self {
+            time_zone: time_zone
+                .map_err(|error| UsageError(format!("--time-zone or ATOLL_TIME_ZONE: {error}")))?,
             gateways: Arc::new(gateways.with_token_source(token.clone())),
             token,
             output: Output::new(globals.output, globals.quiet),
         })
+    }
+
+    /// Parses the time that was given for `option` as microseconds since 1970.
+    pub fn parse_time(&self, option: &str, text: &str) -> Result<i64, UsageError> {
+        self.time_zone.parse_time(text).map_err(|error| UsageError(format!("{option}: {error}")))
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
 use crate::output::write_output::WriteSummary;
 use anstream::eprintln;
 use clap::Args;
-use client::{InvalidValueError, calls::COMMAND_DEADLINE, definition, request_id, value_text};
+use client::{calls::COMMAND_DEADLINE, definition, request_id};
 use wire::v1::{self, delete_request::What as DeleteTarget};
 
 /// The arguments of `atoll delete`.
@@ -25,8 +25,8 @@ pub struct DeleteArguments {
     pub view: String,
 
     /// Event time of the deletion, such as 2026-11-20T10:00:00Z (RFC 3339). Defaults to now
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub event_time: Option<i64>,
+    #[arg(long, value_name = "TIME")]
+    pub event_time: Option<String>,
 
     /// Which regions must store the deletion before it is acknowledged
     #[arg(long, value_enum, default_value_t = AckArgument::Region)]
@@ -40,12 +40,11 @@ pub struct DeleteArguments {
     pub access: AccessArguments,
 }
 
-fn parse_time(text: &str) -> Result<i64, InvalidValueError> {
-    value_text::parse_micros(text)
-}
-
 /// Deletes the row and prints the outcome.
 pub async fn run(context: &CommandContext, arguments: DeleteArguments) -> anyhow::Result<()> {
+    let event_time = arguments.event_time.as_deref();
+    let event_time_us =
+        event_time.map(|text| context.parse_time("--event-time", text)).transpose()?;
     let schema =
         definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
             .await?;
@@ -57,12 +56,15 @@ pub async fn run(context: &CommandContext, arguments: DeleteArguments) -> anyhow
         ))
         .into());
     }
-    let keys = arguments.keys.iter().map(|key| key_values::single_value_column(key, &schema.keys));
+    let keys = arguments
+        .keys
+        .iter()
+        .map(|key| key_values::single_value_column(key, &schema.keys, &context.time_zone));
     let request = v1::DeleteRequest {
         project: arguments.project,
         what: Some(DeleteTarget::View(arguments.view)),
         keys: keys.collect::<Result<_, _>>()?,
-        event_time_us: arguments.event_time,
+        event_time_us,
         request_id: request_id::to_bytes(request_id::new_request_id()),
         ack: v1::Ack::from(arguments.ack).into(),
     };

@@ -14,16 +14,14 @@ use clap::Args;
 use client::{
     definition::{self, ClientJoinKey, LoadDefinitionError},
     duration,
-    key_column::KeyColumnBuilder,
-    key_file, request_id,
+    load::{column_binding::ColumnBinding, keys::read_keys},
+    request_id,
+    time_zone::DeclaredZone,
     value_text::format_micros,
 };
-use proto::{limits::KEYS_PER_ERASURE, plural::counted, reason::ErrorReason, request::RequestId};
+use proto::{plural::counted, reason::ErrorReason, request::RequestId};
 use serde::Serialize;
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 use uuid::Uuid;
 use wire::v1::{EraseRequest, EraseResponse, ErasedRegion, ErasureStatusRequest, KeyColumn};
 
@@ -51,7 +49,7 @@ pub struct EraseArguments {
     #[arg(long, conflicts_with = "id")]
     pub status: bool,
 
-    /// File that lists up to 100,000 keys to erase. Use a .csv, .jsonl or .parquet file with a
+    /// File or folder that lists up to 100,000 keys to erase. Use a format of `atoll load` with a
     /// column for each join key, or a .txt file with one value per line
     #[arg(long, value_name = "FILE", conflicts_with = "keys")]
     pub keys_file: Option<PathBuf>,
@@ -75,8 +73,12 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
         }
     })?;
     let columns = match &arguments.keys_file {
-        Some(path) => read_key_file(path, &keys)?,
-        None => parse_key(&arguments.keys, &keys)?,
+        Some(path) => {
+            let binding = ColumnBinding::for_keys(keys).with_time_zone(context.time_zone.clone());
+            let columns = read_keys(path, &binding).await;
+            columns.map_err(|error| UsageError(format!("{error}; nothing was erased")))?
+        }
+        None => parse_key(&arguments.keys, &keys, &context.time_zone)?,
     };
     if arguments.status {
         let request = ErasureStatusRequest { project, entity, keys: columns };
@@ -110,32 +112,17 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
     Ok(())
 }
 
-fn parse_key(given: &[KeyArgument], keys: &[ClientJoinKey]) -> Result<Vec<KeyColumn>, UsageError> {
+fn parse_key(
+    given: &[KeyArgument],
+    keys: &[ClientJoinKey],
+    zone: &DeclaredZone,
+) -> Result<Vec<KeyColumn>, UsageError> {
     let has_key = |name: &str| given.iter().any(|key| key.name == name);
     if let Some(missing) = keys.iter().find(|key| !has_key(&key.name)) {
         let name = &missing.name;
         return Err(UsageError(format!("join key {name} is missing; add {name}=VALUE")));
     }
-    given.iter().map(|key| key_values::single_value_column(key, keys)).collect()
-}
-
-fn read_key_file(path: &Path, keys: &[ClientJoinKey]) -> anyhow::Result<Vec<KeyColumn>> {
-    let unusable =
-        |problem: String| UsageError(format!("{}: {problem}; nothing was erased", path.display()));
-    let mut columns = Vec::new();
-    let table = key_file::read(path, keys).map_err(|error| unusable(error.to_string()))?;
-    for (key, values) in keys.iter().zip(table) {
-        if values.len() > KEYS_PER_ERASURE {
-            bail!(unusable(format!(
-                "the file contains more than {KEYS_PER_ERASURE} keys, so split it into smaller \
-                 files"
-            )));
-        }
-        let mut column = KeyColumnBuilder::new(&key.name, key.ty);
-        values.iter().try_for_each(|value| column.push(value))?;
-        columns.push(column.finish());
-    }
-    Ok(columns)
+    given.iter().map(|key| key_values::single_value_column(key, keys, zone)).collect()
 }
 
 fn describe_not_erased(entities: &[String]) -> String {

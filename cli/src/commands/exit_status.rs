@@ -38,7 +38,9 @@ fn format_error(error: &anyhow::Error) -> String {
     let mut printed_causes = String::new();
     for cause in error.chain() {
         let text = cause.to_string();
-        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        // Other spaces stay, because they can be part of a name in a suggested command.
+        let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        let text = lines.join(" ");
         if printed_causes.contains(&text) {
             continue;
         }

@@ -48,7 +48,10 @@ pub async fn run(context: &CommandContext, arguments: ExplainArguments) -> anyho
     }
     let view = arguments.view.expect("the parser requires a view or a service");
     let schema = definition::load_view_schema(&context.gateways, &arguments.project, &view).await?;
-    let keys = arguments.keys.iter().map(|key| key_values::single_value_column(key, &schema.keys));
+    let keys = arguments
+        .keys
+        .iter()
+        .map(|key| key_values::single_value_column(key, &schema.keys, &context.time_zone));
     let request = ExplainRequest {
         project: arguments.project,
         view,

@@ -1,6 +1,6 @@
 //! `atoll export`: exports the rows of a view as Parquet files with event times.
 
-use super::{arguments::AccessArguments, context::CommandContext, exit_status::UsageError};
+use super::{arguments::AccessArguments, context::CommandContext};
 use crate::output::PartProgress;
 use clap::Args;
 use client::{
@@ -11,7 +11,6 @@ use client::{
         export_run::{ExportOptions, ExportSummary, export as run_export},
         parquet_files::FILE_BYTES,
     },
-    value_text,
 };
 use net::object_location::ObjectLocation;
 use proto::{
@@ -80,13 +79,8 @@ async fn build_options(
     context: &CommandContext,
     arguments: &ExportArguments,
 ) -> anyhow::Result<ExportOptions> {
-    let since_us = match &arguments.since {
-        None => None,
-        Some(text) => Some(
-            value_text::parse_micros(text)
-                .map_err(|error| UsageError(format!("--since: {error}; write RFC 3339")))?,
-        ),
-    };
+    let since = arguments.since.as_deref();
+    let since_us = since.map(|text| context.parse_time("--since", text)).transpose()?;
     let schema =
         definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
             .await?;

@@ -91,8 +91,13 @@ pub enum FailOrServe {
 pub async fn run(context: &CommandContext, arguments: GetArguments) -> anyhow::Result<()> {
     let token = arguments.consistency_token.as_deref().map(parse_consistency_token).transpose()?;
     let inputs = load_inputs(context, &arguments).await?;
-    let shared = inputs.to_columns(&arguments.shared, key_values::single_value_column)?;
-    let rows = inputs.to_columns(&arguments.rows, key_values::multi_value_column)?;
+    let shared = inputs.to_columns(
+        &arguments.shared,
+        &context.time_zone,
+        key_values::single_value_column,
+    )?;
+    let rows =
+        inputs.to_columns(&arguments.rows, &context.time_zone, key_values::multi_value_column)?;
     let select = match arguments.service {
         Some(service) => Select::Service(service),
         None => Select::Features(v1::Features { names: arguments.features }),

@@ -1,13 +1,11 @@
 //! `atoll ingest`: shows the Kafka topics that feed views, and operates them.
 
-use super::{
-    arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
-};
+use super::{arguments::SubcommandAccessArguments, context::CommandContext};
 use crate::output::format_table;
 use clap::{Args, Subcommand};
 use client::{
     calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
-    duration, value_text,
+    duration,
 };
 use serde_json::Value as Json;
 use std::time::Duration;
@@ -95,8 +93,7 @@ pub async fn run(context: &CommandContext, arguments: IngestArguments) -> anyhow
             OperateSourceRequest { skip_invalid, ..operate(source, "resume") }
         }
         IngestCommand::Replay { source, from, accept_old_values } => OperateSourceRequest {
-            from_us: value_text::parse_micros(&from)
-                .map_err(|error| UsageError(format!("--from: {error}; write RFC 3339")))?,
+            from_us: context.parse_time("--from", &from)?,
             accept_old_values,
             ..operate(source, "replay")
         },

@@ -6,7 +6,9 @@ use super::exit_status::UsageError;
 use client::{
     definition::ClientJoinKey,
     key_column::{KeyColumnBuilder, vector_column},
-    table_text, value_json,
+    table_text,
+    time_zone::DeclaredZone,
+    value_json,
 };
 use proto::types::{ElementType, FeatureType, ScalarType};
 use serde_json::Value as Json;
@@ -64,7 +66,12 @@ impl LookupInputs {
     pub fn to_columns(
         &self,
         arguments: &[KeyArgument],
-        scalar_column: impl Fn(&KeyArgument, &[ClientJoinKey]) -> Result<v1::KeyColumn, UsageError>,
+        zone: &DeclaredZone,
+        scalar_column: impl Fn(
+            &KeyArgument,
+            &[ClientJoinKey],
+            &DeclaredZone,
+        ) -> Result<v1::KeyColumn, UsageError>,
     ) -> Result<Vec<v1::KeyColumn>, UsageError> {
         let to_column = |argument: &KeyArgument| match self.vectors.get(&argument.name) {
             Some(&(element, dimension)) => parse_vectors(argument, element, dimension),
@@ -73,7 +80,7 @@ impl LookupInputs {
                 nulls: vec![1].into(),
                 ..Default::default()
             }),
-            None => scalar_column(argument, &self.scalars),
+            None => scalar_column(argument, &self.scalars, zone),
         };
         arguments.iter().map(to_column).collect()
     }
@@ -106,8 +113,9 @@ fn parse_vectors(
 pub fn single_value_column(
     argument: &KeyArgument,
     keys: &[ClientJoinKey],
+    zone: &DeclaredZone,
 ) -> Result<v1::KeyColumn, UsageError> {
-    build_column(argument, keys, std::iter::once(argument.text.as_str()))
+    build_column(argument, keys, zone, std::iter::once(argument.text.as_str()))
 }
 
 /// Returns a key column with one value per row. A value that contains a comma cannot be given here;
@@ -115,13 +123,15 @@ pub fn single_value_column(
 pub fn multi_value_column(
     argument: &KeyArgument,
     keys: &[ClientJoinKey],
+    zone: &DeclaredZone,
 ) -> Result<v1::KeyColumn, UsageError> {
-    build_column(argument, keys, argument.text.split(','))
+    build_column(argument, keys, zone, argument.text.split(','))
 }
 
 fn build_column<'a>(
     argument: &KeyArgument,
     keys: &[ClientJoinKey],
+    zone: &DeclaredZone,
     texts: impl Iterator<Item = &'a str>,
 ) -> Result<v1::KeyColumn, UsageError> {
     let key = keys.iter().find(|key| key.name == argument.name).ok_or_else(|| {
@@ -134,7 +144,7 @@ fn build_column<'a>(
     })?;
     let mut builder = KeyColumnBuilder::new(&key.name, key.ty);
     for text in texts {
-        let value = table_text::parse_argument(key.ty, text)
+        let value = table_text::parse(FeatureType::Scalar(key.ty), text, &zone.argument_rules())
             .map_err(|error| UsageError(format!("join key {}: {error}", key.name)))?;
         builder
             .push(&value)
@@ -155,20 +165,49 @@ mod tests {
 
     #[test]
     fn keys_have_the_types_of_the_entity_definition() {
-        let column = single_value_column(&"customer_id=17850".parse().unwrap(), &keys()).unwrap();
+        let column = single_value_column(
+            &"customer_id=17850".parse().unwrap(),
+            &keys(),
+            &DeclaredZone::default(),
+        )
+        .unwrap();
         assert_eq!(column.ints, [17_850]);
-        let column =
-            multi_value_column(&"stock_code=71053,84406B".parse().unwrap(), &keys()).unwrap();
+        let column = multi_value_column(
+            &"stock_code=71053,84406B".parse().unwrap(),
+            &keys(),
+            &DeclaredZone::default(),
+        )
+        .unwrap();
         assert_eq!(column_texts(&column), ["71053", "84406B"]);
-        let column = single_value_column(&"stock_code=a=b,c".parse().unwrap(), &keys()).unwrap();
+        let column = single_value_column(
+            &"stock_code=a=b,c".parse().unwrap(),
+            &keys(),
+            &DeclaredZone::default(),
+        )
+        .unwrap();
         assert_eq!(column_texts(&column), ["a=b,c"]);
+    }
+
+    #[test]
+    fn time_without_a_zone_is_a_key_only_in_a_declared_zone() {
+        let keys = [ClientJoinKey { name: "hour".to_owned(), ty: ScalarType::Timestamp }];
+        let argument = "hour=2026-11-20T05:00:00".parse().unwrap();
+        let parse = |zone: &str| single_value_column(&argument, &keys, &zone.parse().unwrap());
+        assert_eq!(column_texts(&parse("America/New_York").unwrap()), ["2026-11-20T10:00:00Z"]);
+        assert!(parse("").unwrap_err().0.ends_with("--time-zone ZONE or ATOLL_TIME_ZONE"));
     }
 
     #[test]
     fn vectors_are_json_arrays_or_null() {
         let mut inputs = LookupInputs::default();
         inputs.add("query".to_owned(), FeatureType::Vector(ElementType::Float32, 2));
-        let parse = |text: &str| inputs.to_columns(&[text.parse().unwrap()], multi_value_column);
+        let parse = |text: &str| {
+            inputs.to_columns(
+                &[text.parse().unwrap()],
+                &DeclaredZone::default(),
+                multi_value_column,
+            )
+        };
         let column = parse("query=[1,0.5],null").unwrap().remove(0);
         assert_eq!(column.floats, [1.0, 0.5, 0.0, 0.0]);
         assert_eq!((column.dimension, column.nulls.to_vec()), (2, vec![0, 1]));
@@ -185,7 +224,8 @@ mod tests {
     fn null_is_a_missing_number_but_an_ordinary_string() {
         let inputs = LookupInputs { scalars: keys(), ..Default::default() };
         let arguments = ["customer_id=null", "stock_code=null"].map(|text| text.parse().unwrap());
-        let columns = inputs.to_columns(&arguments, single_value_column).unwrap();
+        let columns =
+            inputs.to_columns(&arguments, &DeclaredZone::default(), single_value_column).unwrap();
         assert_eq!(columns[0].nulls.to_vec(), [1]);
         assert_eq!(column_texts(&columns[1]), ["null"]);
     }
@@ -193,14 +233,20 @@ mod tests {
     #[test]
     fn unknown_key_error_lists_the_join_keys() {
         let message =
-            single_value_column(&"customer=1".parse().unwrap(), &keys()).unwrap_err().to_string();
+            single_value_column(&"customer=1".parse().unwrap(), &keys(), &DeclaredZone::default())
+                .unwrap_err()
+                .to_string();
         assert_eq!(
             message,
             "customer is not a join key here; the join keys are customer_id, stock_code"
         );
-        let message = single_value_column(&"customer_id=x".parse().unwrap(), &keys())
-            .unwrap_err()
-            .to_string();
+        let message = single_value_column(
+            &"customer_id=x".parse().unwrap(),
+            &keys(),
+            &DeclaredZone::default(),
+        )
+        .unwrap_err()
+        .to_string();
         assert!(message.starts_with("join key customer_id: \"x\" is not int64"), "{message}");
         assert!("customer_id".parse::<KeyArgument>().is_err());
     }

@@ -211,6 +211,7 @@ pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::
     if arguments.replace {
         return replace(context, arguments, &files).await;
     }
+    let on_rejected = arguments.on_rejected;
     let load = load_all(context, arguments, &files).await?;
     print_summary(context, &load, None)?;
     if load.summary.interrupted {
@@ -220,7 +221,7 @@ pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::
         );
     }
     load.remove_progress()?;
-    arguments.on_rejected.check(load.summary.counts.accepted, load.summary.counts.rejected)
+    on_rejected.check(load.summary.counts.accepted, load.summary.counts.rejected)
 }
 
 /// Refuses the options that would have no effect on a view that stores rows.

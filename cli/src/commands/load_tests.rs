@@ -10,6 +10,7 @@ use clap::Parser as _;
 use client::{
     column::CellInput,
     test_gateway::{InjectedFault, TestGateway},
+    time_zone::DeclaredZone,
 };
 use proto::value::TypedValue;
 use std::{fs, path::Path};
@@ -27,6 +28,7 @@ async fn load(gateway: &TestGateway, folder: &Path) -> anyhow::Result<()> {
     let context = CommandContext {
         gateways: gateway.connect(),
         token: None,
+        time_zone: DeclaredZone::default(),
         output: Output::new(OutputFormat::Json, true),
     };
     run(&context, *arguments).await
@@ -51,7 +53,8 @@ async fn later_file_wins_after_an_interrupted_load_of_a_folder() {
         fs::write(folder.path().join(name), text).unwrap();
     }
     gateway.inject_faults([None, None, Some(InjectedFault::Refused)]);
-    load(&gateway, folder.path()).await.unwrap_err();
+    let error = load(&gateway, folder.path()).await.unwrap_err();
+    assert_eq!(error.to_string(), "stored 4 rows and rejected 0, and then failed");
     let count = |key: &str| gateway.row("things", &[key]).unwrap().cells["count"].clone();
     assert_eq!(count("1"), CellInput::Value(TypedValue::Int64(2)));
 

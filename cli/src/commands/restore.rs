@@ -16,7 +16,10 @@ use crate::{
 };
 use anyhow::anyhow;
 use clap::Args;
-use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient, value_text::format_micros};
+use client::{
+    calls::COMMAND_DEADLINE, gateway_client::GatewayClient, shell::quote_for_shell,
+    value_text::format_micros,
+};
 use net::{network::TcpNetwork, object_location::ObjectLocation};
 use node::{
     InitError, InitOptions, InitializedCluster,
@@ -335,19 +338,20 @@ impl SecureCluster {
 
     /// The command that restores the backup into this cluster, or continues an interrupted restore.
     fn restore_command(&self, arguments: &RestoreArguments) -> String {
-        let gateway = &self.gateway;
-        let secrets = self.secrets.display();
+        let gateway = quote_for_shell(&self.gateway);
+        let secret = |name| quote_for_shell(&self.secrets.join(name).to_string_lossy());
         // Without the same history, the command would miss the erasures that were made after the backup.
-        let mut options = format!("--from {}", arguments.from);
+        let mut options = format!("--from {}", quote_for_shell(&arguments.from));
         for moved in &arguments.moved_history {
-            options += &format!(" --moved-history {moved}");
+            options += &format!(" --moved-history {}", quote_for_shell(&moved.to_string()));
         }
         if arguments.skip_old_history {
             options += " --skip-old-history";
         }
         format!(
-            "atoll --gateway {gateway} --ca-file {secrets}/{AUTHORITY} --token \"$(cat {secrets}/{FIRST_TOKEN})\" \
-             restore {options}"
+            "atoll --gateway {gateway} --ca-file {} --token \"$(cat {})\" restore {options}",
+            secret(AUTHORITY),
+            secret(FIRST_TOKEN)
         )
     }
 }

@@ -1,13 +1,13 @@
 //! `atoll write`: writes rows of JSON from a file or from standard input.
 
 use super::{
-    arguments::AccessArguments,
+    arguments::{AccessArguments, OnRejected},
     context::CommandContext,
-    exit_status::{PartialFailureError, UsageError},
+    exit_status::UsageError,
 };
-use crate::output::write_output::WriteSummary;
+use crate::output::{print_warning, write_output::WriteSummary};
 use anstream::eprintln;
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::{ArgGroup, Args, ValueEnum};
 use client::{
     calls::COMMAND_DEADLINE,
@@ -16,18 +16,19 @@ use client::{
     gateway_error::GatewayError,
     load::{
         column_binding::ColumnBinding,
-        jsonl::JsonlSource,
-        send::{self, RetryLimits},
-        source_row::{FormatError, RowError, SourceRow},
+        send::{self, BYTES_PER_REQUEST, RetryLimits},
+        source::{ByteSource, RowSource},
+        source_row::{RowError, SourceRow},
     },
     request_id,
     rows::{TypedRow, view_rows},
+    shell::quote_for_shell,
 };
-use proto::request::RequestId;
+use proto::{plural::counted, request::RequestId};
 use std::{
     fs::File,
-    io::{BufRead, BufReader, stdin},
-    path::PathBuf,
+    io::stdin,
+    path::{Path, PathBuf},
     str::FromStr,
 };
 use wire::{codec, packed, v1};
@@ -60,6 +61,10 @@ pub struct WriteArguments {
     /// Which regions must store the rows before the write is acknowledged
     #[arg(long, value_enum, default_value_t = AckArgument::Region)]
     pub ack: AckArgument,
+
+    /// What to do if rows are rejected. A row whose outcome is unknown always fails the command
+    #[arg(long, value_enum, default_value_t = OnRejected::Fail)]
+    pub on_rejected: OnRejected,
 
     /// Resume an unconfirmed write of events without counting any event twice. Copy the value from
     /// the failed command's error message
@@ -112,28 +117,35 @@ impl From<AckArgument> for v1::Ack {
 
 /// Writes all rows and prints the outcome.
 pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow::Result<()> {
-    let reader = open(&arguments)?;
+    let (name, input) = open(&arguments)?;
     let schema =
         definition::load_write_schema(&context.gateways, &arguments.project, &arguments.view)
             .await?;
-    let binding = ColumnBinding::new(&schema, Vec::new(), None)?;
-    let mut source = JsonlSource::open(reader, binding, 0).map_err(input_error)?;
+    let binding =
+        ColumnBinding::new(&schema, Vec::new(), None)?.with_time_zone(context.time_zone.clone());
+    let mut source = RowSource::from_json_lines(name, input, binding)?;
     let mut writer = BatchWriter {
         value_region: find_value_region(context).await?,
         context,
         view_schema: &schema,
         arguments: &arguments,
         rows: Vec::new(),
+        bytes: 0,
+        last_answered_row: 0,
         total: WriteSummary::default(),
     };
-    while let Some(row) = source.next_row().map_err(input_error)? {
-        if arguments.resume.is_none_or(|resume| row.number >= resume.first_row) {
-            writer.push_row(row).await?;
-        }
-    }
-    writer.send().await?;
-    let total = writer.total;
+    let outcome = writer.write_all(&mut source).await;
+    let BatchWriter { total, last_answered_row, .. } = writer;
     total.format_row_errors().iter().for_each(|line| eprintln!("{line}"));
+    let uncounted = total.uncounted().to_warning();
+    source.warnings().iter().chain(&uncounted).for_each(|warning| print_warning(warning));
+    if outcome.is_err() && last_answered_row > 0 {
+        return outcome.context(format!(
+            "stored {} of the input up to row {last_answered_row}, and then failed",
+            counted(total.accepted(), "row")
+        ));
+    }
+    outcome?;
     let expired = definition::describe_expired_rows(
         &context.gateways,
         &arguments.project,
@@ -153,33 +165,29 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
         text.push_str(&expired);
     }
     context.output.print_result(|| text, || total.to_json())?;
-    if total.is_complete() { Ok(()) } else { Err(PartialFailureError.into()) }
+    ensure!(
+        total.unfinished() == 0,
+        "stored {}, but the cluster did not confirm {}; write those rows again",
+        counted(total.accepted(), "row"),
+        total.unfinished()
+    );
+    arguments.on_rejected.check(total.accepted(), total.rejected())
 }
 
-fn open(arguments: &WriteArguments) -> anyhow::Result<Box<dyn BufRead>> {
-    let is_stdin = |text: &str| text == "-";
-    match (&arguments.file, &arguments.input) {
-        (Some(path), _) if !path.to_str().is_some_and(is_stdin) => {
+/// Returns the input, and its name for messages.
+fn open(arguments: &WriteArguments) -> anyhow::Result<(&Path, Box<dyn ByteSource>)> {
+    match (&arguments.file, arguments.input.as_deref()) {
+        (Some(path), _) if path != Path::new("-") => {
             let file =
                 File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-            Ok(Box::new(BufReader::new(file)))
+            Ok((path, Box::new(file)))
         }
-        (Some(_), _) => Ok(Box::new(BufReader::new(stdin()))),
-        (None, Some(text)) if is_stdin(text) => Ok(Box::new(BufReader::new(stdin()))),
+        (Some(_), _) | (None, Some("-")) => Ok((Path::new("the input"), Box::new(stdin()))),
         (None, other) => Err(UsageError(format!(
             "{} is not an input; give --file FILE.jsonl, or - for standard input",
-            other.as_deref().unwrap_or("nothing")
+            other.unwrap_or("nothing")
         ))
         .into()),
-    }
-}
-
-fn input_error(error: FormatError) -> anyhow::Error {
-    match error {
-        FormatError::Columns(error) => error.into(),
-        FormatError::ColumnTypes(message) | FormatError::Damaged(message) => {
-            anyhow!("the input cannot be read: {message}")
-        }
     }
 }
 
@@ -203,10 +211,23 @@ struct BatchWriter<'a> {
     view_schema: &'a ViewSchema,
     arguments: &'a WriteArguments,
     rows: Vec<(u64, TypedRow)>,
+    /// The approximate size of `rows` in a request.
+    bytes: usize,
+    /// The number of the last row of the last request that was answered, or 0.
+    last_answered_row: u64,
     total: WriteSummary,
 }
 
 impl BatchWriter<'_> {
+    async fn write_all(&mut self, source: &mut RowSource) -> anyhow::Result<()> {
+        while let Some(row) = source.next_row()? {
+            if self.arguments.resume.is_none_or(|resume| row.number >= resume.first_row) {
+                self.push_row(row).await?;
+            }
+        }
+        self.send().await
+    }
+
     async fn push_row(&mut self, row: SourceRow) -> anyhow::Result<()> {
         let typed = match row.result {
             Ok(typed) => typed,
@@ -222,10 +243,14 @@ impl BatchWriter<'_> {
             .rows
             .last()
             .is_some_and(|(_, last)| has_event_time(last) != has_event_time(&typed));
-        if mixes_event_times || self.rows.len() >= ROWS_PER_REQUEST {
+        if mixes_event_times
+            || self.rows.len() >= ROWS_PER_REQUEST
+            || self.bytes >= BYTES_PER_REQUEST
+        {
             self.send().await?;
         }
         self.rows.push((row.number, typed));
+        self.bytes += row.bytes;
         Ok(())
     }
 
@@ -235,6 +260,7 @@ impl BatchWriter<'_> {
         }
         let (numbers, rows): (Vec<u64>, Vec<TypedRow>) =
             std::mem::take(&mut self.rows).into_iter().unzip();
+        self.bytes = 0;
         let rows = view_rows(
             &self.arguments.view,
             &self.view_schema.keys,
@@ -278,16 +304,16 @@ impl BatchWriter<'_> {
             Err(error) => error.is_retryable().then(|| error.to_string()),
         };
         if let Some(problem) = problem.filter(|_| has_events) {
-            self.total.format_row_errors().iter().for_each(|line| eprintln!("{line}"));
             bail!(
                 "the events from row {first_row} on are not confirmed ({problem}), but some may \
                  already have been counted. To count each event exactly once, write the same \
                  input again within a few minutes with --gateway {} --resume {first_row}:{id}",
-                gateways.preferred_address()
+                quote_for_shell(&gateways.preferred_address().to_string())
             );
         }
         let response = outcome?;
         self.total.add(response, |row| numbers.get(row as usize).copied().unwrap_or_default());
+        self.last_answered_row = numbers[numbers.len() - 1];
         Ok(())
     }
 }

@@ -1,13 +1,12 @@
 //! Tests of `atoll write` against a gateway over a real connection.
 
 use super::{
-    arguments::AccessArguments,
+    arguments::{AccessArguments, OnRejected},
     context::CommandContext,
-    exit_status::PartialFailureError,
     write::{AckArgument, WriteArguments, run},
 };
 use crate::output::{Output, OutputFormat};
-use client::{column::CellInput, test_gateway::TestGateway};
+use client::{column::CellInput, test_gateway::TestGateway, time_zone::DeclaredZone};
 use proto::value::TypedValue;
 use std::{fs, io::Write as _};
 use tempfile::NamedTempFile;
@@ -22,10 +21,12 @@ async fn write(gateway: &TestGateway, rows: &str) -> anyhow::Result<()> {
     let context = CommandContext {
         gateways: gateway.connect(),
         token: None,
+        time_zone: DeclaredZone::default(),
         output: Output::new(OutputFormat::Json, true),
     };
     let arguments = WriteArguments {
         resume: None,
+        on_rejected: OnRejected::Fail,
         project: "shop".to_owned(),
         view: "activity".to_owned(),
         file: Some(file.path().to_owned()),
@@ -58,7 +59,7 @@ async fn rejected_row_fails_the_command_but_not_the_other_rows() {
                 not json\n\
                 {\"customer_id\": 2, \"orders\": 2, \"event_time\": \"2026-11-20T10:00:00Z\"}\n";
     let error = write(&gateway, rows).await.unwrap_err();
-    assert!(error.is::<PartialFailureError>());
+    assert!(error.to_string().starts_with("stored 1 row and rejected 2;"), "{error}");
     assert_eq!(gateway.count(), 1);
     assert!(cell(&gateway, "2", "orders").is_some());
 }
@@ -80,10 +81,12 @@ async fn missing_file_is_named_in_the_error() {
     let context = CommandContext {
         gateways: gateway.connect(),
         token: None,
+        time_zone: DeclaredZone::default(),
         output: Output::new(OutputFormat::Table, true),
     };
     let arguments = WriteArguments {
         resume: None,
+        on_rejected: OnRejected::Fail,
         project: "shop".to_owned(),
         view: "activity".to_owned(),
         file: Some(missing.clone()),

@@ -3,6 +3,7 @@
 use super::{data, definitions, shop_views};
 use anyhow::Context as _;
 use arrow_array::RecordBatch;
+use client::time_zone::DeclaredZone;
 use client::{column::CellInput, definition::ViewSchema, load::arrow_value, rows::TypedRow};
 use jiff::{civil::Date, tz::TimeZone};
 use proto::{
@@ -46,14 +47,20 @@ fn read_rows(view_schema: &ViewSchema, batch: &RecordBatch) -> anyhow::Result<Ve
     let urls = batch.column_by_name("url").context("the articles file has no column url")?;
     (0..batch.num_rows())
         .map(|row| {
-            let key = arrow_value::read(urls, row, FeatureType::Scalar(ScalarType::String))?;
+            let key = arrow_value::read(
+                urls,
+                row,
+                FeatureType::Scalar(ScalarType::String),
+                &DeclaredZone::default(),
+            )?;
             let TypedValue::String(url) = &key else {
                 anyhow::bail!("an article of the articles file has no url");
             };
             let event_time = date_from_url(url)
                 .with_context(|| format!("the article url {url} contains no date"))?;
             let cells = columns.iter().map(|(index, ty)| {
-                arrow_value::read(batch.column(*index), row, *ty).map(CellInput::Value)
+                arrow_value::read(batch.column(*index), row, *ty, &DeclaredZone::default())
+                    .map(CellInput::Value)
             });
             Ok(TypedRow {
                 cells: cells.collect::<Result<_, _>>()?,

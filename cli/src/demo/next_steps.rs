@@ -23,9 +23,10 @@ pub struct NextStepExamples<'a> {
 impl NextStepExamples<'_> {
     /// The start of a command that calls the gateway at this port.
     fn command_for_port(&self, port: u16) -> String {
+        let program = client::shell::quote_for_shell(self.program);
         match port {
-            DEFAULT_PORT => self.program.to_owned(),
-            _ => format!("{} --gateway 127.0.0.1:{port}", self.program),
+            DEFAULT_PORT => program,
+            _ => format!("{program} --gateway 127.0.0.1:{port}"),
         }
     }
 }

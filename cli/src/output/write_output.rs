@@ -1,6 +1,9 @@
 //! The outcome of a write, as text and as JSON. The JSON is the body of `POST /v1/write`.
 
-use client::value_text;
+use client::{
+    load::send::{self, UncountedEvents},
+    value_text,
+};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use wire::v1::{RejectedRow, WriteResponse};
@@ -15,6 +18,9 @@ pub struct WriteSummary {
     expired: u64,
     rejected: Vec<(u64, RejectedRow)>,
     unknown: Vec<u64>,
+    /// Rows without an answer, or refused only for the moment.
+    unfinished: usize,
+    uncounted: UncountedEvents,
     region: String,
     forwarded_to: BTreeSet<String>,
     copies: u32,
@@ -30,6 +36,8 @@ struct WriteJson<'a> {
     expired: u64,
     rejected: Vec<RejectedRowJson<'a>>,
     unknown: &'a [u64],
+    uncounted: u64,
+    first_uncounted: Option<RejectedRowJson<'a>>,
     region: &'a str,
     forwarded_to: &'a BTreeSet<String>,
     copies: u32,
@@ -45,9 +53,17 @@ struct RejectedRowJson<'a> {
     message: &'a str,
 }
 
+impl<'a> RejectedRowJson<'a> {
+    fn new((number, row): &'a (u64, RejectedRow)) -> Self {
+        Self { row: *number, reason: &row.reason, field: &row.field, message: &row.message }
+    }
+}
+
 impl WriteSummary {
     /// Adds a response. `number_of` maps a row of the request to its number in the input.
     pub fn add(&mut self, response: WriteResponse, number_of: impl Fn(u32) -> u64) {
+        self.unfinished += send::count_unfinished_rows(&response);
+        self.uncounted.add(&response, &number_of);
         self.accepted += response.accepted;
         self.superseded += response.superseded;
         self.superseded_by_us = self.superseded_by_us.max(response.superseded_by_us);
@@ -76,6 +92,23 @@ impl WriteSummary {
     /// The token of the last response. The next request carries it.
     pub fn token(&self) -> &[u8] {
         &self.token
+    }
+
+    pub const fn accepted(&self) -> u64 {
+        self.accepted
+    }
+
+    pub fn rejected(&self) -> u64 {
+        self.rejected.len() as u64
+    }
+
+    /// The number of rows that have no answer, or that were refused for a reason that can pass.
+    pub const fn unfinished(&self) -> usize {
+        self.unfinished
+    }
+
+    pub const fn uncounted(&self) -> &UncountedEvents {
+        &self.uncounted
     }
 
     pub const fn superseded(&self) -> u64 {
@@ -142,18 +175,14 @@ impl WriteSummary {
     /// The body of the response to `POST /v1/write`, but with the numbers that rows have in the
     /// input.
     pub fn to_json(&self) -> impl Serialize {
-        let rejected = self.rejected.iter().map(|(number, rejected)| RejectedRowJson {
-            row: *number,
-            reason: &rejected.reason,
-            field: &rejected.field,
-            message: &rejected.message,
-        });
         WriteJson {
             accepted: self.accepted,
             superseded: self.superseded,
             superseded_by: self.superseded_by_us.map(value_text::format_micros),
             expired: self.expired,
-            rejected: rejected.collect(),
+            rejected: self.rejected.iter().map(RejectedRowJson::new).collect(),
+            uncounted: self.uncounted.count,
+            first_uncounted: self.uncounted.first.as_ref().map(RejectedRowJson::new),
             unknown: &self.unknown,
             region: &self.region,
             forwarded_to: &self.forwarded_to,
@@ -167,6 +196,24 @@ impl WriteSummary {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn uncounted_events_of_all_requests_are_added_and_the_first_is_named() {
+        let mut total = WriteSummary::default();
+        let event =
+            RejectedRow { row: 1, message: "it has no key".to_owned(), ..Default::default() };
+        let response = WriteResponse {
+            accepted: 5,
+            uncounted: 2,
+            first_uncounted: Some(event),
+            ..Default::default()
+        };
+        total.add(response.clone(), |row| u64::from(row) + 1);
+        total.add(response, |row| u64::from(row) + 6);
+        let expected = "4 events will not count in any view; the first is row 2: it has no key";
+        assert_eq!(total.uncounted().to_warning().unwrap(), expected);
+        assert!(total.is_complete());
+    }
 
     #[test]
     fn rejected_rows_have_their_number_in_the_input() {

@@ -232,3 +232,33 @@ fn write_command_reports_rejected_rows_and_exits_with_1() {
         ["PRESENT", "NOT_FOUND", "PRESENT"]
     );
 }
+
+#[test]
+fn rejected_rows_fail_a_command_unless_it_may_skip_them() {
+    let node = start_node();
+    let file = node.write_file(
+        "rows.jsonl",
+        "{\"id\": 2, \"a\": 2, \"b\": \"x\"}\n{\"id\": 3, \"a\": \"three\"}",
+    );
+    let run = |options: &[&str]| {
+        let view = ["--project", "lab", "--view", "state", "--file", file.to_str().unwrap()];
+        node.atoll(&[options, &view].concat())
+    };
+    for command in ["write", "load"] {
+        run(&[command]).expect_failure(1, &["stored 1 row and rejected 1", "--on-rejected skip"]);
+        let summary = run(&[command, "--on-rejected", "skip"]).expect_success();
+        assert!(summary.starts_with("accepted 1, superseded 0, rejected 1"), "{summary}");
+    }
+    run(&["load", "--replace", "--on-rejected", "skip"]).expect_failure(1, &["was not replaced"]);
+    check_row_is_unchanged(&node);
+}
+
+#[test]
+fn status_takes_the_keys_file_of_the_largest_erasure() {
+    let node = start_node();
+    let keys: String = (0..100_000).map(|id| format!("{id}\n")).collect();
+    let file = node.write_file("keys.txt", &keys);
+    let erase = ["erase", "--project", "lab", "--entity", "thing", "--status", "--keys-file"];
+    let status = node.atoll(&[&erase[..], &[file.to_str().unwrap()]].concat());
+    status.expect_failure(1, &["no erasure for 100000 of these keys"]);
+}

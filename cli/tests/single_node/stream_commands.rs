@@ -95,6 +95,33 @@ fn load_replaces_its_period_or_changes_nothing_and_can_be_undone() {
 }
 
 #[test]
+fn events_that_are_all_at_midnight_need_known_after() {
+    let node = SingleNode::start();
+    node.apply(DEFINITIONS);
+    let day = &days_ago(3)[.."2026-11-20".len()];
+    let save = |times: &[&str]| {
+        let rows: String = times.iter().map(|time| format!("1,1,a,{day}{time}\n")).collect();
+        node.write_file("days.csv", &format!("id,value,device,event_time\n{rows}"));
+    };
+    let load = "load --stream orders --file days.csv";
+    for (time, options) in [
+        ("T00:00:00Z", ""),
+        (" 00:00:00.000 -0800", ""),
+        (" 00:00:00", " --time-zone America/New_York"),
+        ("T15:00:00Z", " --time-zone Asia/Tokyo"),
+    ] {
+        save(&[time, time]);
+        run(&node, &format!("{load}{options}")).expect_failure(2, &["midnight", "--known-after"]);
+    }
+    save(&[" 00:00:00", " 00:00:01"]);
+    run(&node, load).expect_failure(1, &["row 1", "--time-zone ZONE or ATOLL_TIME_ZONE"]);
+    let period = format!("--period {day}T00:00:00/{day}T01:00:00");
+    let loaded = run(&node, &format!("{load} --time-zone Asia/Kolkata {period}")).expect_success();
+    check_contains(&loaded, &["loaded 2 events", "T18:30:00Z to ", "T19:30:00Z"]);
+    assert_eq!(read_total(&node), 2);
+}
+
+#[test]
 fn plans_exports_and_the_console_show_streams_and_builds() {
     let node = SingleNode::start();
     node.write_file("first.yaml", DEFINITIONS);

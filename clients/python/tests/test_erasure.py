@@ -443,9 +443,9 @@ def test_command_erases_the_keys_of_a_file(region: Region, tmp_path: Path) -> No
         assert json.loads(succeed(region, *erase, file, "--status"))["regions"][0]["unreadable"] == 2
     assert "one key or several" in run_atoll(region, *erase[:-1], "user_id=i,j").stderr
     (tmp_path / "padded.txt").write_text("i\nj \n")
-    assert "row 2 begins or ends" in run_atoll(region, *erase, tmp_path / "padded.txt").stderr
+    assert 'row 2: user_id: "j " begins' in run_atoll(region, *erase, tmp_path / "padded.txt").stderr
     (tmp_path / "bad.jsonl").write_text('{"user_id": "i"}\n{"user": "j"}\n')
-    assert "row 2, join key user_id" in run_atoll(region, *erase, tmp_path / "bad.jsonl").stderr
+    assert "row 2: user_id: the join key" in run_atoll(region, *erase, tmp_path / "bad.jsonl").stderr
     assert region.client.erasure_status("user", {"user_id": ["a,1", *"bcdefghi"]}).regions[0].listed == 8
 
 

@@ -7,10 +7,10 @@ use super::{
 };
 use bytes::Bytes;
 use prost::Message as _;
-use proto::limits::MESSAGE_BYTES;
+use proto::{limits::MESSAGE_BYTES, reason::ErrorReason};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tonic::{Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
+use tonic::{Code, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 use wire::{
     admin::AdminCall,
     codec,
@@ -44,6 +44,24 @@ where
     }
 }
 
+/// Refuses a request that no gateway would accept. The transport would only close the call, which
+/// looks like an outage and would be retried.
+fn check_size(request_bytes: usize) -> Result<(), GatewayError> {
+    if request_bytes <= MESSAGE_BYTES {
+        return Ok(());
+    }
+    Err(GatewayError {
+        code: Code::InvalidArgument,
+        reason: Some(ErrorReason::TooLarge.as_str().to_owned()),
+        message: format!(
+            "the request has {request_bytes} bytes, and the limit is {} MiB; split the input into smaller parts",
+            MESSAGE_BYTES >> 20
+        ),
+        fields: Vec::new(),
+        retry_after: None,
+    })
+}
+
 fn features(channel: Channel) -> FeatureServiceClient<Channel> {
     FeatureServiceClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES)
@@ -69,6 +87,7 @@ macro_rules! calls {
                 request: v1::$request,
                 deadline: Duration,
             ) -> Result<v1::$response, ClientError> {
+                check_size(request.encoded_len())?;
                 self.call(request, deadline, |channel, request| async move {
                     $client(channel).$name(request).await
                 })
@@ -92,6 +111,7 @@ macro_rules! changes {
                 if request.request_id.is_empty() {
                     request.request_id = request_id::to_bytes(request_id::new_request_id());
                 }
+                check_size(request.encoded_len())?;
                 self.call(request, deadline, |channel, request| async move {
                     $client(channel).$name(request).await
                 })
@@ -175,6 +195,7 @@ impl GatewayClient {
         request: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, ClientError> {
+        check_size(request.len())?;
         self.call(request, deadline, |channel, request| async move {
             let mut client = Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES);
             client.ready().await.map_err(|error| Status::from_error(error.into()))?;
@@ -199,6 +220,7 @@ impl GatewayClient {
         request: packed::WriteRequest,
         deadline: Duration,
     ) -> Result<v1::WriteResponse, ClientError> {
+        check_size(request.encoded_len())?;
         let response = self.call(request, deadline, |channel, request| async move {
             PackedFeatureServiceClient::new(channel)
                 .max_decoding_message_size(MESSAGE_BYTES)

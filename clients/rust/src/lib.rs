@@ -12,12 +12,13 @@ pub mod gateway_address;
 pub mod gateway_client;
 pub mod gateway_error;
 pub mod key_column;
-pub mod key_file;
 pub mod replacement;
 pub mod request_id;
 pub mod rows;
+pub mod shell;
 #[doc(hidden)]
 pub mod test_gateway;
+pub mod time_zone;
 pub mod tls;
 pub mod token_source;
 

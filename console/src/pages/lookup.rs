@@ -11,7 +11,7 @@ use futures::future::join_all;
 use gateway::local_client::new_key_column;
 use prost::Message as _;
 use proto::{
-    conversion::{table_text, value_text::parse_micros},
+    conversion::{input::Rules, table_text, value_text::parse_micros},
     duration,
     reason::ErrorReason,
     types::{FeatureType, ScalarType},
@@ -207,10 +207,10 @@ impl LookupInput {
 
 /// Parses a text as `atoll get` does. An empty one is null.
 fn parse_column(name: &str, ty: FeatureType, text: &str) -> Result<packed::KeyColumn, ApiError> {
-    let value = match ty {
-        _ if text.is_empty() => Ok(TypedValue::Null),
-        FeatureType::Scalar(scalar) => table_text::parse_argument(scalar, text),
-        FeatureType::Vector(..) | FeatureType::List(_) => table_text::parse(ty, text),
+    let value = if text.is_empty() {
+        Ok(TypedValue::Null)
+    } else {
+        table_text::parse(ty, text, &Rules::REQUEST)
     };
     let value = value.map_err(|error| {
         ApiError::for_field(ErrorReason::WrongType, name, format!("{name} is {ty}: {error}"))

@@ -59,6 +59,8 @@ pub enum NumbersInText {
     Refused,
     /// Those that JSON numbers cannot carry: integers of any size, NaN and the infinities.
     Json,
+    /// Any number that could be in a CSV file. Databases quote those that they want to keep exact.
+    All,
     /// Decimal numbers such as `-1.50`. A float that is not in a vector can have any form.
     Decimals,
 }
@@ -98,7 +100,11 @@ impl Rules<'_> {
     };
 
     /// The rules of files to load, without a declared zone.
-    pub const FILE: Self = Self { time_texts: TimeTexts::Exported, ..Self::REQUEST };
+    pub const FILE: Self = Self {
+        numbers_in_text: NumbersInText::All,
+        time_texts: TimeTexts::Exported,
+        ..Self::REQUEST
+    };
 }
 
 /// Converts a value to the type `ty` or to null.
@@ -255,6 +261,7 @@ fn to_number<'a>(
     match (input, rules.numbers_in_text) {
         (Input::Number(number), _) => Ok(number),
         (Input::Untyped(text), _) => Ok(SourceNumber::Unparsed(text.into())),
+        (Input::Text(text), NumbersInText::All) => Ok(SourceNumber::Unparsed(text)),
         (Input::Text(text), NumbersInText::Decimals) if is_decimal(&text) => {
             Ok(SourceNumber::Decimal(text))
         }

@@ -5,7 +5,7 @@ use super::{
     input::{LocalTimes, NumbersInText, Rules, convert},
     table_text::{self, format_short},
     value_json,
-    value_text::{format_micros, format_timestamp, parse_time},
+    value_text::{format_micros, format_timestamp, is_time},
 };
 use crate::{
     time::TimeUnit,
@@ -27,6 +27,8 @@ hldr   | vector<int8, 3> | null | null
 c      | list<int64> | null | ! is not a list<int64>
 hldrca | bool    | true | true
 ca     | bool    | True | true
+ca     | bool    | t | true
+ca     | bool    | f | false
 ca     | bool    | yes | ! true or false
 hldr   | bool    | 1 | ! 1 is not bool
 hl     | bool    | "true" | ! true or false
@@ -56,7 +58,9 @@ d      | float64 | 9007199254740993 | ! above 2^53
 hldr   | float32 | "NaN" | "NaN"
 hldr   | float64 | "-Infinity" | "-Infinity"
 ca     | float32 | Infinity | "Infinity"
-hld    | float64 | "1.5" | ! is not float64
+hd     | float64 | "1.5" | ! is not float64
+l      | float64 | "1.5" | 1.5
+c      | float64 | 1,234.5 | ! without thousands separators
 r      | float64 | "1.5e1" | 15.0
 hldrca | float32 | 1e39 | ! range
 lca    | float64 | 1e309 | ! within its range
@@ -68,6 +72,8 @@ hldr   | string  | "a\u00e4" | "aä"
 hldr   | string  | 1 | ! 1 is not string
 ca     | string  | 1 | "1"
 hldr   | bytes   | "AP8=" | "AP8="
+c      | bytes   | \x00fF | "AP8="
+c      | bytes   | \x0 | ! is not base64
 ca     | bytes   | AQ | "AQ=="
 hldr   | bytes   | "%%" | ! is not base64
 hldrz  | timestamp | "1970-01-01T02:00:01.5+02:00" | "1970-01-01T00:00:01.5Z"
@@ -90,10 +96,20 @@ hldr   | timestamp | "1795168800" | ! is not a time
 z      | timestamp | 9223372036854775807 | ! s after 1970 is out of range
 hldrc  | list<string> | ["a", ""] | ["a", ""]
 hldrc  | list<int64> | [1, null] | ! null as element 1, and a list<int64>
-hlc    | list<string> | {} | ! write a JSON array
+hl     | list<string> | {} | ! write a JSON array
+c      | list<string> | {} | []
+c      | list<int64> | {1,2} | [1, 2]
+c      | vector<float32, 2> | {0.5,NaN} | [0.5, "NaN"]
+c      | list<string> | {a,"b, \"c\"","NULL",""} | ["a", "b, \"c\"", "NULL", ""]
+c      | list<string> | {a,NULL} | ! null as element 1
+c      | list<string> | {"a":1} | ! write a JSON array
+c      | list<string> | {'a'} | ! write a JSON array
+c      | list<int64> | {{1},{2}} | ! write a JSON array
+c      | list<int64> | {1,} | ! write a JSON array
 c      | list<int64> | 1 2 | ! list<int64>
-lr     | list<timestamp> | ["2026-11-20"] | ["2026-11-20T00:00:00Z"]
-hdc    | list<timestamp> | ["2026-11-20"] | ! with its zone
+lrc    | list<timestamp> | ["2026-11-20"] | ["2026-11-20T00:00:00Z"]
+hd     | list<timestamp> | ["2026-11-20"] | ! with its zone
+lc     | list<timestamp> | ["2026-11-20 10:00:00"] | ! without a zone
 hldrc  | vector<int8, 3> | [-128, 127, "5"] | [-128, 127, 5]
 hldrc  | vector<int8, 2> | [1, 128] | ! int8
 hldrc  | vector<float32, 2> | [1, 2, 3] | ! has length 3, but the type is vector<float32, 2>
@@ -113,9 +129,9 @@ fn read(format: char, ty: FeatureType, text: &str) -> Result<TypedValue, Invalid
     let zone = TimeZone::fixed(Offset::constant(1));
     let rules = match (format, ty) {
         ('h', _) => return value_json::convert(ty, &json()),
-        ('l', _) => return value_json::parse(ty, text),
-        ('c', _) => return table_text::parse(ty, text),
-        ('a', FeatureType::Scalar(scalar)) => return table_text::parse_argument(scalar, text),
+        ('l', _) => return value_json::parse(ty, text, &Rules::FILE),
+        ('c', _) => return table_text::parse(ty, text, &Rules::FILE),
+        ('a', _) => return table_text::parse(ty, text, &Rules::REQUEST),
         ('d', _) => {
             Rules { has_strict_numbers: true, unit: Some(TimeUnit::Microseconds), ..Rules::REQUEST }
         }
@@ -169,6 +185,7 @@ fn times_are_formatted_with_the_digits_that_they_need() {
 
 #[test]
 fn times_of_files_have_a_zone_or_are_dates() {
+    let parse_time = |text: &str| super::input::convert_time(text, &Rules::FILE);
     for text in [
         "2026-11-20T00:00:00Z",
         "2026-11-20 01:00:00+01:00",
@@ -177,6 +194,7 @@ fn times_of_files_have_a_zone_or_are_dates() {
         "2026-11-20",
     ] {
         assert_eq!(parse_time(text), Ok(1_795_132_800_000_000), "{text}");
+        assert!(is_time(text));
     }
     for text in ["", "1795132800", "2026-11-31", "20 Nov 2026"] {
         let message = parse_time(text).unwrap_err().0;

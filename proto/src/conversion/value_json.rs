@@ -15,8 +15,12 @@ use std::fmt;
 
 /// Parses the JSON text of a file as a value of type `ty` or as null. Numbers and times are read as in
 /// CSV.
-pub fn parse(ty: FeatureType, json: &str) -> Result<TypedValue, InvalidValueError> {
-    input::convert(JsonText(json.trim()), ty, &Rules::FILE)
+pub fn parse(
+    ty: FeatureType,
+    json: &str,
+    rules: &Rules<'_>,
+) -> Result<TypedValue, InvalidValueError> {
+    input::convert(JsonText(json.trim()), ty, rules)
 }
 
 /// Converts the JSON of a request to a value of type `ty` or to null.

@@ -26,14 +26,27 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 pub(super) fn to_bool(text: &str) -> Result<bool, ConversionError> {
     match text {
-        "true" | "True" | "TRUE" | "1" => Ok(true),
-        "false" | "False" | "FALSE" | "0" => Ok(false),
+        "true" | "True" | "TRUE" | "t" | "1" => Ok(true),
+        "false" | "False" | "FALSE" | "f" | "0" => Ok(false),
         _ => Err(ConversionError::NotBool),
     }
 }
 
+/// Decodes base64, or hexadecimal digits after `\x`, as PostgreSQL writes them.
 pub(super) fn to_bytes(text: &str) -> Result<Vec<u8>, ConversionError> {
-    BASE64.decode(text).map_err(|_| ConversionError::NotBase64)
+    let bytes = match text.strip_prefix(r"\x") {
+        Some(digits) => decode_hex(digits),
+        None => BASE64.decode(text).ok(),
+    };
+    bytes.ok_or(ConversionError::NotBase64)
+}
+
+fn decode_hex(digits: &str) -> Option<Vec<u8>> {
+    let (pairs, []) = digits.as_bytes().as_chunks::<2>() else {
+        return None;
+    };
+    let to_value = |digit: u8| u8::try_from(char::from(digit).to_digit(16)?).ok();
+    pairs.iter().map(|&[high, low]| Some(to_value(high)? << 4 | to_value(low)?)).collect()
 }
 
 /// Decodes base64, with or without padding.
@@ -51,9 +64,9 @@ pub fn parse_micros(text: &str) -> Result<i64, InvalidValueError> {
     to_micros(text, &Rules::REQUEST).map_err(|error| InvalidValueError::new(text, error))
 }
 
-/// Parses a time of a file as microseconds since 1970. A date is its first moment in UTC.
-pub fn parse_time(text: &str) -> Result<i64, InvalidValueError> {
-    to_micros(text, &Rules::FILE).map_err(|error| InvalidValueError::new(text, error))
+/// Whether a text of a file is a date or a time, with or without a zone.
+pub fn is_time(text: &str) -> bool {
+    parse_local_time(text).is_some() || parse_exported_time(text).is_some()
 }
 
 /// Finds the zone that a user has declared.
@@ -120,11 +133,14 @@ fn parse_exported_time(text: &str) -> Option<i64> {
 
 /// Converts what the clocks of a zone show, in microseconds since 1970, to the time in UTC. Refuses a
 /// time that they skip or repeat.
-pub(super) fn to_utc(micros: i64, local_times: LocalTimes<'_>) -> Result<i64, ConversionError> {
+pub fn to_utc(micros: i64, local_times: LocalTimes<'_>) -> Result<i64, ConversionError> {
     let zone = match local_times {
         LocalTimes::Refused(setting) => return Err(ConversionError::MissingZone(setting)),
         LocalTimes::Zone(zone) => zone,
     };
+    if *zone == TimeZone::UTC {
+        return Ok(micros);
+    }
     let problem = match to_date_time(micros).map(|time| zone.to_ambiguous_timestamp(time).offset())
     {
         None => return Ok(micros),

@@ -129,14 +129,15 @@ impl ServiceExplainer<'_> {
             inputs.add(name.clone(), ty);
             types.entry(name.clone()).or_insert(ty);
         }
-        let shared = inputs.to_columns(arguments, single_value_column)?;
+        let zone = &self.context.time_zone;
+        let shared = inputs.to_columns(arguments, zone, single_value_column)?;
         let returned = self.look_up(Select::Service(service.to_owned()), shared).await?;
         for argument @ KeyArgument { name, text } in arguments {
             let value = match types[name] {
                 FeatureType::Scalar(_) if inputs.is_null(argument) => TypedValue::Null,
-                FeatureType::Scalar(ty) => table_text::parse_argument(ty, text)?,
+                ty @ FeatureType::Scalar(_) => table_text::parse(ty, text, &zone.argument_rules())?,
                 ty @ (FeatureType::Vector(..) | FeatureType::List(_)) => {
-                    value_json::parse(ty, text)?
+                    value_json::parse(ty, text, &zone.argument_rules())?
                 }
             };
             let status = if value == TypedValue::Null { "NULL_VALUE" } else { PRESENT };

@@ -1,19 +1,16 @@
 //! Replaces a period of a stream, or of a view with inline events, with the events of some files.
 
-use super::{LoadArguments, check_events, load_all, print_summary};
-use crate::commands::{
-    context::CommandContext,
-    exit_status::{PartialFailureError, UsageError},
-    view::builds,
-};
+use super::{LoadArguments, build_load_options, load_all, print_summary};
+use crate::commands::{context::CommandContext, exit_status::UsageError, view::builds};
 use anyhow::{Context as _, bail, ensure};
 use client::{
     calls::{CHANGE_DEADLINE, retry_for},
     definition::{ClientView, fetch_object},
-    load::input_files::InputFile,
-    value_text::{format_micros, parse_time},
+    load::{event_check, input_files::InputFile, load_run::LoadError},
+    time_zone::DeclaredZone,
+    value_text::format_micros,
 };
-use proto::plural::counted;
+use proto::{conversion::input, plural::counted};
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
 use tokio::signal::ctrl_c;
@@ -25,6 +22,10 @@ use wire::v1::{
 /// To complete a load, the gateway flushes the history and counts the events of the period.
 const COMPLETE_DEADLINE: Duration = Duration::from_mins(10);
 
+const DATES_ADVICE: &str = "A training example from the morning would then see the whole day's events (label leakage). \
+     Run the load with --known-after, such as --known-after 1d, to say when each day's events \
+     became available";
+
 /// The result as `--output json` prints it.
 #[derive(Serialize)]
 struct StreamLoadJson {
@@ -35,7 +36,8 @@ struct StreamLoadJson {
     revision: u64,
 }
 
-pub(super) fn parse_period(text: &str) -> anyhow::Result<EventPeriod> {
+fn parse_period(text: &str, zone: &DeclaredZone) -> anyhow::Result<EventPeriod> {
+    let parse_time = |text: &str| input::convert_time(text, &zone.file_rules());
     let (start, end) =
         text.split_once('/').context("expected FROM/TO, such as 2026-11-01/2026-12-01")?;
     let period = EventPeriod { start_us: parse_time(start)?, end_us: parse_time(end)? };
@@ -56,13 +58,17 @@ pub(super) async fn run(
     let kind = if definition.is_stream { "stream" } else { "view" };
     let object = format!("{kind} {}", arguments.name());
     check_arguments(&arguments, definition, &object)?;
+    let given_period =
+        arguments.period.as_deref().map(|text| parse_period(text, &context.time_zone));
+    let given_period =
+        given_period.transpose().map_err(|error| UsageError(format!("--period: {error}")))?;
     let of_events = check_events(context, &arguments, definition, files).await?;
     let since = definition.events.as_ref().and_then(|events| events.since.as_deref());
     let period = if let Some(since) = since.filter(|_| arguments.period.is_none()) {
         end_at_since(context, &mut arguments, since, of_events).await?;
         None
     } else {
-        Some(choose_period(arguments.period, of_events)?)
+        Some(choose_period(given_period, of_events)?)
     };
     let project = arguments.project.clone();
     let request = BeginLoadRequest { project, stream: arguments.name().to_owned(), period };
@@ -72,6 +78,7 @@ pub(super) async fn run(
         gateways: Arc::new(context.gateways.without_failover()),
         token: context.token.clone(),
         output: context.output,
+        time_zone: context.time_zone.clone(),
     };
     let with_target = LoadArguments { target: Some(target.clone()), ..arguments.clone() };
     let sent = load_all(&one_gateway, with_target, files).await;
@@ -89,7 +96,8 @@ pub(super) async fn run(
         "{object} is unchanged, because events were rejected; correct or remove them, and load again"
     );
 
-    let completed = complete_load(&one_gateway, &arguments, target, counts.accepted).await?;
+    let completed =
+        complete_load(&one_gateway, &arguments, target, given_period, counts.accepted).await?;
     let (text, result) = describe_result(&object, &arguments, &completed);
     let name = if definition.is_stream {
         context.output.print_result(|| text, || result)?;
@@ -99,10 +107,7 @@ pub(super) async fn run(
         format!("{}@{}", definition.name, definition.version)
     };
     wait_for_lookups(context, &arguments, name, completed.revision).await?;
-    if counts.rejected > 0 {
-        return Err(PartialFailureError.into());
-    }
-    Ok(())
+    arguments.on_rejected.check(counts.accepted, counts.rejected)
 }
 
 fn check_arguments(
@@ -129,6 +134,64 @@ fn check_arguments(
         return Ok(());
     };
     Err(UsageError(message))
+}
+
+/// Reads all files without sending anything, and fails unless they contain complete events. Returns
+/// the period from the first event through the last one, or `None` if there are no events.
+async fn check_events(
+    context: &CommandContext,
+    arguments: &LoadArguments,
+    definition: &ClientView,
+    files: &[InputFile],
+) -> anyhow::Result<Option<EventPeriod>> {
+    let mut oldest = i64::MAX;
+    let mut newest: Option<i64> = None;
+    // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
+    let mut unseen_fields: Vec<_> =
+        definition.written_columns().iter().map(|field| field.name.clone()).collect();
+    let mut is_all_at_midnight = true;
+    let mut has_one_time_of_day = true;
+    for file in files {
+        let local_file = file.fetch().await?;
+        let options = build_load_options(
+            context,
+            LoadArguments { file: local_file.path.clone(), ..arguments.clone() },
+            &local_file,
+            file.partition.clone(),
+        )
+        .await?;
+        let summary = event_check::check_events(&options)
+            .with_context(|| format!("load {}", file.display_name()))?;
+        if summary.has_only_dates && arguments.known_after.is_none() {
+            let message =
+                format!("the events in {} have only dates. {DATES_ADVICE}", file.display_name());
+            return Err(UsageError(message).into());
+        }
+        is_all_at_midnight &= summary.is_all_at_midnight;
+        has_one_time_of_day &= summary.has_one_time_of_day;
+        oldest = oldest.min(summary.oldest_micros.unwrap_or(oldest));
+        newest = newest.max(summary.newest_micros);
+        unseen_fields.retain(|field| summary.unseen_fields.contains(field));
+    }
+    let Some(newest) = newest else {
+        return Ok(None);
+    };
+    if !unseen_fields.is_empty() {
+        return Err(LoadError::MissingEventFields { fields: unseen_fields.join(", ") }.into());
+    }
+    if is_all_at_midnight && arguments.known_after.is_none() {
+        let message = format!(
+            "all events are at midnight, so their times seem to be only dates. {DATES_ADVICE}"
+        );
+        return Err(UsageError(message).into());
+    }
+    if has_one_time_of_day && arguments.known_after.is_none() {
+        let note = format!(
+            "all events have the same time of day, so their times may be only dates. {DATES_ADVICE}"
+        );
+        context.output.print_note(&note);
+    }
+    Ok(Some(EventPeriod { start_us: oldest, end_us: newest.saturating_add(1) }))
 }
 
 /// Completes the arguments of a load that ends at the view's `events.since`.
@@ -182,13 +245,14 @@ async fn complete_load(
     context: &CommandContext,
     arguments: &LoadArguments,
     target: String,
+    period: Option<EventPeriod>,
     events: u64,
 ) -> anyhow::Result<CompleteLoadResponse> {
     let name = arguments.name();
     let request = CompleteLoadRequest {
         project: arguments.project.clone(),
         target,
-        period: arguments.period,
+        period,
         known_after_us: arguments.known_after.unwrap_or_default().as_micros() as u64,
         allow_smaller: arguments.allow_smaller,
         parts: vec![LoadedPart { part: 0, events }],

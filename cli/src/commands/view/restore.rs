@@ -8,7 +8,7 @@ use crate::{
 };
 use anyhow::{Context as _, bail};
 use clap::{ArgGroup, Args};
-use client::{calls::CHANGE_DEADLINE, duration, replacement::Replacement, value_text};
+use client::{calls::CHANGE_DEADLINE, duration, replacement::Replacement};
 use net::object_location::ObjectLocation;
 use proto::plural::counted;
 use std::time::Duration;
@@ -20,10 +20,9 @@ pub struct RestoreViewArguments {
     #[command(flatten)]
     pub named: NamedView,
 
-    /// Restore the rows as they were at this time, such as 2026-12-01T02:00:00Z (RFC 3339, with a
-    /// time zone)
-    #[arg(long, value_name = "TIME", value_parser = value_text::parse_micros)]
-    pub as_of: Option<i64>,
+    /// Restore the rows as they were at this time, such as 2026-12-01T02:00:00Z (RFC 3339)
+    #[arg(long, value_name = "TIME")]
+    pub as_of: Option<String>,
 
     /// Restore the rows from the backup in this folder. The backup may come from another cluster
     #[arg(long, value_name = "URL")]
@@ -40,6 +39,8 @@ pub struct RestoreViewArguments {
 
 pub async fn run(context: &CommandContext, arguments: &RestoreViewArguments) -> anyhow::Result<()> {
     let NamedView { view, project, .. } = &arguments.named;
+    let as_of = arguments.as_of.as_deref();
+    let as_of = as_of.map(|text| context.parse_time("--as-of", text)).transpose()?;
     let backup = match &arguments.from {
         Some(url) => Some(Backup::open(ObjectLocation::parse(url)?).await?),
         None => None,
@@ -55,7 +56,7 @@ pub async fn run(context: &CommandContext, arguments: &RestoreViewArguments) -> 
             progress.end();
             restored?;
         } else {
-            let as_of_us = arguments.as_of.and_then(|micros| micros.try_into().ok()).unwrap_or(0);
+            let as_of_us = as_of.and_then(|micros| micros.try_into().ok()).unwrap_or(0);
             let request = v1::RestoreViewFromHistoryRequest {
                 project: project.clone(),
                 target: replacement.target.clone(),

@@ -6,7 +6,7 @@
 //! column.
 
 use super::event_time;
-use crate::{InvalidValueError, table_text, value_json};
+use crate::{InvalidValueError, table_text, time_zone::DeclaredZone, value_json, value_text};
 use arrow_array::{
     AnyDictionaryArray, Array, ArrayRef, ArrowPrimitiveType, OffsetSizeTrait,
     cast::AsArray,
@@ -30,7 +30,11 @@ use proto::{
 use std::{fmt, ops::Range};
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
-const RULES: Rules<'_> = Rules { numbers_in_text: NumbersInText::Refused, ..Rules::FILE };
+
+/// Parquet has types for numbers, so a text is none.
+fn to_rules(zone: &DeclaredZone) -> Rules<'_> {
+    Rules { numbers_in_text: NumbersInText::Refused, ..zone.file_rules() }
+}
 
 /// Whether a column of this Arrow type can be read as `ty`. Single values may still be refused.
 pub fn accepts_type(data_type: &DataType, ty: FeatureType) -> bool {
@@ -142,23 +146,31 @@ impl<'a> ArrowValue<'a> {
             DataType::LargeBinary => Input::Bytes(array.as_binary::<i64>().value(row)),
             DataType::BinaryView => Input::Bytes(array.as_binary_view().value(row)),
             DataType::FixedSizeBinary(_) => Input::Bytes(array.as_fixed_size_binary().value(row)),
-            DataType::Timestamp(TimeUnit::Second, _) => {
-                Input::Time(self.get::<TimestampSecondType>(), EpochUnit::Seconds)
-            }
-            DataType::Timestamp(TimeUnit::Millisecond, _) => {
-                Input::Time(self.get::<TimestampMillisecondType>(), EpochUnit::Milliseconds)
-            }
-            DataType::Timestamp(TimeUnit::Microsecond, _) => {
-                Input::Time(self.get::<TimestampMicrosecondType>(), EpochUnit::Microseconds)
-            }
-            DataType::Timestamp(TimeUnit::Nanosecond, _) => {
-                Input::Time(self.get::<TimestampNanosecondType>(), EpochUnit::Nanoseconds)
+            DataType::Timestamp(unit, zone) => {
+                let (count, unit) = self.count_time(*unit);
+                match unit.to_micros(count) {
+                    Some(micros) if zone.is_none() => Input::LocalTime(micros),
+                    _ => Input::Time(count, unit),
+                }
             }
             DataType::Date32 => {
                 Input::Time(i64::from(self.get::<Date32Type>()) * DAY_SECONDS, EpochUnit::Seconds)
             }
             DataType::Date64 => Input::Time(self.get::<Date64Type>(), EpochUnit::Milliseconds),
             _ => Input::Other,
+        }
+    }
+
+    fn count_time(self, unit: TimeUnit) -> (i64, EpochUnit) {
+        match unit {
+            TimeUnit::Second => (self.get::<TimestampSecondType>(), EpochUnit::Seconds),
+            TimeUnit::Millisecond => {
+                (self.get::<TimestampMillisecondType>(), EpochUnit::Milliseconds)
+            }
+            TimeUnit::Microsecond => {
+                (self.get::<TimestampMicrosecondType>(), EpochUnit::Microseconds)
+            }
+            TimeUnit::Nanosecond => (self.get::<TimestampNanosecondType>(), EpochUnit::Nanoseconds),
         }
     }
 
@@ -186,6 +198,9 @@ impl fmt::Display for ArrowValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.read() {
             Input::Time(count, _) => write!(f, "{count}"),
+            Input::LocalTime(micros) => {
+                f.write_str(value_text::format_micros(micros).trim_end_matches('Z'))
+            }
             _ if self.items().is_some() => f.write_str("the list"),
             _ => write!(f, "a {}", self.array.data_type()),
         }
@@ -224,15 +239,16 @@ pub fn read(
     array: &dyn Array,
     row: usize,
     ty: FeatureType,
+    zone: &DeclaredZone,
 ) -> Result<TypedValue, InvalidValueError> {
     let value = ArrowValue::new(array, row);
     if !matches!(ty, FeatureType::Scalar(_))
         && is_text(array.data_type())
         && let Input::Text(json) = value.read()
     {
-        return table_text::parse(ty, &json);
+        return table_text::parse(ty, &json, &zone.file_rules());
     }
-    input::convert(value, ty, &RULES)
+    input::convert(value, ty, &to_rules(zone))
 }
 
 /// Reads a row's event time in microseconds, from a timestamp, a number in `unit`, or a text.
@@ -241,11 +257,12 @@ pub fn read_event_time(
     array: &dyn Array,
     row: usize,
     unit: Option<EpochUnit>,
+    zone: &DeclaredZone,
 ) -> Result<Option<i64>, InvalidValueError> {
     let value = ArrowValue::new(array, row);
     let event_time = match (value.read(), unit) {
         (Input::Null, _) => return Ok(None),
-        (_, None) => input::convert_time(value, &RULES),
+        (_, None) => input::convert_time(value, &to_rules(zone)),
         (Input::Number(SourceNumber::Float64(count)), Some(unit)) if count.fract() != 0.0 => {
             event_time::parse_count(unit, &count.to_string())
         }
@@ -253,7 +270,7 @@ pub fn read_event_time(
             event_time::parse_count(unit, &text)
         }
         (_, Some(unit)) => {
-            match input::convert(value, FeatureType::Scalar(ScalarType::Int64), &RULES)? {
+            match input::convert(value, FeatureType::Scalar(ScalarType::Int64), &to_rules(zone))? {
                 TypedValue::Int64(count) => event_time::from_count(unit, count),
                 _ => unreachable!("a value that is not null has the requested type"),
             }
@@ -287,7 +304,9 @@ pub fn check_event_time_type(
 
 /// A value as JSON, with its type in the file. Used for the rejects file.
 pub fn to_json(array: &dyn Array, row: usize) -> serde_json::Value {
-    match (ArrowValue { array, row }).read() {
+    let value = ArrowValue { array, row };
+    match value.read() {
+        Input::LocalTime(_) => return value.to_string().into(),
         Input::Number(SourceNumber::Integer(number)) if array.data_type().is_integer() => {
             return serde_json::Number::from_i128(number).into();
         }
@@ -296,7 +315,8 @@ pub fn to_json(array: &dyn Array, row: usize) -> serde_json::Value {
         }
         _ => {}
     }
-    type_in_json(array.data_type()).and_then(|ty| read(array, row, ty).ok()).map_or_else(
+    let zone = DeclaredZone::default();
+    type_in_json(array.data_type()).and_then(|ty| read(array, row, ty, &zone).ok()).map_or_else(
         || format!("a {}", array.data_type()).into(),
         |value| value_json::render(&value),
     )
@@ -389,8 +409,8 @@ mod tests {
     fn check_number(array: ArrayRef, digits: &str) {
         for ty in ["int32", "int64", "float32", "float64"] {
             let ty = ty.parse().unwrap();
-            let from_digits = table_text::parse(ty, digits);
-            match read(&array, 0, ty) {
+            let from_digits = table_text::parse(ty, digits, &Rules::FILE);
+            match read(&array, 0, ty, &DeclaredZone::default()) {
                 Ok(value) => assert_eq!(Ok(value), from_digits, "{array:?}"),
                 Err(InvalidValueError(message)) => assert!(
                     from_digits.is_err() || message.contains("may have lost digits"),

@@ -3,7 +3,7 @@
 
 use super::{
     source::{RowSource, SourceError},
-    source_row::{self, BatchLimits, OriginalRow, RowError, SourceRow},
+    source_row::{BatchLimits, OriginalRow, RowError, SourceRow},
 };
 use crate::{
     column::CellInput,
@@ -242,6 +242,7 @@ impl BatchContents {
     fn add(&mut self, row: SourceRow, event_time_micros: i64) {
         match row.result {
             Ok(newest) => {
+                self.bytes += row.bytes;
                 for older in row.older {
                     self.push(row.number, row.raw.clone(), older);
                 }
@@ -254,7 +255,6 @@ impl BatchContents {
     }
 
     fn push(&mut self, number: u64, raw: OriginalRow, typed: TypedRow) {
-        self.bytes += source_row::size_bytes(&typed);
         self.typed.push(typed);
         self.sent.push((number, raw));
     }

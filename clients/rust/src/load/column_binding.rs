@@ -6,11 +6,17 @@
 //! says what to do about them. A feature without a column keeps its values, so that a view can get
 //! new features before its files do.
 
-use super::event_time::EventTimeColumn;
+mod error;
+
+pub use error::ColumnBindingError;
+
+use super::{csv::decimal_mark::DecimalMark, event_time::EventTimeColumn};
 use crate::{
     InvalidValueError,
     definition::{ClientFeature, ClientJoinKey, ViewSchema},
+    shell::quote_for_shell,
     table_text,
+    time_zone::DeclaredZone,
 };
 use proto::{name::EVENT_TIME, schema::Combine, types::FeatureType, value::TypedValue};
 use std::str::FromStr;
@@ -47,6 +53,15 @@ pub struct PartitionColumn {
     pub text: Option<String>,
 }
 
+/// What the rows of a file are for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Subject {
+    View,
+    Stream,
+    /// Only the join keys are read, and other columns are ignored.
+    EntityKeys,
+}
+
 /// Maps the columns of a file to fields of rows.
 #[derive(Debug, Clone)]
 pub struct ColumnBinding {
@@ -67,74 +82,13 @@ pub struct ColumnBinding {
     pub constant_event_time: Option<i64>,
     /// Whether other regions may add their values to features with `combine: sum`.
     pub has_other_regions: bool,
-    is_stream: bool,
+    pub time_zone: DeclaredZone,
+    /// The decimal mark in a CSV file. `None` until an option or the file's numbers decide it.
+    pub decimal_mark: Option<DecimalMark>,
+    subject: Subject,
     pub(super) has_events: bool,
     mappings: Vec<ColumnMapping>,
     partition: Vec<PartitionColumn>,
-}
-
-/// The file's columns do not match the view.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ColumnBindingError {
-    /// `--map` names a join key or feature that does not exist.
-    #[error("--map {column}={target}: {view} has no join key or feature {target}; it has {known}")]
-    UnknownTarget {
-        column: String,
-        target: String,
-        view: String,
-        /// The existing join keys and features.
-        known: String,
-    },
-    /// Two columns are assigned to the same field.
-    #[error(
-        "columns {first} and {second} both map to {target}; leave one out with --map {second}=-"
-    )]
-    DuplicateTarget { first: String, second: String, target: String },
-    #[error(
-        "the file is an export, in which {0} is the sum of all regions, and a load would count that as the value of this \
-         region alone; leave the column out with --map {0}=-, and let each region write its own value"
-    )]
-    ExportedSum(String),
-    #[error(
-        "the file is an export of features, but {0} takes events, which an export does not \
-         contain; load the events themselves"
-    )]
-    ExportForEvents(String),
-    /// Two columns have the same name.
-    #[error("the file has two columns named {0}; rename or remove one of them in the source")]
-    DuplicateColumn(String),
-    /// `--map` or `--event-time` names a column that does not exist.
-    #[error("the file has no column {missing}, which {option} names; its columns are {columns}")]
-    NoSuchColumn {
-        missing: String,
-        /// The option that names it.
-        option: &'static str,
-        /// The existing columns.
-        columns: String,
-    },
-    /// Join keys have no column.
-    #[error(
-        "the file has no column for join key {missing}; its columns are {columns}; name the column with --map COLUMN=KEY"
-    )]
-    MissingKeys { missing: String, columns: String },
-    /// No feature has a column.
-    #[error(
-        "the file has no column for any feature of {view}, which has {features}; name the columns with --map COLUMN=FEATURE"
-    )]
-    MissingFeatures { features: String, view: String },
-    /// Columns are neither join keys nor features of the view.
-    #[error("column {extra} is not a join key or {kind} of {view}; {advice}")]
-    ExtraColumns {
-        extra: String,
-        /// What the other columns of the view are called.
-        kind: &'static str,
-        view: String,
-        /// The options that help.
-        advice: String,
-    },
-    /// The value in the file's path does not have the type of its field.
-    #[error("the folder {column}=… of the file: {cause}; leave it out with --map {column}=-")]
-    PartitionValue { column: String, cause: InvalidValueError },
 }
 
 impl ColumnBinding {
@@ -144,24 +98,23 @@ impl ColumnBinding {
         mappings: Vec<ColumnMapping>,
         event_time: Option<EventTimeColumn>,
     ) -> Result<Self, ColumnBindingError> {
-        let is_stream = view_schema.view.is_stream;
-        let kind = if is_stream { "stream" } else { "view" };
-        let binding = Self {
+        let (subject, kind) = if view_schema.view.is_stream {
+            (Subject::Stream, "stream")
+        } else {
+            (Subject::View, "view")
+        };
+        let mut binding = Self {
             view: format!("{kind} {}", view_schema.view.name),
-            is_stream,
-            keys: view_schema.keys.clone(),
+            subject,
             features: view_schema.view.written_columns().to_vec(),
-            event_time_required: event_time.is_some(),
-            event_time: event_time
-                .unwrap_or_else(|| EventTimeColumn { column: EVENT_TIME.to_owned(), unit: None }),
-            absent_features: Vec::new(),
-            constants: Vec::new(),
-            constant_event_time: None,
-            has_other_regions: false,
             has_events: view_schema.view.events.is_some(),
             mappings,
-            partition: Vec::new(),
+            ..Self::for_keys(view_schema.keys.clone())
         };
+        if let Some(event_time) = event_time {
+            binding.event_time = event_time;
+            binding.event_time_required = true;
+        }
         for mapping in &binding.mappings {
             if let Some(target) = &mapping.target
                 && binding.field_named(target).is_none()
@@ -175,6 +128,43 @@ impl ColumnBinding {
             }
         }
         Ok(binding)
+    }
+
+    /// Prepares the binding for a file that lists keys of an entity.
+    pub fn for_keys(keys: Vec<ClientJoinKey>) -> Self {
+        Self {
+            view: "the entity".to_owned(),
+            subject: Subject::EntityKeys,
+            keys,
+            features: Vec::new(),
+            event_time: EventTimeColumn { column: EVENT_TIME.to_owned(), unit: None },
+            event_time_required: false,
+            absent_features: Vec::new(),
+            constants: Vec::new(),
+            constant_event_time: None,
+            has_other_regions: false,
+            time_zone: DeclaredZone::default(),
+            decimal_mark: None,
+            has_events: false,
+            mappings: Vec::new(),
+            partition: Vec::new(),
+        }
+    }
+
+    pub fn is_for_keys(&self) -> bool {
+        self.subject == Subject::EntityKeys
+    }
+
+    #[must_use]
+    pub fn with_time_zone(mut self, time_zone: DeclaredZone) -> Self {
+        self.time_zone = time_zone;
+        self
+    }
+
+    /// Whether `--map` or `--event-time` names exactly this column.
+    pub(super) fn is_named_by_option(&self, column: &str) -> bool {
+        self.event_time.column == column
+            || self.mappings.iter().any(|mapping| mapping.column == column)
     }
 
     /// Adds the columns that are part of the file's path.
@@ -193,6 +183,9 @@ impl ColumnBinding {
                 self.field_named(column).or_else(|| self.field_named(&column.to_ascii_lowercase()))
             }
         };
+        if self.is_for_keys() {
+            return Some(ColumnTarget { value, ..ColumnTarget::default() });
+        }
         let is_ignored = mapping.is_some_and(|mapping| mapping.target.is_none());
         let event_time = if self.event_time_required {
             column == self.event_time.column
@@ -224,7 +217,7 @@ impl ColumnBinding {
 
     /// Parses a field that is given as text.
     pub fn parse_text(&self, field: RowField, text: &str) -> Result<TypedValue, InvalidValueError> {
-        table_text::parse(self.type_of(field), text)
+        table_text::parse(self.type_of(field), text, &self.time_zone.file_rules())
     }
 
     /// The name of a join key or feature.
@@ -256,6 +249,11 @@ impl ColumnBinding {
             return Err(ColumnBindingError::MissingKeys {
                 missing: join_names(keys),
                 columns: join_names(all.iter().map(String::as_str)),
+                advice: if self.is_for_keys() {
+                    "rename the column"
+                } else {
+                    "name the column with --map COLUMN=KEY"
+                },
             });
         }
         self.check_extra(all, |index| index < columns.len() && has_times(index))?;
@@ -299,7 +297,9 @@ impl ColumnBinding {
                 cause,
             };
             if target.event_time {
-                let event_time = self.event_time.parse_text(text.unwrap_or_default());
+                let event_time = self
+                    .event_time
+                    .parse_text(text.unwrap_or_default(), &self.time_zone.file_rules());
                 self.constant_event_time = Some(event_time.map_err(value_error)?);
             }
             if let Some(field) = target.value {
@@ -314,6 +314,9 @@ impl ColumnBinding {
         let targets: Vec<ColumnTarget> =
             columns.iter().map(|column| self.target_of(column).unwrap_or_default()).collect();
         for (index, target) in targets.iter().enumerate() {
+            if *target == ColumnTarget::default() {
+                continue;
+            }
             let is_same = |other: &ColumnTarget| {
                 (target.value.is_some() && other.value == target.value)
                     || (target.event_time && other.event_time)
@@ -321,7 +324,7 @@ impl ColumnBinding {
             let Some(first) = targets[..index].iter().position(is_same) else {
                 continue;
             };
-            if columns[first] == columns[index] {
+            if columns[first] == columns[index] || self.is_for_keys() {
                 return Err(ColumnBindingError::DuplicateColumn(columns[first].clone()));
             }
             return Err(ColumnBindingError::DuplicateTarget {
@@ -355,6 +358,9 @@ impl ColumnBinding {
         columns: &[String],
         has_times: impl Fn(usize) -> bool,
     ) -> Result<(), ColumnBindingError> {
+        if self.is_for_keys() {
+            return Ok(());
+        }
         let targets: Vec<_> = columns.iter().map(|column| self.target_of(column)).collect();
         // An index of times is probably the event time, which must not be dropped in silence.
         let has_event_time = targets.iter().flatten().any(|target| target.event_time);
@@ -401,7 +407,7 @@ impl ColumnBinding {
 
     /// The end of the advice for a column that the view lacks.
     pub(super) const fn advise_new_column(&self) -> &'static str {
-        if self.is_stream {
+        if matches!(self.subject, Subject::Stream) {
             ", or add it to the stream first"
         } else if self.has_events {
             ""
@@ -450,14 +456,6 @@ fn advise_event_time(columns: &[&str]) -> String {
         "if {names} contains the event time, use --event-time {option} (add the unit for \
          numbers, as in {option}:ms); otherwise "
     )
-}
-
-fn quote_for_shell(text: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "_-=,.:/".contains(letter);
-    if text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Joins names with commas. Shortens long lists and says how many names are omitted.

@@ -1,188 +1,284 @@
-//! Reads CSV files with a header. All values are text, which is parsed as the type of the column in
-//! the view. An empty field is null, so CSV cannot represent empty strings. `\N` is null too: many
-//! databases write it.
+//! Reads CSV files with a header, and text files with one key on each line. All values are text,
+//! which is parsed as the type of the column in the view.
+//!
+//! An empty field is null, and so is `\N`, which many databases write. `""` is an empty string.
+
+pub mod decimal_mark;
+pub mod records;
 
 use super::{
-    column_binding::{ColumnBinding, ColumnTarget},
+    column_binding::{ColumnBinding, ColumnTarget, RowField},
+    lookalikes::is_id_saved_as_float,
     source_row::{FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
 };
 use crate::{InvalidValueError, rows::TypedRow, value_text};
-use ::csv::{ByteRecord, Reader, ReaderBuilder, StringRecord};
-use proto::{plural::counted, reason::ErrorReason, value::TypedValue};
-use std::{
-    io::{BufReader, Read},
-    sync::Arc,
+use decimal_mark::{DecimalMark, MarkSurvey};
+use proto::{
+    conversion::input,
+    plural::counted,
+    reason::ErrorReason,
+    types::{FeatureType, ScalarType},
+    value::TypedValue,
 };
+use records::{CsvField, CsvRecord, CsvRecords};
+use std::{io::BufRead, sync::Arc};
+
+const UNLESS_PART_OF_KEY: &str = ", or use a .jsonl file if the key is really written like this";
 
 #[derive(Debug)]
 pub struct CsvSource<R> {
     binding: ColumnBinding,
+    /// `None` in a text file of keys.
+    header: Option<CsvRecord>,
     columns: Arc<[String]>,
     targets: Vec<ColumnTarget>,
-    reader: Reader<R>,
+    records: CsvRecords<R>,
     /// The first record, which was read together with the header.
-    first_record: Option<ByteRecord>,
+    first_record: Option<CsvRecord>,
     row: u64,
 }
 
-impl<R: Read> CsvSource<R> {
-    /// Reads the header, binds its columns, and skips the rows that are already loaded.
-    pub fn open(
-        file: R,
-        mut binding: ColumnBinding,
-        loaded_rows: u64,
-    ) -> Result<Self, FormatError> {
-        // The reader accepts lines with too few or too many fields, so that only these rows are
-        // rejected, not the file.
-        let mut reader = ReaderBuilder::new().flexible(true).from_reader(file);
-        let header = reader.headers().map_err(damaged)?;
-        let columns: Vec<String> = header.iter().map(str::to_owned).collect();
-        let mut first = ByteRecord::new();
-        let has_record = reader.read_byte_record(&mut first).map_err(damaged)?;
-        let has_times = |index| {
-            let text = first.get(index).and_then(|field| str::from_utf8(field).ok());
-            text.is_some_and(|text| value_text::parse_time(text).is_ok())
+impl<R: BufRead> CsvSource<R> {
+    /// Reads the header and binds its columns. Returns `None` if the file contains nothing.
+    pub fn open(file: R, mut binding: ColumnBinding) -> Result<Option<Self>, FormatError> {
+        let mut records = CsvRecords::new(file);
+        let Some(header) = records.read_header()? else {
+            return Ok(None);
         };
+        let columns = read_column_names(&header, &binding)?;
+        let mut first = CsvRecord::default();
+        let has_record = records.read(&mut first)?;
+        let first_texts: Vec<_> = first.lossy_texts().collect();
+        let has_times =
+            |index: usize| first_texts.get(index).is_some_and(|text| value_text::is_time(text));
         let targets = binding.bind_columns(&columns, has_times)?;
-        let mut source = Self {
+        Ok(Some(Self {
             binding,
+            header: Some(header),
             columns: columns.into(),
             targets,
-            reader,
+            records,
             first_record: has_record.then_some(first),
             row: 0,
+        }))
+    }
+
+    /// Opens a file without a header, whose lines are values of the binding's only join key.
+    pub fn open_keys(file: R, mut binding: ColumnBinding) -> Result<Self, FormatError> {
+        let [key] = &binding.keys[..] else {
+            return Err(FormatError::ColumnTypes(
+                "a .txt file has one value on each line, but the entity has several join keys; use a .csv file"
+                    .to_owned(),
+            ));
         };
-        let mut skipped = ByteRecord::new();
-        while source.row < loaded_rows && source.next_record(&mut skipped)? {}
-        Ok(source)
+        let columns = [key.name.clone()];
+        let targets = binding.bind_columns(&columns, |_| false)?;
+        Ok(Self {
+            binding,
+            header: None,
+            columns: columns.into(),
+            targets,
+            records: CsvRecords::new(file),
+            first_record: None,
+            row: 0,
+        })
+    }
+
+    /// Reads a second copy of the whole file before any row is used, so that a stray quote or an
+    /// ambiguous number refuses the file while nothing has been written.
+    pub fn check(&mut self, copy: R) -> Result<(), FormatError> {
+        let mut records = CsvRecords::new(copy);
+        records.read_header()?;
+        let may_have_commas = records.separator() != b',' && self.binding.decimal_mark.is_none();
+        let is_surveyed = |index: &usize| {
+            let field = self.targets[*index].value;
+            may_have_commas && field.is_some_and(|field| is_number(self.binding.type_of(field)))
+        };
+        let numbers: Vec<usize> = (0..self.targets.len()).filter(is_surveyed).collect();
+        let mut survey = MarkSurvey::default();
+        let mut record = CsvRecord::default();
+        while records.read(&mut record)? {
+            for number in numbers.iter().filter_map(|index| record.field_bytes(*index)) {
+                survey.add(record.line, number.trim_ascii());
+            }
+        }
+        self.binding.decimal_mark.get_or_insert(survey.decide()?);
+        Ok(())
+    }
+
+    /// Skips the rows that are already loaded.
+    pub fn skip(&mut self, loaded_rows: u64) -> Result<(), FormatError> {
+        let mut skipped = CsvRecord::default();
+        while self.row < loaded_rows && self.next_record(&mut skipped)? {}
+        Ok(())
     }
 
     pub fn binding(&self) -> &ColumnBinding {
         &self.binding
     }
 
-    /// The next row. `None` at the end of the file.
+    /// The next row, or `None` at the end of the file. Blank rows are skipped, and so are the
+    /// repeated headers of files that were concatenated.
     pub fn next_row(&mut self) -> Result<Option<SourceRow>, FormatError> {
-        let mut record = ByteRecord::new();
-        if !self.next_record(&mut record)? {
-            return Ok(None);
+        let mut record = self.header.as_ref().map(CsvRecord::allocate_similar).unwrap_or_default();
+        while self.next_record(&mut record)? {
+            let is_header = self.header.as_ref().is_some_and(|header| record.repeats(header));
+            if is_header || record.is_blank() {
+                continue;
+            }
+            let result = self.parse_row(&record);
+            let raw = OriginalRow::Csv(Arc::clone(&self.columns), record);
+            return Ok(Some(SourceRow::new(self.row, raw, result)));
         }
-        let (text, result) = match StringRecord::from_byte_record(record) {
-            Ok(text) => {
-                let result = self.parse_row(&text);
-                (text, result)
-            }
-            Err(error) => {
-                let row_error = RowError::new(
-                    ErrorReason::WrongType,
-                    "",
-                    "the line is not UTF-8; convert the file",
-                );
-                let lossy = error.into_byte_record();
-                let lossy = lossy.iter().map(|field| String::from_utf8_lossy(field).into_owned());
-                (lossy.collect(), Err(row_error))
-            }
-        };
-        let raw = OriginalRow::Csv(Arc::clone(&self.columns), text);
-        Ok(Some(SourceRow::new(self.row, raw, result)))
+        Ok(None)
     }
 
-    fn next_record(&mut self, record: &mut ByteRecord) -> Result<bool, FormatError> {
+    fn next_record(&mut self, record: &mut CsvRecord) -> Result<bool, FormatError> {
         let has_record = match self.first_record.take() {
             Some(first) => {
                 *record = first;
                 true
             }
-            None => self.reader.read_byte_record(record).map_err(damaged)?,
+            None => self.records.read(record)?,
         };
         self.row += u64::from(has_record);
         Ok(has_record)
     }
 
-    fn parse_row(&self, record: &StringRecord) -> Result<(TypedRow, Vec<TypedRow>), RowError> {
-        if record.len() != self.columns.len() {
-            let message = format!(
-                "the line has {} and the header has {}; quote values that contain commas",
-                counted(record.len(), "field"),
-                self.columns.len()
-            );
-            return Err(RowError::new(ErrorReason::UnequalLengths, "", message));
-        }
+    fn parse_row(&self, record: &CsvRecord) -> Result<(TypedRow, Vec<TypedRow>), RowError> {
+        let cells = record.fields().ok_or_else(RowError::not_utf8)?;
+        self.check_length(record)?;
         let binding = &self.binding;
+        let rules = binding.time_zone.file_rules();
         let mut row = RowBuilder::new(binding)?;
-        for ((target, text), column) in self.targets.iter().zip(record).zip(&*self.columns) {
+        for ((target, cell), column) in self.targets.iter().zip(cells).zip(&*self.columns) {
             let value_error = |error: InvalidValueError| RowError::for_value(column, &error);
-            let text = Some(text).filter(|text| !text.is_empty() && *text != r"\N");
+            let time = || select_text(&cell, FeatureType::Scalar(ScalarType::Timestamp));
             if target.event_time {
-                let event_time = text.map(|text| binding.event_time.parse_text(text));
+                let event_time = time().map(|text| binding.event_time.parse_text(text, &rules));
                 row.set_event_time(event_time.transpose().map_err(value_error)?)?;
             }
             if let Some(feature) = target.feature_time {
-                let event_time = text.map(value_text::parse_time);
+                let event_time = time().map(|text| input::convert_time(text, &rules));
                 row.set_feature_time(feature, event_time.transpose().map_err(value_error)?);
             }
             if let Some(field) = target.value {
-                let value =
-                    text.map_or(Ok(TypedValue::Null), |text| binding.parse_text(field, text));
-                let value =
-                    value.map_err(|error| RowError::for_value(binding.name_of(field), &error))?;
+                let value = self
+                    .parse_value(field, &cell)
+                    .map_err(|error| RowError::for_value(binding.name_of(field), &error))?;
                 row.set_field(field, value)?;
             }
         }
         Ok(row.finish())
     }
-}
 
-/// Refuses a file that escapes quotes with a backslash, as Spark does by default. Its texts would
-/// be changed in silence. Such a file has `\"` in a quoted field, and is not valid by RFC 4180.
-pub fn check_quotes(file: impl Read) -> Result<(), FormatError> {
-    let mut is_quoted = false;
-    let mut has_just_closed = false;
-    let mut previous = b'\n';
-    let mut has_backslash = false;
-    let mut is_invalid = false;
-    // The reader of rows reports a file that cannot be read to its end.
-    for byte in BufReader::new(file).bytes().map_while(Result::ok) {
-        let was_closed = std::mem::take(&mut has_just_closed);
-        match byte {
-            b'"' if is_quoted => {
-                has_backslash |= previous == b'\\';
-                is_quoted = false;
-                has_just_closed = true;
-            }
-            b'"' => is_quoted = was_closed || matches!(previous, b',' | b'\n' | b'\r'),
-            b',' | b'\n' | b'\r' => {}
-            _ => is_invalid |= was_closed,
+    fn check_length(&self, record: &CsvRecord) -> Result<(), RowError> {
+        if record.field_count() == self.columns.len() {
+            return Ok(());
         }
-        previous = byte;
+        let message = if self.header.is_some() {
+            format!(
+                "the line has {} and the header has {}; quote values that contain {:?}",
+                counted(record.field_count(), "field"),
+                self.columns.len(),
+                char::from(self.records.separator())
+            )
+        } else {
+            format!("the line has a comma; put each key on its own line{UNLESS_PART_OF_KEY}")
+        };
+        Err(RowError::new(ErrorReason::UnequalLengths, "", message))
     }
-    if has_backslash && (is_invalid || is_quoted) {
-        return Err(FormatError::Damaged(
-            r#"it escapes quotes as \" instead of ""; in Spark, write it with .option("escape", '"'), or as Parquet"#.to_owned(),
-        ));
+
+    fn parse_value(
+        &self,
+        field: RowField,
+        cell: &CsvField<'_>,
+    ) -> Result<TypedValue, InvalidValueError> {
+        let ty = self.binding.type_of(field);
+        let Some(text) = select_text(cell, ty) else {
+            return Ok(TypedValue::Null);
+        };
+        if matches!((field, ty), (RowField::Key(_), FeatureType::Scalar(ScalarType::String))) {
+            self.check_string_key(cell)?;
+        }
+        if is_number(ty) {
+            let mark = self.binding.decimal_mark.unwrap_or(DecimalMark::Point);
+            return self.binding.parse_text(field, &mark.normalize(text)?);
+        }
+        self.binding.parse_text(field, text)
     }
-    Ok(())
+
+    /// Any text is a valid string key, so a slip gives the key of nobody. An erasure would then
+    /// leave the person in place, which is why the rules for its keys are stricter.
+    fn check_string_key(&self, cell: &CsvField<'_>) -> Result<(), InvalidValueError> {
+        let key = &*cell.text;
+        let is_padded = key.trim() != key;
+        if !self.binding.is_for_keys() {
+            if is_padded && !cell.is_quoted {
+                let problem = "begins or ends with a space; remove it, or quote the field if it is part of the key";
+                return Err(InvalidValueError::new(key, problem));
+            }
+            return Ok(());
+        }
+        let is_whole_line = self.columns.len() == 1 && !cell.is_quoted;
+        let has_quotes = key.starts_with(['\'', '"', '‘', '“', '„', '`']);
+        let problem = if is_padded {
+            "begins or ends with a space; remove it"
+        } else if key.contains(['\n', '\r', '\0', '\u{feff}']) {
+            "has a line break or an invisible character; check its quotes, and save the file as UTF-8"
+        } else if has_quotes || (cell.is_quoted && self.header.is_none()) {
+            "is in quotes; remove them"
+        } else if is_whole_line && key.contains([';', '\t']) {
+            "has a semicolon or a tab; put each key on its own line"
+        } else if is_id_saved_as_float(key) {
+            "looks like an id that was saved as a float; save the ids as text"
+        } else {
+            return Ok(());
+        };
+        Err(InvalidValueError::new(key, format_args!("{problem}{UNLESS_PART_OF_KEY}")))
+    }
 }
 
-fn damaged(error: ::csv::Error) -> FormatError {
-    FormatError::Damaged(error.to_string())
+fn read_column_names(
+    header: &CsvRecord,
+    binding: &ColumnBinding,
+) -> Result<Vec<String>, FormatError> {
+    let not_utf8 =
+        || FormatError::Damaged("the header is not UTF-8; save the file as UTF-8".into());
+    let to_name = |field: CsvField<'_>| match &*field.text {
+        name if name.contains('\0') => Err(not_utf8()),
+        name if binding.is_named_by_option(name) => Ok(name.to_owned()),
+        name => Ok(name.trim().to_owned()),
+    };
+    header.fields().ok_or_else(not_utf8)?.map(to_name).collect()
+}
+
+/// The text to parse as `ty`, or `None` if the field is null. Only strings keep their spaces.
+fn select_text<'a>(cell: &'a CsvField<'_>, ty: FeatureType) -> Option<&'a str> {
+    use ScalarType::{Bytes, Float32, Float64, String};
+    let is_string = ty == FeatureType::Scalar(String);
+    let text = if is_string { &*cell.text } else { cell.text.trim_ascii() };
+    let is_null = match text {
+        "" => !(cell.is_quoted && matches!(ty, FeatureType::Scalar(String | Bytes))),
+        r"\N" => true,
+        // pandas and NumPy mark missing values of any type like this.
+        "NaN" | "nan" | "NaT" => {
+            !matches!(ty, FeatureType::Scalar(String | Bytes | Float32 | Float64))
+        }
+        _ => false,
+    };
+    if is_null { None } else { Some(text) }
+}
+
+const fn is_number(ty: FeatureType) -> bool {
+    use ScalarType::{Float32, Float64, Int32, Int64};
+    matches!(ty, FeatureType::Scalar(Int32 | Int64 | Float32 | Float64))
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::table_text;
+    use crate::{table_text, time_zone::DeclaredZone};
     use proto::types::{FeatureType, ScalarType};
-
-    #[test]
-    fn quotes_with_a_backslash_are_refused_unless_the_file_is_valid() {
-        let is_accepted = |text: &str| super::check_quotes(text.as_bytes()).is_ok();
-        for spark in [r#"1,"5\" disk""#, r#"1,"say \"hi\"""#, r#"1,"a\"""#] {
-            assert!(!is_accepted(&format!("id,note\n{spark}\n2,b\n")), "{spark}");
-        }
-        for valid in [r#"1,"5"" disk""#, r#""C:\",2"#, r#"1,"{""a"": ""\""b""}""#, r#"1,5" disk"#] {
-            assert!(is_accepted(&format!("id,note\n{valid}\n2,b\n")), "{valid}");
-        }
-    }
 
     /// Each row of the table has types, and examples of text that is exact, that is rounded, and that
     /// is refused.
@@ -191,6 +287,8 @@ mod tests {
         let page = include_str!("../../../../docs/reference/export.md");
         let (_, table) = page.split_once("| Type | Exact |").unwrap();
         let examples = |cell: &'static str| cell.split('`').skip(1).step_by(2);
+        let zone: DeclaredZone = "UTC".parse().unwrap();
+        let rules = zone.file_rules();
         let mut types = Vec::new();
         for row in table.lines().skip(2).take_while(|line| line.starts_with('|')) {
             let cells: Vec<&str> = row.trim_matches('|').split(" | ").collect();
@@ -198,10 +296,10 @@ mod tests {
                 let ty: FeatureType = name.parse().unwrap();
                 types.push(name);
                 for text in examples(cells[1]).chain(examples(cells[2])) {
-                    assert!(table_text::parse(ty, text).is_ok(), "{ty} refuses {text}");
+                    assert!(table_text::parse(ty, text, &rules).is_ok(), "{ty} refuses {text}");
                 }
                 for text in examples(cells[3]) {
-                    assert!(table_text::parse(ty, text).is_err(), "{ty} accepts {text}");
+                    assert!(table_text::parse(ty, text, &rules).is_err(), "{ty} accepts {text}");
                 }
             }
         }

@@ -1,8 +1,14 @@
 //! Parses `--event-time COLUMN[:s|ms|us|ns]`: the column of the event time, and the unit if it
 //! contains integers.
 
-use crate::{InvalidValueError, value_text};
-use proto::{conversion::ConversionError, time::TimeUnit};
+use crate::InvalidValueError;
+use proto::{
+    conversion::{
+        ConversionError,
+        input::{self, Rules},
+    },
+    time::TimeUnit,
+};
 use std::str::FromStr;
 
 /// The value of `--event-time`.
@@ -16,10 +22,10 @@ pub struct EventTimeColumn {
 
 impl EventTimeColumn {
     /// Reads an event time that is given as text, in microseconds since 1970.
-    pub fn parse_text(&self, text: &str) -> Result<i64, InvalidValueError> {
+    pub fn parse_text(&self, text: &str, rules: &Rules<'_>) -> Result<i64, InvalidValueError> {
         match self.unit {
             Some(unit) => parse_count(unit, text),
-            None => value_text::parse_time(text).map_err(|error| advise_unit(error, text)),
+            None => input::convert_time(text, rules).map_err(|error| advise_unit(error, text)),
         }
     }
 }

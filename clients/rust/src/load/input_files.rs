@@ -58,7 +58,7 @@ pub enum InputFileError {
     )]
     IncompleteExport(String),
     /// The folder contains no files with rows.
-    #[error("{0} contains no files whose names end in .parquet, .csv or .jsonl")]
+    #[error("{0} contains no files whose names end in .parquet, .csv, .tsv or .jsonl")]
     NoFiles(String),
     /// The folder contains a file that may have rows, in a format that cannot be read.
     #[error(
@@ -66,6 +66,12 @@ pub enum InputFileError {
          its name with _ to leave it out"
     )]
     UnknownFile { folder: String, name: String },
+    /// A `.json` file beside files of another format may contain rows, or only describe them.
+    #[error(
+        "{folder} contains {name} beside files of another format; end its name in .jsonl if it has \
+         rows, or begin its name with _ to leave it out"
+    )]
+    AmbiguousJson { folder: String, name: String },
     /// The folder is a table whose log says which of its files count.
     #[error(
         "{folder} is a table in {format} format, so its files also contain overwritten and \
@@ -166,10 +172,15 @@ fn select_files(folder: &str, mut names: Vec<String>) -> Result<Vec<String>, Inp
         let name = name.clone();
         return Err(InputFileError::UnknownFile { folder, name });
     }
-    // Beside files of another format, a .json file describes them.
-    let is_json = |name: &String| name.ends_with(".json");
-    if !names.iter().all(is_json) {
-        names.retain(|name| !is_json(name));
+    let has_other_format =
+        |name: &String| !matches!(FileFormat::from_path(Path::new(name)), Ok(FileFormat::Jsonl));
+    if names.iter().any(has_other_format)
+        && let Some(name) = names.iter().find(|name| name.ends_with(".json"))
+    {
+        return Err(InputFileError::AmbiguousJson {
+            folder: folder.to_owned(),
+            name: name.clone(),
+        });
     }
     if names.is_empty() {
         return Err(InputFileError::NoFiles(folder.to_owned()));
@@ -188,7 +199,7 @@ fn find_table_format(name: &str) -> Option<&'static str> {
 
 /// False for documentation, and for files of tools. Their names begin with an underscore or a dot.
 fn may_contain_rows(name: &str) -> bool {
-    const ENDINGS: [&str; 12] = [
+    const ENDINGS: [&str; 14] = [
         ".rejects.jsonl",
         ".rejects.jsonl.old",
         ".atoll-load",
@@ -199,6 +210,8 @@ fn may_contain_rows(name: &str) -> bool {
         ".sql",
         ".yaml",
         ".yml",
+        "dataset_info.json",
+        "dataset_infos.json",
         "LICENSE",
         "README",
     ];
@@ -299,6 +312,10 @@ mod tests {
         assert_eq!(selected.unwrap(), ["000000_0", "part-2.parquet", "part-10.parquet.gzip"]);
         let error = select(&["a.csv", "b.csv.zst"]).unwrap_err();
         assert!(error.starts_with("rows contains b.csv.zst"), "{error}");
+        let parts = ["part-0.json", "part-1.json.gz", "part-2.jsonl"];
+        assert_eq!(select(&parts).unwrap(), parts);
+        let error = select(&["a.csv", "b.json"]).unwrap_err();
+        assert!(error.starts_with("rows contains b.json beside"), "{error}");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::{
     progress::LoadProgress,
     rate_limiter::RowRateLimiter,
     rejects_file::{RejectCounts, RejectsFile},
-    send::{self, RetryLimits},
+    send::{self, RetryLimits, UncountedEvents},
     source::{RowSource, SourceError},
     source_row::{BatchLimits, OriginalRow, RowError},
     state::{self, LoadIdentity, LoadState, LoadStateError, RowCounts, SentBatch},
@@ -26,7 +26,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::{task::JoinSet, time::Instant};
-use wire::{codec::concat_pieces, packed, v1};
+use wire::{packed, v1};
 
 /// The options of one load.
 #[derive(Debug)]
@@ -65,17 +65,6 @@ pub struct LoadOptions {
     pub quiet: bool,
 }
 
-const HOUR_MICROS: i64 = 3_600_000_000;
-
-/// Whether both times can be midnight in the same zone, which summer time may shift by an hour.
-const fn may_both_be_midnight(one_micros: i64, other_micros: i64) -> bool {
-    let difference = one_micros.saturating_sub(other_micros);
-    let is_zone_offset = one_micros % (HOUR_MICROS / 4) == 0;
-    is_zone_offset
-        && difference % HOUR_MICROS == 0
-        && matches!((difference / HOUR_MICROS).rem_euclid(24), 0 | 1 | 23)
-}
-
 impl LoadOptions {
     const fn has_events(&self) -> bool {
         self.view_schema.view.events.is_some()
@@ -85,64 +74,6 @@ impl LoadOptions {
     fn save_state(&self, state: &LoadState) -> Result<(), LoadStateError> {
         if self.has_events() { Ok(()) } else { state.write(&self.state_path) }
     }
-
-    /// Reads the whole file as events. Fails at the first row that is none, or if a field has no column.
-    pub fn check_events(&self) -> Result<EventFileSummary, LoadError> {
-        let source = RowSource::open(&self.file, self.binding.clone(), 0, self.limits.rows)?;
-        if let fields @ [_, ..] = &source.binding().absent_features[..] {
-            return Err(LoadError::MissingEventFields { fields: fields.join(", ") });
-        }
-        let mut reader = BatchReader::new(source, self.view.clone(), self.limits, NO_EVENT_TIME, 0);
-        let mut oldest = None;
-        let mut newest = None;
-        let mut first = None;
-        let mut is_all_at_midnight = true;
-        while let Some(batch) = reader.next(None)? {
-            if let Some((row, _, error)) = batch.row_errors.into_iter().next() {
-                return Err(invalid_event_error(row, error));
-            }
-            let times = batch
-                .rows
-                .map(|rows| concat_pieces(&rows.event_times_us).to_vec())
-                .unwrap_or_default();
-            for (index, time) in
-                times.as_chunks().0.iter().map(|bytes| i64::from_le_bytes(*bytes)).enumerate()
-            {
-                if time == NO_EVENT_TIME {
-                    let row = batch.sent.get(index).map_or(batch.last_row, |(row, _)| row);
-                    let problem =
-                        "the event time is missing; name its column with --event-time".into();
-                    return Err(LoadError::NotAnEvent { row, problem });
-                }
-                is_all_at_midnight &= may_both_be_midnight(time, *first.get_or_insert(time));
-                oldest = Some(time.min(oldest.unwrap_or(time)));
-                newest = Some(time).max(newest);
-            }
-        }
-        let has_only_dates = is_all_at_midnight
-            && RowSource::open(&self.file, self.binding.clone(), 0, 1)?.begins_with_date()?;
-        Ok(EventFileSummary {
-            is_all_at_midnight,
-            has_only_dates,
-            oldest_micros: oldest,
-            newest_micros: newest,
-            unseen_fields: reader.source.unseen_features(),
-        })
-    }
-}
-
-/// What a file of events contains.
-#[derive(Debug, Clone)]
-pub struct EventFileSummary {
-    /// The time of its oldest event since 1970; `None` without events.
-    pub oldest_micros: Option<i64>,
-    pub newest_micros: Option<i64>,
-    /// Whether each event is at midnight in some time zone.
-    pub is_all_at_midnight: bool,
-    /// Whether the file gives the events' dates without a time of day.
-    pub has_only_dates: bool,
-    /// The fields that none of its JSON lines has.
-    pub unseen_fields: Vec<String>,
 }
 
 /// The result of a load.
@@ -166,6 +97,8 @@ pub struct LoadSummary {
     pub absent_features: Vec<String>,
     /// The features that no JSON line of this run has, except deprecated ones; `None` without rows.
     pub unseen_features: Option<BTreeSet<String>>,
+    /// What is suspicious about rows that were stored.
+    pub warnings: Vec<String>,
 }
 
 impl LoadSummary {
@@ -179,6 +112,7 @@ impl LoadSummary {
             elapsed: self.elapsed + next.elapsed,
             is_resumed: self.is_resumed || next.is_resumed,
             interrupted: next.interrupted,
+            warnings: [&self.warnings[..], &next.warnings].concat(),
             reject_counts: self.reject_counts.combine(&next.reject_counts),
             // Spark leaves nulls out of JSON lines, so it is enough if one file has a feature.
             unseen_features: match (self.unseen_features, &next.unseen_features) {
@@ -248,6 +182,15 @@ pub enum LoadError {
     },
 }
 
+/// Why a load stopped, and what it had written by then.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}")]
+pub struct LoadFailure {
+    pub cause: Box<LoadError>,
+    /// The outcomes of the rows that the cluster has answered, including those of earlier runs.
+    pub counts: RowCounts,
+}
+
 struct LoadRun {
     options: LoadOptions,
     gateways: Arc<GatewayClient>,
@@ -260,6 +203,7 @@ struct LoadRun {
     rejects: RejectsFile,
     progress: LoadProgress,
     rate_limiter: RowRateLimiter,
+    uncounted: UncountedEvents,
     /// The next batch, if it was read but has to wait for a batch in flight.
     blocked_batch: Option<LoadBatch>,
     /// The [`LoadBatch::conflict_hashes`] of all batches in flight.
@@ -282,9 +226,10 @@ pub async fn load(
     options: LoadOptions,
     gateways: Arc<GatewayClient>,
     stop: impl Future<Output = ()>,
-) -> Result<LoadSummary, LoadError> {
+) -> Result<LoadSummary, LoadFailure> {
     let started = Instant::now();
-    let mut run = LoadRun::open(options, gateways)?;
+    let mut run = LoadRun::open(options, gateways)
+        .map_err(|cause| LoadFailure { cause: Box::new(cause), counts: RowCounts::default() })?;
     let resumed_rows = run.state.done;
     tokio::pin!(stop);
     let mut stopped = false;
@@ -301,10 +246,11 @@ pub async fn load(
             tokio::select! {
                 biased;
                 () = &mut stop => stopped = true,
-                outcome = run.send_next() => match outcome? {
-                    SendOutcome::Sent => {}
-                    SendOutcome::Blocked => break,
-                    SendOutcome::EndOfFile => exhausted = true,
+                outcome = run.send_next() => match outcome {
+                    Ok(SendOutcome::Sent) => {}
+                    Ok(SendOutcome::Blocked) => break,
+                    Ok(SendOutcome::EndOfFile) => exhausted = true,
+                    Err(error) => first_error = Some(error),
                 },
             }
         }
@@ -322,16 +268,16 @@ pub async fn load(
             }
         }
     }
-    if let Some(error) = first_error {
-        return Err(error);
+    if let Some(cause) = first_error.or_else(|| run.end(!exhausted).err()) {
+        return Err(LoadFailure { cause: Box::new(cause), counts: run.state.counts });
     }
-    run.end(!exhausted)?;
     let source = &run.batch_reader.source;
     let mut unseen_features: BTreeSet<_> = source.unseen_features().into_iter().collect();
     for feature in source.binding().features.iter().filter(|feature| feature.deprecated) {
         unseen_features.remove(&feature.name);
     }
     Ok(LoadSummary {
+        warnings: source.warnings().iter().cloned().chain(run.uncounted.to_warning()).collect(),
         unseen_features: (run.state.counts.accepted > 0).then_some(unseen_features),
         counts: run.state.counts,
         reject_counts: run.state.reject_counts,
@@ -355,7 +301,8 @@ impl LoadRun {
             LoadState::begin(options.identity.clone(), options.value_region.clone(), now_micros())
         };
         let is_resumed = earlier_state.is_some();
-        let state = earlier_state.unwrap_or_else(new_state);
+        let mut state = earlier_state.unwrap_or_else(new_state);
+        state.keep_zone(&options.binding.time_zone)?;
         let source = RowSource::open(
             &options.file,
             options.binding.clone(),
@@ -377,10 +324,16 @@ impl LoadRun {
         let mut batch_reader =
             BatchReader::new(source, view, options.limits, event_time, state.done);
         batch_reader.since_micros = options.since_micros;
-        options.save_state(&state)?;
+        if options.keep_state {
+            options.save_state(&state)?;
+        } else if !is_resumed && !options.has_events() {
+            // The first batch saves the state, so a file that is refused at once leaves none behind.
+            state::remove(&options.state_path)?;
+        }
         Ok(Self {
             rate_limiter: RowRateLimiter::new(options.rows_per_second, Instant::now()),
             earlier_batches: state.batches.clone().into(),
+            uncounted: UncountedEvents::default(),
             blocked_batch: None,
             conflict_hashes: ConflictHashes::default(),
             in_flight: JoinSet::new(),
@@ -494,6 +447,8 @@ impl LoadRun {
             check_nothing_is_rejected(&batch, &response)?;
         }
         self.conflict_hashes.remove(&batch);
+        let number_of = |row: u32| batch.sent.get(row as usize).map_or(last, |(number, _)| number);
+        self.uncounted.add(&response, number_of);
         let rejected_by_cluster = self
             .write_rejects(&batch, &response)
             .map_err(|cause| rejects_error(&self.options.rejects_path, cause))?;
@@ -558,21 +513,13 @@ fn check_nothing_is_rejected(
     response: &v1::WriteResponse,
 ) -> Result<(), LoadError> {
     if let Some((row, _, error)) = batch.row_errors.first() {
-        return Err(invalid_event_error(*row, error.clone()));
+        return Err(LoadError::NotAnEvent { row: *row, problem: error.to_string() });
     }
     let Some(rejected) = response.rejected.first() else {
         return Ok(());
     };
     let row = batch.sent.get(rejected.row as usize).map_or(batch.last_row, |(row, _)| row);
-    Err(invalid_event_error(row, to_row_error(rejected)))
-}
-
-fn invalid_event_error(row: u64, error: RowError) -> LoadError {
-    let problem = match error.field.as_str() {
-        "" => error.message,
-        field => format!("{field}: {}", error.message),
-    };
-    LoadError::NotAnEvent { row, problem }
+    Err(LoadError::NotAnEvent { row, problem: to_row_error(rejected).to_string() })
 }
 
 fn to_row_error(rejected: &v1::RejectedRow) -> RowError {

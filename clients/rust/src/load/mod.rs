@@ -6,7 +6,8 @@
 //! requests in flight and [`send`] retries them. The outcome of each row goes to [`rejects_file`],
 //! [`state`] and [`progress`].
 //!
-//! This module does not check event times, size limits or keys. The cluster checks them.
+//! `atoll write` and the [`keys`] of an erasure use the same readers. The cluster checks event times
+//! and the exact size limits.
 
 pub mod event_time;
 
@@ -14,6 +15,7 @@ pub mod column_binding;
 pub mod source_row;
 
 pub mod input_files;
+pub mod lookalikes;
 pub mod source;
 
 pub mod arrow_value;
@@ -21,12 +23,15 @@ pub mod csv;
 pub mod jsonl;
 pub mod parquet;
 pub mod parquet_columns;
+mod parquet_footer;
 
 pub mod batch;
 pub mod rejects_file;
 pub mod send;
 pub mod state;
 
+pub mod event_check;
+pub mod keys;
 pub mod load_run;
 pub mod progress;
 pub mod rate_limiter;

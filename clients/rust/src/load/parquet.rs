@@ -4,17 +4,17 @@ use super::{
     arrow_value,
     column_binding::{ColumnBinding, ColumnTarget},
     parquet_columns,
-    source_row::{BatchLimits, FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
+    parquet_footer::{leaf_types, read_metadata},
+    source_row::{
+        BatchLimits, FormatError, MAX_SENT_ROW_BYTES, OriginalRow, RowBuilder, RowError, SourceRow,
+    },
 };
 use crate::{InvalidValueError, export::columns::EXPORT_MARK, rows::TypedRow};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray, cast::AsArray};
-use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use arrow_schema::{DataType, Field, Schema};
 use parquet::{
-    arrow::arrow_reader::{
-        ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader,
-        ParquetRecordBatchReaderBuilder,
-    },
-    basic::{LogicalType, Type as PhysicalType},
+    arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder},
+    basic::LogicalType,
     errors::ParquetError,
     file::{metadata::ParquetMetaData, statistics::Statistics},
     schema::types::SchemaDescriptor,
@@ -137,7 +137,7 @@ impl ParquetSource {
             parquet_columns::convert(&originals, &self.binding, &self.targets, default_event_time);
         // Some rows can be much larger than the average.
         let is_small = |columns: &packed::ViewRows| {
-            rows == 1 || columns.encoded_len() <= limits.bytes.saturating_mul(2)
+            columns.encoded_len() <= limits.bytes.saturating_mul(2).min(MAX_SENT_ROW_BYTES)
         };
         let Some(columns) = columns.filter(is_small) else {
             return Ok(None);
@@ -187,22 +187,27 @@ impl ParquetSource {
         let mut row = RowBuilder::new(binding)?;
         for (target, array) in self.targets.iter().zip(batch.columns()) {
             if target.event_time {
-                let event_time =
-                    arrow_value::read_event_time(array, index, binding.event_time.unit);
+                let event_time = arrow_value::read_event_time(
+                    array,
+                    index,
+                    binding.event_time.unit,
+                    &binding.time_zone,
+                );
                 let value_error = |error: InvalidValueError| {
                     RowError::for_value(&binding.event_time.column, &error)
                 };
                 row.set_event_time(event_time.map_err(value_error)?)?;
             }
             if let Some(feature) = target.feature_time {
-                let event_time = arrow_value::read_event_time(array, index, None);
+                let event_time =
+                    arrow_value::read_event_time(array, index, None, &binding.time_zone);
                 let value_error = |error: InvalidValueError| {
                     RowError::for_value(&binding.features[feature].name, &error)
                 };
                 row.set_feature_time(feature, event_time.map_err(value_error)?);
             }
             let Some(field) = target.value else { continue };
-            let value = arrow_value::read(array, index, binding.type_of(field))
+            let value = arrow_value::read(array, index, binding.type_of(field), &binding.time_zone)
                 .map_err(|error| RowError::for_value(binding.name_of(field), &error))?;
             row.set_field(field, value)?;
         }
@@ -266,51 +271,6 @@ impl RangeIndex {
         let mut fields = schema.fields().to_vec();
         fields.push(Arc::new(Field::new(&self.name, DataType::Int64, false)));
         Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?)
-    }
-}
-
-/// Reads the schema. Timestamps of the type INT96, which Spark writes, are read as microseconds:
-/// as nanoseconds, which is the default, years outside 1677 to 2262 would become other years.
-fn read_metadata(file: &File) -> Result<ArrowReaderMetadata, ParquetError> {
-    // The writer's Arrow schema may have types that only the writer knows, such as Int128 of Polars.
-    let metadata = ArrowReaderMetadata::load(file, ArrowReaderOptions::new()).or_else(|_| {
-        ArrowReaderMetadata::load(file, ArrowReaderOptions::new().with_skip_arrow_metadata(true))
-    })?;
-    let columns = metadata.parquet_schema().columns();
-    if !columns.iter().any(|column| column.physical_type() == PhysicalType::INT96) {
-        return Ok(metadata);
-    }
-    let fields = metadata.schema().fields().iter().enumerate().map(|(index, field)| {
-        let mut leaves = leaf_types(metadata.parquet_schema(), index);
-        if leaves.all(|leaf| leaf == PhysicalType::INT96) {
-            let data_type = with_microseconds(field.data_type());
-            Arc::new(field.as_ref().clone().with_data_type(data_type))
-        } else {
-            Arc::clone(field)
-        }
-    });
-    let schema: SchemaRef = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-    let options = ArrowReaderOptions::new().with_schema(schema);
-    ArrowReaderMetadata::try_new(Arc::clone(metadata.metadata()), options)
-}
-
-/// The types of the values in a column, which are several if it is a structure.
-fn leaf_types(schema: &SchemaDescriptor, column: usize) -> impl Iterator<Item = PhysicalType> + '_ {
-    let leaves =
-        (0..schema.num_columns()).filter(move |leaf| schema.get_column_root_idx(*leaf) == column);
-    leaves.map(move |leaf| schema.column(leaf).physical_type())
-}
-
-fn with_microseconds(data_type: &DataType) -> DataType {
-    let item_field = |item: &Field| {
-        let data_type = with_microseconds(item.data_type());
-        Arc::new(item.clone().with_data_type(data_type))
-    };
-    match data_type {
-        DataType::Timestamp(_, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
-        DataType::List(item) => DataType::List(item_field(item)),
-        DataType::LargeList(item) => DataType::LargeList(item_field(item)),
-        other => other.clone(),
     }
 }
 
@@ -394,9 +354,12 @@ fn check_types(
     if messages.is_empty() {
         return Ok(());
     }
-    messages.push(
-        "cast the columns in the source, or leave out a feature with --map COLUMN=-".to_owned(),
-    );
+    let advice = if binding.is_for_keys() {
+        "cast the columns in the source"
+    } else {
+        "cast the columns in the source, or leave out a feature with --map COLUMN=-"
+    };
+    messages.push(advice.to_owned());
     Err(FormatError::ColumnTypes(messages.join("; ")))
 }
 

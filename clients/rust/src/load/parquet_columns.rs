@@ -9,6 +9,8 @@ use super::{
 use crate::{
     column::{CellInput, ColumnBuilder},
     definition::{ClientFeature, ClientJoinKey},
+    time_zone::DeclaredZone,
+    value_text,
 };
 use arrow_array::{
     Array, RecordBatch,
@@ -48,12 +50,13 @@ pub fn convert(
     let mut features = vec![packed::Column::default(); binding.features.len()];
     for (target, array) in targets.iter().zip(batch.columns()) {
         if target.event_time {
-            event_times = read_event_times(array, binding.event_time.unit)?;
+            event_times = read_event_times(array, binding.event_time.unit, &binding.time_zone)?;
         }
         match target.value {
             Some(RowField::Key(index)) => keys[index] = key_column(&binding.keys[index], array)?,
             Some(RowField::Feature(index)) => {
-                features[index] = feature_column(&binding.features[index], array)?;
+                features[index] =
+                    feature_column(&binding.features[index], array, &binding.time_zone)?;
             }
             None => {}
         }
@@ -66,7 +69,11 @@ pub fn convert(
     })
 }
 
-fn read_event_times(array: &dyn Array, unit: Option<EpochUnit>) -> Option<Vec<i64>> {
+fn read_event_times(
+    array: &dyn Array,
+    unit: Option<EpochUnit>,
+    zone: &DeclaredZone,
+) -> Option<Vec<i64>> {
     if array.logical_null_count() > 0 {
         return None;
     }
@@ -75,7 +82,7 @@ fn read_event_times(array: &dyn Array, unit: Option<EpochUnit>) -> Option<Vec<i6
             .into_iter()
             .map(|count| event_time::from_count(unit, count).ok())
             .collect(),
-        None => read_times(array),
+        None => read_times(array, zone),
     }
 }
 
@@ -100,7 +107,11 @@ fn key_column(key: &ClientJoinKey, array: &dyn Array) -> Option<packed::KeyColum
     Some(column)
 }
 
-fn feature_column(feature: &ClientFeature, array: &dyn Array) -> Option<packed::Column> {
+fn feature_column(
+    feature: &ClientFeature,
+    array: &dyn Array,
+    zone: &DeclaredZone,
+) -> Option<packed::Column> {
     let mut builder = ColumnBuilder::new(&feature.name, feature.ty);
     if array.logical_null_count() == array.len() {
         (0..array.len()).try_for_each(|_| builder.push(&CellInput::Null).ok())?;
@@ -141,7 +152,7 @@ fn feature_column(feature: &ClientFeature, array: &dyn Array) -> Option<packed::
             column.strings = ranges.map(|range| joined.slice(range)).collect();
         }
         FeatureType::Scalar(ScalarType::Timestamp) => {
-            let times = read_times(array)?.into_iter();
+            let times = read_times(array, zone)?.into_iter();
             column.i64 = join_fixed(times.map(i64::to_le_bytes));
         }
         FeatureType::Vector(ElementType::Float32, dimension) => {
@@ -228,8 +239,22 @@ fn read_vectors(array: &dyn Array, dimension: usize) -> Option<Vec<f32>> {
     Some(elements)
 }
 
-/// Reads times in microseconds.
-fn read_times(array: &dyn Array) -> Option<Vec<i64>> {
+/// Reads times in microseconds since 1970 UTC.
+fn read_times(array: &dyn Array, zone: &DeclaredZone) -> Option<Vec<i64>> {
+    let mut times = read_clock_times(array)?;
+    if matches!(array.data_type(), DataType::Timestamp(_, None)) {
+        let local_times = zone.file_rules().local_times;
+        for (row, time) in times.iter_mut().enumerate() {
+            if array.is_valid(row) {
+                *time = value_text::to_utc(*time, local_times).ok()?;
+            }
+        }
+    }
+    Some(times)
+}
+
+/// Reads times in microseconds, without regard to their zone.
+fn read_clock_times(array: &dyn Array) -> Option<Vec<i64>> {
     match array.data_type() {
         DataType::Timestamp(TimeUnit::Second, _) => {
             to_micros(array.as_primitive::<TimestampSecondType>().iter(), EpochUnit::Seconds)
@@ -309,6 +334,7 @@ mod tests {
     /// Converts the column as each type that can be converted at once, and compares the result with
     /// values that are read one by one. Returns these types.
     fn check_column(array: &dyn Array) -> Vec<&'static str> {
+        let zone: DeclaredZone = "Etc/GMT-2".parse().unwrap();
         let is_converted = |name: &&str| {
             let ty = name.parse().unwrap();
             let feature = ClientFeature {
@@ -321,13 +347,13 @@ mod tests {
             if !arrow_value::accepts_type(array.data_type(), ty) {
                 return false;
             }
-            let Some(column) = feature_column(&feature, array) else {
+            let Some(column) = feature_column(&feature, array, &zone) else {
                 return false;
             };
             let column = codec::unpack(&column);
             for row in 0..array.len() {
                 let state = column.cells.get(row).copied().unwrap_or(1);
-                match arrow_value::read(array, row, ty).unwrap() {
+                match arrow_value::read(array, row, ty, &zone).unwrap() {
                     TypedValue::Null => assert_eq!(state, 2, "{array:?} as {ty}"),
                     value => {
                         assert_eq!(state, 1, "{array:?} as {ty}");

@@ -170,7 +170,7 @@ pub(super) fn row_to_json(raw: &OriginalRow) -> Json {
                 None => format!("column {}", index + 1),
             };
             record
-                .iter()
+                .lossy_texts()
                 .enumerate()
                 .map(|(index, text)| (column_name(index), Json::from(text)))
                 .collect()

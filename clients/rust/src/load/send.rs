@@ -6,11 +6,15 @@ use crate::{
     gateway_error::GatewayError,
     request_id,
 };
-use proto::{reason::ErrorReason, request::RequestId};
+use proto::{plural::counted, reason::ErrorReason, request::RequestId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 use wire::{packed, v1};
+
+/// Approximate limit of a request in bytes. It is far below the limit of a message, so that several
+/// requests in flight fit into a gateway's memory.
+pub const BYTES_PER_REQUEST: usize = 4 << 20;
 
 /// Timeouts for sending a batch.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +47,36 @@ fn temporary_refusals(response: &v1::WriteResponse) -> impl Iterator<Item = &v1:
 /// The number of rows without a final answer.
 pub fn count_unfinished_rows(response: &v1::WriteResponse) -> usize {
     response.unknown.len() + temporary_refusals(response).count()
+}
+
+/// The accepted events that no view can count.
+#[derive(Debug, Clone, Default)]
+pub struct UncountedEvents {
+    pub count: u64,
+    /// The number of the first such row in the input, and the cause.
+    pub first: Option<(u64, v1::RejectedRow)>,
+}
+
+impl UncountedEvents {
+    /// Adds a response. `number_of` maps a row of the request to its number in the input.
+    pub fn add(&mut self, response: &v1::WriteResponse, number_of: impl Fn(u32) -> u64) {
+        self.count += response.uncounted;
+        if let Some(event) = &response.first_uncounted {
+            let number = number_of(event.row);
+            if self.first.as_ref().is_none_or(|(first, _)| number < *first) {
+                self.first = Some((number, event.clone()));
+            }
+        }
+    }
+
+    pub fn to_warning(&self) -> Option<String> {
+        let (number, event) = self.first.as_ref()?;
+        Some(format!(
+            "{} will not count in any view; the first is row {number}: {}",
+            counted(self.count, "event"),
+            event.message
+        ))
+    }
 }
 
 /// The refusal of a row that has no fault of its own.

@@ -2,15 +2,16 @@
 //! row.
 
 use super::{
-    column_binding::{ColumnBinding, ColumnBindingError},
-    csv::{self, CsvSource},
+    column_binding::{ColumnBinding, ColumnBindingError, RowField},
+    csv::CsvSource,
     jsonl::JsonlSource,
+    lookalikes,
     parquet::ParquetSource,
-    rejects_file::row_to_json,
-    source_row::{BatchLimits, FormatError, OriginalRow, SourceRow},
+    source_row::{BatchLimits, FormatError, RowError, SourceRow},
 };
+use crate::time_zone::DeclaredZone;
 use arrow_array::RecordBatch;
-use arrow_schema::DataType;
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 use flate2::read::MultiGzDecoder;
 use proto::panic_guard::catch_decoder_panic;
 use std::{
@@ -28,6 +29,8 @@ pub enum FileFormat {
     Parquet,
     Csv,
     Jsonl,
+    /// One key on each line, without a header. Only erasures read it.
+    KeyLines,
 }
 
 /// The file cannot be read as rows of the view.
@@ -45,7 +48,7 @@ pub enum SourceError {
         cause: String,
     },
     /// The file name has no known extension.
-    #[error("the format of {} is unknown; its name must end in .parquet, .csv, .jsonl, .csv.gz or .jsonl.gz", .0.display())]
+    #[error("the format of {} is unknown; its name must end in .parquet, .csv, .jsonl or .tsv, or in .txt for the keys of an erasure, and text can also have .gz", .0.display())]
     UnknownFormat(PathBuf),
     /// The columns do not match the view.
     #[error(transparent)]
@@ -53,6 +56,9 @@ pub enum SourceError {
     /// Columns have types that cannot be converted to those of the view.
     #[error("{0}")]
     ColumnTypes(String),
+    /// A time has no zone. This is no fault of one row, because a file writes all its times alike.
+    #[error("row {row}, {error}")]
+    MissingZone { row: u64, error: RowError },
 }
 
 impl FileFormat {
@@ -80,7 +86,7 @@ impl FromStr for FileFormat {
     fn from_str(extension: &str) -> Result<Self, ()> {
         match extension {
             "parquet" | "parq" | "pq" => Ok(Self::Parquet),
-            "csv" => Ok(Self::Csv),
+            "csv" | "tsv" => Ok(Self::Csv),
             "jsonl" | "ndjson" | "json" => Ok(Self::Jsonl),
             _ => Err(()),
         }
@@ -93,6 +99,7 @@ impl fmt::Display for FileFormat {
             Self::Parquet => "Parquet",
             Self::Csv => "CSV",
             Self::Jsonl => "JSON lines",
+            Self::KeyLines => "a list of keys",
         })
     }
 }
@@ -101,40 +108,40 @@ impl fmt::Display for FileFormat {
 #[derive(Debug)]
 pub struct RowSource {
     path: PathBuf,
+    format: FileFormat,
     reader: FormatReader,
+    /// The fields of ids in which no value has looked like a float so far.
+    id_fields: Vec<RowField>,
+    warnings: Vec<String>,
 }
 
 #[derive(Debug)]
 enum FormatReader {
     Parquet(ParquetSource),
-    Csv(CsvSource<TextFile>),
-    Jsonl(JsonlSource<BufReader<TextFile>>),
+    Csv(CsvSource<Text>),
+    Jsonl(JsonlSource<Text>),
 }
 
-/// A file of text.
-#[derive(Debug)]
-enum TextFile {
-    Plain(File),
-    Gzip(Box<MultiGzDecoder<File>>),
+/// A file, or standard input.
+pub trait ByteSource: Read + Send + fmt::Debug + 'static {}
+
+impl<R: Read + Send + fmt::Debug + 'static> ByteSource for R {}
+
+type Text = BufReader<DecodeReaderBytes<Box<dyn ByteSource>, Vec<u8>>>;
+
+/// Decompresses a file whose name says so, and decodes it as its byte order mark says. Without a
+/// mark the bytes stay as they are, so that a line that is not UTF-8 is refused instead of changed.
+fn read_text(path: &Path, file: impl ByteSource) -> Text {
+    let bytes: Box<dyn ByteSource> = if has_extension(path, "gz") {
+        Box::new(MultiGzDecoder::new(file))
+    } else {
+        Box::new(file)
+    };
+    BufReader::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(bytes))
 }
 
-impl TextFile {
-    fn new(path: &Path, file: File) -> Self {
-        if is_gzip(path) {
-            Self::Gzip(Box::new(MultiGzDecoder::new(file)))
-        } else {
-            Self::Plain(file)
-        }
-    }
-}
-
-impl Read for TextFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::Plain(file) => file.read(buffer),
-            Self::Gzip(decoder) => decoder.read(buffer),
-        }
-    }
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(extension))
 }
 
 fn is_parquet(mut file: File) -> bool {
@@ -142,8 +149,51 @@ fn is_parquet(mut file: File) -> bool {
     file.read_exact(&mut magic).is_ok() && magic == *b"PAR1"
 }
 
-fn is_gzip(path: &Path) -> bool {
-    path.extension().is_some_and(|ending| ending == "gz")
+fn find_format(path: &Path, binding: &ColumnBinding) -> Result<FileFormat, SourceError> {
+    let is_txt = has_extension(path, "txt")
+        || (has_extension(path, "gz") && has_extension(&path.with_extension(""), "txt"));
+    match FileFormat::from_path(path) {
+        Err(_) if is_txt && binding.is_for_keys() => Ok(FileFormat::KeyLines),
+        Err(_) if path.is_file() && File::open(path).is_ok_and(is_parquet) => {
+            Ok(FileFormat::Parquet)
+        }
+        format => format,
+    }
+}
+
+impl FormatReader {
+    /// Returns `None` if the file contains nothing, not even a header.
+    fn open(
+        path: &Path,
+        format: FileFormat,
+        file: File,
+        binding: ColumnBinding,
+        loaded_rows: u64,
+        batch_rows: usize,
+    ) -> Result<Option<Self>, FormatError> {
+        Ok(Some(match format {
+            FileFormat::Parquet => {
+                Self::Parquet(ParquetSource::open(file, binding, loaded_rows, batch_rows)?)
+            }
+            FileFormat::Jsonl => {
+                Self::Jsonl(JsonlSource::open(read_text(path, file), binding, loaded_rows)?)
+            }
+            FileFormat::KeyLines => {
+                Self::Csv(CsvSource::open_keys(read_text(path, file), binding)?)
+            }
+            FileFormat::Csv => {
+                let Some(mut source) = CsvSource::open(read_text(path, file), binding)? else {
+                    return Ok(None);
+                };
+                // A pipe can be read only once.
+                if path.is_file() {
+                    source.check(read_text(path, File::open(path)?))?;
+                }
+                source.skip(loaded_rows)?;
+                Self::Csv(source)
+            }
+        }))
+    }
 }
 
 impl RowSource {
@@ -155,30 +205,72 @@ impl RowSource {
         loaded_rows: u64,
         batch_rows: usize,
     ) -> Result<Self, SourceError> {
-        let open =
-            || File::open(path).map_err(|cause| SourceError::Io { path: path.to_owned(), cause });
-        let format = match FileFormat::from_path(path) {
-            Err(_) if open().is_ok_and(is_parquet) => FileFormat::Parquet,
-            format => format?,
-        };
-        // A pipe can be read only once.
-        if format == FileFormat::Csv && path.is_file() {
-            let checked = csv::check_quotes(TextFile::new(path, open()?));
-            checked.map_err(|error| source_error(path, format, error))?;
+        let source = Self::open_file(path, binding.clone(), loaded_rows, batch_rows)?;
+        let has_bytes_as_text = source.format != FileFormat::Parquet
+            && lookalikes::count_bytes_fields(source.binding()) > 0;
+        if has_bytes_as_text && path.is_file() {
+            lookalikes::check_bytes_are_not_hex(Self::open_file(path, binding, 0, batch_rows)?)?;
         }
-        let file = open()?;
-        let opened = guard(|| match format {
-            FileFormat::Parquet => ParquetSource::open(file, binding, loaded_rows, batch_rows)
-                .map(FormatReader::Parquet),
-            FileFormat::Csv => CsvSource::open(TextFile::new(path, file), binding, loaded_rows)
-                .map(FormatReader::Csv),
-            FileFormat::Jsonl => {
-                let reader = BufReader::new(TextFile::new(path, file));
-                JsonlSource::open(reader, binding, loaded_rows).map(FormatReader::Jsonl)
-            }
-        });
-        let reader = opened.map_err(|error| source_error(path, format, error))?;
-        Ok(Self { path: path.to_owned(), reader })
+        Ok(source)
+    }
+
+    /// Reads JSON lines from an input that may be readable only once. `name` is for messages.
+    pub fn from_json_lines(
+        name: &Path,
+        input: impl ByteSource,
+        binding: ColumnBinding,
+    ) -> Result<Self, SourceError> {
+        let format = FileFormat::Jsonl;
+        let source = JsonlSource::open(read_text(name, input), binding, 0)
+            .map_err(|error| source_error(name, format, error))?;
+        Ok(Self::new(name, format, FormatReader::Jsonl(source)))
+    }
+
+    fn open_file(
+        path: &Path,
+        binding: ColumnBinding,
+        loaded_rows: u64,
+        batch_rows: usize,
+    ) -> Result<Self, SourceError> {
+        let format = find_format(path, &binding);
+        // The empty parts that Hive writes have no extension.
+        let has_no_bytes = path.metadata().is_ok_and(|file| file.is_file() && file.len() == 0);
+        if has_no_bytes && (format.is_ok() || path.extension().is_none()) {
+            return Self::without_rows(binding);
+        }
+        let format = format?;
+        let file =
+            File::open(path).map_err(|cause| SourceError::Io { path: path.to_owned(), cause })?;
+        let open =
+            || FormatReader::open(path, format, file, binding.clone(), loaded_rows, batch_rows);
+        match guard(open).map_err(|error| source_error(path, format, error))? {
+            Some(reader) => Ok(Self::new(path, format, reader)),
+            None => Self::without_rows(binding),
+        }
+    }
+
+    /// Like JSON lines without a line, an empty file says nothing about its columns.
+    fn without_rows(binding: ColumnBinding) -> Result<Self, SourceError> {
+        let mut source = Self::from_json_lines(Path::new(""), io::empty(), binding)?;
+        source.warnings.push("the file is empty".to_owned());
+        Ok(source)
+    }
+
+    fn new(path: &Path, format: FileFormat, reader: FormatReader) -> Self {
+        let mut source = Self {
+            path: path.to_owned(),
+            format,
+            reader,
+            id_fields: Vec::new(),
+            warnings: Vec::new(),
+        };
+        source.id_fields = lookalikes::select_id_fields(source.binding());
+        source
+    }
+
+    /// What is suspicious about the rows that were read so far.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// The binding, without the features that the file does not contain.
@@ -196,30 +288,6 @@ impl RowSource {
             FormatReader::Jsonl(source) => source.unseen_features(),
             FormatReader::Parquet(_) | FormatReader::Csv(_) => Vec::new(),
         }
-    }
-
-    /// Whether the event time of the first row is a date without a time of day.
-    pub fn begins_with_date(mut self) -> Result<bool, SourceError> {
-        let Some(first) = self.next_row()? else {
-            return Ok(false);
-        };
-        let binding = self.binding();
-        // The name of a partition's folder gives all its rows one time.
-        if binding.constant_event_time.is_some() {
-            return Ok(true);
-        }
-        if let OriginalRow::Arrow(batch, _) = &first.raw
-            && let Some(times) = batch.column_by_name(&binding.event_time.column)
-            && matches!(times.data_type(), DataType::Date32 | DataType::Date64)
-        {
-            return Ok(true);
-        }
-        let fields = row_to_json(&first.raw);
-        let is_event_time =
-            |name: &str| binding.target_of(name).is_some_and(|target| target.event_time);
-        let time = fields.as_object().into_iter().flatten().find(|(name, _)| is_event_time(name));
-        let text = time.and_then(|(_, value)| value.as_str());
-        Ok(binding.event_time.unit.is_none() && text.is_some_and(|text| !text.contains(':')))
     }
 
     /// The number of rows, if it is known without reading the file.
@@ -250,12 +318,38 @@ impl RowSource {
 
     /// The next row. `None` at the end of the file.
     pub fn next_row(&mut self) -> Result<Option<SourceRow>, SourceError> {
-        let (format, row) = match &mut self.reader {
-            FormatReader::Parquet(source) => (FileFormat::Parquet, guard(|| source.next_row())),
-            FormatReader::Csv(source) => (FileFormat::Csv, guard(|| source.next_row())),
-            FormatReader::Jsonl(source) => (FileFormat::Jsonl, guard(|| source.next_row())),
+        let row = guard(|| match &mut self.reader {
+            FormatReader::Parquet(source) => source.next_row(),
+            FormatReader::Csv(source) => source.next_row(),
+            FormatReader::Jsonl(source) => source.next_row(),
+        });
+        let row = row.map_err(|error| source_error(&self.path, self.format, error))?;
+        if let Some(row) = &row {
+            self.inspect(row)?;
+        }
+        Ok(row)
+    }
+
+    /// Notices what one row shows about the whole file.
+    fn inspect(&mut self, row: &SourceRow) -> Result<(), SourceError> {
+        let typed = match &row.result {
+            Ok(typed) => typed,
+            Err(error) if DeclaredZone::is_asked_for(&error.message) => {
+                return Err(SourceError::MissingZone { row: row.number, error: error.clone() });
+            }
+            Err(_) => return Ok(()),
         };
-        row.map_err(|error| source_error(&self.path, format, error))
+        let find = |field: &RowField| Some((*field, lookalikes::find_float_id(typed, *field)?));
+        if let Some((field, id)) = self.id_fields.iter().find_map(find) {
+            self.warnings.push(format!(
+                "row {} has {} {id:?}, which looks like an id that was saved as a float; it is \
+                 stored as this exact text, so save the ids as text if that is wrong",
+                row.number,
+                self.binding().name_of(field)
+            ));
+            self.id_fields.retain(|other| *other != field);
+        }
+        Ok(())
     }
 }
 

@@ -1,11 +1,24 @@
 //! One row of the loaded file: its number, its values, and its original text for the rejects file.
 //! Also what the readers of all formats share: their error, and the limits of a batch.
 
-use super::column_binding::{ColumnBinding, ColumnBindingError, RowField};
+use super::{
+    column_binding::{ColumnBinding, ColumnBindingError, RowField},
+    csv::records::CsvRecord,
+};
 use crate::{InvalidValueError, column::CellInput, rows::TypedRow};
 use arrow_array::RecordBatch;
-use proto::{reason::ErrorReason, value::TypedValue};
-use std::sync::Arc;
+use proto::{
+    limits::{MESSAGE_BYTES, ROW_BYTES},
+    reason::ErrorReason,
+    value::TypedValue,
+};
+use std::{fmt, io, sync::Arc};
+
+/// The maximum length of a JSON line or a CSV record, which bounds the memory for reading it.
+pub(super) const MAX_RECORD_BYTES: usize = MESSAGE_BYTES;
+/// A row whose estimated size is larger cannot be stored, and could make its request too large for
+/// the other rows. The cluster decides about smaller rows, because the estimate can be too high.
+pub(super) const MAX_SENT_ROW_BYTES: usize = MESSAGE_BYTES / 4;
 
 #[derive(Debug)]
 pub struct SourceRow {
@@ -17,6 +30,8 @@ pub struct SourceRow {
     pub result: Result<TypedRow, RowError>,
     /// The values with earlier event times, if the file has an event time for each feature.
     pub older: Vec<TypedRow>,
+    /// The approximate size of the values in a request.
+    pub bytes: usize,
 }
 
 impl SourceRow {
@@ -26,11 +41,21 @@ impl SourceRow {
         raw: OriginalRow,
         result: Result<(TypedRow, Vec<TypedRow>), RowError>,
     ) -> Self {
-        let (result, older) = match result {
-            Ok((row, older)) => (Ok(row), older),
-            Err(error) => (Err(error), Vec::new()),
+        let rejected =
+            |raw, error| Self { number, raw, result: Err(error), older: Vec::new(), bytes: 0 };
+        let (row, older) = match result {
+            Ok(rows) => rows,
+            Err(error) => return rejected(raw, error),
         };
-        Self { number, raw, result, older }
+        let bytes = size_bytes(&row) + older.iter().map(size_bytes).sum::<usize>();
+        if bytes > MAX_SENT_ROW_BYTES {
+            let message = format!(
+                "the row has about {bytes} bytes, and the limit is {} KiB; shorten its values",
+                ROW_BYTES >> 10
+            );
+            return rejected(raw, RowError::new(ErrorReason::TooLarge, "", message));
+        }
+        Self { number, raw, result: Ok(row), older, bytes }
     }
 }
 
@@ -40,7 +65,7 @@ pub enum OriginalRow {
     /// A row of a Parquet file.
     Arrow(Arc<RecordBatch>, usize),
     /// A line of a CSV file, with the names of its columns.
-    Csv(Arc<[String]>, csv::StringRecord),
+    Csv(Arc<[String]>, CsvRecord),
     /// A line of JSON.
     Json(String),
 }
@@ -57,7 +82,20 @@ pub struct RowError {
     pub message: String,
 }
 
+impl fmt::Display for RowError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.field.as_str() {
+            "" => f.write_str(&self.message),
+            field => write!(f, "{field}: {}", self.message),
+        }
+    }
+}
+
 impl RowError {
+    pub(super) fn not_utf8() -> Self {
+        Self::new(ErrorReason::WrongType, "", "the line is not UTF-8; save the file as UTF-8")
+    }
+
     /// A value has the wrong type.
     pub fn for_value(field: &str, error: &InvalidValueError) -> Self {
         Self::new(ErrorReason::WrongType, field, error.to_string())
@@ -172,7 +210,7 @@ impl<'a> RowBuilder<'a> {
 }
 
 /// The approximate size of a row in a request.
-pub fn size_bytes(row: &TypedRow) -> usize {
+fn size_bytes(row: &TypedRow) -> usize {
     let keys: usize = row.keys.iter().map(value_bytes).sum();
     let cells = row.cells.iter().map(|cell| match cell {
         CellInput::Unchanged | CellInput::Null => 8,
@@ -211,6 +249,12 @@ pub enum FormatError {
     ColumnTypes(String),
     /// The rest of the file cannot be read.
     Damaged(String),
+}
+
+impl From<io::Error> for FormatError {
+    fn from(error: io::Error) -> Self {
+        Self::Damaged(error.to_string())
+    }
 }
 
 impl From<ColumnBindingError> for FormatError {

@@ -6,6 +6,7 @@
 //! keeps its event time.
 
 use super::rejects_file::RejectCounts;
+use crate::time_zone::DeclaredZone;
 use proto::{limits::REQUEST_ID_WINDOW, request::RequestId};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -49,6 +50,10 @@ pub struct LoadState {
     /// continues through the gateway of another region, which would count rows twice otherwise.
     #[serde(default)]
     pub value_region: String,
+    /// The zone in which the runs so far have read times without one. Releases that did not store
+    /// it read them as UTC.
+    #[serde(default = "utc")]
+    time_zone: Option<String>,
     /// All rows up to this one are completed.
     pub done: u64,
     /// The batches that were sent after row `done`.
@@ -62,6 +67,10 @@ pub struct LoadState {
     pub counts: RowCounts,
     /// The reasons of the rejected rows.
     pub reject_counts: RejectCounts,
+}
+
+fn utc() -> Option<String> {
+    Some("UTC".to_owned())
 }
 
 /// A batch that was sent.
@@ -118,6 +127,12 @@ pub enum LoadStateError {
     /// It is not a state file, or it was written by a newer version.
     #[error("{} does not contain progress that this version can read; start again with --restart", .0.display())]
     Unreadable(PathBuf),
+    /// The same file would be stored with the times of two zones.
+    #[error(
+        "an earlier run began this load in the time zone {0}; continue it with --time-zone {0}, or \
+         start again with --restart, which leaves the rows that were written with the earlier times"
+    )]
+    OtherZone(String),
 }
 
 impl LoadState {
@@ -128,6 +143,7 @@ impl LoadState {
             identity,
             event_time_micros,
             value_region,
+            time_zone: None,
             done: 0,
             batches: Vec::new(),
             request_count: 0,
@@ -151,6 +167,18 @@ impl LoadState {
             return Err(unreadable());
         }
         Ok(Some(state).filter(|state| state.identity == *identity))
+    }
+
+    /// Records the zone of this run, which must be that of the earlier runs. A run without a zone
+    /// agrees with any, because it stops at the first time that needs one.
+    pub fn keep_zone(&mut self, zone: &DeclaredZone) -> Result<(), LoadStateError> {
+        let Some(name) = zone.name() else {
+            return Ok(());
+        };
+        match self.time_zone.get_or_insert_with(|| name.to_owned()) {
+            earlier if earlier == name => Ok(()),
+            earlier => Err(LoadStateError::OtherZone(earlier.clone())),
+        }
     }
 
     /// Replaces the file atomically, so that a crash or a power loss leaves either the old state or

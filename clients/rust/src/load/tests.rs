@@ -2,6 +2,7 @@
 //! and runs that continue an interrupted load.
 
 mod files;
+mod saved_files;
 
 use super::{
     column_binding::ColumnBinding,
@@ -41,6 +42,7 @@ struct LoadTest {
 struct TestLoadOptions {
     map: Vec<&'static str>,
     event_time: Option<&'static str>,
+    time_zone: &'static str,
     batch_rows: Option<usize>,
     max_in_flight: Option<usize>,
 }
@@ -75,7 +77,8 @@ impl LoadTest {
         let view_schema = load_view_schema(&gateways, "shop", &view).await.unwrap();
         let map = self.options.map.iter().map(|text| text.parse().unwrap()).collect();
         let event_time = self.options.event_time.map(|text| text.parse().unwrap());
-        let binding = ColumnBinding::new(&view_schema, map, event_time)?;
+        let binding = ColumnBinding::new(&view_schema, map, event_time)?
+            .with_time_zone(self.options.time_zone.parse().unwrap());
         let options = LoadOptions {
             since_micros: None,
             view_schema,
@@ -106,7 +109,7 @@ impl LoadTest {
             keep_state: false,
             quiet: true,
         };
-        load(options, gateways, stop).await
+        load(options, gateways, stop).await.map_err(|failure| *failure.cause)
     }
 
     fn rejects(&self) -> Vec<Json> {

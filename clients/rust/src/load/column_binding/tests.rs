@@ -71,7 +71,7 @@ fn error_names_missing_join_keys_before_extra_columns() {
         &[],
         None,
         &["id", "orders", "lda_00"],
-        "the file has no column for join key customer_id; its columns are id, orders, lda_00; name the column with --map COLUMN=KEY",
+        "the file has no column for join key customer_id; its columns are id, orders, lda_00; name the column with --map COLUMN=KEY, or check that the file begins with its header",
     );
     assert_error(
         &[],
@@ -157,6 +157,12 @@ fn options_that_name_missing_columns_or_features_are_refused() {
         None,
         &["customer_id", "orders", "o", "lda_00"],
         "columns orders and o both map to orders; leave one out with --map o=-",
+    );
+    assert_error(
+        &["all orders=orders"],
+        None,
+        &["customer_id", "orders", "all orders"],
+        "columns orders and all orders both map to orders; leave one out with --map 'all orders=-'",
     );
 }
 

@@ -13,7 +13,7 @@ use parquet::{
 };
 use std::{fs::File, sync::Arc};
 
-fn write_parquet(path: &Path, columns: Vec<(&str, ArrayRef)>) {
+pub(super) fn write_parquet(path: &Path, columns: Vec<(&str, ArrayRef)>) {
     let batch = RecordBatch::try_from_iter_with_nullable(
         columns.into_iter().map(|(name, array)| (name, array, true)),
     )
@@ -44,7 +44,11 @@ async fn files_of_common_tools_are_loaded_as_they_are() {
         "datasets.parquet",
         "snowflake.parquet",
     ] {
-        let test = LoadTest::new(entity, view, file).await;
+        let mut test = LoadTest::new(entity, view, file).await;
+        // The other tools write the zone, or INT96.
+        if file.starts_with("duckdb") || file.starts_with("snowflake") {
+            test.options.time_zone = "UTC";
+        }
         let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/load/testdata");
         fs::copy(data.join(file), test.path(file)).unwrap();
         let summary = test.load().await.unwrap();
@@ -86,7 +90,8 @@ async fn files_of_common_tools_are_loaded_as_they_are() {
 #[tokio::test]
 async fn csv_of_pandas_is_loaded_as_it_is() {
     let rows = ",id,count,ratio,note,event_timestamp\n0,1,5.0,0.5,a,2026-11-20 00:00:00\n1,2,,,,2026-11-20\n";
-    let test = LoadTest::with_text("rows.csv", rows).await;
+    let mut test = LoadTest::with_text("rows.csv", rows).await;
+    test.options.time_zone = "UTC";
     assert_eq!(test.load().await.unwrap().counts, counts(2, 0));
     assert_eq!(test.cell("1", "count"), int(5));
     for key in ["1", "2"] {
@@ -115,7 +120,9 @@ async fn evenly_spaced_index_of_pandas_is_a_join_key() {
 #[tokio::test]
 async fn column_with_event_times_of_a_feature_restores_absent_values() {
     let test = LoadTest::new(ENTITY, VIEW, "rows.parquet").await;
-    let times = |times: Vec<Option<i64>>| Arc::new(TimestampNanosecondArray::from(times));
+    let times = |times: Vec<Option<i64>>| {
+        Arc::new(TimestampNanosecondArray::from(times).with_timezone_utc())
+    };
     let columns: Vec<(&str, ArrayRef)> = vec![
         ("id", Arc::new(Int64Array::from(vec![1, 2]))),
         ("event_time", times(vec![Some(20_000), Some(20_000)])),
@@ -177,7 +184,10 @@ fn wide_columns() -> Vec<(&'static str, ArrayRef)> {
         ("day", Arc::new(Date32Array::from(vec![Some(1), Some(-1), None]))),
         ("items", Arc::new(lists)),
         ("embedding", Arc::new(vectors)),
-        ("at", Arc::new(TimestampNanosecondArray::from(vec![1_999, 2_000, 3_000]))),
+        (
+            "at",
+            Arc::new(TimestampNanosecondArray::from(vec![1_999, 2_000, 3_000]).with_timezone_utc()),
+        ),
     ]
 }
 
@@ -283,7 +293,10 @@ async fn parquet_file_without_an_extension_and_with_an_index_of_times_needs_its_
     let columns: Vec<(&str, ArrayRef)> = vec![
         ("id", Arc::new(Int64Array::from(vec![1]))),
         ("count", Arc::new(Int64Array::from(vec![5]))),
-        ("__index_level_0__", Arc::new(TimestampNanosecondArray::from(vec![20_000]))),
+        (
+            "__index_level_0__",
+            Arc::new(TimestampNanosecondArray::from(vec![20_000]).with_timezone_utc()),
+        ),
     ];
     write_parquet(&test.path("000000_0"), columns);
     let error = test.load_error().await;
