@@ -42,7 +42,7 @@ client.apply("examples/shop")
 | Connect | `Client`, `AsyncClient`, `atoll.local` |
 | Define features | `Client.plan`, `Client.apply`, [definitions as classes](#definitions-as-classes) |
 | Write features | `Client.write`, `Client.writer`, `Client.load`, `Client.replace` |
-| Serve a model | `Client.lookup`, `LookupResult` |
+| Serve a model | `Client.lookup`, `Client.check_manifest`, `LookupResult` |
 | Train a model | `Client.training_set`, `Client.backfill`, `TrainingSet` |
 | Monitor a model | `Client.register_model`, `Client.drift`, `Client.logged_features` |
 | Inspect data | `Client.stats`, `Client.sample`, `Client.explain`, `Client.skew_report` |

@@ -222,7 +222,7 @@ def test_categories_are_compared_one_by_one_and_must_be_those_of_the_service(add
         examples = pd.DataFrame({"rider_id": 1, "city": cities * 200, "event_time": started})
         manifest = client.training_set(examples, "rides").manifest
         client.register_model("fare", version="1", manifest=manifest)
-        with pytest.raises(atoll.InvalidArgument, match="other categories than in service reversed"):
+        with pytest.raises(atoll.InvalidArgument, match="request:city has the categories"):
             client.register_model("fare", version="1", manifest=manifest, service="reversed")
 
         # Ten groups of two neighboring cities would keep their shares.

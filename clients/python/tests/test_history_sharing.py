@@ -95,6 +95,17 @@ def server(
         yield server
 
 
+def test_token_is_enough_to_check_a_manifest_of_its_own_project(server: SecureServer) -> None:
+    with server.connect("shop") as owner:
+        owner.apply({"services": [{"name": "offers", "features": FEATURES}]})
+        manifest = owner.training_set(EXAMPLES, "offers").manifest
+    with server.connect("shop", server.create_token("shop")) as reader:
+        reader.check_manifest(manifest)
+    stranger = server.connect("shop", server.create_token("bank"))
+    with stranger, pytest.raises(atoll.PermissionDenied):
+        stranger.check_manifest(manifest)
+
+
 def test_token_gives_what_direct_access_gives_and_is_audited(
     server: SecureServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,7 @@ from ._deprecation import resolve_token
 from ._erasure import ErasureReceipt, ErasureStatus
 from ._lookup_request import Matrix, OnStale, OnUnavailable, new_lookup_request
 from ._lookup_result import LookupResult
+from ._monitoring import check_manifest
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from ._view_stats import ViewStats
 from ._write_result import WriteResult
@@ -205,6 +206,12 @@ class AsyncClient:
     ) -> ApplyResult:
         """Creates or updates the project's definitions. See `Client.apply`."""
         return await self._run(self._core.apply(paths, prune, break_readers, expect_revision, timeout))
+
+    async def check_manifest(
+        self, manifest: Mapping[str, Any], *, service: str | None = None, timeout: float = 30.0
+    ) -> None:
+        """Checks that a service gives a model what it was trained on. See `Client.check_manifest`."""
+        await self._run(check_manifest(self._core, manifest, service, timeout))
 
     async def status(self, *, timeout: float = 5.0) -> ClusterStatus:
         """Reports the cluster's health. See `Client.status`."""

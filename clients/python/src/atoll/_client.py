@@ -27,7 +27,7 @@ from ._core import Ack, BackfillRun, Core, Nulls, WriteOptions
 from ._deprecation import resolve_token
 from ._erasure import ErasureReceipt, ErasureStatus
 from ._features import ViewSchema, datetime_to_micros
-from ._history import list_paths, select_regions, select_store
+from ._history import list_paths, select_regions, select_store, warn
 from ._history_access import Access, HistoryAccess, StorageOptions
 from ._load import Loader, LoadResult, is_stream, read_batches
 from ._logged_features import read_logged_features
@@ -921,7 +921,8 @@ class Client:
                 views of existing streams, and add entities and services.
             manifest: The `TrainingSet.manifest` of an earlier training set that you want to reproduce. The
                 manifest records that training set's arguments, so omit `service`, `features`, `definitions`
-                and `known`. Pass `time` only if your timestamp column now has another name.
+                and `known`. Pass `time` only if your timestamp column now has another name. A manifest from
+                another cluster or project gives its definitions with this project's data, and a warning.
             time: The name of the timestamp column, by default "event_time". The timestamps need a time zone,
                 unless the client has a `time_zone`. For a column of integers, append the unit (s, ms, us or
                 ns), as in "ts:ms".
@@ -996,25 +997,31 @@ class Client:
                     " arguments out"
                 )
                 raise InvalidArgument(message, argument="manifest")
-            if pinned.project != self._core.project:
-                message = f"the manifest is from project {pinned.project}; use a client for that project"
-                raise InvalidArgument(message, argument="manifest")
             service, known, time = pinned.service, pinned.known, time or pinned.time
             files = pinned.definitions
-            plan = pinned.plan
+            plan = messages.DescribeTrainingSetResponse()
             if stored := pinned.list_features():
-                plan = pinned.pin(self._run(self._core.describe_training_set(None, stored, timeout, files)))
+                plan = self._run(self._core.describe_training_set(None, stored, timeout, files))
         elif definitions is not None:
             plan, files = self._run(self._core.describe_trial(service, features, definitions, timeout))
         else:
             files = []
             plan = self._run(self._core.describe_training_set(service, features, timeout))
+        status = self._run(self._core.history_status(timeout))
+        if pinned is not None and pinned.shares_history_with(self._core.project, status, plan):
+            plan = pinned.pin(plan)
+        elif pinned is not None:
+            plan, pinned = pinned.transfer(plan), None
+            warn(
+                "the manifest is from another cluster or project. The training set has its definitions, but"
+                " the data of this project, so the values may differ from those that the model was trained on"
+            )
         tables = self._access_history(access, storage_options, timeout)
         job = TrainingJob(
             project=self._core.project,
             service=service,
             plan=plan,
-            status=self._run(self._core.history_status(timeout)),
+            status=status,
             pinned=pinned,
             definitions=files,
             flush=self._new_flush(list_paths(plan.views), timeout),
@@ -1168,14 +1175,37 @@ class Client:
             The `RegisteredModel`.
 
         Raises:
-            InvalidArgument: The version exists with other training data, the service does not return one of
-                the training set's features, or the service already has 20 registered versions.
+            InvalidArgument: The version exists with other training data, the manifest fails
+                `Client.check_manifest`, or the service already has 20 registered versions.
 
         Examples:
             training = client.training_set(clicks, "feed_v2", time="shown_at")
             client.register_model("ranker", version="7", manifest=training.manifest)
         """
         return self._run(_monitoring.register_model(self._core, name, version, manifest, service, timeout))
+
+    def check_manifest(
+        self, manifest: Mapping[str, Any], *, service: str | None = None, timeout: float = 30.0
+    ) -> None:
+        """Checks that a service gives a model the columns that the model was trained on.
+
+        Call it when a model server starts. The server compares the names, order and types of the columns,
+        and how each is computed: functions, windows, filters, keys, TTLs, defaults, categories and
+        expressions. The manifest may come from another cluster or project. The role reader is sufficient.
+
+        Args:
+            manifest: The `TrainingSet.manifest` of the model's training set.
+            service: The service that feeds the model. Defaults to the service of the training set.
+            timeout: The time limit in seconds.
+
+        Raises:
+            InvalidArgument: The service would give the model something else. The message says what differs.
+            NotFound: The service does not exist.
+
+        Examples:
+            client.check_manifest(json.loads(Path("manifest.json").read_text()))
+        """
+        self._run(_monitoring.check_manifest(self._core, manifest, service, timeout))
 
     def unregister_model(self, name: str, *, version: str | int, service: str, timeout: float = 30.0) -> None:
         """Removes one version of a model from its service.
@@ -1349,13 +1379,14 @@ class Client:
         Applying definitions is atomic: either all changes take effect, or none does.
 
         Args:
-            paths: One or more YAML or JSON files, or folders that contain such files. You can also pass an
+            paths: One or more YAML or JSON files, or folders that contain such files, also in subfolders.
+                Hidden files and folders are skipped. You can also pass an
                 `atoll.definitions.Project`, or a dict with the content of a file. In a `Project` or a dict,
                 durations can be timedeltas, and schema paths are relative to the working directory.
             prune: Whether to remove the project's objects that are missing from your definitions.
             break_readers: Whether to allow changes that would make currently working lookups fail.
             expect_revision: The `revision` of a `Plan` that you have reviewed. The call fails if somebody has
-                changed the definitions since then.
+                changed the project's definitions since then.
             timeout: The time limit in seconds.
 
         Returns:

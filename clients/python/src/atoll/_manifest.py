@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, cast
 
 from google.protobuf import json_format
@@ -32,6 +32,7 @@ class Manifest:
         backfilled_rows: For each view, how many rows its backfills had for that period. One that was still
             running has more by the time of a rebuild.
         definitions: The files with definitions that were tried without being applied.
+        cluster: The id of the cluster whose history was read. Manifests of release 0.3.0 have none.
     """
 
     project: str
@@ -45,6 +46,7 @@ class Manifest:
     tables: list[list[str]]
     backfilled_rows: list[int]
     definitions: list[messages.DefinitionFile]
+    cluster: str = ""
 
     def to_dict(self) -> dict[str, Any]:
         plan = deepcopy(self.plan)
@@ -63,6 +65,7 @@ class Manifest:
             "manifest_version": MANIFEST_VERSION,
             "project": self.project,
             "service": self.service,
+            **({"cluster": self.cluster} if self.cluster else {}),
             "region": self.region,
             "known": self.known,
             "time": self.time,
@@ -99,6 +102,7 @@ class Manifest:
                     messages.DefinitionFile(name=name, text=text)
                     for name, text in document.get("definitions", {}).items()
                 ],
+                cluster=document.get("cluster", ""),
             )
         except (LookupError, TypeError, ValueError, AttributeError, json_format.ParseError) as error:
             raise InvalidArgument(
@@ -110,6 +114,32 @@ class Manifest:
     def list_features(self) -> list[str]:
         """Names each column's feature with the version of its view, so that no service is needed."""
         return [f"{self.plan.views[column.view].name}:{column.feature}" for column in self.plan.columns]
+
+    def shares_history_with(
+        self,
+        project: str,
+        status: messages.HistoryStatusResponse,
+        present: messages.DescribeTrainingSetResponse,
+    ) -> bool:
+        """Whether a project has the history that the training set was built from, or has restored it."""
+        if project != self.project or all(region.name != self.region for region in status.regions):
+            return False
+        is_other_cluster = self.cluster and status.cluster_id and self.cluster != status.cluster_id
+        return not is_other_cluster or any(view.restore.at_us > self.built_at for view in present.views)
+
+    def transfer(self, present: messages.DescribeTrainingSetResponse) -> messages.DescribeTrainingSetResponse:
+        """Like `pin`, for another cluster or project. Only definitions carry over, and no ids or loads."""
+        plan = deepcopy(self.plan)
+        for column, present_column in zip(plan.columns, present.columns, strict=True):
+            view, present_view = plan.views[column.view], present.views[present_column.view]
+            is_same_stream = view.HasField("stream") and view.stream.name == present_view.stream.name
+            # `pin` accepts another computation only for the same stream, and no stream has the id 0.
+            view.id = present_view.id if is_same_stream else 0
+            if is_same_stream:
+                view.stream.CopyFrom(present_view.stream)
+            column.ClearField("other_defaults")
+            column.lacks_inherited_events = present_column.lacks_inherited_events
+        return replace(self, plan=plan).pin(present)
 
     def pin(self, present: messages.DescribeTrainingSetResponse) -> messages.DescribeTrainingSetResponse:
         """Returns the pinned plan, but with today's places of the data. `present` plans `list_features`."""

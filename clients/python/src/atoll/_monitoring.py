@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     import pyarrow
 
 REGISTER_MODEL = Method("/atoll.v1.AdminService/RegisterModel", messages.RegisteredModel)
+CHECK_MANIFEST = Method("/atoll.v1.AdminService/CheckManifest", messages.CheckManifestResponse)
 UNREGISTER_MODEL = Method("/atoll.v1.AdminService/UnregisterModel", messages.UnregisterModelResponse)
 LIST_MODELS = Method("/atoll.v1.AdminService/ListModels", messages.ListModelsResponse)
 DRIFT = Method("/atoll.v1.AdminService/Drift", messages.DriftResponse)
@@ -65,23 +66,36 @@ def register_model(
 ) -> Operation[RegisteredModel]:
     require_type("name", name, str, 'give the name of the model, such as "ranker"')
     parsed = Manifest.from_dict(manifest)
-    if parsed.project != core.project:
-        message = f"the manifest is from project {parsed.project}; use a client for that project"
-        raise InvalidArgument(message, argument="manifest")
-    service = service or parsed.service
+    request = messages.RegisterModelRequest(
+        project=core.project,
+        service=_choose_service(parsed, service),
+        name=name,
+        version=_to_version(version),
+        columns=to_baseline(manifest),
+        plan=parsed.plan,
+    )
+    return _to_model((yield from core.call(REGISTER_MODEL, request, timeout)))
+
+
+def check_manifest(
+    core: Core, manifest: Mapping[str, Any], service: str | None, timeout: float
+) -> Operation[None]:
+    parsed = Manifest.from_dict(manifest)
+    request = messages.CheckManifestRequest(
+        project=core.project, service=_choose_service(parsed, service), plan=parsed.plan
+    )
+    yield from core.call(CHECK_MANIFEST, request, timeout)
+
+
+def _choose_service(manifest: Manifest, service: str | None) -> str:
+    service = service or manifest.service
     if service is None:
         raise InvalidArgument(
             "the training set was built from a list of features; name the model's service with `service`",
             argument="service",
         )
-    request = messages.RegisterModelRequest(
-        project=core.project,
-        service=service,
-        name=name,
-        version=_to_version(version),
-        columns=to_baseline(manifest),
-    )
-    return _to_model((yield from core.call(REGISTER_MODEL, request, timeout)))
+    require_type("service", service, str, "give the name of a feature service")
+    return service
 
 
 def unregister_model(

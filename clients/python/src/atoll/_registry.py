@@ -28,6 +28,9 @@ from .definitions import Project
 from .errors import InvalidArgument, NotFound, describe, require_type
 
 SUFFIXES = {".yaml", ".yml", ".json"}
+# The server's limit for one file, and that for all files of a request, which has other fields too.
+FILE_BYTES = 8 << 20
+TOTAL_BYTES = 60 << 20
 # The path of a schema file in the definition of a source.
 SCHEMA_FILE = re.compile(r"""\b(?:key_)?schema["']?:\s*["']?([^\s"',}]+\.(?:avsc|proto))(?![^\s"',}])""")
 
@@ -209,15 +212,17 @@ class ClusterStatus:
 
 
 def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
-    """Reads files, and the YAML and JSON files of folders. A mapping is the content of a file.
+    """Reads files, and the YAML and JSON files below folders. A mapping is the content of a file.
 
     Raises:
-        InvalidArgument: A path does not exist, or there is no definition file.
+        InvalidArgument: A path does not exist, there is no definition file, or the files are too large.
     """
     if isinstance(paths, Project):
         paths = paths.to_dict()
     if isinstance(paths, Mapping):
-        return _with_schema_files({Path(DICT_FILE): _to_json(paths)})
+        text = _to_json(paths)
+        _check_sizes({"the dict, as JSON,": len(text)})
+        return _with_schema_files({Path(DICT_FILE): text})
     advice = "give files or folders, or a dict with the content of a file"
     roots = [paths] if isinstance(paths, str) or not isinstance(paths, Iterable) else list(paths)
     for root in roots:
@@ -227,7 +232,7 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
     files: list[Path] = []
     for root in map(Path, roots):
         if root.is_dir():
-            files += sorted(path for path in root.rglob("*") if path.suffix in SUFFIXES)
+            files += _list_definition_files(root, set())
         elif root.is_file():
             files.append(root)
         else:
@@ -239,7 +244,41 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
             f"{', '.join(map(str, roots))} has no definition files (*.yaml, *.yml, *.json)",
             argument="paths",
         )
+    _check_sizes({str(path): path.stat().st_size for path in files if path.exists()})
     return _with_schema_files({path: _read_text(path) for path in files})
+
+
+def _list_definition_files(folder: Path, ancestors: set[Path]) -> Iterator[Path]:
+    """Skips hidden files and folders, which belong to other tools or are copies, as Jupyter makes them."""
+    if folder.resolve() in ancestors:
+        raise InvalidArgument(
+            f"{folder} links to a folder that contains it; remove the link", argument="paths"
+        )
+    try:
+        paths = sorted(path for path in folder.iterdir() if not path.name.startswith("."))
+    except OSError as error:
+        raise InvalidArgument(
+            f"cannot read {folder} ({error}); check its permissions", argument="paths"
+        ) from error
+    for path in paths:
+        if path.is_dir():
+            yield from _list_definition_files(path, ancestors | {folder.resolve()})
+        elif path.suffix.lower() in SUFFIXES:
+            yield path
+
+
+def _check_sizes(sizes: Mapping[str, int]) -> None:
+    for name, size in sizes.items():
+        if size > FILE_BYTES:
+            message = f"{name} has {size} bytes, but at most {FILE_BYTES} are allowed; split it"
+            raise InvalidArgument(message, reason="INVALID_DEFINITION", argument="paths")
+    if (total := sum(sizes.values())) > TOTAL_BYTES:
+        raise InvalidArgument(
+            f"the definition files have {total} bytes together, but at most {TOTAL_BYTES} are allowed; apply"
+            " them in several parts",
+            reason="TOO_LARGE",
+            argument="paths",
+        )
 
 
 def _with_schema_files(texts: dict[Path, str]) -> list[messages.DefinitionFile]:
@@ -306,6 +345,7 @@ def _list_places(value: object, place: str) -> Iterator[str]:
 
 def _read_text(path: Path) -> str:
     try:
+        _check_sizes({str(path): path.stat().st_size})
         return path.read_text("utf-8")
     except (OSError, UnicodeDecodeError) as error:
         raise InvalidArgument(

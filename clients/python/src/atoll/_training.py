@@ -261,12 +261,7 @@ class TrainingJob:
     def _find_region(self) -> messages.HistoryRegion:
         """Returns the region whose lookups the training set repeats."""
         name = self.pinned.region if self.pinned else self.status.region
-        for region in self.status.regions:
-            if region.name == name:
-                return region
-        raise NotFound(
-            f"the manifest is from region {name}, which this cluster does not have", argument="manifest"
-        )
+        return next(region for region in self.status.regions if region.name == name)
 
     def _open_histories(
         self,
@@ -391,6 +386,7 @@ class TrainingJob:
             tables=tables,
             backfilled_rows=[],
             definitions=self.definitions,
+            cluster=self.status.cluster_id,
         )
         for read, history in zip(reads, histories):
             manifest.backfilled_rows.append(_count_backfilled_rows(engine, read, history, manifest))
