@@ -219,7 +219,7 @@ def test_feature_waits_for_a_load_of_the_events_that_were_never_archived(tmp_pat
         events.extend(rows)
 
     def look_up() -> list[Any]:
-        found = client.lookup(features=features, rows={"user_id": [KEPT]}).to_dict()
+        found = client.lookup(features=features, rows={"user_id": [KEPT]}, on_unavailable="serve").to_dict()
         return [found[feature][0] for feature in features]
 
     def train() -> list[Any]:

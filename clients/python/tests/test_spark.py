@@ -11,6 +11,7 @@ from datetime import datetime, timezone
 from functools import partial
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -23,10 +24,11 @@ import test_random_aggregates
 import test_requests
 import test_stream_sql
 import test_streams as streams
+import test_time_zones as zones
 from pyspark.sql import SparkSession
 from random_expressions import FEATURES, Program, new_largest_program, new_programs, new_rows
 from secure_server import run_mutual_tls_server, run_secure_server
-from shop import Shop, now
+from shop import HOUR, PAST, TICK, Shop, now
 from test_conformance import CASES, run_case
 from test_expressions import check_random_services
 from test_gaps import check_baseline, check_corrections_of_folded_rows
@@ -226,6 +228,47 @@ def test_overwrite_replaces_a_period_of_a_stream(spark: SparkSession, store: Sho
         writer.mode("append").save()
     writer.mode("overwrite").save()
     streams.check_totals(store, events)
+
+
+def test_local_times_need_a_declared_zone(spark: SparkSession, store: Shop) -> None:
+    store.define(zones.DEFINITIONS)
+    options = {"address": store.address, "project": store.project, "view": "visits", "event_time": "ts"}
+    rows = pa.table({"id": [1], "n": [7], "seen": [zones.LOCAL], "ts": [zones.INSTANT]})
+    writer = spark.createDataFrame(rows, "id long, n long, seen timestamp_ntz, ts timestamp").write
+    writer = writer.format("atoll").options(**options).mode("append")
+    with pytest.raises(Exception, match=zones.REMEDY):
+        writer.save()
+    writer.option("time_zone", zones.NEW_YORK).save()
+    assert store.served("visits:seen", [1]) == [zones.INSTANT]
+
+    def new_examples(*times: datetime) -> Any:
+        values = ", ".join(f"TIMESTAMP_NTZ'{time}'" for time in times)
+        return spark.sql(f"SELECT 2L AS id, at, at AS asked FROM (SELECT explode(array({values})) AS at)")
+
+    noon = PAST + 12 * HOUR
+    local = noon.astimezone(ZoneInfo(zones.NEW_YORK)).replace(tzinfo=None)
+    store.backfill("visits", {"id": 2, "n": 5}, event_time=noon, known_after="0s")
+    with atoll.Client(store.address, project=store.project, time_zone=zones.NEW_YORK) as client:
+        examples = new_examples(local - TICK, local)
+        found = client.training_set(examples, "model", time="at").to_spark().toArrow().to_pydict()
+        assert found["visits:n"] == [None, 5]
+        assert (found["at"][1], found["request:asked"][1]) == (local, noon)
+        with pytest.raises(atoll.InvalidArgument, match="at is 2024-11-03 01:30:00, which occurs twice"):
+            client.training_set(new_examples(datetime(2024, 11, 3, 1, 30)), "model", time="at")
+
+
+def test_dates_that_the_session_has_cast_need_known_after(spark: SparkSession, store: Shop) -> None:
+    store.define(zones.DEFINITIONS)
+    frame = spark.sql(
+        "SELECT id, CAST(date_sub(current_date(), 2 + int(id)) AS timestamp) AS ts FROM range(2)"
+    )
+    writer = frame.write.format("atoll").mode("overwrite")
+    writer = writer.options(address=store.address, project=store.project, stream="orders", event_time="ts")
+    with pytest.raises(Exception, match="only times at midnight"):
+        writer.save()
+    writer.option("known_after", "1d").save()
+    store.wait_for_builds(progress=False)
+    assert store.served("buying:orders", [0, 1]) == [1, 1]
 
 
 def train_on(spark: SparkSession, client: atoll.Client, examples: pa.Table, **options: Any) -> pa.Table:

@@ -125,7 +125,9 @@ class Activity:
 def look_up(region: Region, entity: str, max_staleness: str | None = None) -> atoll.LookupResult:
     features = [f"{entity}s:{name}" for name in AGGREGATES]
     rows = {f"{entity}_id": list(range(KEY_COUNT))}
-    return region.client.lookup(features=features, rows=rows, max_staleness=max_staleness, timeout=30)
+    return region.client.lookup(
+        features=features, rows=rows, max_staleness=max_staleness, on_unavailable="serve", timeout=30
+    )
 
 
 def wait_for_totals(region: Region, entity: str, expected: list[list[int]]) -> None:
@@ -383,6 +385,7 @@ def test_view_is_built_while_a_region_is_evacuated(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(("limit", "amount"), [("--stored-rows", "1"), ("--stored-bytes", "1KB")])
+@pytest.mark.filterwarnings("ignore:no view can count")
 def test_storage_quota_stops_new_events_but_no_build(
     broker: Broker,  # noqa: F811
     tmp_path: Path,

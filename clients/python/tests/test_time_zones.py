@@ -195,6 +195,10 @@ def test_repeated_or_skipped_hour_is_refused_with_its_row(
     with pytest.raises(atoll.InvalidArgument, match=f"{message}.* has written 10,000 rows") as error:
         new_york.load("visits", pa.table(frame).to_reader(5_000))
     assert error.value.result.accepted == 10_000
+    with pytest.raises(atoll.InvalidArgument, match=f"in row 1 is {time}"):
+        with new_york.writer("visits", batch_rows=1) as writer:
+            writer.write({"id": 1, "seen": LOCAL})
+            writer.write({"id": 2, "seen": time})
     with pytest.raises(atoll.InvalidArgument, match=f"all in row 1 is {time}"):
         new_york.write("visits", {"id": [1, 2], "all": [[LOCAL, LOCAL], [time]]})
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from datetime import date
 from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
@@ -225,7 +224,7 @@ def _read_input(name: str, data: object, kind: FeatureType, zone: ZoneInfo | Non
         return pa.FixedSizeListArray.from_arrays(pa.array(elements), kind.dimension, mask=mask)
     if kind.element in ("string", "bytes"):
         return pa.array(to_text(name, column.values, nulls, kind), to_arrow_type(kind), mask=nulls)
-    values = to_fixed_width(name, replace(column, nulls=nulls), kind, zone)
+    values = to_fixed_width(name, column.with_nulls(nulls), kind, zone)
     if kind.element.startswith("float"):
         values = values.astype(np.float64).astype(kind.element)
     return pa.array(values, to_arrow_type(kind), mask=nulls)

@@ -8,7 +8,7 @@ import json
 import math
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import date, datetime, timezone
 from decimal import Decimal
 from fractions import Fraction
@@ -286,7 +286,7 @@ def encode_column(
         with renumber_rows(lambda element: int(np.searchsorted(row_ends, element, side="right"))):
             _fill(encoded, name, elements, feature, zone)
     else:
-        _fill(encoded, name, replace(column, nulls=nulls), feature, zone)
+        _fill(encoded, name, column.with_nulls(nulls), feature, zone)
     if nulls is not None:
         cells = np.where(nulls, 0 if skip_nulls else 2, 1).astype(np.uint8)
         if column.absent is not None:
@@ -683,7 +683,7 @@ def encode_key(
     elif key_type.element == "bytes":
         encoded.blobs.extend(to_text(argument, values, nulls, key_type))
     elif len(values):
-        numbers = to_fixed_width(argument, replace(column, nulls=nulls), key_type, zone)
+        numbers = to_fixed_width(argument, column.with_nulls(nulls), key_type, zone)
         if key_type.element == "float64":
             encoded.floats.append(numbers.astype("<f8", copy=False).tobytes())
         else:

@@ -54,6 +54,9 @@ class TableColumn:
             return all(type(value) is date for value in self.values)
         return is_date_type(self.values.dtype)
 
+    def with_nulls(self, nulls: Mask | None) -> TableColumn:
+        return self if nulls is self.nulls else replace(self, nulls=nulls)
+
     def slice(self, start: int, end: int) -> TableColumn:
         def cut(mask: Mask | None) -> Mask | None:
             return mask[start:end] if mask is not None and mask[start:end].any() else None

@@ -11,7 +11,7 @@ import threading
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -22,7 +22,7 @@ from ._history import warn
 from ._unfinished_writes import REPEAT_ADVICE
 from ._write_result import RejectedRow, WriteResult, describe_uncounted
 from ._write_rule import WriteRule
-from .errors import Error, InvalidArgument, describe
+from .errors import Error, InvalidArgument, describe, renumber_rows
 
 Row = Mapping[str, Any]
 
@@ -98,8 +98,12 @@ class WriteTotals:
     def _count_rows(self) -> tuple[int, int]:
         return self.accepted, self.rejected_count
 
+    def _numbering_rows(self) -> AbstractContextManager[None]:
+        """Lets an error of the next batch count rows from the writer's first row."""
+        return renumber_rows(lambda row: sum(self._count_rows()) + row)
+
     def _add(self, result: WriteResult) -> None:
-        start = self.accepted + self.rejected_count
+        start = sum(self._count_rows())
         if result._kind != self._rule.kind:
             self._rule = replace(self._rule, kind=result._kind)
         self.accepted += result.accepted
@@ -290,7 +294,9 @@ class Writer:
             # After an error the rest is set aside, so that no caller waits for ever.
             if rows and self.result.error is None:
                 try:
-                    self.result._add(self._send(rows))
+                    with self.result._numbering_rows():
+                        sent = self._send(rows)
+                    self.result._add(sent)
                 except Exception as error:
                     self.result._fail(rows, error)
             else:
@@ -438,7 +444,9 @@ class AsyncWriter:
             is_open = len(rows) == len(batch)
             if rows and self.result.error is None:
                 try:
-                    self.result._add(await self._send(rows))
+                    with self.result._numbering_rows():
+                        sent = await self._send(rows)
+                    self.result._add(sent)
                 except Exception as error:
                     self.result._fail(rows, error)
             else:
