@@ -333,8 +333,8 @@ fn check_lost_nodes(test: &mut AlertTest) {
     let cluster = &test.cluster;
     let write = cluster.try_post(0, "/v1/write", &write_body("1s")).unwrap();
     let options = json!({ "deadline": "1s" });
-    let lookup = cluster.post(0, "/v1/lookup", &lookup_body(&options));
-    eprintln!("the write returned {write:?}, and the lookup {lookup}");
+    let (_, lookup) = cluster.try_post(0, "/v1/lookup", &lookup_body(&options)).unwrap();
+    assert_eq!(lookup["error"]["reason"], "VALUE_UNAVAILABLE", "the write returned {write:?}");
     let id = (0..IDS).find(|id| {
         let rows = json!([{ "id": id, "a": 1 }]);
         let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": "500ms" });

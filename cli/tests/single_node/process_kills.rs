@@ -245,8 +245,8 @@ fn node_that_is_ready_serves_its_replaced_view() {
     let other = "  - { name: other, entity: thing, features: [{ name: a, type: int64 }] }";
     node.apply(&format!("{DEFINITIONS}{other}"));
     let ids: Vec<_> = (0..200).collect();
-    let lines: String = ids.iter().map(|id| format!("{id},{id}\n")).collect();
-    let file = node.write_file("night.csv", &format!("id,a\n{lines}"));
+    let lines: String = ids.iter().map(|id| format!("{id},{id},x\n")).collect();
+    let file = node.write_file("night.csv", &format!("id,a,b\n{lines}"));
     let file = file.to_str().unwrap();
     node.atoll(&["load", "--project=lab", "--view=state", "--replace", "--file", file])
         .expect_success();
