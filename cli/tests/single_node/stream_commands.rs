@@ -61,13 +61,14 @@ fn load_replaces_its_period_or_changes_nothing_and_can_be_undone() {
 
     node.write_file("one.jsonl", &full.to_string());
     node.write_file("sparse.jsonl", &sparse.to_string());
-    node.write_file("infinite.csv", &format!("id,value,device,ts\n1,1,a,{time}\n1,inf,a,{time}\n"));
+    let huge = "a".repeat(70_000);
+    node.write_file("huge.csv", &format!("id,value,device,ts\n1,1,a,{time}\n1,1,{huge},{time}\n"));
     let load_period = |from: i64, to: i64| {
         format!("{LOAD} one.jsonl --period {}/{}", days_ago(from), days_ago(to))
     };
     for (line, status, problem) in [
         (format!("{LOAD} sparse.jsonl"), 1, "no column for value, device"),
-        (format!("{LOAD} infinite.csv"), 1, "row 2 is not a valid event"),
+        (format!("{LOAD} huge.csv"), 1, "row 2 is not a valid event"),
         (load_period(2, 1), 1, "outside the period"),
         (load_period(4, -1), 1, "ends in the future"),
         (load_period(4, 2), 1, "smaller"),
@@ -163,14 +164,16 @@ entities: [{{ name: user, keys: [{{ name: id, type: int64 }}] }}]
 views:
   - name: spending
     entity: user
-    events: {{ since: '{}', fields: [{{ name: value, type: float64 }}] }}
+    events: {{ since: '{}', fields: [{{ name: value, type: float64 }}, {{ name: note, type: string }}] }}
     features: [{{ name: total, aggregate: sum, of: value, window: 30d }}]
 ",
         days_ago(2)
     ));
     let past = days_ago(3);
     let recent = days_ago(1);
-    node.write_file("past.csv", &format!("id,value,ts\n1,1,{past}\n1,inf,{past}\n1,2,{recent}\n"));
+    let huge = "a".repeat(70_000);
+    let rows = format!("1,1,a,{past}\n1,8,{huge},{past}\n1,2,a,{recent}\n");
+    node.write_file("past.csv", &format!("id,value,note,ts\n{rows}"));
     let load = "load --view spending --event-time ts --file";
     for _ in 0..2 {
         let loaded = run(&node, &format!("{load} past.csv --rejects bad.jsonl --output json"));
@@ -181,7 +184,7 @@ views:
         assert_eq!(read_total(&node), 1.0);
     }
 
-    node.write_file("older.csv", &format!("id,value,ts\n1,4,{}\n", days_ago(5)));
+    node.write_file("older.csv", &format!("id,value,note,ts\n1,4,a,{}\n", days_ago(5)));
     run(&node, &format!("{load} older.csv")).expect_failure(1, &["would hide 1 event"]);
     run(&node, &format!("{load} older.csv --period {}/{past}", days_ago(6))).expect_success();
     assert_eq!(read_total(&node), 5.0);

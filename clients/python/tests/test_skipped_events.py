@@ -60,7 +60,7 @@ def new_events(time: datetime, count: int, **columns: list[Any]) -> pa.Table:
     return pa.table({name: pa.array(column, types.get(name)) for name, column in values.items()})
 
 
-def load(store: Shop, count: int, *, allow_smaller: bool = False, **columns: list[Any]) -> None:
+def load(store: Shop, count: int, *, allow_smaller: bool = False, **columns: Any) -> None:
     events = new_events(YESTERDAY[0] + 1.5 * HOUR, count, **columns)
     store.load("visits", events, period=YESTERDAY, known_after="1s", allow_smaller=allow_smaller)
 
@@ -82,7 +82,7 @@ def test_limit_of_one_feature_costs_no_other_feature_an_event(store: Shop) -> No
         for feature, value in expected.items():
             assert store.served(feature, [1]) == store.trained(feature, 1, [now()]) == [value], feature
 
-    columns: dict[str, list[Any]] = {
+    columns: dict[str, Any] = {
         "page": [LONGEST_TEXT, LONG_TEXT, LONG_KEY, LONGEST_TEXT],
         "seconds": [1.0, math.nan, math.inf, -math.inf],
     }
@@ -148,7 +148,7 @@ def test_write_names_the_first_event_that_no_view_can_count(store: Shop) -> None
     ],
 )
 def test_load_that_takes_most_events_from_a_view_is_refused(
-    store: Shop, columns: dict[str, list[Any]], view: str
+    store: Shop, columns: dict[str, Any], view: str
 ) -> None:
     store.define(STREAM + ACTIVITY + PAGES + BUYING)
     load(store, 20)

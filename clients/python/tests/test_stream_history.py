@@ -179,7 +179,7 @@ def test_feature_with_erased_values_is_withheld_without_an_object_store(tmp_path
         wait_for("the deadline", lambda: "withholds value," in succeed(region, "view", "builds"))
         wait_for("the wait", lambda: "windows are full" in succeed(region, "view", "builds"))
         features = ["readers:value", "readers:total"]
-        found = client.lookup(features=features, rows={"page_id": [7]})
+        found = client.lookup(features=features, rows={"page_id": [7]}, on_unavailable="serve")
         assert found.to_dict() == {"readers:value": [None], "readers:total": [2]}
         explained = succeed(region, "explain", "--project=shop", "--view=readers", "page_id=7")
         assert "UNAVAILABLE" in explained and ERASED not in explained
@@ -188,7 +188,8 @@ def test_feature_with_erased_values_is_withheld_without_an_object_store(tmp_path
     (tmp_path / "restored").mkdir()
     with run_regions(tmp_path / "restored", '[store]\nerase_within = "3s"\n', {"eu": ""}) as [region]:
         succeed(region, "restore", "--from", tmp_path / "backup", "--skip-old-history")
-        assert look_up(region.client, "readers") == [None]
+        with pytest.raises(atoll.Unavailable, match="readers:value"):
+            region.client.lookup(features=["readers:value"], rows={"page_id": [7]})
 
 
 def test_data_loss_is_announced_and_leaves_a_gap(tmp_path: Path) -> None:
