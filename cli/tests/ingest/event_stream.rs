@@ -45,8 +45,7 @@ fn check(node: &NodeProcess, feature: &str, key: &str, total_of_each_key: u32) {
             "on_stale": "fail",
         });
         let (status, response) = http::post(node.http_port(), "/v1/lookup", &body.to_string())?;
-        let column = &response["features"][0];
-        (status == 200 && column["statuses"][0] != "UNAVAILABLE").then(|| column["values"].clone())
+        (status == 200).then(|| response["features"][0]["values"].clone())
     });
     assert_eq!(values, json!([total_of_each_key, total_of_each_key]), "{feature}");
 }

@@ -234,8 +234,7 @@ fn new_windows_get_the_earlier_events_of_all_regions_once() {
         (builds.first()?["views"][0]["waiting_for"] == json!(["b"])).then_some(())
     });
     let features = ["engagement:views_90d", "engagement:views_30d"];
-    let lookup =
-        json!({ "project": "lab", "features": features, "rows": { "id": [1] }, "deadline": "30s" });
+    let lookup = json!({ "project": "lab", "features": features, "rows": { "id": [1] }, "deadline": "30s", "on_unavailable": "serve" });
     let (_, found) = cluster.post(0, "/v1/lookup", &lookup);
     assert_eq!(found["features"][0]["statuses"], json!(["UNAVAILABLE"]), "{found}");
     assert_eq!(found["features"][1]["values"], json!([67]), "{found}");

@@ -109,7 +109,7 @@ groups:
     rules:
       - alert: AtollErrors
         expr: >-
-          sum by (cluster, method) (atoll:requests_share:rate5m{code=~"INTERNAL|DAMAGED|DEADLINE|NOT_READY|NO_PRIMARY|UNDER_REPLICATED"})
+          sum by (cluster, method) (atoll:requests_share:rate5m{code=~"INTERNAL|DAMAGED|DEADLINE|NOT_READY|NO_PRIMARY|UNDER_REPLICATED|VALUE_UNAVAILABLE"})
           > 0.01
         for: 5m
         labels: { severity: critical }
