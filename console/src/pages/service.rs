@@ -316,14 +316,16 @@ impl CodeSample<'_> {
             code += " -H \"authorization: Bearer $ATOLL_TOKEN\"";
         }
         let vector = |length| format!("[{}]", vec!["1"; length].join(","));
-        code += &format!(" -d '{{\n  \"project\": \"{project}\",\n  \"service\": \"{service}\"");
-        code += &format_inputs(",\n  \"shared\": {", &self.shared, "}", vector, |ty| {
+        let mut body = format!("{{\n  \"project\": \"{project}\",\n  \"service\": \"{service}\"");
+        body += &format_inputs(",\n  \"shared\": {", &self.shared, "}", vector, |ty| {
             json_example(ty).into()
         });
-        code += &format_inputs(",\n  \"rows\": {", &self.rows, "}", vector, |ty| {
+        body += &format_inputs(",\n  \"rows\": {", &self.rows, "}", vector, |ty| {
             format!("[{}]", json_example(ty))
         });
-        code + "\n}'"
+        body += "\n}";
+        // An apostrophe in a category would end the shell's quotes.
+        format!("{code} -d '{}'", body.replace('\'', r"'\''"))
     }
 }
 
@@ -356,4 +358,34 @@ fn format_inputs(
     };
     let pairs: Vec<_> = inputs.iter().map(format_input).collect();
     if pairs.is_empty() { String::new() } else { format!("{start}{}{end}", pairs.join(", ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn shell_passes_a_category_to_curl_unchanged() {
+        let category = "men's \"$HOME\" `id` \\";
+        let department = LookupInput {
+            name: "department".into(),
+            ty: FeatureType::Scalar(ScalarType::String),
+            is_key: false,
+            first_category: Some(category.into()),
+        };
+        let sample = CodeSample {
+            project: "shop",
+            service: "ranker",
+            cluster: v1::ClusterIdentity::default(),
+            is_tls: false,
+            has_token: false,
+            shared: vec![&department],
+            rows: Vec::new(),
+        };
+        let script = format!("curl() {{ printf %s \"$3\"; }}\n{}", sample.for_curl());
+        let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+        let body: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(body["shared"]["department"], category);
+    }
 }

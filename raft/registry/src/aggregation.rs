@@ -220,7 +220,8 @@ pub enum ComputationError {
     #[error("the events have no field {name:?}; {suggestion}")]
     UnknownField { name: String, suggestion: String },
     #[error("`where` must list one or more valid values for the field {name}, whose type is {}; \
-         `<`, `<=`, `>` and `>=` take one number, which must be whole for a field of integers, \
+         a text that looks like a number needs quotes; `<`, `<=`, `>` and `>=` take one number, \
+         which must be whole for a field of integers, \
          as in {name}: {{ \">=\": 10 }}; times and bytes can only be compared with null", .ty.as_str())]
     InvalidFilter { name: Name, ty: ScalarType },
     #[error(

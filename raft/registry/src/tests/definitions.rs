@@ -143,6 +143,7 @@ fn errors_name_causes_that_are_hard_to_see() {
     );
     check_error(&SHOP.replace("project: ", "project:\u{a0}"), 2, &["no-break space", "U+00A0"]);
     check_error(&SHOP.replace("    ttl", "  \u{a0} ttl"), 15, &["no-break space"]);
+    check_error(&format!("```yaml{SHOP}```\n"), 1, &["Markdown code block"]);
     let harmless_space = SHOP.replace("30 days", "30\u{a0}days");
     check_error(&harmless_space.replace("combine:", "combin:"), 20, &["did you mean combine?"]);
 }

@@ -17,6 +17,9 @@ pub(super) fn explain_error(text: &str, error: &Error) -> ((u64, u64), String) {
     if let Some(message) = describe_exceeded_limit(error) {
         return (position, message);
     }
+    if text.lines().nth(position.0 as usize - 1).is_some_and(|line| line.starts_with("```")) {
+        return (position, "this line belongs to a Markdown code block; remove it".to_owned());
+    }
     if let Some(found) = find_misleading_space(text, position) {
         return found;
     }
