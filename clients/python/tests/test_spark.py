@@ -22,6 +22,7 @@ import test_computed_training as computed
 import test_history_sharing as sharing
 import test_random_aggregates
 import test_requests
+import test_skipped_events as skipped
 import test_stream_sql
 import test_streams as streams
 import test_time_zones as zones
@@ -215,6 +216,19 @@ def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_p
         writer.option("on_rejected", "skip").save()
 
 
+@pytest.mark.filterwarnings("ignore:PySpark does not yet")
+def test_training_set_warns_of_skipped_events(spark: SparkSession, store: Shop) -> None:
+    store.define(skipped.STREAM + skipped.BUYING)
+    skipped.write_unmatched_events(store)
+    store.write("visits", skipped.new_events(now(), 1, page=[skipped.LONG_TEXT], action=["view"]))
+    examples = spark.createDataFrame(pa.table({"id": [1], "event_time": [now()]}))
+    skipped.check_unmatched_filter(store, examples)
+    feature = {"name": "pages", "aggregate": "last_n", "of": "page", "n": 5, "window": "7d"}
+    view = {"name": "trial", "entity": "customer", "stream": "visits", "features": [feature]}
+    with pytest.warns(atoll.HistoryWarning, match="left out of trial:pages"):
+        store.training_set(examples, features=["trial:*"], definitions={"views": [view]})
+
+
 def test_overwrite_replaces_a_period_of_a_stream(spark: SparkSession, store: Shop) -> None:
     store.define(streams.STREAM + streams.VIEWS)
     events = streams.new_events(0, 4)
@@ -251,8 +265,9 @@ def test_local_times_need_a_declared_zone(spark: SparkSession, store: Shop) -> N
     with atoll.Client(store.address, project=store.project, time_zone=zones.NEW_YORK) as client:
         examples = new_examples(local - TICK, local)
         found = client.training_set(examples, "model", time="at").to_spark().toArrow().to_pydict()
-        assert found["visits:n"] == [None, 5]
         assert (found["at"][1], found["request:asked"][1]) == (local, noon)
+        in_memory = client.training_set(examples.toArrow(), "model", time="at").to_arrow().to_pydict()
+        assert (found["visits:n"], in_memory["visits:n"]) == ([None, 5], [None, 5])
         with pytest.raises(atoll.InvalidArgument, match="at is 2024-11-03 01:30:00, which occurs twice"):
             client.training_set(new_examples(datetime(2024, 11, 3, 1, 30)), "model", time="at")
 
