@@ -55,7 +55,7 @@ def test_async_client_presents_its_certificate(connection: dict[str, Any]) -> No
 
 def test_certificate_reaches_the_atoll_command_and_executors(connection: dict[str, Any]) -> None:
     with atoll.Client(**connection) as client:
-        assert run_command(client._config, ["token", "list"], 60)
+        assert run_command(client._config, None, ["token", "list"], 60)
         connect = pickle.dumps(_HistoryGateway(client, 60).for_executors())
     with pickle.loads(connect)()._client as executor:
         assert executor.lookup(**LOOKUP).to_dict() == EXPECTED

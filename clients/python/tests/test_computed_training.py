@@ -96,7 +96,7 @@ def check_unavailable_values(store: Shop, train: Train) -> None:
     store.write("account", {"id": 5, "advisor": 2**40})
     expected = [[10.0, 2, 20.0], [None, None, None]]
     assert to_rows(train(store, new_examples(2, 5), service="model")) == expected
-    served = store.lookup("model", rows={"id": [2, 5]}, timeout=30)
+    served = store.lookup("model", rows={"id": [2, 5]}, on_unavailable="serve", timeout=30)
     assert to_rows(served.to_arrow()) == expected
 
 

@@ -64,7 +64,13 @@ def test_lookups_during_random_writes_have_no_unexplained_difference(own_address
         writer.start()
         count = 5 * 100
         while writer.is_alive():
-            client.lookup("ranking", shared={"user_id": count % 3}, rows={"code": ["a", "b"]}, timeout=30)
+            client.lookup(
+                "ranking",
+                shared={"user_id": count % 3},
+                rows={"code": ["a", "b"]},
+                on_unavailable="serve",
+                timeout=30,
+            )
             count += 2
         client.lookup("ranking", shared={"user_id": 9, "code": "a"}, defaults=False, timeout=30)
         client.backfill(

@@ -123,7 +123,7 @@ def test_lookup_without_defaults_is_repeated_without_them(news: Shop) -> None:
 def test_input_that_outgrew_its_type_is_unavailable_on_both_sides(news: Shop) -> None:
     news.define(NEWS.replace("int32", "int64"))
     news.write("profile", {"id": 2, "level": 2**40})
-    assert look_up(news, [1], user=2)["computed:doubled"] == [None]
+    assert look_up(news, [1], user=2, on_unavailable="serve")["computed:doubled"] == [None]
     report = news.skew_report("feed")
     assert set(list_differences(report)) <= {"profile:level"}
     assert (report.unexplained, report.to_pandas()["values"]["computed:doubled"]) == (0, 1)

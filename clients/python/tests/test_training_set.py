@@ -104,7 +104,7 @@ def write_randomly(
         client.write(
             "pair", {"user_id": user, "code": draw.choice("ab"), "clicks": step}, event_time=event_time
         )
-        lookups.append(client.lookup("ranking", rows=keys, timeout=30))
+        lookups.append(client.lookup("ranking", rows=keys, on_unavailable="serve", timeout=30))
         examples.append(pd.DataFrame(keys).assign(at=now_between_writes(), label=step))
     return pd.concat(examples), lookups
 
