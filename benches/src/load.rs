@@ -173,9 +173,10 @@ fn build_chunk(rows: Range<u64>, now: i64) -> anyhow::Result<RecordBatch> {
             "bool" => Arc::new(
                 numbers.map(|number| Some(number.is_multiple_of(2))).collect::<BooleanArray>(),
             ),
-            _ => {
-                Arc::new(TimestampMicrosecondArray::from_iter_values(numbers.map(u64::cast_signed)))
-            }
+            _ => Arc::new(
+                TimestampMicrosecondArray::from_iter_values(numbers.map(u64::cast_signed))
+                    .with_timezone("UTC"),
+            ),
         };
         columns.push((name, column));
     }

@@ -91,13 +91,14 @@ pub enum OnRejected {
 }
 
 impl OnRejected {
-    /// Ends a command whose summary is printed already.
-    pub fn check(self, accepted: u64, rejected: u64) -> anyhow::Result<()> {
+    /// Ends a command whose summary is printed already. `example` describes a rejected row.
+    pub fn check(self, accepted: u64, rejected: u64, example: Option<&str>) -> anyhow::Result<()> {
         ensure!(
             rejected == 0 || self == Self::Skip,
-            "stored {} and rejected {rejected}; correct the rejected rows, or accept their loss with \
-             --on-rejected skip",
-            counted(accepted, "row")
+            "stored {} and rejected {rejected}{}; correct the rejected rows, or accept their loss \
+             with --on-rejected skip",
+            counted(accepted, "row"),
+            example.map(|example| format!(" ({example})")).unwrap_or_default()
         );
         Ok(())
     }

@@ -221,7 +221,7 @@ pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::
         );
     }
     load.remove_progress()?;
-    on_rejected.check(load.summary.counts.accepted, load.summary.counts.rejected)
+    load.check_rejected_rows(on_rejected)
 }
 
 /// Refuses the options that would have no effect on a view that stores rows.
@@ -313,6 +313,12 @@ impl Load {
         }
         let stored = counted(counts.accepted, "row");
         error.context(format!("stored {stored} and rejected {}, and then failed", counts.rejected))
+    }
+
+    fn check_rejected_rows(&self, on_rejected: OnRejected) -> anyhow::Result<()> {
+        let LoadSummary { counts, reject_counts, .. } = &self.summary;
+        let example = reject_counts.sorted().first().map(|count| count.describe_first_row());
+        on_rejected.check(counts.accepted, counts.rejected, example.as_deref())
     }
 
     fn remove_progress(&self) -> anyhow::Result<()> {

@@ -136,7 +136,8 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
     };
     let outcome = writer.write_all(&mut source).await;
     let BatchWriter { total, last_answered_row, .. } = writer;
-    total.format_row_errors().iter().for_each(|line| eprintln!("{line}"));
+    let row_errors = total.format_row_errors();
+    row_errors.iter().for_each(|line| eprintln!("{line}"));
     let uncounted = total.uncounted().to_warning();
     source.warnings().iter().chain(&uncounted).for_each(|warning| print_warning(warning));
     if outcome.is_err() && last_answered_row > 0 {
@@ -171,7 +172,11 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
         counted(total.accepted(), "row"),
         total.unfinished()
     );
-    arguments.on_rejected.check(total.accepted(), total.rejected())
+    arguments.on_rejected.check(
+        total.accepted(),
+        total.rejected(),
+        row_errors.first().map(String::as_str),
+    )
 }
 
 /// Returns the input, and its name for messages.

@@ -245,7 +245,10 @@ fn rejected_rows_fail_a_command_unless_it_may_skip_them() {
         node.atoll(&[options, &view].concat())
     };
     for command in ["write", "load"] {
-        run(&[command]).expect_failure(1, &["stored 1 row and rejected 1", "--on-rejected skip"]);
+        run(&[command]).expect_failure(
+            1,
+            &["stored 1 row and rejected 1", "row 2, a: \"three\"", "--on-rejected skip"],
+        );
         let summary = run(&[command, "--on-rejected", "skip"]).expect_success();
         assert!(summary.starts_with("accepted 1, superseded 0, rejected 1"), "{summary}");
     }

@@ -148,7 +148,7 @@ def test_sums_of_floats_have_the_bits_that_lookups_return(store: Shop, largest_e
 
 def test_coverage_of_windows_names_what_is_missing(store: Shop) -> None:
     store.define(RIDES)
-    store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]})
+    store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]}, "--known-after", "0s")
     store.write("rides", {"id": 1, "fare": 1.0}, event_time=PAST + 35 * DAY)
     examples = pd.DataFrame({"id": 1, "event_time": [PAST + day * DAY for day in (5, 20, 21, 36)]})
     with pytest.warns(atoll.HistoryWarning, match="rides:count: for 1 example, the window .* client.load"):
@@ -210,7 +210,8 @@ def test_coverage_of_rows_notices_data_that_came_too_late(store: Shop) -> None:
 def test_coverage_of_windows_notices_a_new_field_but_not_the_writes_of_other_keys(store: Shop) -> None:
     store.define(RIDES)
     times = [PAST + day * DAY for day in range(30)]
-    store.load_events("rides", {"id": [1] * 30, "fare": [None] * 20 + [1.0] * 10, "event_time": times})
+    events = {"id": [1] * 30, "fare": [None] * 20 + [1.0] * 10, "event_time": times}
+    store.load_events("rides", events, "--known-after", "0s")
     store.write("rides", {"id": 2, "fare": 1.0}, event_time=PAST + 35 * DAY)
     examples = pd.DataFrame({"id": 1, "event_time": [PAST + day * DAY for day in (15, 25, 31, 36)]})
     assert coverage_of(store.training_set(examples, features=["rides:count", "rides:spend"])) == {
@@ -286,14 +287,12 @@ def test_manifest_notices_a_backfill_that_was_running(store: Shop) -> None:
         store.training_set(examples, manifest=manifests[0])
 
 
-def test_load_points_out_times_that_may_be_local_dates(store: Shop) -> None:
+def test_load_refuses_midnights_in_the_zone_of_their_column(store: Shop) -> None:
     store.define(RIDES)
     midnights = pd.to_datetime(["2024-03-30", "2024-04-02"]).tz_localize("Europe/Berlin")
     pd.DataFrame({"id": 1, "fare": 1.0, "event_time": midnights}).to_parquet(store.folder / "days.parquet")
-    assert (
-        "--known-after 1d"
-        in store.run("load", "--view", "rides", "--file", store.folder / "days.parquet").stderr
-    )
+    refused = store.run("load", "--view", "rides", "--file", store.folder / "days.parquet")
+    assert refused.returncode == 2 and "--known-after 1d" in refused.stderr, refused.stderr
 
 
 def test_rows_of_a_later_replacement_do_not_cover_examples(store: Shop) -> None:
@@ -347,7 +346,7 @@ def test_manifest_leaves_out_a_later_load(store: Shop) -> None:
     store.define(RIDES)
     examples = [{"id": 1, "event_time": PAST + DAY}]
     manifest = store.training_set(examples, features=["rides:*"]).manifest
-    store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]})
+    store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]}, "--known-after", "0s")
     assert store.trained("rides:count", 1, [PAST + DAY]) == [1]
     assert store.training_set(examples, manifest=manifest).to_arrow()["rides:count"].to_pylist() == [0]
 
@@ -411,7 +410,7 @@ def test_own_columns_come_back_unchanged_and_the_query_runs_once(
 
 def test_files_outside_the_windows_of_the_examples_are_not_read(store: Shop) -> None:
     store.define(RIDES)
-    store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]})
+    store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]}, "--known-after", "0s")
     for file in store.history("rides").file_uris():
         open(file, "w").close()
     store.write("rides", {"id": 1, "fare": 2.0}, event_time=now())

@@ -107,7 +107,7 @@ pub(super) async fn run(
         format!("{}@{}", definition.name, definition.version)
     };
     wait_for_lookups(context, &arguments, name, completed.revision).await?;
-    arguments.on_rejected.check(counts.accepted, counts.rejected)
+    load.check_rejected_rows(arguments.on_rejected)
 }
 
 fn check_arguments(

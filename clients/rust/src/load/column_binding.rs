@@ -256,6 +256,13 @@ impl ColumnBinding {
                 },
             });
         }
+        // A stream has no join keys, whose absence would reveal a title above the header.
+        if !self.features.is_empty() && targets.iter().all(|target| target.value.is_none()) {
+            return Err(ColumnBindingError::NoKnownColumn {
+                columns: join_names(all.iter().map(String::as_str)),
+                view: self.view.clone(),
+            });
+        }
         self.check_extra(all, |index| index < columns.len() && has_times(index))?;
         let (present, absent): (Vec<_>, Vec<_>) =
             (0..self.features.len()).partition(|index| is_present(RowField::Feature(*index)));

@@ -224,12 +224,14 @@ impl<R: BufRead> CsvSource<R> {
         let has_quotes = key.starts_with(['\'', '"', '‘', '“', '„', '`']);
         let problem = if is_padded {
             "begins or ends with a space; remove it"
-        } else if key.contains(['\n', '\r', '\0', '\u{feff}']) {
+        } else if key.contains(is_invisible) {
             "has a line break or an invisible character; check its quotes, and save the file as UTF-8"
         } else if has_quotes || (cell.is_quoted && self.header.is_none()) {
             "is in quotes; remove them"
         } else if is_whole_line && key.contains([';', '\t']) {
             "has a semicolon or a tab; put each key on its own line"
+        } else if key.contains(is_combining_accent) {
+            "has an accent as a separate character, unlike most text; normalize the file to NFC"
         } else if is_id_saved_as_float(key) {
             "looks like an id that was saved as a float; save the ids as text"
         } else {
@@ -268,6 +270,14 @@ fn select_text<'a>(cell: &'a CsvField<'_>, ty: FeatureType) -> Option<&'a str> {
         _ => false,
     };
     if is_null { None } else { Some(text) }
+}
+
+fn is_invisible(letter: char) -> bool {
+    (letter.is_control() && letter != '\t') || matches!(letter, '\u{200b}' | '\u{feff}')
+}
+
+const fn is_combining_accent(letter: char) -> bool {
+    matches!(letter, '\u{300}'..='\u{36f}')
 }
 
 const fn is_number(ty: FeatureType) -> bool {

@@ -493,7 +493,7 @@ impl LoadRun {
     }
 
     fn add_reject(&mut self, number: u64, raw: &OriginalRow, error: &RowError) -> io::Result<()> {
-        self.state.reject_counts.add(error);
+        self.state.reject_counts.add(number, error);
         self.rejects.add(number, raw, error)
     }
 

@@ -54,7 +54,11 @@ impl ParquetSource {
         loaded_rows: u64,
         batch_rows: usize,
     ) -> Result<Self, FormatError> {
-        let metadata = read_metadata(&file).map_err(damaged)?;
+        let metadata = read_metadata(&file).map_err(|error| {
+            damaged(format!(
+                "its footer is missing or invalid ({error}); copy or write the file again"
+            ))
+        })?;
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata);
         let fields = builder.schema().fields().clone();
         let mut columns: Vec<String> = fields.iter().map(|field| field.name().clone()).collect();

@@ -12,7 +12,7 @@ use std::{fs::File, sync::Arc};
 
 /// Reads the schema and the row groups.
 pub(super) fn read_metadata(file: &File) -> Result<ArrowReaderMetadata, ParquetError> {
-    let footer = Arc::new(correct_footer(&ParquetMetaDataReader::new().parse_and_finish(file)?)?);
+    let footer = Arc::new(correct_row_count(&ParquetMetaDataReader::new().parse_and_finish(file)?));
     let with_options = |options| ArrowReaderMetadata::try_new(Arc::clone(&footer), options);
     // The writer's Arrow schema may have types that only the writer knows, such as Int128 of Polars.
     let metadata = with_options(ArrowReaderOptions::new())
@@ -34,14 +34,9 @@ pub(super) fn read_metadata(file: &File) -> Result<ArrowReaderMetadata, ParquetE
 }
 
 /// The reader trusts the footer's number of rows, which some writers leave at 0, and would then
-/// return no row. Others write 0 as the position of a dictionary that does not exist.
-fn correct_footer(footer: &ParquetMetaData) -> Result<ParquetMetaData, ParquetError> {
-    let mut groups = footer.row_groups().to_vec();
-    for column in groups.iter_mut().flat_map(RowGroupMetaData::columns_mut) {
-        if column.dictionary_page_offset() == Some(0) {
-            *column = column.clone().into_builder().set_dictionary_page_offset(None).build()?;
-        }
-    }
+/// return no row.
+fn correct_row_count(footer: &ParquetMetaData) -> ParquetMetaData {
+    let groups = footer.row_groups().to_vec();
     let file = footer.file_metadata();
     let file = FileMetaData::new(
         file.version(),
@@ -51,7 +46,7 @@ fn correct_footer(footer: &ParquetMetaData) -> Result<ParquetMetaData, ParquetEr
         file.schema_descr_ptr(),
         file.column_orders().cloned(),
     );
-    Ok(ParquetMetaData::new(file, groups))
+    ParquetMetaData::new(file, groups)
 }
 
 /// The types of the values in a column, which are several if it is a structure.

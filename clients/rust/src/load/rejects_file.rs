@@ -34,15 +34,29 @@ pub struct RejectCount {
     pub rows: u64,
     pub reason: String,
     pub field: String,
+    /// The number of the first of these rows in its file. Earlier releases did not store it.
+    #[serde(default)]
+    pub first_row: Option<u64>,
     /// The message of the first of these rows.
     pub example: String,
 }
 
+impl RejectCount {
+    /// Names the first of the rows, and says what is wrong with it.
+    pub fn describe_first_row(&self) -> String {
+        let row = self.first_row.map(|number| format!("row {number}"));
+        let field = Some(self.field.clone()).filter(|field| !field.is_empty());
+        let place: Vec<String> = row.into_iter().chain(field).collect();
+        format!("{}: {}", place.join(", "), self.example)
+    }
+}
+
 impl RejectCounts {
     /// Counts one row.
-    pub fn add(&mut self, error: &RowError) {
+    pub fn add(&mut self, number: u64, error: &RowError) {
         self.add_count(&RejectCount {
             rows: 1,
+            first_row: Some(number),
             reason: error.reason.clone(),
             field: error.field.clone(),
             example: error.message.clone(),

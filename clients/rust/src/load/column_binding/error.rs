@@ -46,6 +46,10 @@ pub enum ColumnBindingError {
         "the file has no column for join key {missing}; its columns are {columns}; {advice}, or check that the file begins with its header"
     )]
     MissingKeys { missing: String, columns: String, advice: &'static str },
+    #[error(
+        "none of the file's columns ({columns}) belongs to {view}; name them with --map COLUMN=NAME, or check that the file begins with its header"
+    )]
+    NoKnownColumn { columns: String, view: String },
     /// No feature has a column.
     #[error(
         "the file has no column for any feature of {view}, which has {features}; name the columns with --map COLUMN=FEATURE"

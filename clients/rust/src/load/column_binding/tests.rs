@@ -132,6 +132,14 @@ fn columns_of_times_are_proposed_as_event_time_unless_there_is_one() {
 }
 
 #[test]
+fn title_above_the_header_is_pointed_out_even_without_join_keys() {
+    let schema = ViewSchema { keys: Vec::new(), ..view_schema() };
+    let mut binding = ColumnBinding::new(&schema, Vec::new(), None).unwrap();
+    let error = binding.bind_columns(&["Sales report".to_owned()], |_| false).unwrap_err();
+    assert!(error.to_string().ends_with("check that the file begins with its header"), "{error}");
+}
+
+#[test]
 fn index_of_pandas_is_ignored() {
     let columns = ["", "Unnamed: 0", "__index_level_0__", "customer_id", "orders"];
     let (_, targets) = bind(&[], None, &columns).unwrap();

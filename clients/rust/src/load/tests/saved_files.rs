@@ -287,6 +287,7 @@ async fn keys_file_that_would_leave_somebody_unerased_is_refused() {
         ("k.txt", "1001\t1002\n", "put each key on its own line"),
         ("k.txt", "1001 \n", "begins or ends with a space"),
         ("k.txt", "1.23457E+15\n", "saved as a float"),
+        ("k.txt", "zoe\u{308}\n", "normalize the file to NFC"),
         ("k.txt", "", "contains no keys"),
         ("k.txt", &"1".repeat(2_000), "longer than 1024 bytes"),
         ("k.txt", &too_many, "more than 100000 keys"),
