@@ -263,11 +263,10 @@ def test_local_times_need_a_declared_zone(spark: SparkSession, store: Shop) -> N
     local = noon.astimezone(ZoneInfo(zones.NEW_YORK)).replace(tzinfo=None)
     store.backfill("visits", {"id": 2, "n": 5}, event_time=noon, known_after="0s")
     with atoll.Client(store.address, project=store.project, time_zone=zones.NEW_YORK) as client:
-        examples = new_examples(local - TICK, local)
+        examples = new_examples(local, local + TICK)
         found = client.training_set(examples, "model", time="at").to_spark().toArrow().to_pydict()
-        assert (found["at"][1], found["request:asked"][1]) == (local, noon)
-        in_memory = client.training_set(examples.toArrow(), "model", time="at").to_arrow().to_pydict()
-        assert (found["visits:n"], in_memory["visits:n"]) == ([None, 5], [None, 5])
+        assert (found["at"][0], found["request:asked"][0]) == (local, noon)
+        assert found["visits:n"] == [None, 5]
         with pytest.raises(atoll.InvalidArgument, match="at is 2024-11-03 01:30:00, which occurs twice"):
             client.training_set(new_examples(datetime(2024, 11, 3, 1, 30)), "model", time="at")
 

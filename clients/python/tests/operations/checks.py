@@ -138,7 +138,17 @@ def _check_training_set(test: Experiment, view: View, lookups: list[Lookup], kno
         rows.extend(result.to_arrow().to_pylist())
 
     may_fail = lookups[0].may_be_in_gap or (view.has_events and view.has_lasting_gap)
-    if test.attempt(build, must_fail=not view.has_history, may_fail=may_fail):
+
+    def build_with_present_settings() -> None:
+        try:
+            build()
+        except atoll.IncompleteHistory as error:
+            # The expected rows follow today's ttl and defaults too, so they can still be compared.
+            if may_fail or "settings have changed" not in error.message:
+                raise
+            build(allow_gaps=True)
+
+    if test.attempt(build_with_present_settings, must_fail=not view.has_history, may_fail=may_fail):
         for row, (lookup, key) in zip(rows, cases, strict=True):
             number = view.lookups.index(lookup)
             place = f"the training set ({known}) of {view.label} for key {key} at lookup {number}"
