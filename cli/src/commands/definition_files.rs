@@ -153,7 +153,7 @@ mod tests {
     fn files_above_the_limits_are_refused_before_they_are_read() {
         let folder = tempfile::tempdir().unwrap();
         let create = |name: &str, bytes| {
-            fs::File::create(folder.path().join(name)).unwrap().set_len(bytes).unwrap()
+            fs::File::create(folder.path().join(name)).unwrap().set_len(bytes).unwrap();
         };
         let refusal = || read(&[folder.path().to_owned()], None).unwrap_err().to_string();
         (0..8).for_each(|number| create(&format!("{number}.yaml"), 8 << 20));
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn text_in_another_encoding_is_refused_with_its_line() {
         let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("a.yaml"), b"project: p\n# caf\xe9\n").unwrap();
+        fs::write(folder.path().join("a.yaml"), b"project: p\n# d\xe9cor\n").unwrap();
         let message = read(&[folder.path().to_owned()], None).unwrap_err().to_string();
         assert!(message.contains("a.yaml:2: the text is not UTF-8"), "{message}");
     }

@@ -173,10 +173,11 @@ async fn time_without_a_zone_is_refused_or_read_in_the_declared_zone() {
         let other = if column == "at" { "times" } else { "at" };
         match name {
             "a.csv" => {
-                fs::write(test.path(name), format!("id,{other},{column}\n1,,{value}")).unwrap()
+                fs::write(test.path(name), format!("id,{other},{column}\n1,,{value}")).unwrap();
             }
             "a.jsonl" => {
-                fs::write(test.path(name), format!("{{\"id\": 1, \"{column}\": {value}}}")).unwrap()
+                fs::write(test.path(name), format!("{{\"id\": 1, \"{column}\": {value}}}"))
+                    .unwrap();
             }
             _ => {
                 let times =

@@ -111,6 +111,7 @@ fn new_build(
 ) -> EarlierEvents {
     let events = StreamSelection::new(reader, share, catalog, minutes_ago(0)).unwrap();
     EarlierEvents {
+        lists_with_long_texts: BTreeSet::new(),
         lacks_before_millis: 0,
         selection: Arc::new(Selection::new(events, share, minutes_ago(0), memory_bytes)),
         blocking: BlockingExecutor::Inline,
