@@ -86,19 +86,23 @@ pub struct GlobalArguments {
 pub enum OnRejected {
     /// Store the other rows, and exit with status 1
     Fail,
-    /// Store the other rows, and exit with status 0
+    /// Store the other rows, and exit with status 0 unless every row was rejected
     Skip,
 }
 
 impl OnRejected {
     /// Ends a command whose summary is printed already. `example` describes a rejected row.
     pub fn check(self, accepted: u64, rejected: u64, example: Option<&str>) -> anyhow::Result<()> {
+        let example = example.map(|example| format!(" ({example})")).unwrap_or_default();
+        ensure!(
+            rejected == 0 || accepted > 0,
+            "stored 0 rows and rejected {rejected}{example}; correct the rejected rows"
+        );
         ensure!(
             rejected == 0 || self == Self::Skip,
-            "stored {} and rejected {rejected}{}; correct the rejected rows, or accept their loss \
-             with --on-rejected skip",
-            counted(accepted, "row"),
-            example.map(|example| format!(" ({example})")).unwrap_or_default()
+            "stored {} and rejected {rejected}{example}; correct the rejected rows, or accept their \
+             loss with --on-rejected skip",
+            counted(accepted, "row")
         );
         Ok(())
     }

@@ -172,11 +172,13 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
         counted(total.accepted(), "row"),
         total.unfinished()
     );
-    arguments.on_rejected.check(
-        total.accepted(),
-        total.rejected(),
-        row_errors.first().map(String::as_str),
-    )
+    let example = row_errors.first().map(String::as_str);
+    let checked = arguments.on_rejected.check(total.accepted(), total.rejected(), example);
+    if schema.view.events.is_some() && total.accepted() > 0 {
+        return checked
+            .context("write only the rejected events again, because the others would count twice");
+    }
+    checked
 }
 
 /// Returns the input, and its name for messages.

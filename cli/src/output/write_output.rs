@@ -157,7 +157,9 @@ impl WriteSummary {
 
     /// Returns one line for each row that was rejected or whose outcome is unknown.
     pub fn format_row_errors(&self) -> Vec<String> {
-        let rejected = self.rejected.iter().map(|(number, rejected)| {
+        let mut rejected: Vec<_> = self.rejected.iter().collect();
+        rejected.sort_by_key(|(number, _)| *number);
+        let rejected = rejected.into_iter().map(|(number, rejected)| {
             let field = if rejected.field.is_empty() {
                 String::new()
             } else {

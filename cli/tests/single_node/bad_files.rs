@@ -253,6 +253,11 @@ fn rejected_rows_fail_a_command_unless_it_may_skip_them() {
         assert!(summary.starts_with("accepted 1, superseded 0, rejected 1"), "{summary}");
     }
     run(&["load", "--replace", "--on-rejected", "skip"]).expect_failure(1, &["was not replaced"]);
+    node.write_file("rows.jsonl", "{\"id\": 3, \"a\": \"three\"}");
+    for command in ["write", "load"] {
+        run(&[command, "--on-rejected", "skip"])
+            .expect_failure(1, &["stored 0 rows and rejected 1"]);
+    }
     check_row_is_unchanged(&node);
 }
 

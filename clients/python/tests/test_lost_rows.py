@@ -171,3 +171,21 @@ def test_writer_warns_once_of_events_that_no_view_counts(shop: Shop) -> None:
                 writer.write({"id": key, "event_time": now()})
                 writer.flush()
     assert (len(caught), writer.result.uncounted) == (1, 3)
+
+
+def test_repeating_a_write_with_a_rejected_event_counts_the_others_once(shop: Shop) -> None:
+    events = {"id": [1, 1, 1], "event_time": [now() - HOUR, now() + DAY, now() - HOUR]}
+    for _ in range(2):
+        with pytest.raises(atoll.RowsRejected, match="the other events would count twice"):
+            shop.write("orders", events)
+    result = shop.write("orders", events, on_rejected="skip")
+    assert (result.accepted, [row.row for row in result.rejected_rows]) == (2, [1])
+    # Events of a later write count after any that the repeats would have sent.
+    token = shop.write("orders", {"id": [2], "event_time": [now()]}).consistency_token
+    found = shop.lookup(features=["buying:orders"], rows={"id": [1, 2]}, consistency_token=token)
+    assert found.to_dict() == {"buying:orders": [2, 1]}
+
+
+def test_load_takes_a_filtered_frame(shop: Shop) -> None:
+    frame = new_rows().to_pandas().iloc[[0, 4, 2]]
+    assert shop.load("listing", frame).accepted == 3

@@ -91,7 +91,7 @@ impl AdminHandler {
         }
         let message = format!(
             "service {service} would not give the model what it was trained on: {}. Train the model on \
-             this service, or apply the definitions of its training set under a new service name",
+             this service, or give it a service with the features, order and settings of its training set",
             differences.join("; ")
         );
         Err(invalid("manifest", message))

@@ -24,7 +24,8 @@ const COMPLETE_DEADLINE: Duration = Duration::from_mins(10);
 
 const DATES_ADVICE: &str = "A training example from the morning would then see the whole day's events (label leakage). \
      Run the load with --known-after, such as --known-after 1d, to say when each day's events \
-     became available";
+     became available. A plain date means midnight UTC, so if your day ends later than that of UTC, \
+     add the difference";
 
 /// The result as `--output json` prints it.
 #[derive(Serialize)]
@@ -229,8 +230,8 @@ fn choose_period(
         for time in [events.start_us, events.end_us - 1] {
             ensure!(
                 (period.start_us..period.end_us).contains(&time),
-                "an event at {} is outside the period, which includes FROM but not TO. Nothing was \
-                 loaded, so correct --period or leave out such events",
+                "an event at {} is outside the period, which includes FROM but not TO, and in which \
+                 a plain date means midnight UTC. Nothing was loaded, so correct --period or leave out such events",
                 format_micros(time)
             );
         }

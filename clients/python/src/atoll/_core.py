@@ -184,6 +184,8 @@ class WriteOptions:
     is_streamed: bool = False
     is_bulk: bool = False
     backfill: BackfillRun | None = None
+    # Whether rejected rows fail the call, which the caller may then repeat.
+    fails_on_rejected: bool = False
 
 
 @dataclass(frozen=True)
@@ -251,6 +253,7 @@ class Core:
         self, view: str, data: object, options: WriteOptions, on_rejected: OnRejected, timeout: float
     ) -> Operation[WriteResult]:
         """Writes all rows, and fails unless they are stored."""
+        options = replace(options, fails_on_rejected=on_rejected == "fail")
         return _require_stored(self.write_part(view, data, options, timeout), WriteRule(view, on_rejected))
 
     def write_part(
@@ -339,8 +342,10 @@ class Core:
                     )
                     error.result = _copy_result(progress.result, data)
             raise
-        progress.result._data = data
-        return progress.result
+        if options.fails_on_rejected and progress.result.rejected_rows and progress.result.accepted:
+            # A repeat of the failed call gets the same result, and sends nothing.
+            self._unfinished_writes.add(list(requests.values()), progress)
+        return _copy_result(progress.result, data)
 
     def delete(
         self,
@@ -774,7 +779,7 @@ def _require_stored(operation: Operation[WriteResult], rule: WriteRule) -> Opera
         if error.result is not None and not error.result._has_events:
             rule.report_interruption(error, error.result)
         raise
-    replace(rule, kind=result._kind).enforce(result)
+    replace(rule, kind=result._kind, has_events=result._has_events).enforce(result)
     return result
 
 

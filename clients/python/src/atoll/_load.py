@@ -122,8 +122,11 @@ class Loader:
     def _read_stream(self, source: Any) -> Iterable[pyarrow.RecordBatch]:
         import pyarrow as pa
 
-        stream = pa.RecordBatchReader.from_stream(source)
         is_pandas = library_of(source) == "pandas"
+        if is_pandas and not any(source.index.names):
+            # Arrow would turn the row numbers of a filtered frame into a column.
+            source = source.reset_index(drop=True)
+        stream = pa.RecordBatchReader.from_stream(source)
         checked = [name for name in self.schema.finite if is_pandas and name in source]
         if not checked:
             return stream

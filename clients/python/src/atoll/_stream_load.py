@@ -209,7 +209,8 @@ class StreamLoad:
         return InvalidArgument(
             f"column {self._time_column!r} {finding}, so a training example in the morning would see the"
             ' events of the whole day; say when they became known, such as known_after="1d", or "0s" if they'
-            " really happened at midnight",
+            " really happened at midnight. A plain date means midnight UTC, so if your day ends later than"
+            " that of UTC, add the difference",
             argument="known_after",
         )
 
@@ -247,7 +248,7 @@ class StreamLoad:
             raise InvalidArgument(
                 f"the event in row {outside[0]} is at {format_micros(int(times[outside[0]]))}, outside the"
                 f" period from {format_micros(start)} up to but not including {format_micros(end)};"
-                " filter the events, or widen the period",
+                " filter the events, or widen the period, in which a plain date means midnight UTC",
                 argument="period",
             )
 

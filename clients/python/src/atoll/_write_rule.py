@@ -36,6 +36,7 @@ class WriteRule:
     Attributes:
         name: The name of the view or stream, or the target of a replacement.
         kind: "view" or "stream".
+        has_events: Whether the rows are events, which count again each time that they are written.
         unknown_advice: What to do about rows that Atoll did not confirm.
     """
 
@@ -43,6 +44,7 @@ class WriteRule:
     on_rejected: OnRejected = "fail"
     kind: str = "view"
     unknown_advice: str = REPEAT_ROWS_ADVICE
+    has_events: bool = False
 
     def __post_init__(self) -> None:
         check_on_rejected(self.on_rejected)
@@ -102,9 +104,10 @@ class WriteRule:
                 f"Atoll rejected every row of the write to {self.target}, and has written nothing; {rows}."
                 " Resolve these causes, and write the rows again"
             )
+        reason = ", because the other events would count twice" if self.has_events else ""
         advice = (
-            "Resolve these causes, and write only the rejected rows again. To go on without such rows, set"
-            ' on_rejected="skip"'
+            f"Resolve these causes, and write only the rejected rows again{reason}. To go on without such"
+            ' rows, set on_rejected="skip"'
         )
         if result.unknown:
             return (
