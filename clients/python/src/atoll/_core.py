@@ -57,7 +57,7 @@ from ._tables import Table, TableColumn, is_scalar, read_table, with_nan_as_valu
 from ._unfinished_writes import EXPIRED_ADVICE, REPEAT_ADVICE, UnfinishedWrites, WriteProgress
 from ._view_stats import ViewStats, new_view_stats
 from ._write_result import RejectedRow, WriteResult, describe_uncounted
-from ._write_rule import OnRejected, WriteRule
+from ._write_rule import ROW_FAULTS, OnRejected, WriteRule
 from .errors import (
     DeadlineExceeded,
     Error,
@@ -119,16 +119,6 @@ WRITE_BYTES = 8 * 1024 * 1024
 # Errors of a write that can come from a schema that is no longer current.
 OUTDATED_SCHEMA_REASONS = {"WRONG_TYPE", "MISSING_KEY", "UNKNOWN_FEATURE", "UNKNOWN_VIEW"}
 
-# The reasons for which a row is rejected because of its own content.
-ROW_FAULTS = {
-    "CHECK_FAILED",
-    "EVENT_TIME_IN_FUTURE",
-    "EVENT_TIME_TOO_OLD",
-    "INVALID_REQUEST",
-    "MISSING_KEY",
-    "TOO_LARGE",
-    "WRONG_TYPE",
-}
 
 # The client reads a schema again after this time, for the changes that no write reveals, such as
 # `combine` in a new version of a view.

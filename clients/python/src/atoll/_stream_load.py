@@ -19,7 +19,6 @@ import numpy as np
 from . import _messages as messages
 from ._calls import Caller, Delivery, Method, Operation, Pause
 from ._core import (
-    ROW_FAULTS,
     WRITE,
     WRITE_ROWS,
     Core,
@@ -33,7 +32,7 @@ from ._load import LoadResult
 from ._lookup_request import parse_seconds
 from ._tables import Table, read_table
 from ._write_result import WriteResult
-from ._write_rule import describe_rejected_rows
+from ._write_rule import ROW_FAULTS, describe_rejected_rows
 from ._zones import DAY_MICROS, is_all_at_midnight
 from .errors import (
     DeadlineExceeded,

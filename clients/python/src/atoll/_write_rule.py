@@ -15,6 +15,17 @@ OnRejected = Literal["fail", "skip"]
 # The number of rows that a message names.
 NAMED_ROWS = 3
 
+# The reasons for which a row is rejected because of its own content.
+ROW_FAULTS = {
+    "CHECK_FAILED",
+    "EVENT_TIME_IN_FUTURE",
+    "EVENT_TIME_TOO_OLD",
+    "INVALID_REQUEST",
+    "MISSING_KEY",
+    "TOO_LARGE",
+    "WRONG_TYPE",
+}
+
 REPEAT_ROWS_ADVICE = "use a longer timeout, and write the same rows with the same event times again"
 
 
@@ -105,10 +116,9 @@ class WriteRule:
                 " Resolve these causes, and write the rows again"
             )
         reason = ", because the other events would count twice" if self.has_events else ""
-        advice = (
-            f"Resolve these causes, and write only the rejected rows again{reason}. To go on without such"
-            ' rows, set on_rejected="skip"'
-        )
+        advice = f"Resolve these causes, and write only the rejected rows again{reason}"
+        if all(row.reason in ROW_FAULTS for row in result.rejected_rows):
+            advice += '. To go on without such rows, set on_rejected="skip"'
         if result.unknown:
             return (
                 f"Atoll rejected {format_count(rejected, 'row')}, and {self._describe_effect(written)};"

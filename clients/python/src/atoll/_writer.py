@@ -36,6 +36,10 @@ MAX_REJECTED_ROWS = 10_000
 # orderly stop of its gateway.
 IDLE_SECONDS = 0.5
 
+LEFT_OVER_ADVICE = (
+    "The writer has stopped, and keeps the rows of this batch in writer.result.unconfirmed, and later rows in"
+    " writer.result.unsent"
+)
 UNKNOWN_ADVICE = (
     "use a longer timeout, and write the rows in writer.result.unconfirmed and writer.result.unsent again"
 )
@@ -135,6 +139,7 @@ class WriteTotals:
             error.result = self
         elif isinstance(error, Error) and error.result is not self:
             self._rule.report_interruption(error, self)
+            error._reword(f"{error.message}. {LEFT_OVER_ADVICE}")
         self.unconfirmed = rows
         self._was_reported = False
         self.error = error

@@ -118,19 +118,28 @@ impl<R: BufRead> CsvSource<R> {
     }
 
     /// The next row, or `None` at the end of the file. Blank rows are skipped, and so are the
-    /// repeated headers of files that were concatenated.
+    /// repeated headers of files that were concatenated, unless they could be rows.
     pub fn next_row(&mut self) -> Result<Option<SourceRow>, FormatError> {
         let mut record = self.header.as_ref().map(CsvRecord::allocate_similar).unwrap_or_default();
         while self.next_record(&mut record)? {
             let is_header = self.header.as_ref().is_some_and(|header| record.repeats(header));
-            if is_header || record.is_blank() {
+            if record.is_blank() || (is_header && !self.could_header_be_key()) {
                 continue;
             }
-            let result = self.parse_row(&record);
+            let result = if is_header {
+                let message = format!("the line repeats the header; remove it{UNLESS_PART_OF_KEY}");
+                Err(RowError::new(ErrorReason::InvalidRequest, "", message))
+            } else {
+                self.parse_row(&record)
+            };
             let raw = OriginalRow::Csv(Arc::clone(&self.columns), record);
             return Ok(Some(SourceRow::new(self.row, raw, result)));
         }
         Ok(None)
+    }
+
+    fn could_header_be_key(&self) -> bool {
+        self.columns.len() == 1 && self.binding.keys.iter().all(|key| key.ty == ScalarType::String)
     }
 
     fn next_record(&mut self, record: &mut CsvRecord) -> Result<bool, FormatError> {
@@ -149,6 +158,11 @@ impl<R: BufRead> CsvSource<R> {
         let cells = record.fields().ok_or_else(RowError::not_utf8)?;
         self.check_length(record)?;
         let binding = &self.binding;
+        if binding.is_for_keys() && record.may_join_rows {
+            let message = "the row has a line break inside quotes, which may hide the keys of other \
+                           rows; remove the stray quote or the line break, or use a .jsonl file";
+            return Err(RowError::new(ErrorReason::InvalidRequest, "", message));
+        }
         let rules = binding.time_zone.file_rules();
         let mut row = RowBuilder::new(binding)?;
         for ((target, cell), column) in self.targets.iter().zip(cells).zip(&*self.columns) {
@@ -221,13 +235,13 @@ impl<R: BufRead> CsvSource<R> {
             return Ok(());
         }
         let is_whole_line = self.columns.len() == 1 && !cell.is_quoted;
-        let has_quotes = key.starts_with(['\'', '"', '‘', '“', '„', '`']);
+        let has_quotes = key.starts_with(['\'', '‘', '“', '„', '`']) || key.contains(['"', '”']);
         let problem = if is_padded {
             "begins or ends with a space; remove it"
         } else if key.contains(is_invisible) {
-            "has a line break or an invisible character; check its quotes, and save the file as UTF-8"
+            "has an invisible character; type the key again, and save the file as UTF-8"
         } else if has_quotes || (cell.is_quoted && self.header.is_none()) {
-            "is in quotes; remove them"
+            "is in quotes or has a stray quote; remove the quotes"
         } else if is_whole_line && key.contains([';', '\t']) {
             "has a semicolon or a tab; put each key on its own line"
         } else if key.contains(is_combining_accent) {
@@ -272,8 +286,12 @@ fn select_text<'a>(cell: &'a CsvField<'_>, ty: FeatureType) -> Option<&'a str> {
     if is_null { None } else { Some(text) }
 }
 
-fn is_invisible(letter: char) -> bool {
-    (letter.is_control() && letter != '\t') || matches!(letter, '\u{200b}' | '\u{feff}')
+fn is_invisible(character: char) -> bool {
+    let is_format_mark = matches!(
+        character,
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}'
+    );
+    is_format_mark || (character.is_control() && character != '\t')
 }
 
 const fn is_combining_accent(letter: char) -> bool {

@@ -16,14 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// or `1.23457E+15`, which Excel writes for long ids.
 pub fn is_id_saved_as_float(text: &str) -> bool {
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let Some((whole, fraction)) = text.split_once(['.', ',']) else {
-        return false;
-    };
-    let is_scientific = || {
-        let parts = fraction.split_once("E+").or_else(|| fraction.split_once("e+"));
-        parts.is_some_and(|(digits, exponent)| is_digits(digits) && is_digits(exponent))
-    };
-    is_digits(whole) && (fraction == "0" || is_scientific())
+    if let Some((mantissa, exponent)) = text.split_once("E+").or_else(|| text.split_once("e+")) {
+        return mantissa.splitn(2, ['.', ',']).all(is_digits) && is_digits(exponent);
+    }
+    text.split_once(['.', ',']).is_some_and(|(whole, fraction)| is_digits(whole) && fraction == "0")
 }
 
 /// The string fields that identify something: join keys, and fields of events that are named like ids.
@@ -39,8 +35,8 @@ pub fn select_id_fields(binding: &ColumnBinding) -> Vec<RowField> {
     keys.chain(fields).filter(is_string).collect()
 }
 
-/// Returns the value of a field if it is an id that was saved as a float.
-pub fn find_float_id(row: &TypedRow, field: RowField) -> Option<&str> {
+/// Says what is suspicious about an id, and what to do if it is wrong.
+pub fn describe_suspicious_id(row: &TypedRow, field: RowField) -> Option<String> {
     let value = match field {
         RowField::Key(index) => &row.keys[index],
         RowField::Feature(index) => match &row.cells[index] {
@@ -49,7 +45,15 @@ pub fn find_float_id(row: &TypedRow, field: RowField) -> Option<&str> {
         },
     };
     match value {
-        TypedValue::String(text) if is_id_saved_as_float(text) => Some(text),
+        TypedValue::String(text) if is_id_saved_as_float(text) => Some(format!(
+            "{text:?}, which looks like an id that was saved as a float; it is stored as this exact \
+             text, so save the ids as text if that is wrong"
+        )),
+        TypedValue::String(text) if text.is_empty() => Some(
+            "\"\", which is an id like any other; if the id is missing, write null, or in CSV an \
+             empty field without quotes"
+                .to_owned(),
+        ),
         _ => None,
     }
 }

@@ -7,7 +7,7 @@ use super::{
     jsonl::JsonlSource,
     lookalikes,
     parquet::ParquetSource,
-    source_row::{BatchLimits, FormatError, RowError, SourceRow},
+    source_row::{BatchLimits, FormatError, OriginalRow, RowError, SourceRow},
 };
 use crate::time_zone::DeclaredZone;
 use arrow_array::RecordBatch;
@@ -18,6 +18,7 @@ use std::{
     fmt,
     fs::File,
     io::{self, BufReader, Read},
+    mem,
     path::{Path, PathBuf},
     str::FromStr,
 };
@@ -112,6 +113,7 @@ pub struct RowSource {
     reader: FormatReader,
     /// The fields of ids in which no value has looked like a float so far.
     id_fields: Vec<RowField>,
+    has_warned_of_quotes: bool,
     warnings: Vec<String>,
 }
 
@@ -262,6 +264,7 @@ impl RowSource {
             format,
             reader,
             id_fields: Vec::new(),
+            has_warned_of_quotes: false,
             warnings: Vec::new(),
         };
         source.id_fields = lookalikes::select_id_fields(source.binding());
@@ -339,14 +342,21 @@ impl RowSource {
             }
             Err(_) => return Ok(()),
         };
-        let find = |field: &RowField| Some((*field, lookalikes::find_float_id(typed, *field)?));
-        if let Some((field, id)) = self.id_fields.iter().find_map(find) {
+        if let OriginalRow::Csv(_, record) = &row.raw
+            && record.may_join_rows
+            && !mem::replace(&mut self.has_warned_of_quotes, true)
+        {
             self.warnings.push(format!(
-                "row {} has {} {id:?}, which looks like an id that was saved as a float; it is \
-                 stored as this exact text, so save the ids as text if that is wrong",
-                row.number,
-                self.binding().name_of(field)
+                "a quoted field that begins in line {} contains what look like further rows; it is \
+                 stored as one text, so remove the stray quotes if that is wrong",
+                record.line
             ));
+        }
+        let find =
+            |field: &RowField| Some((*field, lookalikes::describe_suspicious_id(typed, *field)?));
+        if let Some((field, problem)) = self.id_fields.iter().find_map(find) {
+            let name = self.binding().name_of(field);
+            self.warnings.push(format!("row {} has {name} {problem}", row.number));
             self.id_fields.retain(|other| *other != field);
         }
         Ok(())

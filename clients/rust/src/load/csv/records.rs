@@ -17,6 +17,8 @@ const SEPARATORS: [u8; 3] = *b",;\t";
 pub struct CsvRecord {
     /// The number of its first line, from 1.
     pub line: u64,
+    /// Whether several of its lines have enough fields to be rows, which two stray quotes may have joined.
+    pub may_join_rows: bool,
     bytes: Vec<u8>,
     fields: Vec<FieldPosition>,
 }
@@ -74,7 +76,13 @@ impl CsvRecord {
 
     /// Returns an empty record with room for a similar one.
     pub fn allocate_similar(&self) -> Self {
-        Self { line: 0, bytes: Vec::new(), fields: Vec::with_capacity(self.fields.len()) }
+        Self { fields: Vec::with_capacity(self.fields.len()), ..Self::default() }
+    }
+
+    fn count_lines_like_rows(&self, separator: u8) -> usize {
+        let count_fields = |line: &[u8]| line.split(|byte| *byte == separator).count();
+        let lines = self.bytes.split(|byte| b"\r\n".contains(byte));
+        lines.filter(|line| count_fields(line) >= self.fields.len()).count()
     }
 
     fn skip_spaces(&self, position: usize) -> usize {
@@ -140,11 +148,13 @@ impl<R: BufRead> CsvRecords<R> {
 
     /// Reads the next record. Returns `false` at the end of the file.
     pub fn read(&mut self, record: &mut CsvRecord) -> Result<bool, FormatError> {
-        let has_record = self.begin_record(record)?;
-        if has_record {
-            self.split_fields(record)?;
+        if !self.begin_record(record)? {
+            return Ok(false);
         }
-        Ok(has_record)
+        self.split_fields(record)?;
+        record.may_join_rows =
+            self.line > record.line && record.count_lines_like_rows(self.separator) > 1;
+        Ok(true)
     }
 
     fn choose_separator(&mut self, header: &[u8], declared: Option<u8>) {

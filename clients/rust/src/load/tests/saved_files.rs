@@ -125,6 +125,17 @@ async fn padded_string_key_is_rejected_and_a_float_is_pointed_out() {
 }
 
 #[tokio::test]
+async fn rows_between_two_stray_quotes_and_empty_ids_are_pointed_out() {
+    let test = LoadTest::new(&ENTITY.replace("int64", "string"), VIEW, "a.csv").await;
+    let text = "id,note\n1,\"two\nlines\"\n2,\"Best of\n3,b\n4,disk 5\"\n\"\",c\n";
+    fs::write(test.path("a.csv"), text).unwrap();
+    let summary = test.load().await.unwrap();
+    let [quotes, empty] = &summary.warnings[..] else { panic!("{:?}", summary.warnings) };
+    assert!(quotes.starts_with("a quoted field that begins in line 4 contains"), "{quotes}");
+    assert!(empty.starts_with("row 3 has id \"\", which is an id like any other"), "{empty}");
+}
+
+#[tokio::test]
 async fn hexadecimal_bytes_are_not_read_as_base64() {
     let test = LoadTest::new(ENTITY, &VIEW.replace("string", "bytes"), "a.csv").await;
     let save = |rows: &str| fs::write(test.path("a.csv"), format!("id,note\n{rows}")).unwrap();
@@ -258,10 +269,11 @@ async fn read_string_keys(name: &str, content: impl AsRef<[u8]>) -> Result<Vec<S
 
 #[tokio::test]
 async fn keys_are_read_like_rows_and_other_columns_are_ignored() {
-    let files: [(&str, Vec<u8>); 6] = [
+    let files: [(&str, Vec<u8>); 7] = [
         ("k.txt", "\u{feff}1001\r\n \r\n1002".into()),
         ("k.TXT", to_utf16("1001\r1002\r")),
         ("k.csv", "ID\n1001\n\"1002\"\n".into()),
+        ("k.csv", "id,why\n1001,\"two\nlines\"\n1002,\n".into()),
         ("k.csv", "event_time;id;why\nsoon;1001;a, b\n;1002;\n;;\n".into()),
         ("k.json", "{\"id\": \"1001\", \"why\": 1}\n{\"ID\": \"1002\"}".into()),
         ("keys/day=1/part-0.csv.gz", to_gzip("id\n1001\n1002\n")),
@@ -278,6 +290,12 @@ async fn keys_file_that_would_leave_somebody_unerased_is_refused() {
     for (name, content, problem) in [
         ("k.csv", "id,why\n1001,\"asked\n1002,b\n", "the quote in line 2 is never closed"),
         ("k.csv", "id\n\"1001\n1002\"\n", "has a line break"),
+        ("k.csv", "id,why\n1001,\"Best of\n1002,b\n1003,5\"\n", "may hide the keys of other rows"),
+        ("k.csv", "id\n1001\nid\n", "row 2: the line repeats the header"),
+        ("k.csv", "id\n1001\"\n", "has a stray quote"),
+        ("k.csv", "id\n=\"001\"\n", "has a stray quote"),
+        ("k.csv", "id\n1E+15\n", "saved as a float"),
+        ("k.csv", "id\n\u{202a}1001\u{202c}\n", "has an invisible character"),
         ("k.csv", "id\n1001;1002\n", "put each key on its own line"),
         ("k.csv", "id\n1001.0\n", "saved as a float"),
         ("k.csv", "id,why\n,a\n", "row 1: id: the join key is null"),
