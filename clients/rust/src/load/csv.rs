@@ -36,6 +36,9 @@ pub struct CsvSource<R> {
     /// The first record, which was read together with the header.
     first_record: Option<CsvRecord>,
     row: u64,
+    /// The columns of strings, until one of them has caused a warning.
+    watched_columns: Vec<usize>,
+    has_warned_of_quotes: bool,
 }
 
 impl<R: BufRead> CsvSource<R> {
@@ -52,6 +55,10 @@ impl<R: BufRead> CsvSource<R> {
         let has_times =
             |index: usize| first_texts.get(index).is_some_and(|text| value_text::is_time(text));
         let targets = binding.bind_columns(&columns, has_times)?;
+        let is_string = |field| binding.type_of(field) == FeatureType::Scalar(ScalarType::String);
+        let watched_columns = (0..targets.len())
+            .filter(|index| targets[*index].value.is_some_and(is_string))
+            .collect();
         Ok(Some(Self {
             binding,
             header: Some(header),
@@ -60,6 +67,8 @@ impl<R: BufRead> CsvSource<R> {
             records,
             first_record: has_record.then_some(first),
             row: 0,
+            watched_columns,
+            has_warned_of_quotes: false,
         }))
     }
 
@@ -81,6 +90,8 @@ impl<R: BufRead> CsvSource<R> {
             records: CsvRecords::new(file),
             first_record: None,
             row: 0,
+            watched_columns: Vec::new(),
+            has_warned_of_quotes: false,
         })
     }
 
@@ -136,6 +147,30 @@ impl<R: BufRead> CsvSource<R> {
             return Ok(Some(SourceRow::new(self.row, raw, result)));
         }
         Ok(None)
+    }
+
+    /// Warns once of a record that is valid CSV, but probably consists of several rows.
+    pub fn warn_of_joined_rows(&mut self, record: &CsvRecord) -> Option<String> {
+        if !record.may_join_rows || self.has_warned_of_quotes {
+            return None;
+        }
+        self.has_warned_of_quotes = true;
+        Some(format!(
+            "a quoted field that begins in line {} contains what look like further rows; it is \
+             stored as one text, so remove the stray quotes if that is wrong",
+            record.line
+        ))
+    }
+
+    /// Warns once of spaces around a string, which belong to it unless they only align the columns.
+    pub fn warn_of_padded_text(&mut self, record: &CsvRecord) -> Option<String> {
+        let index = *self.watched_columns.iter().find(|index| record.is_padded(**index))?;
+        self.watched_columns.clear();
+        Some(format!(
+            "the text in line {}, column {} begins or ends with a space; it is stored with its \
+             spaces, so remove them if that is wrong, or quote the text if it is right",
+            record.line, self.columns[index]
+        ))
     }
 
     fn could_header_be_key(&self) -> bool {

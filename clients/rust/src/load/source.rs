@@ -18,7 +18,6 @@ use std::{
     fmt,
     fs::File,
     io::{self, BufReader, Read},
-    mem,
     path::{Path, PathBuf},
     str::FromStr,
 };
@@ -113,7 +112,6 @@ pub struct RowSource {
     reader: FormatReader,
     /// The fields of ids in which no value has looked like a float so far.
     id_fields: Vec<RowField>,
-    has_warned_of_quotes: bool,
     warnings: Vec<String>,
 }
 
@@ -264,7 +262,6 @@ impl RowSource {
             format,
             reader,
             id_fields: Vec::new(),
-            has_warned_of_quotes: false,
             warnings: Vec::new(),
         };
         source.id_fields = lookalikes::select_id_fields(source.binding());
@@ -342,15 +339,11 @@ impl RowSource {
             }
             Err(_) => return Ok(()),
         };
-        if let OriginalRow::Csv(_, record) = &row.raw
-            && record.may_join_rows
-            && !mem::replace(&mut self.has_warned_of_quotes, true)
+        if let (FormatReader::Csv(source), OriginalRow::Csv(_, record)) =
+            (&mut self.reader, &row.raw)
         {
-            self.warnings.push(format!(
-                "a quoted field that begins in line {} contains what look like further rows; it is \
-                 stored as one text, so remove the stray quotes if that is wrong",
-                record.line
-            ));
+            self.warnings.extend(source.warn_of_joined_rows(record));
+            self.warnings.extend(source.warn_of_padded_text(record));
         }
         let find =
             |field: &RowField| Some((*field, lookalikes::describe_suspicious_id(typed, *field)?));

@@ -62,6 +62,14 @@ impl CsvRecord {
         Some(&self.bytes[self.fields.get(index)?.range.clone()])
     }
 
+    /// Whether a field has spaces around it, and no quotes.
+    pub fn is_padded(&self, index: usize) -> bool {
+        self.fields.get(index).is_some_and(|field| {
+            let bytes = &self.bytes[field.range.clone()];
+            !field.is_quoted && bytes.trim_ascii().len() < bytes.len()
+        })
+    }
+
     /// Whether the record consists of separators and spaces, as the rows below a table in Excel do.
     pub fn is_blank(&self) -> bool {
         self.fields.iter().all(|field| {

@@ -120,7 +120,8 @@ async fn padded_string_key_is_rejected_and_a_float_is_pointed_out() {
     let summary = test.load().await.unwrap();
     assert_eq!(summary.counts, counts(3, 1));
     assert_eq!(test.cell(" b", "note"), text(" 2 "));
-    let [warning] = &summary.warnings[..] else { panic!("{:?}", summary.warnings) };
+    let [spaces, warning] = &summary.warnings[..] else { panic!("{:?}", summary.warnings) };
+    assert!(spaces.starts_with("the text in line 3, column note begins or ends"), "{spaces}");
     assert!(warning.starts_with("row 3 has id \"1001.0\", which looks like"), "{warning}");
 }
 
