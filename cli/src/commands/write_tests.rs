@@ -59,7 +59,10 @@ async fn rejected_row_fails_the_command_but_not_the_other_rows() {
                 not json\n\
                 {\"customer_id\": 2, \"orders\": 2, \"event_time\": \"2026-11-20T10:00:00Z\"}\n";
     let error = write(&gateway, rows).await.unwrap_err();
-    assert!(error.to_string().starts_with("stored 1 row and rejected 2;"), "{error}");
+    assert!(
+        error.to_string().starts_with("stored 1 row and rejected 2 (row 1, orders: 1.5"),
+        "{error}"
+    );
     assert_eq!(gateway.count(), 1);
     assert!(cell(&gateway, "2", "orders").is_some());
 }
