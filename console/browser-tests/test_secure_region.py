@@ -171,10 +171,10 @@ def test_reader_of_one_project_sees_nothing_of_another(region: Region, open_cons
         assert not re.search(r"secret\b|mine", page.request.get(path).text()), path
     show_plan(page, define("secrets"))
     region.apply(define("secret", owner="hidden"))
+    region.apply(define("secrets", ttl="1d"))
     click(page, "Apply")
-    expect(page.get_by_role("alert")).to_have_text(
-        "definitions have changed since the expected revision; plan again"
-    )
+    expect(page.get_by_role("alert")).to_contain_text("create project secrets")
+    expect(page.get_by_role("alert")).not_to_contain_text(re.compile(r"secret[_\s]|hidden"))
     click(page, "Apply")
     expect(page.locator("main")).to_contain_text("The changes are applied")
 
