@@ -157,7 +157,7 @@ def test_planted_faults_drift_and_unchanged_data_does_not_even_after_a_restart(
 
 @pytest.fixture
 def news(address: str) -> Iterator[atoll.Client]:
-    with atoll.Client(address, project="news") as client:
+    with atoll.Client(address, project="news_models") as client:
         yield client
 
 
