@@ -1,7 +1,7 @@
 """The operations of which the server builds aggregate features. This module has no IO.
 
 Each class contains all that the client knows about one operation: its SQL, and the results that the skew
-report accepts while events are in flight. The SQL repeats the arithmetic of `proto/aggregate/` in the same
+report accepts while events are in flight. The SQL repeats the arithmetic of `features/aggregate/` in the same
 order, because both must give the same bits. `docs/explanation/aggregates.md` defines that arithmetic.
 """
 

@@ -1,4 +1,4 @@
-"""The reproducible sum of floats in SQL. It gives the same bits as `proto/aggregate/src/float_sum.rs`.
+"""The reproducible sum of floats in SQL. It gives the same bits as `features/aggregate/src/float_sum.rs`.
 
 Each value is split into two neighboring digits in base 2^62, whose positions are called bins. The digits of
 each bin are added as integers. The sum is made of the two highest bins that any of its values has reached.

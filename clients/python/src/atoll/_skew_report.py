@@ -32,7 +32,7 @@ HISTOGRAM_BINS = 10
 # From this index on, a feature counts as drifted.
 DRIFT_LIMIT = 0.25
 
-# With fewer values, chance alone can give a large index. `proto/statistics/src/drift.rs` has the same rule.
+# With fewer values, chance alone can give a large index. `features/statistics/src/drift.rs` has the same rule.
 MIN_SAMPLES = 200
 
 # An empty bin counts as this share, because the index would be infinite.

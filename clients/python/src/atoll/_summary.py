@@ -1,6 +1,6 @@
 """Summarizes the columns of a training set, as the baseline that drift is measured against.
 
-Each value is measured as the server measures what it serves (`proto/statistics/src/measure.rs`).
+Each value is measured as the server measures what it serves (`features/statistics/src/measure.rs`).
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ fn source(text: &str) -> String {
 
 #[test]
 fn published_schema_is_current() {
-    let published = include_str!("../../../../docs/reference/definitions.schema.json");
+    let published = include_str!("../../../docs/reference/definitions.schema.json");
     let present = serde_json::to_string_pretty(&json_schema()).unwrap();
     assert!(
         published.trim_end() == present,
@@ -65,7 +65,7 @@ fn published_schema_is_current() {
 
 #[test]
 fn reference_explains_every_key_of_a_definition_file() {
-    let page = include_str!("../../../../docs/reference/registry.md");
+    let page = include_str!("../../../docs/reference/registry.md");
     let schema = json_schema();
     let definitions = schema["$defs"].as_object().unwrap().values();
     for properties in definitions.filter_map(|definition| definition["properties"].as_object()) {
@@ -79,13 +79,13 @@ fn reference_explains_every_key_of_a_definition_file() {
 }
 
 const EXAMPLES: [(&str, &str); 7] = [
-    ("activity", include_str!("../../../../examples/shop/activity.yaml")),
-    ("computed activity", include_str!("../../../../examples/stream/activity.yaml")),
-    ("articles", include_str!("../../../../examples/shop/articles.yaml")),
-    ("customers", include_str!("../../../../examples/shop/customers.yaml")),
-    ("items", include_str!("../../../../examples/shop/items.yaml")),
-    ("services", include_str!("../../../../examples/shop/services.yaml")),
-    ("purchases", include_str!("../../../../examples/stream/purchases.yaml")),
+    ("activity", include_str!("../../../examples/shop/activity.yaml")),
+    ("computed activity", include_str!("../../../examples/stream/activity.yaml")),
+    ("articles", include_str!("../../../examples/shop/articles.yaml")),
+    ("customers", include_str!("../../../examples/shop/customers.yaml")),
+    ("items", include_str!("../../../examples/shop/items.yaml")),
+    ("services", include_str!("../../../examples/shop/services.yaml")),
+    ("purchases", include_str!("../../../examples/stream/purchases.yaml")),
 ];
 
 #[test]
