@@ -139,10 +139,15 @@ fn gateway_that_misses_an_erasure_does_not_return_the_row_as_fresh_after_the_rec
         let receipt = cluster.post(0, "/v1/erase", &erasure);
         assert_eq!(receipt["complete"], true, "{receipt}");
 
-        // With the node frozen, only the copy can answer, and it reports its own staleness.
+        // With the node frozen, only the copy can answer, and it reports its own staleness. A copy
+        // that knows itself to be behind does not answer at all.
         cluster[0].signal(Signal::STOP);
         cluster[gateway].signal(Signal::CONT);
-        let response = lookup(&cluster, gateway, &Json::Null);
+        let request = json!({
+            "project": "lab", "features": ["places:country"], "rows": { "code": codes() },
+            "deadline": "10s", "on_unavailable": "serve",
+        });
+        let response = cluster.post(gateway, "/v1/lookup", &request);
         cluster[0].signal(Signal::CONT);
         let is_erased = response["features"][0]["values"][row].is_null();
         let is_too_stale = parse_staleness(&response).is_none_or(|seconds| seconds >= 2.0);
