@@ -192,12 +192,11 @@ impl KeySimulation<'_> {
             expiry_watermark: at(-3e6),
             small_partial_bytes: self.small_partial_bytes,
         };
-        let events = events
-            .iter()
-            .map(|(time, cells, offset)| Event::new(self.schema, *time, cells, Some(*offset)));
+        let events = events.iter().map(|(time, cells, offset)| {
+            Event::from_stream(self.schema, *time, cells, Some(*offset))
+        });
         let rows = KeyRows { base: &self.rows[0], overlay: &self.rows[1] };
-        let Some((layer, sent)) =
-            add_events(&events.collect::<Result<Vec<_>, _>>()?, rows, &context)?.change
+        let Some((layer, sent)) = add_events(&events.collect::<Vec<_>>(), rows, &context)?.change
         else {
             return Ok(Volume::default());
         };

@@ -145,7 +145,7 @@ impl LatencyHistogram {
     }
 }
 
-/// A histogram as nodes have sent it since release 0.2.0: the number of calls in each of the
+/// A histogram as nodes send it: the number of calls in each of the
 /// [`sent_buckets`], up to the last bucket that contains any.
 #[derive(Serialize, Deserialize)]
 struct SentHistogram(Vec<u32>);

@@ -27,10 +27,9 @@ use checks::ViolationCounts;
 use proto::{
     environment::{Clock, Entropy},
     id::RegionId,
-    injected_bug::{BugInjection, InjectedBug},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     panic_guard::catch_async_decoder_panic,
-    reason::{ErrorReason, RequestError},
+    reason::ErrorReason,
     request::{RequestId, RowRejection},
     time::EventTime,
 };
@@ -51,7 +50,6 @@ pub struct WriteExecutor {
     entropy: Arc<dyn Entropy>,
     region: String,
     violations: Arc<ViolationCounts>,
-    injected_bug: BugInjection,
 }
 
 /// The settings of a request that apply to all its rows, and the number of its rows.
@@ -84,24 +82,12 @@ impl WriteExecutor {
         entropy: Arc<dyn Entropy>,
         region: String,
     ) -> Self {
-        Self {
-            writer,
-            clock,
-            entropy,
-            region,
-            violations: Arc::default(),
-            injected_bug: BugInjection::NONE,
-        }
+        Self { writer, clock, entropy, region, violations: Arc::default() }
     }
 
     /// Counts the values that fail their checks there.
     pub fn with_violation_counts(self, violations: Arc<ViolationCounts>) -> Self {
         Self { violations, ..self }
-    }
-
-    #[must_use]
-    pub fn with_injected_bug(self, injected_bug: BugInjection) -> Self {
-        Self { injected_bug, ..self }
     }
 
     /// Executes one write with the definitions of `catalog`. The protocol handler has already
@@ -134,18 +120,11 @@ impl WriteExecutor {
         };
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
-        let routing_id = if self.injected_bug.has(InjectedBug::RoutingIgnoresRequestTime) {
-            // Such an id is later than any cutover.
-            let bits = u128::from_be_bytes(*context.id.as_bytes());
-            RequestId::from_parts(2 * context.id.issued_millis(), bits)
-        } else {
-            context.id
-        };
         let now = EventTime::saturating(self.clock.now().wall_micros);
         let mut uncounted = UncountedEvents::default();
         for (write_index, view_rows) in (0..).zip(&request.writes) {
             let first = rows.rows.len();
-            let parse = parser.parse_writes(Some(routing_id), write_index, view_rows, &mut rows);
+            let parse = parser.parse_writes(Some(context.id), write_index, view_rows, &mut rows);
             catch_async_decoder_panic(parse).await??;
             let parsed = &rows.rows[first..];
             uncounted.add_write(catalog, &view_rows.view, parsed, &context.row_counts, now);
@@ -168,7 +147,7 @@ impl WriteExecutor {
     ) -> Result<CompletedWrite, ApiError> {
         let project = catalog.project(&request.project)?;
         let views = find_views_to_delete(project, request.what.as_ref())?;
-        views.iter().try_for_each(|view| check_can_delete(view))?;
+        views.iter().try_for_each(|view| catalog.check_can_delete(view))?;
         // An aggregate view rejects a deletion that has an event time.
         let deletes_events = request.event_time_us.is_none()
             && views.iter().any(|view| !view.deletion_lists.is_empty());
@@ -269,27 +248,13 @@ fn find_views_to_delete<'a>(
             ErrorReason::InvalidRequest,
             "the request names neither a view nor an entity; name one of them",
         )),
-        Some(DeleteTarget::View(reference)) => Ok(vec![project.view_to_write(reference)?]),
+        Some(DeleteTarget::View(reference)) => Ok(vec![project.view_to_change(reference)?]),
         Some(DeleteTarget::Entity(name)) => {
             let entity = project.entity(name)?.id;
             let views = project.views.values().flatten().filter(|view| view.entity.id == entity);
             Ok(views.collect())
         }
     }
-}
-
-/// Refuses a deletion in a stream, or in a view whose next generation would undo it.
-pub fn check_can_delete(view: &CatalogView) -> Result<(), RequestError> {
-    if view.is_stream() {
-        let message = format!(
-            "{} is a stream, whose events cannot be deleted by key; load their period again \
-             without them, or use `atoll erase` to remove a person",
-            view.definition.name
-        );
-        return Err(RequestError::for_field(ErrorReason::InvalidRequest, "view", message));
-    }
-    view.check_is_not_fed_by_stream()?;
-    view.check_not_being_replaced()
 }
 
 /// Parses the request's id, or creates one if the caller gave none.

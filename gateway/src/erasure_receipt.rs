@@ -64,7 +64,11 @@ pub fn build_receipt(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{id::Revision, request::RequestId};
+    use datapath::write::erase::ListEntries;
+    use proto::{
+        id::{Revision, RowSetId},
+        request::RequestId,
+    };
     use std::collections::BTreeSet;
 
     fn receipt(confirmed: &[&str], retentions: &[ErasureRetention]) -> packed::EraseResponse {
@@ -76,7 +80,7 @@ mod tests {
             view_count: 2,
             residencies: BTreeSet::new(),
             confirmed: confirmed.clone(),
-            entries: None,
+            entries: ListEntries { list: RowSetId::NONE, digests: Vec::new() },
             entities_not_erased: Vec::new(),
             views_awaiting_build: Vec::new(),
         };

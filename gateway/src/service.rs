@@ -4,7 +4,7 @@
 use crate::{
     access::{AccessGuard, Caller, Permission},
     admin::AdminCalls,
-    cluster::{ClusterBackend, SettledErasure},
+    cluster::ClusterBackend,
     erasure_receipt,
     registry::RegistryBackend,
     scan::ShardScan,
@@ -39,7 +39,6 @@ use prost::Message;
 use proto::{
     environment::{Clock, Entropy},
     id::Revision,
-    injected_bug::BugInjection,
     reason::ErrorReason,
     request::RowRejection,
     time::EventTime,
@@ -208,8 +207,6 @@ pub struct GatewayDependencies {
     /// The metrics of the process, to which the gateway adds its own.
     pub metrics: prometheus_client::registry::Registry,
     pub settings: GatewayConfig,
-    /// The bug that a simulation injects.
-    pub injected_bug: BugInjection,
 }
 
 /// One gateway.
@@ -277,8 +274,7 @@ impl Gateway {
             catalogs,
             lookups,
             writes: WriteExecutor::new(writer, Arc::clone(&clock), entropy, region)
-                .with_violation_counts(dependencies.observers.violations)
-                .with_injected_bug(dependencies.injected_bug),
+                .with_violation_counts(dependencies.observers.violations),
             scanner,
             registry,
             cluster,
@@ -551,17 +547,9 @@ impl Gateway {
                 "this gateway has not received the newest definitions yet; repeat the request";
             return Err(ApiError::new(ErrorReason::NotReady, message));
         }
-        let mut erased = self.writes.erase(&catalog, request, deadline).await?;
-        let settled = match erased.entries.take() {
-            Some(entries) => {
-                self.cluster.settle_erasure(entries, &erased.confirmed, deadline).await
-            }
-            None if self.catalog()?.registry().has_erasure_lists() => {
-                let message = "the upgrade was finalized during this erasure; repeat the request";
-                return Err(ApiError::new(ErrorReason::NotReady, message));
-            }
-            None => SettledErasure { confirmed: erased.confirmed.clone(), is_archived: false },
-        };
+        let erased = self.writes.erase(&catalog, request, deadline).await?;
+        let entries = erased.entries.clone();
+        let settled = self.cluster.settle_erasure(entries, &erased.confirmed, deadline).await;
         let retentions = self.cluster.erasure_retention(&erased.residencies);
         Ok(erasure_receipt::build_receipt(
             &erased,

@@ -57,7 +57,7 @@ use shards::{
     hlc_bound::HlcBound,
     local_reads::LocalShardReader,
     maintenance::expiry,
-    shard::{self, EventCollector, LocalShardWriter, ShardStatusTable, WritePreparer},
+    shard::{self, LocalShardWriter, ShardStatusTable, WritePreparer},
 };
 use std::{sync::Arc, time::Duration};
 use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
@@ -174,7 +174,6 @@ async fn run(
         ),
         writer: Arc::new(LocalShardWriter {
             shards: shard_events.clone(),
-            collector: EventCollector::new(Arc::clone(&clock), Arc::clone(&components.entropy)),
             preparer: WritePreparer::new(
                 Arc::clone(&store),
                 groups.region,

@@ -368,24 +368,19 @@ impl ChunkOrigin {
 pub struct KafkaPass {
     /// The sum of the incarnations of the region's shards, which grows with each data loss.
     pub incarnations: u64,
-    /// Whether the readers of the other partitions have sent their records at the same moment.
-    pub is_synchronized: bool,
     /// Whether the stream had these records before. They then only repair the totals of views, and
     /// are not archived.
     pub is_replay: bool,
 }
 
 impl KafkaPass {
+    /// The second bit is unused.
     fn to_number(self) -> u64 {
-        self.incarnations << 2 | u64::from(self.is_synchronized) << 1 | u64::from(self.is_replay)
+        self.incarnations << 2 | u64::from(self.is_replay)
     }
 
     const fn from_number(number: u64) -> Self {
-        Self {
-            incarnations: number >> 2,
-            is_synchronized: number & 2 != 0,
-            is_replay: number & 1 != 0,
-        }
+        Self { incarnations: number >> 2, is_replay: number & 1 != 0 }
     }
 }
 
@@ -488,7 +483,7 @@ mod tests {
             origin: ChunkOrigin::Kafka {
                 source: SourceId(2),
                 topic: 77,
-                pass: KafkaPass { incarnations: 17, is_synchronized: true, is_replay: false },
+                pass: KafkaPass { incarnations: 17, is_replay: false },
             },
             events: events.iter().map(to_event).collect(),
         }
@@ -497,7 +492,7 @@ mod tests {
     #[test]
     fn stored_bytes_of_a_chunk_never_change() {
         let bytes = kafka_chunk(&[(5, 20, Some(vec![42]))]).encode();
-        assert_eq!(bytes[16..], [9, 100, 1, 2, 77, 70, 10, 3, 40, 1, 7, 1, 0, 1, 0, 0, 0, 42]);
+        assert_eq!(bytes[16..], [9, 100, 1, 2, 77, 68, 10, 3, 40, 1, 7, 1, 0, 1, 0, 0, 0, 42]);
     }
 
     #[test]

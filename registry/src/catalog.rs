@@ -7,6 +7,7 @@
 mod features;
 mod project;
 mod service;
+mod stream;
 mod view;
 
 use super::{
@@ -43,6 +44,7 @@ pub struct Catalog {
     views: BTreeMap<RowSetId, Arc<CatalogView>>,
     /// The view of each generation that was served earlier.
     owners: BTreeMap<RowSetId, ViewId>,
+    streams: BTreeMap<ViewId, stream::StreamViews>,
     last_switches: BTreeMap<ProjectId, LastSwitch>,
     /// Oldest first, as far back as the registry's history goes.
     version_switches: Vec<VersionSwitch>,
@@ -169,6 +171,7 @@ impl Catalog {
         let last_switches = find_last_switches(registry, &version_switches);
         Self {
             projects,
+            streams: stream::index_streams(registry, &views),
             views,
             owners,
             last_switches,
@@ -235,7 +238,7 @@ impl Catalog {
         self.max_future() + self.max_offset()
     }
 
-    /// Recognizes the tombstone of an erasure from release 0.2.0, until the upgrade has copied it into a list.
+    /// Recognizes the tombstone of an erasure that is older than the lists, until it is copied into one.
     /// Merging has dropped the flag of most, but only an erasure is dated further ahead than any write may be.
     pub fn unlisted_erasure(&self, view: &CatalogView, record: &RecordView<'_>) -> Option<Erasure> {
         let deletion = record.deletion().filter(|_| view.may_have_unlisted_erasures())?;
@@ -244,7 +247,7 @@ impl Catalog {
             .then_some(Erasure { through: deletion.event_time, is_inherited: true })
     }
 
-    /// Whether a row set is an erasure list that covers only one view.
+    /// Whether a row set is an erasure list that covers only one stream.
     pub fn is_deletion_list(&self, list: &CatalogView) -> bool {
         self.registry.erasure_lists.get(&list.entity.id).is_some_and(|list| list.view.is_some())
     }

@@ -72,9 +72,6 @@ struct RegionsArguments {
     /// Sends only the events of an aggregate view, which goes through this operation.
     #[arg(long)]
     events: Option<regions::EventOperation>,
-    /// Stays in the format of release 0.2.0, in which the aggregate view has no private stream.
-    #[arg(long, requires = "events")]
-    old_format: bool,
     /// Sends only the events of a stream, whose views are built again and again.
     #[arg(long, conflicts_with = "events", num_args = 0..=1, default_missing_value = "builds")]
     streams: Option<regions::StreamOperation>,
@@ -244,9 +241,6 @@ enum LinkBugArgument {
     BuildIgnoresErasures,
     ErasureDeletesEvents,
     CopiesNotArchived,
-    RoutingIgnoresRequestTime,
-    ImportIgnoresOffsets,
-    ImportBeforeClose,
 }
 
 impl LinkBugArgument {
@@ -288,9 +282,6 @@ impl LinkBugArgument {
             Self::BuildIgnoresErasures => InjectedBug::BuildIgnoresErasures,
             Self::ErasureDeletesEvents => InjectedBug::ErasureDeletesEvents,
             Self::CopiesNotArchived => InjectedBug::CopiesNotArchived,
-            Self::RoutingIgnoresRequestTime => InjectedBug::RoutingIgnoresRequestTime,
-            Self::ImportIgnoresOffsets => InjectedBug::ImportIgnoresOffsets,
-            Self::ImportBeforeClose => InjectedBug::ImportBeforeClose,
         }
     }
 }
@@ -448,9 +439,6 @@ fn run_and_print_region_seed(seed: u64, arguments: &RegionArguments) -> Result<R
 /// Runs the seeds and prints one line for each. With an injected bug, stops at the first seed that
 /// detects it.
 fn run_multi_region_seeds(arguments: &RegionsArguments) -> Result<()> {
-    if arguments.old_format && arguments.events == Some(regions::EventOperation::NewWindows) {
-        bail!("a view takes no new windows before the upgrade; leave out --old-format");
-    }
     if arguments.show {
         for seed in arguments.seed..arguments.seed + arguments.seeds {
             println!("seed {seed}\n{}", build_multi_region_scenario(seed, arguments).schedule());
@@ -498,7 +486,6 @@ fn build_multi_region_scenario(
             .seconds
             .map_or(default_scenario.fault_duration, Duration::from_secs),
         event_operation: arguments.events,
-        keeps_old_format: arguments.old_format,
         stream_operation: arguments.streams,
         injected_bug: arguments.inject_bug.map(LinkBugArgument::injected_bug),
         ..default_scenario

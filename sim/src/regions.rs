@@ -38,7 +38,6 @@ use net::object_location::ObjectLocation;
 use operator::MultiRegionOperator;
 use peer::links::PlainLinkNetwork;
 use proto::{
-    format::ClusterFormat,
     injected_bug::{BugInjection, InjectedBug},
     limits::MAX_FUTURE,
 };
@@ -95,8 +94,6 @@ pub struct MultiRegionScenario {
     pub fault_duration: Duration,
     /// If set, only the aggregate view has clients, and it goes through this operation.
     pub event_operation: Option<EventOperation>,
-    /// Whether the run of `event_operation` stays in the format of release 0.2.0.
-    pub keeps_old_format: bool,
     /// If set, only an event stream has clients, and it goes through this operation.
     pub stream_operation: Option<StreamOperation>,
     /// The injected bug, if any.
@@ -110,7 +107,6 @@ impl MultiRegionScenario {
             seed,
             fault_duration: Duration::from_secs(25),
             event_operation: None,
-            keeps_old_format: false,
             stream_operation: None,
             injected_bug: None,
         }
@@ -142,7 +138,6 @@ impl MultiRegionScenario {
     /// their totals must stay right without any build.
     const fn has_loads(&self) -> bool {
         matches!(self.event_operation, Some(EventOperation::NewWindows | EventOperation::Delete))
-            && !self.keeps_old_format
     }
 
     fn fault_period(&self) -> Range<Duration> {
@@ -377,15 +372,11 @@ fn add_nodes(
         let host = node_name(index);
         let storage = Arc::new(machine.clone());
         let mut node_components = build_components(scenario.seed, &host, &clocks[index], storage);
-        let stream_operation = scenario.stream_operation;
-        if stream_operation.is_some() {
+        if scenario.stream_operation.is_some() {
             node_components.definition_hold = Some(definition_holds[index].subscribe());
         } else {
             node_components.network = inspector.network(&host);
             node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
-        }
-        if scenario.keeps_old_format || stream_operation == Some(StreamOperation::Upgrade) {
-            node_components.initial_format = ClusterFormat::AGGREGATES;
         }
         node_components.topics = Arc::new(changelog.topics.clone());
         node_components.history_store.clone_from(&history_stores[region_of_host(Host(index))]);
@@ -434,7 +425,7 @@ fn add_clients(
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
     let has_loss = scenario.event_operation == Some(EventOperation::DataLoss);
-    let has_erasures = scenario.event_operation.is_none() || has_loss && !scenario.keeps_old_format;
+    let has_erasures = scenario.event_operation.is_none() || has_loss;
     let erasures = Arc::new(erasure::Erasures::new(if has_loss { 2 } else { 1 }));
     let mut clients: Vec<ConflictClient> = vec![
         Box::pin(

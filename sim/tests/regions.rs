@@ -30,9 +30,8 @@ const INJECTED_BUGS: [&str; 6] = [
     "close_before_commit",
     "staleness_from_wall_clock",
 ];
-/// The arguments of each run of an aggregate view, with the bugs that it detects. A private stream
-/// hides some bugs behind a second rule, such as its list of deleted keys.
-const EVENT_RUNS: [(&[&str], &[&str]); 9] = [
+/// The arguments of each run of an aggregate view, with the bugs that it detects.
+const EVENT_RUNS: [(&[&str], &[&str]); 5] = [
     (
         &["--events=new-windows"],
         &[
@@ -42,20 +41,21 @@ const EVENT_RUNS: [(&[&str], &[&str]); 9] = [
             "live_events_ignore_loads",
         ],
     ),
-    (&["--events=data-loss"], &["no_replay_after_loss"]),
-    (&["--events=move"], &["sources_share_one_partial", "source_lag_ignored"]),
-    (&["--events=delete"], &[]),
-    (&["--events=skew"], &["no_clock_margin"]),
     (
-        &["--events=data-loss", "--old-format"],
+        &["--events=data-loss"],
         &["events_before_recovery", "no_replay_after_loss", "old_readers_accepted"],
     ),
-    (&["--events=move", "--old-format"], &["partial_of_region", "source_read_in_several_regions"]),
     (
-        &["--events=delete", "--old-format"],
-        &["deletion_hides_by_version", "deleted_events_accepted"],
+        &["--events=move"],
+        &[
+            "sources_share_one_partial",
+            "source_lag_ignored",
+            "partial_of_region",
+            "source_read_in_several_regions",
+        ],
     ),
-    (&["--events=skew", "--old-format"], &[]),
+    (&["--events=delete"], &["deletion_hides_by_version", "deleted_events_accepted"]),
+    (&["--events=skew"], &["no_clock_margin"]),
 ];
 
 #[test]

@@ -38,24 +38,12 @@ const INJECTED_BUGS: [(&str, &str, &str, &[&str]); 13] = [
     ("archived_offsets_ignored", "lost-shards", ":total", &[REPEATED]),
     ("copies_not_archived", "lost-history", ":total", &[MISSING]),
 ];
-/// The bugs of conversions, each with its possible verdicts on an event.
-const UPGRADE_BUGS: [(&str, &[&str]); 3] = [
-    ("routing_ignores_request_time", &[REPEATED]),
-    ("import_ignores_offsets", &[REPEATED]),
-    // A shard may have forgotten the oldest request by the time of its last attempt.
-    ("import_before_close", &[MISSING, REPEATED]),
-];
-/// These faults end while the conversion still waits for old requests.
-const SHORT_FAULTS: &str = "--seconds=4";
-/// These faults last through the import and the build.
-const LONG_FAULTS: &str = "--seconds=50";
 
-fn check_seeds<const N: usize>(operations: [&str; N], seed_count: u64, options: &[&str]) {
+fn check_seeds<const N: usize>(operations: [&str; N], seed_count: u64) {
     let failure_dir = failure_dir();
     let processes = operations.map(|operation| {
         let folder = format!("{failure_dir}/streams-{operation}");
-        let mut arguments = vec!["--streams", operation, "--output-failed", &folder];
-        arguments.extend_from_slice(options);
+        let arguments = ["--streams", operation, "--output-failed", &folder];
         start_sim("regions", 1, seed_count, &arguments)
     });
     for (operation, child) in operations.into_iter().zip(processes) {
@@ -73,42 +61,18 @@ fn check_seeds<const N: usize>(operations: [&str; N], seed_count: u64, options: 
 
 #[test]
 fn each_event_counts_once_while_a_filter_is_corrected() {
-    check_seeds(["correction"], 1, &[]);
-}
-
-#[test]
-fn each_event_of_an_inline_view_counts_once_through_an_upgrade() {
-    check_seeds(["upgrade"], 1, &[SHORT_FAULTS]);
-}
-
-#[test]
-fn no_upgrade_violates_a_guarantee() {
-    for faults in [SHORT_FAULTS, LONG_FAULTS] {
-        check_seeds(["upgrade"], SEEDS, &[faults]);
-    }
-}
-
-#[test]
-fn every_injected_bug_of_an_upgrade_is_detected() {
-    let processes = UPGRADE_BUGS.map(|(bug, _)| {
-        start_sim("regions", 1, SEEDS, &["--streams", "upgrade", SHORT_FAULTS, "--inject-bug", bug])
-    });
-    for ((bug, verdicts), child) in UPGRADE_BUGS.into_iter().zip(processes) {
-        let output = wait_for_output(child);
-        let has_verdict = verdicts.iter().any(|verdict| output.trim_end().ends_with(verdict));
-        assert!(has_verdict, "{bug}: {output}");
-    }
+    check_seeds(["correction"], 1);
 }
 
 /// Uses the seeds of the injected bugs, so their violations can have no other cause.
 #[test]
 fn no_script_violates_a_guarantee() {
-    check_seeds(SCRIPTS, SEEDS_PER_BUG, &[]);
+    check_seeds(SCRIPTS, SEEDS_PER_BUG);
 }
 
 #[test]
 fn no_seed_violates_a_guarantee() {
-    check_seeds(OPERATIONS, SEEDS, &[]);
+    check_seeds(OPERATIONS, SEEDS);
 }
 
 #[test]

@@ -176,13 +176,7 @@ const LONG_TESTS: TestList = &[
     (
         "sim::simulations",
         "streams",
-        &[
-            "equal_seeds",
-            "every_injected_bug",
-            "no_script_violates",
-            "no_seed_violates",
-            "no_upgrade_violates",
-        ],
+        &["equal_seeds", "every_injected_bug", "no_script_violates", "no_seed_violates"],
     ),
     ("store::engine", "crashes", &["disk_error_at_any_operation"]),
 ];

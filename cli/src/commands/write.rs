@@ -155,10 +155,10 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
     )
     .await;
     let mut text = total.to_text();
-    if schema.view.is_stream && total.superseded() > 0 {
+    if schema.view.events.is_some() && total.superseded() > 0 {
         text.push_str(
-            "\nthe superseded events do not count, because a load has replaced their period; to \
-             add them, load that period again with these events",
+            "\nthe superseded events do not count, because their keys were deleted, or because a \
+             load has replaced their period; in that case, load the period again with these events",
         );
     }
     if let Some(expired) = expired {

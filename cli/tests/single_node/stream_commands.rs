@@ -155,6 +155,31 @@ fn plans_exports_and_the_console_show_streams_and_builds() {
 }
 
 #[test]
+fn key_that_is_deleted_from_the_only_view_stays_out_of_loads_and_later_views() {
+    let node = SingleNode::start();
+    node.apply(DEFINITIONS);
+    let time = days_ago(3);
+    node.write_file("past.csv", &format!("id,value,device,ts\n1,1,a,{time}\n2,1,b,{time}\n"));
+    run(&node, &format!("{LOAD} past.csv")).expect_success();
+    let read_totals = |view| [1, 2].map(|id| node.row(view, id)["total"][0].clone());
+    assert_eq!(read_totals("spending"), [1, 1]);
+
+    run(&node, "delete --view spending id=1").expect_success();
+    assert_eq!(read_totals("spending"), [0, 1]);
+    node.write_file("late.jsonl", &json!({ "id": 1, "event_time": days_ago(1) }).to_string());
+    let written = run(&node, "write --stream orders --file late.jsonl").expect_success();
+    check_contains(&written, &["superseded 1"]);
+    run(&node, &format!("{LOAD} past.csv")).expect_success();
+    assert_eq!(read_totals("spending"), [0, 1]);
+
+    let (_, view) = DEFINITIONS.split_once("views:\n").unwrap();
+    node.apply(&format!("{DEFINITIONS}{}", view.replace("spending", "later")));
+    run(&node, "view builds later --wait").expect_success();
+    assert_eq!(read_totals("later"), [0, 1]);
+    run(&node, "delete --view spending id=2").expect_failure(1, &["a single view"]);
+}
+
+#[test]
 fn view_with_inline_events_is_loaded_by_its_name_and_shows_no_stream() {
     let node = SingleNode::start();
     node.apply(&format!(

@@ -47,26 +47,14 @@ pub fn read_message<'a>(
     version: u16,
     format: &'static str,
 ) -> Result<ByteReader<'a>, DecodeError> {
-    read_message_of_versions(bytes, &[version], format).map(|(_, reader)| reader)
-}
-
-/// Like [`read_message`], for a message that may have one of several versions. Also returns the
-/// version. The checksum does not cover the version, so the versions must differ by more than one
-/// bit.
-pub fn read_message_of_versions<'a>(
-    bytes: &'a [u8],
-    versions: &[u16],
-    format: &'static str,
-) -> Result<(u16, ByteReader<'a>), DecodeError> {
     let mut reader = ByteReader::new(bytes, format);
-    let version = reader.u16()?;
-    if !versions.contains(&version) {
+    if reader.u16()? != version {
         return Err(reader.malformed("unknown version; run the same release on all nodes"));
     }
     if reader.u32()? != crc32c::crc32c(reader.rest()) {
         return Err(reader.malformed("its checksum does not match"));
     }
-    Ok((version, reader))
+    Ok(reader)
 }
 
 /// Encodes the trace context of a call: 0 for none, or 1 followed by its bytes.
@@ -96,11 +84,6 @@ mod tests {
         let rest = |version| read_message(&bytes, version, "message").map(|reader| reader.rest());
         assert_eq!(rest(7), Ok(&b"abc"[..]));
         assert!(rest(8).unwrap_err().fault.contains("version"));
-        let version = |versions: &[u16]| {
-            read_message_of_versions(&bytes, versions, "message").map(|read| read.0)
-        };
-        assert_eq!(version(&[2, 7]), Ok(7));
-        assert!(version(&[2, 8]).is_err());
         for index in 2..bytes.len() {
             let mut damaged = bytes.to_vec();
             damaged[index] ^= 1;

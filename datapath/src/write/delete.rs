@@ -1,4 +1,4 @@
-//! A deletion in views with inline `events`, which takes the steps of an [erasure](super::erase).
+//! A deletion in an aggregate view: an [erasure](super::erase) that is limited to the view's stream.
 //!
 //! The request's own tombstones hide the keys from lookups. Further tombstones and notices hide them
 //! in the other generations and in training sets. Entries in the views' deletion lists come last,
@@ -151,7 +151,7 @@ async fn route_later_steps(
         let target = catalog.view(rows[0].row.row_set).expect("this catalog has routed the rows");
         for version in list_affected_versions(target, catalog) {
             let list = catalog.view(version.deletion_lists[0]).expect("no list is ever dropped");
-            let stream_id = version.definition.private_stream_id();
+            let stream_id = version.definition.stream_id();
             let stream = stream_id.and_then(|id| catalog.current_view(id));
             let generations: Vec<_> = catalog
                 .generations_of(version)
@@ -185,7 +185,7 @@ fn list_affected_versions<'a>(target: &CatalogView, catalog: &'a Catalog) -> Vec
         return Vec::new();
     }
     let is_affected = |view: &&CatalogView| {
-        !view.deletion_lists.is_empty()
+        catalog.takes_deletions(view)
             && view.entity.id == target.entity.id
             && view.definition.name == target.definition.name
             && view.definition.id >= target.definition.id

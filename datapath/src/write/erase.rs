@@ -49,8 +49,7 @@ pub struct CompletedErasure {
     pub residencies: BTreeSet<ResidencyId>,
     /// The regions that are known to have the erasure.
     pub confirmed: Vec<String>,
-    /// `None` until an upgrade from release 0.2.0 is finalized.
-    pub entries: Option<ListEntries>,
+    pub entries: ListEntries,
 }
 
 /// Some keys as they appear in the erasure list of their entity.
@@ -65,6 +64,8 @@ pub struct ErasedKeys<'a> {
     catalog: &'a Catalog,
     project: &'a CatalogProject,
     entity: &'a Entity,
+    /// The entity's erasure list.
+    list: RowSetId,
     keys: BTreeSet<EntityKey>,
 }
 
@@ -76,6 +77,8 @@ impl<'a> ErasedKeys<'a> {
     ) -> Result<Self, ApiError> {
         let project = catalog.project(&request.project)?;
         let entity = project.entity(&request.entity)?;
+        let list = catalog.registry().erasure_list(entity);
+        let list = list.expect("each declared entity has an erasure list").row_set();
         let count = count_rows(&request.keys)?;
         check_key_count(count)?;
         let columns = parse_keys_of(entity, "entity", &entity.name, &request.keys)?;
@@ -88,20 +91,16 @@ impl<'a> ErasedKeys<'a> {
             }
             keys.insert(key);
         }
-        Ok(Self { catalog, project, entity, keys })
+        Ok(Self { catalog, project, entity, list, keys })
     }
 
-    /// Returns `None` if the entity has no list yet.
-    pub async fn to_entries(&self) -> Result<Option<ListEntries>, ApiError> {
-        let Some(list) = self.catalog.registry().erasure_list(self.entity) else {
-            return Ok(None);
-        };
+    pub async fn to_entries(&self) -> Result<ListEntries, ApiError> {
         let mut digests = Vec::with_capacity(self.keys.len());
         for (row, key) in self.keys.iter().enumerate() {
             yield_between_turns(row).await;
             digests.push(self.entity.digest(key.as_bytes(), self.catalog.sharding()?));
         }
-        Ok(Some(ListEntries { list: list.row_set(), digests }))
+        Ok(ListEntries { list: self.list, digests })
     }
 
     /// The other entities that have all these join keys, but are not parts of this one. Their rows stay.
@@ -135,20 +134,14 @@ impl<'a> ErasedKeys<'a> {
     }
 
     fn has_own_rule(&self, rules: &[ErasureRule]) -> bool {
-        rules.iter().any(|rule| Some(rule.list.row_set()) == self.own_list())
-    }
-
-    fn own_list(&self) -> Option<RowSetId> {
-        self.catalog.registry().erasure_list(self.entity).map(|list| list.row_set())
+        rules.iter().any(|rule| rule.list.row_set() == self.list)
     }
 
     /// The row sets of the entity and of its parts. Those of removed views count, because a rollback can bring
     /// them back, also after their entity was removed and defined again.
     fn find_row_sets(&self) -> impl Iterator<Item = &'a CatalogView> {
-        let own_list = self.own_list();
         self.catalog.views().map(|view| &**view).filter(move |view| {
-            let owner = view.list_of_owners();
-            let is_part = owner.is_some() && owner == own_list;
+            let is_part = view.list_of_owners() == Some(self.list);
             // The primary erases an overlay together with the view's other row set.
             (is_part || view.entity.has_name_and_keys_of(self.entity))
                 && !view.is_overlay()
@@ -163,9 +156,7 @@ impl<'a> ErasedKeys<'a> {
             for (row, key) in (0..).zip(&self.keys) {
                 yield_between_turns(parsed.rows.len()).await;
                 if view.is_stream() {
-                    if let Some(list) = self.own_list()
-                        && let Some(mut notice) = route_notice(view, list, key, sharding)
-                    {
+                    if let Some(mut notice) = route_notice(view, self.list, key, sharding) {
                         notice.row.write = write;
                         notice.row.row = row;
                         parsed.rows.push(notice);
@@ -301,21 +292,16 @@ impl WriteExecutor {
         views.extend(keys.find_streams());
         let mut writes =
             ErasureWrites { executor: self, keys: &keys, id, batch_count: 0, token: Bytes::new() };
-        let confirmed = if lists.is_empty() {
-            writes.send(&views, AckLevel::All, deadline).await?
-        } else {
-            let start = self.clock.now().monotonic_micros();
-            let quarter = deadline.0.saturating_sub(start) / 4;
-            let tombstones =
-                writes.send(&views, AckLevel::Region, Deadline(start + 2 * quarter)).await;
-            // The list erases the keys also in a region that cannot be reached now. But a repeated request will
-            // add tombstones, and must then write later entries instead of being recognized as a duplicate.
-            if !matches!(tombstones, Ok(Some(_))) {
-                writes.id = parse_request_id(&[], &*self.clock, &*self.entropy)?;
-            }
-            let entries = writes.send(&lists, AckLevel::All, Deadline(start + 3 * quarter)).await;
-            tombstones?.and(entries?)
-        };
+        let start = self.clock.now().monotonic_micros();
+        let quarter = deadline.0.saturating_sub(start) / 4;
+        let tombstones = writes.send(&views, AckLevel::Region, Deadline(start + 2 * quarter)).await;
+        // The list erases the keys also in a region that cannot be reached now. But a repeated request will
+        // add tombstones, and must then write later entries instead of being recognized as a duplicate.
+        if !matches!(tombstones, Ok(Some(_))) {
+            writes.id = parse_request_id(&[], &*self.clock, &*self.entropy)?;
+        }
+        let entries = writes.send(&lists, AckLevel::All, Deadline(start + 3 * quarter)).await;
+        let confirmed = tombstones?.and(entries?);
         let residencies = views.iter().map(|view| view.definition.residency);
         Ok(CompletedErasure {
             id,

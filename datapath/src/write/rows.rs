@@ -4,7 +4,7 @@
 use super::{
     checks::{Enforcement, Violations},
     column::{self, FeatureValues},
-    stream,
+    stream::{self, FieldValues},
     writer::{EventWrite, RowChange, WriteContent, WriteRow},
 };
 use crate::{
@@ -25,7 +25,7 @@ use proto::{
 };
 use registry::{
     Catalog,
-    catalog::{CatalogProject, CatalogView, ViewKind},
+    catalog::{CatalogProject, CatalogView},
     state::Entity,
 };
 use std::collections::BTreeSet;
@@ -79,11 +79,11 @@ pub struct RowParser<'a> {
 }
 
 /// What a write does to the rows of one view.
-enum RowChanges {
+enum RowChanges<'a> {
     /// Sets features, in the order of their ids, in this number of rows.
     Set(Vec<FeatureValues>, usize),
     /// Adds this number of events, with fields in the order of their ids.
-    Add(Vec<FeatureValues>, usize),
+    Add(Vec<FieldValues<'a>>, usize),
     /// Deletes the rows.
     Delete,
 }
@@ -106,10 +106,7 @@ impl RowParser<'_> {
         rows: &packed::ViewRows,
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
-        let target = self.project.view_to_write(&rows.view)?;
-        // The load of a view with inline events names its stream, but has the view's key columns.
-        let owner = target.definition.owner_id().filter(|_| !rows.keys.is_empty());
-        let view = owner.and_then(|id| self.catalog.current_view(id)).unwrap_or(target);
+        let view = self.project.view_to_write(&rows.view)?;
         let count = count_written_rows(self.project, rows)?;
         let mut columns = rows
             .features
@@ -120,34 +117,23 @@ impl RowParser<'_> {
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;
         let first = out.rows.len();
-        let stream = match &target.kind {
-            ViewKind::Rows => {
-                let changes = RowChanges::Set(columns, count);
-                self.parse_rows(write, view, &rows.keys, &times, &changes, out).await?;
-                self.apply_checks(view, &rows.view, first, out);
-                return Ok(());
-            }
-            ViewKind::Aggregate(_) => match request {
-                Some(request) => stream::find_private_stream(view, request, self.catalog)?,
-                None => None,
-            },
-            ViewKind::Stream(_) => Some(&**target),
-        };
-        let destination = stream
-            .map(|_| stream::find_destination(view, &rows.view, &columns, request))
-            .transpose()?;
-
-        let events = RowChanges::Add(columns, count);
-        self.parse_rows(write, view, &rows.keys, &times, &events, out).await?;
-        self.apply_checks(view, &rows.view, first, out);
-        let events = &mut out.rows[first..];
-        match stream.zip(destination) {
-            Some((stream, key)) => {
-                stream::redirect_events(events, view, stream, &key, self.catalog.sharding()?);
-            }
-            // The primary adds the events of a key together if they are adjacent.
-            None => events.sort_by_key(|routed| routed.row.hash.0),
+        if !view.is_stream() {
+            let changes = RowChanges::Set(columns, count);
+            self.parse_rows(write, view, &rows.keys, &times, &changes, out).await?;
+            self.apply_checks(view, &rows.view, first, out);
+            return Ok(());
         }
+        let fields = stream::collect_fields(view, columns, &rows.keys)?;
+        let destination =
+            stream::find_destination(view, &rows.view, &fields, request, self.catalog)?;
+        self.parse_rows(write, view, &[], &times, &RowChanges::Add(fields, count), out).await?;
+        self.apply_checks(view, &rows.view, first, out);
+        stream::redirect_events(
+            &mut out.rows[first..],
+            view,
+            &destination,
+            self.catalog.sharding()?,
+        );
         Ok(())
     }
 
@@ -218,7 +204,7 @@ impl RowParser<'_> {
         view: &CatalogView,
         columns: &[packed::KeyColumn],
         times: &RowEventTimes,
-        changes: &RowChanges,
+        changes: &RowChanges<'_>,
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
         let count = match changes {
@@ -330,15 +316,6 @@ fn parse_join_keys<'a>(
     view: &CatalogView,
     columns: &'a [packed::KeyColumn],
 ) -> Result<Vec<KeyValues<'a>>, ApiError> {
-    if view.is_stream()
-        && let Some(column) = columns.first()
-    {
-        let message = format!(
-            "stream {} has no join keys of its own; send {} like its other fields",
-            view.definition.name, column.name
-        );
-        return Err(ApiError::for_field(ErrorReason::InvalidRequest, column.name.clone(), message));
-    }
     parse_keys_of(&view.entity, "view", &view.definition.name, columns)
 }
 
@@ -437,10 +414,11 @@ impl RowEventTimes {
     }
 }
 
-impl RowChanges {
+impl RowChanges<'_> {
     fn column_count(&self) -> usize {
         match self {
-            Self::Set(columns, _) | Self::Add(columns, _) => columns.len(),
+            Self::Set(columns, _) => columns.len(),
+            Self::Add(fields, _) => fields.len(),
             Self::Delete => 0,
         }
     }
@@ -451,11 +429,13 @@ impl RowChanges {
         row: usize,
         cells: &mut CellListBuilder,
     ) -> Result<WriteContent, RequestError> {
-        let columns = match self {
-            Self::Set(columns, _) | Self::Add(columns, _) => columns,
+        let pushed = match self {
+            Self::Set(columns, _) => {
+                columns.iter().try_for_each(|column| column.push_cell(row, cells))
+            }
+            Self::Add(fields, _) => fields.iter().try_for_each(|field| field.push_cell(row, cells)),
             Self::Delete => return Ok(RowChange::Delete.into()),
         };
-        let pushed = columns.iter().try_for_each(|column| column.push_cell(row, cells));
         if let Err(error) = pushed {
             cells.discard_row();
             return Err(error);

@@ -5,18 +5,20 @@ use super::{
     rows::RoutedRow,
     writer::{WriteContent, WriteRow},
 };
+use crate::keys::{self, KeyValues};
 use aggregate::EventError;
 use proto::{
     cell_list::{CellList, CellListBuilder},
     event_stream::{EVENT_BYTES, LoadPart, StreamPartition, StreamRowKey, StreamRowKind},
     id::{FeatureId, ShardId},
-    key::{EntityKey, KeyError, stored_values},
+    key::{EntityKey, KeyError},
     reason::{ErrorReason, RequestError},
     request::RequestId,
     shard::Sharding,
     types::{FeatureType, ScalarType},
 };
 use registry::{Catalog, catalog::CatalogView};
+use wire::packed;
 
 /// About what a row takes in a log entry besides its key and its values.
 const ROW_OVERHEAD_BYTES: usize = 96;
@@ -55,47 +57,99 @@ pub fn route_row(
     }
 }
 
-/// Returns the stream that takes a request's events for an aggregate view, or `None` if they go
-/// directly to the view's keys. Around a conversion, the time in the request's id decides. All
-/// attempts of a request thus reach the same shards, which recognize the repeats.
-pub(super) fn find_private_stream<'a>(
-    view: &CatalogView,
+/// The values of one field in the events of a write.
+pub(super) enum FieldValues<'a> {
+    Column(FeatureValues),
+    /// A writer may send a join key as it does for a view, apart from the other fields.
+    Key(FeatureId, KeyValues<'a>),
+}
+
+impl FieldValues<'_> {
+    const fn id(&self) -> FeatureId {
+        match self {
+            Self::Column(column) => column.feature,
+            Self::Key(id, _) => *id,
+        }
+    }
+
+    pub(super) fn push_cell(
+        &self,
+        row: usize,
+        cells: &mut CellListBuilder,
+    ) -> Result<(), RequestError> {
+        match self {
+            Self::Column(column) => column.push_cell(row, cells),
+            Self::Key(id, values) => {
+                values.append_to_key(row, &mut EntityKey::new())?;
+                cells.push(*id, values.stored_value(row));
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Joins the columns and the key columns of a write, in the order of the stream's fields.
+pub(super) fn collect_fields<'a>(
+    stream: &CatalogView,
+    columns: Vec<FeatureValues>,
+    key_columns: &'a [packed::KeyColumn],
+) -> Result<Vec<FieldValues<'a>>, RequestError> {
+    let table = stream.written_columns();
+    let mut fields: Vec<_> = columns.into_iter().map(FieldValues::Column).collect();
+    for column in key_columns {
+        let name = column.name.as_str();
+        let invalid = |message| RequestError::for_field(ErrorReason::InvalidRequest, name, message);
+        let id = table.require(name).map_err(|error| invalid(error.message))?;
+        if fields.iter().any(|field| field.id() == id) {
+            return Err(invalid(format!("join key {name} is given twice")));
+        }
+        let ty = match table.type_of(id) {
+            FeatureType::Scalar(ScalarType::Float32 | ScalarType::Float64)
+            | FeatureType::List(_)
+            | FeatureType::Vector(..) => {
+                return Err(invalid(format!(
+                    "{name} cannot be a join key; send it like the other fields"
+                )));
+            }
+            FeatureType::Scalar(ty) => ty,
+        };
+        fields.push(FieldValues::Key(id, keys::parse_values(column, ty)?));
+    }
+    for key in stream.definition.required_keys() {
+        let name = key.name.as_str();
+        if fields.iter().all(|field| table[field.id()].name != key.name) {
+            let message = format!("{} needs the join key {name}", stream.definition.object_name());
+            return Err(RequestError::for_field(ErrorReason::MissingKey, name, message));
+        }
+    }
+    fields.sort_unstable_by_key(FieldValues::id);
+    Ok(fields)
+}
+
+/// Refuses a request from before a converted view got its stream. Its events may have been counted
+/// then, by shards that its repeat would not reach.
+fn check_request_age(
+    stream: &CatalogView,
     request: RequestId,
-    catalog: &'a Catalog,
-) -> Result<Option<&'a CatalogView>, RequestError> {
-    if takes_directly(view, request) {
-        return Ok(None);
+    catalog: &Catalog,
+) -> Result<(), RequestError> {
+    let view = catalog.registry().converted_view_of(&stream.definition);
+    let conversion = view.and_then(|view| view.aggregation.as_ref()?.conversion.as_ref());
+    if Some(request.issued_millis()) >= conversion.and_then(|conversion| conversion.cutover_millis)
+    {
+        return Ok(());
     }
-    let stream = view.definition.private_stream_id().and_then(|id| catalog.current_view(id));
-    stream.map(|stream| Some(&**stream)).ok_or_else(|| being_converted_error(view))
-}
-
-/// Whether the events of a request bypass the stream that an aggregate view has or is about to get.
-pub fn takes_directly(view: &CatalogView, request: RequestId) -> bool {
-    match find_cutover_millis(view) {
-        Some(cutover_millis) => request.issued_millis() < cutover_millis,
-        None => view.definition.is_unconverted(),
-    }
-}
-
-/// The announced time of a view's conversion, in milliseconds since 1970.
-pub fn find_cutover_millis(view: &CatalogView) -> Option<u64> {
-    view.as_aggregate()?.definition.conversion.as_ref()?.cutover_millis
-}
-
-pub fn being_converted_error(view: &CatalogView) -> RequestError {
     let message = format!(
-        "view {} is being converted after an upgrade; try again with the same request id",
-        view.definition.label()
+        "the request id is older than the upgrade of {}, so its events may have been counted \
+         already; if they were not, send them with a new id, and check the writer's clock",
+        stream.definition.object_name()
     );
-    RequestError::new(ErrorReason::NotReady, message)
+    Err(RequestError::for_field(ErrorReason::RequestIdExpired, "request_id", message))
 }
 
-/// Addresses events to a partition of `stream`. They were parsed for `view`, which is either that
-/// stream or its owner.
+/// Addresses the parsed events of a write to a partition of their stream.
 pub(super) fn redirect_events(
     events: &mut [RoutedRow],
-    view: &CatalogView,
     stream: &CatalogView,
     destination: &StreamRowKey,
     sharding: &Sharding,
@@ -103,63 +157,31 @@ pub(super) fn redirect_events(
     let shard = destination.partition.shard(stream.row_set, sharding);
     let key = destination.encode();
     let hash = key.hash();
-    let keyed_count = if view.entity.keys.is_empty() { 0 } else { events.len() };
-    let mut cells = CellListBuilder::new(keyed_count, stream.written_columns().count());
     for routed in events {
-        let row = &mut routed.row;
-        if !view.entity.keys.is_empty()
-            && let WriteContent::Event(event) = &mut row.content
-        {
-            event.fields = add_key_fields(view, &row.key, &event.fields, &mut cells);
-            routed.entry_bytes = ROW_OVERHEAD_BYTES + event.fields.as_bytes().len();
-        }
         routed.shard = shard;
-        row.row_set = stream.row_set;
-        row.schema = stream.definition.schema;
-        row.key.clone_from(&key);
-        row.hash = hash;
+        routed.row.key.clone_from(&key);
+        routed.row.hash = hash;
     }
 }
 
-/// Returns an event's fields together with the values of its key, as the private stream of `owner`
-/// stores them. This is the reverse of [`find_key`].
-fn add_key_fields(
-    owner: &CatalogView,
-    key: &EntityKey,
-    fields: &CellList,
-    cells: &mut CellListBuilder,
-) -> CellList {
-    let ids = &owner.feed().expect("the view owns a stream").key_fields;
-    let values = stored_values(key.as_bytes(), owner.entity.keys.iter().map(|key| key.ty));
-    let mut fields = fields.iter().peekable();
-    for (key_field, key_value) in ids.iter().zip(values) {
-        while let Some((field, value)) = fields.next_if(|(field, _)| field < key_field) {
-            cells.push(field, value);
-        }
-        cells.push(*key_field, Some(key_value));
-    }
-    for (field, value) in fields {
-        cells.push(field, value);
-    }
-    cells.finish_row()
-}
-
-/// Returns the key of all events that one request sends to a stream or to its owner. `target` is
-/// the name of `view`, or the target of a load. Only a backfill has no `request` id.
+/// Returns the key of all events that one request sends to a stream. `target` is the name in the
+/// request, or the target of a load. Only a backfill has no `request` id.
 pub(super) fn find_destination(
-    view: &CatalogView,
+    stream: &CatalogView,
     target: &str,
-    columns: &[FeatureValues],
+    fields: &[FieldValues<'_>],
     request: Option<RequestId>,
+    catalog: &Catalog,
 ) -> Result<StreamRowKey, RequestError> {
     let request = request.ok_or_else(|| {
-        let name = &view.definition.name;
         let message = format!(
-            "{name} is a stream, so it takes no backfill; load its past events with \
-             `atoll load --stream {name}` or `client.load`"
+            "{} has events, and no rows to backfill; load its past events with `atoll load` \
+             without --backfill, or with `client.load`",
+            stream.definition.object_name()
         );
         RequestError::for_field(ErrorReason::InvalidRequest, "view", message)
     })?;
+    check_request_age(stream, request, catalog)?;
     let partition = StreamPartition::for_request(request);
     let Some((_, load)) = target.split_once('#') else {
         return Ok(StreamRowKey { partition, kind: StreamRowKind::LiveEvent });
@@ -170,15 +192,12 @@ pub(super) fn find_destination(
         RequestError::for_field(ErrorReason::InvalidRequest, "view", message)
     })?;
     // A forgotten column would replace the field's values with nulls in the whole period.
-    let table = view.written_columns();
-    let mut fields = table.iter().filter(|(_, field)| table.ids_by_name.contains_key(&field.name));
-    if let Some((_, field)) =
-        fields.find(|(id, _)| columns.iter().all(|column| column.feature != *id))
-    {
+    let mut defined = stream.written_columns().iter();
+    if let Some((_, field)) = defined.find(|(id, _)| fields.iter().all(|field| field.id() != *id)) {
         let message = format!(
             "the load has no column for field {} of {}; add it, with nulls if its values are unknown",
             field.name,
-            view.definition.object_name()
+            stream.definition.object_name()
         );
         return Err(RequestError::for_field(
             ErrorReason::InvalidRequest,
@@ -249,32 +268,30 @@ pub fn find_key(view: &CatalogView, fields: &CellList) -> Result<Option<EntityKe
 mod tests {
     use super::*;
     use crate::write::rows::{ParsedRows, RowParser};
-    use proto::{format::ClusterFormat, row::CellValue};
-    use registry::{stream::conversion::Conversion, testing::catalog_in_format};
+    use proto::{id::Revision, row::CellValue};
+    use registry::{
+        stream::inherited::{Conversion, Inheritance},
+        testing::catalog_with,
+    };
     use std::sync::Arc;
-    use wire::packed;
 
     const DEFINITIONS: &str = "
 project: shop
 entities: [{ name: pair, keys: [{ name: id, type: int32 }, { name: item, type: string }] }]
+streams: [{ name: orders, fields: [{ name: item, type: string }, { name: price, type: float64 }, { name: id, type: int32 }] }]
 views:
+  - { name: ordered, entity: pair, stream: orders, features: [{ name: n, aggregate: count, window: 1d }] }
   - name: sales
     entity: pair
     events: { fields: [{ name: price, type: float64 }, { name: unread, type: float64 }] }
     features: [{ name: total, aggregate: sum, of: price, window: 1d }]
 ";
 
-    fn new_catalog(format: ClusterFormat) -> Catalog {
-        catalog_in_format(format, &["eu"], DEFINITIONS)
+    fn new_catalog() -> Catalog {
+        catalog_with(&["eu"], DEFINITIONS)
     }
 
-    fn find_view(catalog: &Catalog) -> &CatalogView {
-        catalog.project("shop").unwrap().view("sales").unwrap()
-    }
-
-    #[tokio::test]
-    async fn key_columns_become_fields_of_the_private_stream() {
-        let catalog = new_catalog(ClusterFormat::EVENT_STREAMS);
+    fn key_columns() -> Vec<packed::KeyColumn> {
         let ints = vec![(-7_i64).to_le_bytes().to_vec().into()];
         let id = packed::KeyColumn { name: "id".into(), ints, ..Default::default() };
         let item = packed::KeyColumn {
@@ -283,29 +300,56 @@ views:
             ends: vec![3],
             ..Default::default()
         };
-        let rows =
-            packed::ViewRows { view: "sales".into(), keys: vec![id, item], ..Default::default() };
-        let parser = RowParser { catalog: &catalog, project: catalog.project("shop").unwrap() };
-        let mut out = ParsedRows::default();
-        parser.parse_writes(Some(RequestId::from_parts(1, 1)), 0, &rows, &mut out).await.unwrap();
+        vec![id, item]
+    }
 
-        let row = &out.rows[0].row;
-        let stream = catalog.view(row.row_set).unwrap();
-        let view = find_view(&catalog);
-        assert_eq!(stream.definition.owner_id(), Some(view.definition.id));
-        let fields = check_event(stream, row.content.cells().unwrap()).unwrap();
+    /// Parses one event in a request from the millisecond 100.
+    async fn parse(
+        catalog: &Catalog,
+        name: &str,
+        keys: Vec<packed::KeyColumn>,
+    ) -> Result<WriteRow, ErrorReason> {
+        let rows = packed::ViewRows { view: name.into(), keys, ..Default::default() };
+        let parser = RowParser { catalog, project: catalog.project("shop").unwrap() };
+        let mut out = ParsedRows::default();
+        let parsed = parser.parse_writes(Some(RequestId::from_parts(100, 1)), 0, &rows, &mut out);
+        parsed.await.map_err(|error| error.reason)?;
+        Ok(out.rows.remove(0).row)
+    }
+
+    #[tokio::test]
+    async fn key_columns_become_fields_of_the_stream() {
+        let catalog = new_catalog();
         let mut key = EntityKey::new();
         key.push_number(-7).unwrap();
         key.push_string("tea").unwrap();
-        assert_eq!(find_key(view, &fields).unwrap(), Some(key));
-        assert_eq!(view.written_columns().find("id"), None);
+        for name in ["orders", "sales"] {
+            let row = parse(&catalog, name, key_columns()).await.unwrap();
+            let stream = catalog.view(row.row_set).unwrap();
+            let fields = check_event(stream, row.content.cells().unwrap()).unwrap();
+            let view = &catalog.views_of_stream(stream.definition.id)[0];
+            assert_eq!(find_key(view, &fields).unwrap().as_ref(), Some(&key), "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn write_with_a_missing_repeated_or_impossible_key_is_refused() {
+        let catalog = new_catalog();
+        let id = key_columns().remove(0);
+        let price = packed::KeyColumn { name: "price".into(), ..id.clone() };
+        for (name, keys, reason) in [
+            ("sales", vec![id.clone()], ErrorReason::MissingKey),
+            ("orders", vec![id.clone(), id], ErrorReason::InvalidRequest),
+            ("orders", vec![price], ErrorReason::InvalidRequest),
+        ] {
+            assert_eq!(parse(&catalog, name, keys).await, Err(reason));
+        }
     }
 
     #[test]
     fn nan_and_infinity_become_null_whether_or_not_a_feature_reads_them() {
-        let catalog = new_catalog(ClusterFormat::EVENT_STREAMS);
-        let id = find_view(&catalog).definition.private_stream_id().unwrap();
-        let stream = catalog.current_view(id).unwrap();
+        let catalog = new_catalog();
+        let stream = catalog.project("shop").unwrap().view_to_write("sales").unwrap();
         let to_cell = |number: f64| CellValue::Value(number.to_le_bytes().to_vec().into());
         let to_fields = |cells: [CellValue; 2]| (0..).map(FeatureId).zip(cells).collect();
         for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
@@ -316,24 +360,29 @@ views:
         }
     }
 
-    #[test]
-    fn time_of_the_request_id_decides_the_path_around_a_conversion() {
-        let uses_stream = |format, millis| {
-            let mut registry = new_catalog(format).registry().clone();
-            for view in registry.views.values_mut() {
-                if let Some(aggregation) = &mut Arc::make_mut(view).aggregation {
+    #[tokio::test]
+    async fn request_from_before_the_conversion_of_its_view_is_refused() {
+        for (cutover_millis, refusal) in [(100, None), (101, Some(ErrorReason::RequestIdExpired))] {
+            let mut registry = new_catalog().registry().clone();
+            for view in registry.views.values_mut().map(Arc::make_mut) {
+                if let Some(aggregation) = &mut view.aggregation {
+                    let cutover_millis = Some(cutover_millis);
                     aggregation.conversion =
-                        Some(Conversion { cutover_millis: Some(100), ..Conversion::default() });
+                        Some(Conversion { cutover_millis, ..Default::default() });
+                }
+                if let Some(stream) = &mut view.stream {
+                    stream.inherited = Some(Inheritance {
+                        converted_at: Revision(1),
+                        field_count: 0,
+                        computations: Vec::new(),
+                        last_offsets: Default::default(),
+                        pending_imports: Default::default(),
+                        imported_by: Default::default(),
+                    });
                 }
             }
             let catalog = Catalog::from_registry(&registry, &Catalog::default());
-            find_private_stream(find_view(&catalog), RequestId::from_parts(millis, 1), &catalog)
-                .map(|stream| stream.is_some())
-                .map_err(|error| error.reason)
-        };
-        assert_eq!(uses_stream(ClusterFormat::AGGREGATES, 99), Ok(false));
-        assert_eq!(uses_stream(ClusterFormat::AGGREGATES, 100), Err(ErrorReason::NotReady));
-        assert_eq!(uses_stream(ClusterFormat::EVENT_STREAMS, 99), Ok(false));
-        assert_eq!(uses_stream(ClusterFormat::EVENT_STREAMS, 100), Ok(true));
+            assert_eq!(parse(&catalog, "sales", key_columns()).await.err(), refusal);
+        }
     }
 }

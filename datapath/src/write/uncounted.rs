@@ -68,18 +68,16 @@ impl<'a> UncountedEvents<'a> {
         let Some(first) = rows.first().filter(|first| first.row.content.is_event()) else { return };
         let Some(stream) = catalog.view(first.row.row_set) else { return };
         let is_load = target.contains('#');
-        let mut views =
-            catalog.registry().views_of_stream(stream.definition.id).filter_map(|view| {
-                let view = catalog.current_view(view.id)?;
-                let aggregate = view.as_aggregate()?;
-                Some(Requirements {
-                    view,
-                    aggregate,
-                    // Training sets need the old events of a load.
-                    earliest_time: (!is_load).then(|| aggregate.expired_before(now)),
-                    has_text_lists: aggregate.defined_schema.text_lists().next().is_some(),
-                })
-            });
+        let mut views = catalog.views_of_stream(stream.definition.id).iter().filter_map(|view| {
+            let aggregate = view.as_aggregate()?;
+            Some(Requirements {
+                view,
+                aggregate,
+                // Training sets need the old events of a load.
+                earliest_time: (!is_load).then(|| aggregate.expired_before(now)),
+                has_text_lists: aggregate.defined_schema.text_lists().next().is_some(),
+            })
+        });
         let Some(first_view) = views.next() else { return };
         let mut skipped: Vec<_> = rows
             .iter()

@@ -93,7 +93,7 @@ impl BatchKind {
             Self::Rows { reader } => Some(reader),
             Self::Events(events) => match events.origin {
                 EventOrigin::Topic { reader, .. } => Some(reader),
-                EventOrigin::Load { .. } | EventOrigin::WindowBuild { .. } => None,
+                EventOrigin::WindowBuild { .. } => None,
             },
         }
     }
@@ -134,14 +134,7 @@ pub struct EventBatch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventOrigin {
     /// A partition of a Kafka topic, or of a stream that a follower reads.
-    Topic {
-        topic: EventTopic,
-        reader: ReaderToken,
-        /// Whether the readers of other partitions send at the same time, so that primaries should wait for them.
-        is_synchronized: bool,
-    },
-    /// The files of `atoll load`, which the fingerprint identifies.
-    Load { fingerprint: u32 },
+    Topic { topic: EventTopic, reader: ReaderToken },
     /// The history of region `origin`, for the totals that a version of the schema has added. The
     /// sender has already added these events up, so the batch contains one stored row for each key.
     WindowBuild { origin: RegionId, version: SchemaVersion },
@@ -161,7 +154,6 @@ impl EventOrigin {
     pub const fn writer(self) -> EventWriter {
         match self {
             Self::Topic { topic, .. } => topic.writer,
-            Self::Load { .. } => EventWriter::Load,
             Self::WindowBuild { origin, version } => EventWriter::WindowBuild { origin, version },
         }
     }
@@ -171,7 +163,6 @@ impl EventOrigin {
     pub const fn sequence_id(self) -> u32 {
         match self {
             Self::Topic { topic, .. } => topic.id_hash,
-            Self::Load { fingerprint } => fingerprint,
             Self::WindowBuild { .. } => 0,
         }
     }
@@ -238,7 +229,7 @@ pub struct EventWrite {
     pub fields: CellList,
     /// Set in a batch of the kind [`BatchKind::Events`].
     pub offset: Option<EventOffset>,
-    /// Tells a private stream to store the event without its fields. They are sent anyway, so that
+    /// Tells a stream to store the event without its fields. They are sent anyway, so that
     /// all attempts of a request have the same fingerprint.
     pub is_erased: bool,
 }

@@ -1,11 +1,7 @@
 //! An event whose fields were checked.
 
 use crate::{
-    filter::EventFilter,
-    function::Operand,
-    limits::{LIST_STRING_BYTES, PARTITIONS},
-    list::List,
-    number::{is_float, to_float, to_ordered},
+    filter::EventFilter, function::Operand, limits::PARTITIONS, number::to_ordered,
     schema::AggregateSchema,
 };
 use proto::{
@@ -46,8 +42,6 @@ pub enum EventError {
     WrongType(FeatureId),
     #[error("is NaN or infinite, which would spoil the whole window; send null instead")]
     NotFinite(FeatureId),
-    #[error("has more than the {LIST_STRING_BYTES} bytes that a list keeps; send a shorter id")]
-    TooLong(FeatureId),
     #[error("an aggregate view reads topics with at most {PARTITIONS} partitions")]
     TooManyPartitions,
 }
@@ -56,80 +50,21 @@ impl EventError {
     /// The field at fault.
     pub const fn field(self) -> Option<FeatureId> {
         match self {
-            Self::WrongType(field) | Self::NotFinite(field) | Self::TooLong(field) => Some(field),
+            Self::WrongType(field) | Self::NotFinite(field) => Some(field),
             Self::TooManyPartitions => None,
         }
     }
 }
 
 impl<'a> Event<'a> {
-    /// Checks an event for a view without a stream. The ids of its cells are the indexes of the
-    /// schema's fields. An event with an offset counts once, however often it is added.
-    pub fn new(
-        schema: &AggregateSchema,
-        time: EventTime,
-        cells: &'a CellList,
-        offset: Option<TopicOffset>,
-    ) -> Result<Self, EventError> {
-        if offset.is_some_and(|offset| offset.partition.0 as usize >= PARTITIONS) {
-            return Err(EventError::TooManyPartitions);
-        }
-        let mut fields = smallvec![None; schema.fields.len()];
-        for (field, value) in cells.iter().filter_map(|(field, value)| Some((field, value?))) {
-            let ty = schema.fields.get(usize::from(field.0));
-            if ty.is_none_or(|ty| ty.width().is_some_and(|width| width != value.len())) {
-                return Err(EventError::WrongType(field));
-            }
-            fields[usize::from(field.0)] = Some(value);
-        }
-        let mut event = Self { time, offset, fields };
-        for (field, ty) in (0..).map(FeatureId).zip(&schema.fields) {
-            event.check_value(schema, field, *ty)?;
-        }
-        Ok(event)
-    }
-
-    /// Refuses a value that would harm a feature, but only if some feature reads it from this event.
-    fn check_value(
-        &mut self,
-        schema: &AggregateSchema,
-        field: FeatureId,
-        ty: ScalarType,
-    ) -> Result<(), EventError> {
-        let Some(value) = self.field(field) else {
-            return Ok(());
-        };
-        let mut lists = schema.lists.iter().filter(|list| self.is_read_by_list(list, field));
-        if value.len() > LIST_STRING_BYTES && lists.any(|list| !list.kind.is_sketch()) {
-            return Err(EventError::TooLong(field));
-        }
-        if is_float(ty) && !to_float(ty, to_ordered(ty, value)).is_finite() {
-            if self.is_read_by_total(schema, field) || lists.next().is_some() {
-                return Err(EventError::NotFinite(field));
-            }
-            // A feature that is added later will read this field from the history.
-            self.fields[usize::from(field.0)] = None;
-        }
-        Ok(())
-    }
-
-    fn is_read_by_total(&self, schema: &AggregateSchema, field: FeatureId) -> bool {
-        let mut totals = schema.totals.iter();
-        totals.any(|total| total.operand == Operand::Field(field) && self.matches(&total.filter))
-    }
-
-    fn is_read_by_list(&self, list: &List, field: FeatureId) -> bool {
-        list.columns.iter().any(|(operand, _)| *operand == Operand::Field(field))
-            && list.selects(self)
-    }
-
-    /// An event that an earlier version of the view has added, with the stored bytes of each field.
+    /// An event from the history, with the stored bytes of each field.
     pub fn archived(time: EventTime, fields: impl IntoIterator<Item = Option<&'a [u8]>>) -> Self {
         Self { time, offset: None, fields: fields.into_iter().collect() }
     }
 
     /// An event that its stream has accepted, and that no view may refuse. Fields that are newer than
-    /// the schema are left out, because no feature of the schema reads them.
+    /// the schema are left out, because no feature of the schema reads them. An event with an offset
+    /// counts once, however often it is added.
     pub fn from_stream(
         schema: &AggregateSchema,
         time: EventTime,
@@ -143,11 +78,6 @@ impl<'a> Event<'a> {
             }
         }
         Self { time, offset, fields }
-    }
-
-    /// Keeps only the first `count` fields, in order to archive the event in an older layout.
-    pub fn truncate_fields(&mut self, count: usize) {
-        self.fields.truncate(count);
     }
 
     pub const fn time(&self) -> EventTime {

@@ -172,7 +172,7 @@ impl AggregateFunction {
         self.definition().name
     }
 
-    /// Whether the nodes and clients of release 0.2.0 know the function.
+    /// Whether the function is older than reproducible sums, and so follows a view's plain sums.
     pub const fn is_known_to_old_release(self) -> bool {
         matches!(self, Self::Count | Self::Sum | Self::Avg | Self::Min | Self::Max | Self::LastN)
     }

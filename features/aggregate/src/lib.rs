@@ -9,7 +9,6 @@
 
 mod decay;
 mod event;
-mod event_log;
 mod filter;
 mod float_sum;
 mod formula;
@@ -28,7 +27,6 @@ mod window_build;
 
 pub use decay::Decay;
 pub use event::{Event, EventError, TopicOffset};
-pub use event_log::{decode_events, encode_events};
 pub use filter::{Comparison, Condition, EventFilter};
 pub use function::{
     Aggregate, AggregateError, AggregateFunction, Operand, Operation, Term, WindowAggregate,
@@ -47,7 +45,7 @@ pub mod limits {
     pub const MIN_WINDOW: Duration = Duration::from_mins(2);
     /// The longest window: five years with their leap days. Tombstones stay that long.
     pub const MAX_WINDOW: Duration = Duration::from_hours(1_827 * 24);
-    /// The longest window of release 0.2.0, and the longest one whose tiles last at most a day.
+    /// The longest window whose tiles last at most a day.
     pub const MAX_DAILY_WINDOW: Duration = Duration::from_hours(366 * 24);
     /// The shortest half-life. Clocks may disagree by about as much.
     pub const MIN_HALF_LIFE: Duration = CLOCK_MARGIN;

@@ -37,7 +37,7 @@ use std::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FloatSums {
-    /// As in release 0.2.0: the last bits depend on the order in which events arrive.
+    /// Only in converted views. The last bits depend on the order in which events arrive.
     #[default]
     Plain,
     /// Every order gives the same bits, and so does a training set.

@@ -39,7 +39,7 @@ pub(crate) enum TotalKind {
     HugeCount,
     /// Exact, so that it saturates at the same value in whatever order events arrive.
     IntegerSum,
-    /// The bits of a float64, in views of release 0.2.0.
+    /// The bits of a float64, in views with plain float sums.
     FloatSum,
     /// One half of a [reproducible sum](float_sum).
     FloatBin(BinParity),

@@ -64,9 +64,6 @@ pub struct EventCounts {
 pub struct Update {
     /// The row to merge into one of the key's rows, and to ship. `None` if no event was added.
     pub change: Option<(Layer, Row)>,
-    /// The indexes of the events that the change has added, and that the history must get. Those of an event load
-    /// may be older than all windows: examples of the past need them, and so does a longer window.
-    pub added: Vec<usize>,
     pub skipped: EventCounts,
 }
 
@@ -89,7 +86,7 @@ pub fn add_events(
     if context.now <= deletion {
         // A deletion is dated ahead, and would hide what is written before that time.
         let skipped = EventCounts { deleted: events.len() as u32, ..EventCounts::default() };
-        return Ok(Update { change: None, added: Vec::new(), skipped });
+        return Ok(Update { change: None, skipped });
     }
     let base = find_partial(rows.base, context)?;
     let overlay = find_partial(rows.overlay, context)?;
@@ -104,14 +101,11 @@ pub fn add_events(
     let grid = TileGrid::new(schema, context.now.minus(CLOCK_MARGIN));
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
     let stored_offsets = stored_offsets.collect::<Result<SmallVec<[_; 2]>, _>>()?;
-    // A replay could bring back events whose deletion is forgotten. An event load is meant to bring old events.
-    let hidden_through =
-        if context.writer == EventWriter::Load { deletion } else { deleted_through };
-    let (mut partial, added, skipped) =
-        collect_events(events, &stored_offsets, hidden_through, context.writer, &grid)?;
-    if added.is_empty() {
-        return Ok(Update { change: None, added: Vec::new(), skipped });
-    }
+    // A replay could otherwise bring back events whose deletion is forgotten.
+    let (partial, skipped) = collect_events(events, &stored_offsets, deleted_through, &grid)?;
+    let Some(mut partial) = partial else {
+        return Ok(Update { change: None, skipped });
+    };
     let to_update = |layer, bytes: Vec<u8>| {
         let writer = context.writer;
         let version = context.version;
@@ -121,7 +115,7 @@ pub fn add_events(
             deleted_through,
             bytes: bytes.into(),
         });
-        Ok(Update { change: Some((layer, row)), added, skipped })
+        Ok(Update { change: Some((layer, row)), skipped })
     };
     if let Some(overlay) = &overlay {
         partial.add_earlier(&overlay.view, &grid)?;
@@ -155,43 +149,42 @@ fn find_partial<'a>(
     }))
 }
 
-/// Makes a partial aggregate of the events that count, and lists those. `stored_offsets` begins with the newest ones.
+/// Makes a partial aggregate of the events that count, if any do. `stored_offsets` begins with the newest ones.
 fn collect_events(
     events: &[Event<'_>],
     stored_offsets: &[OffsetsView<'_>],
     hidden_through: EventTime,
-    writer: EventWriter,
     grid: &TileGrid<'_>,
-) -> Result<(Partial, Vec<usize>, EventCounts), DecodeError> {
+) -> Result<(Option<Partial>, EventCounts), DecodeError> {
     let &TileGrid { schema, time, .. } = grid;
     let mut offsets = Offsets::default();
     let mut skipped = EventCounts::default();
     let earliest = schema.longest_window().start(time);
-    let mut indexes = Vec::with_capacity(events.len());
-    let is_load = writer == EventWriter::Load;
-    for (index, event) in events.iter().enumerate() {
+    let mut added = SmallVec::<[_; 4]>::with_capacity(events.len());
+    for event in events {
         if let Some(place) = event.offset
             && is_repeated(place, &offsets, stored_offsets)?
         {
             skipped.repeated += 1;
-        } else if event.time < earliest.max(schema.forgotten_before) && !is_load {
+        } else if event.time < earliest.max(schema.forgotten_before) {
             skipped.expired += 1;
         } else if event.time <= hidden_through {
             skipped.deleted += 1;
         } else {
-            skipped.expired += u32::from(event.time < earliest);
             event.offset.into_iter().for_each(|offset| offsets.set(offset));
-            indexes.push(index);
+            added.push(event);
         }
     }
-    let added: SmallVec<[_; 4]> = indexes.iter().map(|index| &events[*index]).collect();
+    if added.is_empty() {
+        return Ok((None, skipped));
+    }
     let lists = schema.lists.iter().map(|list| {
         let mut entries: Vec<_> = added.iter().filter_map(|event| list.entry_of(event)).collect();
         list.keep_newest(&mut entries, time);
         entries
     });
     let tiles = Tiles::from_events(&added, grid);
-    Ok((Partial { tiles, offsets, lists: lists.collect() }, indexes, skipped))
+    Ok((Some(Partial { tiles, offsets, lists: lists.collect() }), skipped))
 }
 
 /// Whether the key has passed this place, in the present update or in an earlier one.

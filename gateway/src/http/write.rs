@@ -260,7 +260,7 @@ fn parse_deletion(
     let (entity, target, views) = match (body.view, body.entity) {
         (Some(view), None) => {
             let target = project.view(&view)?;
-            datapath::write::check_can_delete(target)?;
+            catalog.check_can_delete(target)?;
             (Arc::clone(&target.entity), DeleteTarget::View(view), 1)
         }
         (None, Some(name)) => {

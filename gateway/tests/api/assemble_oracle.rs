@@ -428,15 +428,11 @@ proptest! {
         features in prop::sample::subsequence((0..specs().len()).collect::<Vec<_>>(), 1..=specs().len()).prop_shuffle(),
         failed in vec(0..8_u16, 0..3),
         defaults: bool,
-        is_from_old_node: bool,
         ttl in prop::sample::select(&TTLS[..]),
     ) {
         let catalog = catalog_with_ttl(ttl);
         let harness = GatewayHarness::with_catalog(catalog);
         harness.rows.learn_schema(schema(true));
-        if is_from_old_node {
-            harness.rows.use_old_encoding();
-        }
         let sharding = *harness.gateway.catalog().unwrap().sharding().unwrap();
         let shard_of = |number: usize| sharding.shard_of(proto::id::ProjectId(1), &customer(number as i64), EntityDistribution::Sharded);
         for (number, row) in stored.iter().enumerate() {

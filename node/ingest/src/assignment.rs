@@ -6,7 +6,7 @@ use crate::{record::ViewFeature, topic::TopicDescription};
 use datapath::write::writer::ReaderToken;
 use proto::{
     event_stream::KafkaOffsets,
-    id::{FeatureId, RegionId, RowSetId, SchemaVersion, SourceId, SourcePartition},
+    id::{RegionId, RowSetId, SchemaVersion, SourceId, SourcePartition},
     injected_bug::{BugInjection, InjectedBug},
     name::Name,
     time::EventTime,
@@ -28,7 +28,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use xxhash_rust::xxh3::xxh3_64;
 
 /// A source with the views that it feeds. If any of this changes, its readers start again.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,8 +37,7 @@ pub struct SourceReadPlan {
     pub views: Vec<FedView>,
 }
 
-/// A view or a stream that a source feeds. The records of a view with inline `events` are decoded
-/// as the view defines them, and are then written to the view's private stream.
+/// A view of rows or a stream that a source feeds.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FedView {
     /// The row set to which the records are written.
@@ -48,16 +46,15 @@ pub struct FedView {
     pub label: String,
     /// The name in messages, such as `view popularity@1` or `stream activity`.
     pub object_name: String,
-    /// Whether this is a declared stream.
-    pub is_stream: bool,
-    /// Set if `id` is a private stream: the stream's fields that take the join keys.
-    pub key_fields: Option<Vec<FeatureId>>,
+    /// What messages call it: `view` or `stream`.
+    pub kind_name: &'static str,
     pub schema: SchemaVersion,
+    /// For a stream: the fields without which it skips a record. They are among `features` too.
     pub keys: Vec<(String, ScalarType)>,
     /// The features, in the order of their ids.
     pub features: Vec<ViewFeature>,
     pub mapping: ViewSourceDefinition,
-    /// Set for a stream or an aggregate view: the time of its first events. Their fields take the place of `features`.
+    /// Set for a stream: the time of its first events. Their fields take the place of `features`.
     pub events_since: Option<EventTime>,
 }
 
@@ -70,16 +67,16 @@ impl SourceReadPlan {
         self.views.iter().any(|view| view.events_since.is_some())
     }
 
-    pub fn feeds_stream(&self) -> bool {
-        self.views.iter().any(|view| view.is_stream || view.key_fields.is_some())
-    }
-
     /// Whether the source must not be read, because one of its streams does not know yet which
-    /// records it has.
+    /// records it has, or which keys were deleted.
     pub fn awaits_recovery(&self, catalog: &Catalog, placement: &Placement) -> bool {
         let registry = catalog.registry();
         self.views.iter().filter_map(|view| catalog.view(view.id)).any(|view| {
             let Some(stream) = &view.definition.stream else { return false };
+            let rules = registry.erasure_rules(&view.definition);
+            if stream.is_importing() || rules.iter().any(|rule| rule.list.is_inheriting) {
+                return true;
+            }
             // If the source has moved here, only the heir of its earlier region may know its last
             // records.
             let heir = registry.builder_of(&view.definition, self.source.value_region);
@@ -103,7 +100,7 @@ impl SourceReadPlan {
             .collect()
     }
 
-    /// The aggregate views for which no record that has been read by `now` can be an event.
+    /// The streams for which no record that has been read by `now` can be an event.
     pub fn future_views(&self, now: EventTime, catalog: &Catalog) -> BTreeSet<RowSetId> {
         let latest = now.plus(catalog.max_future() + catalog.max_offset());
         self.views
@@ -115,15 +112,13 @@ impl SourceReadPlan {
 }
 
 impl FedView {
-    fn new(view: &CatalogView, mapping: ViewSourceDefinition, catalog: &Catalog) -> Self {
-        let registry = catalog.registry();
-        let owner = registry.owner_of(&view.definition);
-        let inline_events = owner.and_then(|owner| registry.inline_events(owner));
-        let events = inline_events.as_ref().or_else(|| view.definition.events());
-        let entity = owner.map_or(&view.entity, |owner| &registry.entities[&owner.entity]);
-        let key_fields = owner.and(view.definition.events()).map(|events| {
-            events.find_key_fields(entity).expect("a private stream has its owner's join keys")
-        });
+    fn new(view: &CatalogView, mut mapping: ViewSourceDefinition) -> Self {
+        let events = view.definition.events();
+        let mut keys = view.entity.keys.as_slice();
+        if view.is_stream() {
+            keys = view.definition.required_keys();
+            mapping.features.extend(mapping.keys.clone());
+        }
         let to_feature = |feature: &Feature| ViewFeature {
             name: feature.name.to_string(),
             ty: feature.ty(),
@@ -144,10 +139,9 @@ impl FedView {
             id: view.row_set,
             label: view.definition.label(),
             object_name: view.definition.object_name(),
-            is_stream: view.is_stream() && owner.is_none(),
-            key_fields,
+            kind_name: view.definition.kind_name(),
             schema: view.definition.schema,
-            keys: entity.keys.iter().map(|key| (key.name.to_string(), key.ty)).collect(),
+            keys: keys.iter().map(|key| (key.name.to_string(), key.ty)).collect(),
             features,
             mapping,
             events_since,
@@ -177,9 +171,8 @@ pub fn plan_sources(
 
 /// Finds the views that a source feeds.
 pub fn plan_source(catalog: &Catalog, source: &Arc<Source>) -> SourceReadPlan {
-    let fed_view = |view: &Arc<CatalogView>| {
-        Some(FedView::new(view, view.definition.mapping(source)?, catalog))
-    };
+    let fed_view =
+        |view: &Arc<CatalogView>| Some(FedView::new(view, view.definition.mapping(source)?));
     SourceReadPlan {
         source: Arc::clone(source),
         project: catalog.registry().projects[&source.project].clone(),
@@ -202,7 +195,7 @@ pub struct PartitionAssignment {
 impl PartitionAssignment {
     /// Identifies the topic in the offsets that shards and streams store.
     pub fn topic_hash(&self) -> u32 {
-        xxh3_64(self.topic.id.as_bytes()) as u32
+        self.topic.hash()
     }
 }
 
@@ -497,7 +490,7 @@ mod tests {
             let saved = SourceCheckpoint { events: saved, ..checkpoint("a", 2) };
             start_of_pass(&[(1, saved)], None, wanted)
         };
-        // View 1 is converted and gets stream 40, while view 3 keeps its checkpoint at offset 70.
+        // Stream 40 takes the place of row set 1, while stream 3 keeps its checkpoint at offset 70.
         assert_eq!(find(pass(&[1, 3], 8), pass(&[3, 40], 8)), StartPosition::Offset(40));
         assert_eq!(find(pass(&[1, 3], 8), pass(&[3, 90], 8)), StartPosition::Offset(70));
         assert_eq!(find(pass(&[3, 40], 8), pass(&[7, 40], 8)), StartPosition::Offset(70));

@@ -13,7 +13,6 @@ use crate::{
     topic::TopicRecord,
     upsert_order::UpsertOrder,
 };
-use aggregate::Event;
 use anyhow::bail;
 use datapath::write::{
     checks::{Enforcement, Violations},
@@ -25,15 +24,14 @@ use datapath::write::{
 };
 use parking_lot::RwLock;
 use proto::{
-    cell_list::{CellList, CellListBuilder},
+    cell_list::CellListBuilder,
     event_stream::{StreamPartition, StreamRowKey, StreamRowKind},
     hlc::Hlc,
-    id::{FeatureId, RowSetId, SchemaVersion, SourcePartition},
-    key::{EntityKey, stored_values},
+    id::{RowSetId, SchemaVersion, SourcePartition},
+    key::EntityKey,
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
     time::EventTime,
-    types::ScalarType,
     version::{ChangelogPosition, OrderBy},
 };
 use raft::placement::source::SourceCheckpoint;
@@ -69,33 +67,12 @@ struct ViewDecoder {
     object_name: String,
     /// Identifies the view with the settings that decide whether the Kafka key is its join key.
     key_check_id: String,
-    /// The adjacent fields of a private stream that take the join keys, with their types.
-    key_fields: Vec<(FeatureId, ScalarType)>,
     decoder: RecordDecoder,
     /// The first row with a Kafka key decides whether the topic has upserts whose order must be checked.
     upsert_order: Arc<OnceLock<Option<UpsertOrder>>>,
 }
 
 impl ViewDecoder {
-    /// Turns decoded cells into the fields of an event. A private stream has the join keys among its
-    /// fields, so the fields that were added later have higher ids there than in the decoder.
-    fn to_event_fields(&self, cells: CellList, key: &EntityKey) -> CellList {
-        let Some(&(first_key_field, _)) = self.key_fields.first() else { return cells };
-        let key_count = self.key_fields.len();
-        let mut fields = CellListBuilder::new(1, usize::from(cells.count()) + key_count);
-        for (field, value) in cells.iter().take_while(|(field, _)| *field < first_key_field) {
-            fields.push(field, value);
-        }
-        let values = stored_values(key.as_bytes(), self.key_fields.iter().map(|(_, ty)| *ty));
-        for ((field, _), value) in self.key_fields.iter().zip(values) {
-            fields.push(*field, Some(value));
-        }
-        for (field, value) in cells.iter().skip_while(|(field, _)| *field < first_key_field) {
-            fields.push(FeatureId(field.0 + key_count as u16), value);
-        }
-        fields.finish_row()
-    }
-
     fn check_upsert_order(
         &self,
         outcome: &IngestOutcome,
@@ -147,14 +124,12 @@ impl SourceDecoder {
     ) -> Result<Self, RequestError> {
         let views = plan.views.iter().map(|view| {
             let decoder = new_record_decoder(plan, view)?;
-            let key_fields = view.key_fields.iter().flatten().zip(&view.keys);
             Ok(ViewDecoder {
                 view: view.id,
                 schema: view.schema,
                 label: view.label.clone(),
                 object_name: view.object_name.clone(),
                 key_check_id: key_check_id(plan, view),
-                key_fields: key_fields.map(|(field, (_, ty))| (*field, *ty)).collect(),
                 decoder,
                 upsert_order: Arc::default(),
             })
@@ -446,7 +421,6 @@ fn view_mapping(view: &FedView) -> ViewMapping {
         nulls: definition.nulls,
         tombstones: definition.tombstones,
         events_since: view.events_since,
-        is_stream: view.is_stream,
     }
 }
 
@@ -520,7 +494,7 @@ impl DecodedBatch {
                     ViewKind::Rows => to_row(RowChange::Set(row.cells)),
                     ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
                         WriteContent::Event(EventWrite {
-                            fields: decoder.to_event_fields(row.cells, &row.key),
+                            fields: row.cells,
                             offset: Some(EventOffset { partition, offset: position.offset }),
                             is_erased: false,
                         })
@@ -566,14 +540,8 @@ fn check_row(
     let schema = schema.expect("a view keeps all its schemas");
     let content = match &view.kind {
         ViewKind::Rows => RowChange::Set(row.cells).into(),
-        ViewKind::Aggregate(aggregate) => {
-            let event = Event::new(&aggregate.stored.schema, now, &row.cells, None);
-            event.map_err(|error| view.definition.describe_event_error(error))?;
+        ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
             WriteContent::Event(EventWrite { fields: row.cells, offset: None, is_erased: false })
-        }
-        ViewKind::Stream(_) => {
-            let fields = decoder.to_event_fields(row.cells, &row.key);
-            WriteContent::Event(EventWrite { fields, offset: None, is_erased: false })
         }
     };
     let uses_event_time = content.is_event() || view.definition.order_by == OrderBy::EventTime;
@@ -675,8 +643,7 @@ mod tests {
     use super::*;
     use crate::assignment::plan_source;
     use datapath::write::stream::find_key;
-    use proto::format::ClusterFormat;
-    use registry::testing::catalog_in_format;
+    use registry::testing::catalog_with;
 
     const DEFINITIONS: &str = "
 project: lab
@@ -696,8 +663,8 @@ views:
 ";
 
     #[test]
-    fn record_reaches_each_private_stream_with_its_join_key_unless_that_is_null() {
-        let catalog = catalog_in_format(ClusterFormat::EVENT_STREAMS, &["eu"], DEFINITIONS);
+    fn record_reaches_each_stream_unless_a_required_key_is_null() {
+        let catalog = catalog_with(&["eu"], DEFINITIONS);
         let plan = plan_source(&catalog, catalog.registry().sources.values().next().unwrap());
         let no_registry = RequestError::new(ErrorReason::InvalidRequest, "there is no registry");
         let decoder = SourceDecoder::new(&plan, Err(no_registry)).unwrap();
@@ -718,8 +685,8 @@ views:
 
         let find_counted_key = |change: &RecordChange| {
             let row = &change.row.row;
-            let owner = catalog.view(row.row_set)?.definition.owner_id()?;
-            find_key(catalog.current_view(owner)?, &row.content.as_event()?.fields).unwrap()
+            let stream = catalog.view(row.row_set)?.definition.id;
+            find_key(&catalog.views_of_stream(stream)[0], &row.content.as_event()?.fields).unwrap()
         };
         let keys: Vec<_> = batch.changes.iter().map(find_counted_key).collect();
         let mut user = EntityKey::new();

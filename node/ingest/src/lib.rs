@@ -33,7 +33,7 @@ pub use mapping_check::check_mappings;
 use metadata::group::MetadataGroup;
 pub use metrics::SourceMetrics;
 pub use operator::SourceOperator;
-pub use progress::{SourceProgressTable, WrittenPartition};
+pub use progress::SourceProgressTable;
 use proto::id::{RegionId, SourceId};
 use raft::{
     group::ProposeError,

@@ -334,7 +334,7 @@ fn check_mapping(
         if let Some(FieldProblem::Refused(problem)) = &field.problem {
             let message = format!(
                 "{}: {} cannot be taken from {}: {problem}",
-                decoder.mapping.section(),
+                if view.events_since.is_some() { "events" } else { "from" },
                 field.name,
                 field.field
             );
@@ -348,7 +348,7 @@ fn check_mapping(
         source: plan.source.name.to_string(),
         view: view.label.clone(),
         format,
-        is_stream: view.is_stream,
+        is_stream: view.kind_name == "stream",
         fields: fields.into_iter().map(mapped_field).collect(),
         warnings,
     });

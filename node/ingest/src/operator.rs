@@ -173,8 +173,8 @@ impl SourceOperator {
         status.reason = reason;
         if state == "reading" && plan_source(catalog, source).awaits_recovery(catalog, &placement) {
             "recovering".clone_into(&mut status.state);
-            let message = "the events are being recovered after a data loss, a restore or the \
-                           removal of a region; reading continues by itself once they are \
+            let message = "the events are being recovered after a data loss, a restore, an upgrade \
+                           or the removal of a region; reading continues by itself once they are \
                            archived";
             let node = placement.nodes.get(&self.region.node_id());
             status.problems.push(v1::SourceProblem {

@@ -199,16 +199,6 @@ pub struct PartitionProblem {
     pub message: String,
 }
 
-/// Says that all records of a partition are written up to an offset.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WrittenPartition {
-    pub partition: SourcePartition,
-    /// A hash of the topic's id.
-    pub topic: u32,
-    pub topic_partitions: u32,
-    pub next_offset: u64,
-}
-
 /// One node's report about a source.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct SourceReport {
@@ -448,30 +438,6 @@ impl SourceProgress {
             })
         });
         watermarks.collect()
-    }
-
-    /// The partitions whose readers have caught up with the events of a view since their last
-    /// replay, and since the region had so many `incarnations`. Any other reader may be repeating
-    /// records, so its offset does not tell how far the view has counted.
-    pub fn list_written_partitions(
-        &self,
-        view: RowSetId,
-        incarnations: u64,
-    ) -> Vec<WrittenPartition> {
-        let partitions = self.partitions.lock();
-        let written = partitions.iter().filter_map(|(partition, progress)| {
-            let pass = progress.assignment.events.as_ref()?;
-            let has_caught_up = progress.ends.complete_as_of.is_some()
-                && pass.incarnations == incarnations
-                && pass.views.contains(&view);
-            Some(WrittenPartition {
-                partition: *partition,
-                topic: progress.assignment.topic_hash(),
-                topic_partitions: progress.topic_partitions,
-                next_offset: progress.next_offset.filter(|_| has_caught_up)?,
-            })
-        });
-        written.collect()
     }
 
     /// Measures the rate of records since the last call.

@@ -132,8 +132,6 @@ struct PendingBatch {
     offset: u64,
     unserved: UnservedRows,
     newest_event: Option<EventTime>,
-    /// See [`EventOrigin::is_synchronized`].
-    is_synchronized: bool,
 }
 
 impl ReadPosition {
@@ -271,8 +269,9 @@ impl PartitionReader {
                 Err(_) => break Vec::new(),
             }
         };
-        let is_synchronized =
-            self.assignment.events.is_some() && self.collect_events(position, &mut records).await;
+        if self.assignment.events.is_some() {
+            self.collect_events(position, &mut records).await;
+        }
         let records = Arc::new(records);
         self.progress.begin_batch(self.partition, &self.assignment, first_timestamp(&records));
         let offset = records.first().map_or(position.next_offset(), |first| first.offset);
@@ -291,25 +290,19 @@ impl PartitionReader {
                 position.delayed.exchange(&records, &mut decoded, now())
             },
             unserved: UnservedRows::default(),
-            is_synchronized,
             offset,
             decoded,
             records,
         }
     }
 
-    /// Adds further records to a batch, until it is full or all readers of the source write. Returns whether they do so now.
+    /// Adds further records to a batch, until it is full or all readers of the source write.
     /// The first record after a pause does not wait.
-    async fn collect_events(
-        &self,
-        position: &mut ReadPosition,
-        records: &mut Vec<TopicRecord>,
-    ) -> bool {
+    async fn collect_events(&self, position: &mut ReadPosition, records: &mut Vec<TopicRecord>) {
         let now = || self.environment.clock.now().monotonic_micros();
         let size_of =
             |records: &[TopicRecord]| records.iter().map(TopicRecord::bytes).sum::<usize>();
         let mut bytes = size_of(records);
-        let is_waiting = now() < position.next_write_micros;
         while records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
             let rest = Duration::from_micros(position.next_write_micros.saturating_sub(now()));
             match timeout(rest, self.read(position)).await {
@@ -327,14 +320,11 @@ impl PartitionReader {
                 Err(_) => break,
             }
         }
-        let is_due = now() >= position.next_write_micros;
         // Nodes share the wall clock. Each source has its own moment in a second.
         let clock = self.environment.clock.now();
         let phase = xxh3_64(&self.plan.source.id.0.to_le_bytes()) % COLLECT_MICROS;
         position.next_write_micros = clock.monotonic_micros() + COLLECT_MICROS
             - (clock.wall_micros + phase) % COLLECT_MICROS;
-        // A stream's primary has no reason to wait for the other readers.
-        is_waiting && is_due && !self.plan.feeds_stream()
     }
 
     async fn read(
@@ -520,8 +510,7 @@ impl PartitionReader {
         while let Some(mut pending) = next {
             let mut id = self.new_request_id();
             loop {
-                let request =
-                    Arc::new(self.new_write_batch(id, pending.take_parts(), batch.is_synchronized));
+                let request = Arc::new(self.new_write_batch(id, pending.take_parts()));
                 let permit = self.admit(class, offset).await;
                 let outcome = self.environment.writer.write(Arc::clone(&request)).await;
                 drop(permit);
@@ -589,12 +578,7 @@ impl PartitionReader {
         RequestId::from_parts(now, self.environment.entropy.bits())
     }
 
-    fn new_write_batch(
-        &self,
-        id: RequestId,
-        parts: Vec<WritePart>,
-        is_synchronized: bool,
-    ) -> WriteBatch {
+    fn new_write_batch(&self, id: RequestId, parts: Vec<WritePart>) -> WriteBatch {
         let source = &self.plan.source;
         let timeout = WRITE_TIMEOUT.as_micros() as u64;
         WriteBatch {
@@ -606,12 +590,12 @@ impl PartitionReader {
             value_region: source.value_region,
             deadline: Deadline(self.environment.clock.now().monotonic_micros() + timeout),
             trace: None,
-            kind: self.batch_kind(is_synchronized),
+            kind: self.batch_kind(),
             parts,
         }
     }
 
-    fn batch_kind(&self, is_synchronized: bool) -> BatchKind {
+    fn batch_kind(&self) -> BatchKind {
         let bug = self.environment.injected_bug;
         let reader = self.assignment.token;
         let pass = self.assignment.events.as_ref();
@@ -620,13 +604,11 @@ impl PartitionReader {
         };
         let writer = if bug.has(InjectedBug::SourcesShareOnePartial) {
             EventWriter::Source(SourceId(1))
-        } else if bug.has(InjectedBug::PartialOfRegion) {
-            EventWriter::Region(self.plan.source.region)
         } else {
             EventWriter::Source(self.plan.source.id)
         };
         let topic = EventTopic { writer, id_hash: self.assignment.topic_hash() };
-        let origin = EventOrigin::Topic { topic, reader, is_synchronized };
+        let origin = EventOrigin::Topic { topic, reader };
         BatchKind::Events(EventBatch { origin, incarnations: pass.incarnations })
     }
 

@@ -87,10 +87,8 @@ pub struct ViewMapping {
     pub missing: MissingHandling,
     pub nulls: NullHandling,
     pub tombstones: TombstoneHandling,
-    /// Set if records are events of a stream or an aggregate view. Those before this time are skipped.
+    /// Set if records are events of a stream. Those before this time are skipped.
     pub events_since: Option<EventTime>,
-    /// Whether the events go to a stream, whose join keys are ordinary fields.
-    pub is_stream: bool,
 }
 
 /// The field with the event time.

@@ -137,7 +137,7 @@ impl SourceSupervisor {
                 _ = plans.changed() => break,
                 _ = placements.changed() => {}
                 // The registry says when a stream needs a recovery, and when that has ended.
-                Ok(()) = catalogs.changed(), if self.plan.feeds_stream() => {}
+                Ok(()) = catalogs.changed(), if self.plan.has_events() => {}
                 () = sleep_until(next_check) => {
                     // A new consumer has no records and no positions of the old topic.
                     if self.credentials.has_changed() || self.check_topic().await == TopicCheck::Recreated {

@@ -4,6 +4,7 @@
 //! [`Eraser`] removes the rows that were stored before their erasure arrived.
 
 mod eraser;
+mod list_entries;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,7 @@ use crate::{
     },
 };
 pub use eraser::Eraser;
+pub use list_entries::ListEntries;
 use proto::{
     erasure::{Erasure, KeyDigest},
     hlc::Hlc,
@@ -65,7 +67,7 @@ pub(crate) fn find_erasure(
     }
 }
 
-/// Finds an erasure that only a tombstone knows so far, during an upgrade from release 0.2.0.
+/// Finds an erasure that only a tombstone knows so far, while the entity's list is inheriting.
 pub(crate) fn find_unlisted_erasure(
     view: &CatalogView,
     key: &[u8],

@@ -6,7 +6,6 @@ mod disk_schedule;
 mod disk_space;
 mod driver;
 mod event;
-mod event_collector;
 mod local_writes;
 pub(crate) mod log_reads;
 mod log_retention;
@@ -33,7 +32,6 @@ pub use driver::{
 pub use event::{
     LinkReport, LogThreadEvent, NodeReport, OutboxReport, PartWriteRequest, ShardReport,
 };
-pub use event_collector::EventCollector;
 pub use local_writes::LocalShardWriter;
 pub use log_thread::LogThread;
 pub use peer_messages::PeerMessageBuffer;

@@ -1,4 +1,5 @@
-//! Keeps the replayed, loaded and restored events of erased keys out of private streams' chunks.
+//! Keeps the replayed, loaded and restored events of erased keys out of a stream's chunks, if the
+//! stream has a single view and an erasure leaves nothing of an event.
 //!
 //! A stream's shard cannot see the erasure lists, so the sender asks the primaries of the keys. An
 //! erased event is stored without fields, which keeps offsets and the counts of loads intact. This
@@ -38,7 +39,7 @@ const MIN_AGE_MICROS: u64 = 60_000_000;
 const MAX_WAIT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A view with inline events, and one of its keys.
+/// The view of such a stream, and one of its keys.
 type ViewKey = (RowSetId, EntityKey);
 /// The event time through which each key is erased, in microseconds since 1970.
 type Erasures = BTreeMap<ViewKey, u64>;
@@ -109,15 +110,15 @@ fn list_keys(batch: &WriteBatch, before_micros: u64, catalog: &Catalog) -> BTree
     let mut keys = BTreeSet::new();
     for part in &batch.parts {
         for rows in part.rows.chunk_by(|row, next| row.row_set == next.row_set) {
-            let Some(owner) = find_owner(rows[0].row_set, catalog) else { continue };
+            let Some(view) = find_view(rows[0].row_set, catalog) else { continue };
             for row in rows {
                 if let Some(event) = row.content.as_event()
                     && row.event_time.is_some_and(|time| time.micros() < before_micros)
                 {
-                    keys.extend(key_of(owner, &event.fields));
+                    keys.extend(key_of(view, &event.fields));
                 } else if let Some((_, chunk)) = decode_restored_chunk(row, catalog) {
                     let events = chunk.events.iter();
-                    keys.extend(events.filter_map(|event| key_of(owner, &event.fields)));
+                    keys.extend(events.filter_map(|event| key_of(view, &event.fields)));
                 }
             }
         }
@@ -158,20 +159,18 @@ fn find_shard(view: RowSetId, key: &EntityKey, catalog: &Catalog) -> Option<Shar
     Some(catalog.sharding().ok()?.shard_of(entity.project, &shard_key, entity.distribution))
 }
 
-/// The owner of a private stream, unless it has no keys and would therefore count a blank event.
-fn find_owner(stream: RowSetId, catalog: &Catalog) -> Option<&CatalogView> {
-    let owner: &CatalogView = catalog.current_view(catalog.view(stream)?.definition.owner_id()?)?;
-    (!owner.entity.keys.is_empty()).then_some(owner)
+fn find_view(stream: RowSetId, catalog: &Catalog) -> Option<&CatalogView> {
+    Some(catalog.view_with_whole_events(catalog.view(stream)?.definition.id)?)
 }
 
-fn key_of(owner: &CatalogView, fields: &CellList) -> Option<ViewKey> {
-    Some((owner.row_set, find_key(owner, fields).ok()??))
+fn key_of(view: &CatalogView, fields: &CellList) -> Option<ViewKey> {
+    Some((view.row_set, find_key(view, fields).ok()??))
 }
 
 fn blank_row(row: &mut WriteRow, erasures: &Erasures, catalog: &Catalog) {
-    let Some(owner) = find_owner(row.row_set, catalog) else { return };
+    let Some(view) = find_view(row.row_set, catalog) else { return };
     let is_erased = |fields: &CellList, time: EventTime| {
-        let through = key_of(owner, fields).and_then(|key| erasures.get(&key).copied());
+        let through = key_of(view, fields).and_then(|key| erasures.get(&key).copied());
         through >= Some(time.micros())
     };
     if let WriteContent::Event(event) = &mut row.content {

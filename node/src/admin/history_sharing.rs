@@ -197,12 +197,8 @@ impl AdminHandler {
         }
         let view = catalog
             .current_views()
-            .filter(|view| view.definition.project == project_id && view.definition.history().is_some() && !view.is_erasure_list())
-            // With `history: none`, a view's events are kept only for its builds.
-            .filter(|view| {
-                let owner = catalog.registry().owner_of(&view.definition);
-                owner.is_none_or(|owner| owner.history().is_some())
-            })
+            .filter(|view| view.definition.project == project_id && !view.is_erasure_list())
+            .filter(|view| catalog.registry().training_history(&view.definition).is_some())
             .find(|view| path == view_path(view, catalog) || path == lookups_path(view, catalog))
             .ok_or_else(|| {
                 let message = format!("project {project} has no view with the table {path:?}; it may have been removed");

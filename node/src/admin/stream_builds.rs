@@ -90,17 +90,11 @@ impl AdminHandler {
         let mut warnings = Vec::new();
         for view in catalog.current_views() {
             let project = &catalog.registry().projects[&view.definition.project];
-            if self.is_recovering(view) && view.definition.owner_id().is_some() {
+            if self.is_recovering(view) {
                 warnings.push(format!(
-                    "view {project}/{} is being recovered, so its sources wait and it may lack \
-                     events; if this lasts, see `atoll status --workers`",
-                    view.definition.label()
-                ));
-            } else if self.is_recovering(view) {
-                warnings.push(format!(
-                    "stream {project}/{} is being recovered, so its sources wait and its views may \
-                     lack events; if this lasts, see `stream-build` in `atoll status --workers`",
-                    view.definition.name
+                    "{} is being recovered, so its sources wait and its totals may lack events; if \
+                     this lasts, see `stream-build` in `atoll status --workers`",
+                    catalog.registry().qualified_name(&view.definition)
                 ));
             }
             if view.feed().is_some_and(|feed| !feed.withheld_features.is_empty()) {
@@ -136,11 +130,13 @@ impl AdminHandler {
         let feed = view.feed()?;
         let unavailable = view.features.iter().filter(|(id, _)| !view.is_available(*id));
         let withheld = feed.withheld_features.iter().map(|id| view.features[*id].name.to_string());
-        let is_private = feed.stream.owner_id().is_some();
         let mut status = v1::ViewBuildStatus {
             project: registry.projects[&view.definition.project].to_string(),
             view: view.definition.label(),
-            stream: if is_private { String::new() } else { feed.stream.name.to_string() },
+            stream: registry
+                .stream_setting(&view.definition)
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             progress: 1.0,
             unavailable_features: unavailable
                 .map(|(_, feature)| feature.name.to_string())

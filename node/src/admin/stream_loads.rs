@@ -103,12 +103,7 @@ impl AdminHandler {
         let stream = self.find_stream_to_load(context, &request.project, &request.stream)?;
         self.check_can_load(&stream, request.period.as_ref())?;
         let id = (self.node.components.entropy.bits() as u64) >> 1;
-        let definition = &stream.definition;
-        let target = match definition.owner_id() {
-            Some(_) => format!("{}#{id}", definition.label()),
-            None => format!("{}#{id}", definition.name),
-        };
-        Ok(v1::BeginLoadResponse { target })
+        Ok(v1::BeginLoadResponse { target: format!("{}#{id}", stream.definition.reference()) })
     }
 
     pub(super) async fn complete_load(
@@ -182,21 +177,10 @@ impl AdminHandler {
         context.caller.require_in_project(Permission::Write, project)?;
         let catalog = self.catalog_feed.current();
         let name = reference.split_once('#').map_or(reference, |(name, _)| name);
-        let found = catalog.project(project).and_then(|project| project.view_to_change(name));
-        let kind =
-            if found.as_ref().is_ok_and(|view| view.is_stream()) { "stream" } else { "view" };
+        let found = catalog.project(project).and_then(|project| project.view_to_load(name));
+        let kind = found.as_ref().map_or("view", |stream| stream.definition.kind_name());
         context.note.write(format!("{kind} {project}/{reference}"));
-        let view = found?;
-        view.check_is_not_fed_by_stream()?;
-        if view.definition.is_unconverted() {
-            let message = format!(
-                "view {name} cannot be loaded until the upgrade from release 0.2.0 has converted \
-                 it; run `atoll upgrade finalize`, or see `atoll upgrade status`"
-            );
-            return Err(invalid("view", message));
-        }
-        let private = view.definition.private_stream_id().and_then(|id| catalog.current_view(id));
-        let stream = private.unwrap_or(view);
+        let stream = found?;
         if !stream.is_stream() {
             let message = format!(
                 "view {name} has no events, and thus no periods to load; write or replace its rows \
@@ -233,21 +217,18 @@ impl AdminHandler {
         let mut regions = stream.regions.iter().map(|id| &registry.regions[id].settings);
         if !has_default_store && let Some(region) = regions.find(|region| region.objects.is_none())
         {
-            let mut message = format!(
+            let message = format!(
                 "{object} cannot be loaded, because region {} has no object store to keep its \
-                 events in; give it one with `atoll region set-object-store`",
+                 events in; give it one with `atoll region set-object-store`, or send recent \
+                 events with `atoll write`",
                 region.name
             );
-            if stream.definition.owner_id().is_none() {
-                return Err(invalid("stream", message));
-            }
-            message += ", or send the events with `atoll write` to a view without `events.since`";
-            return Err(invalid("view", message));
+            return Err(invalid(stream.definition.kind_name(), message));
         }
         if state_of(stream).is_importing() {
             let message = format!(
-                "{object} cannot be loaded while its history from release 0.2.0 is being \
-                 converted; try again when `atoll upgrade status` no longer lists the view"
+                "{object} cannot be loaded while its earlier history is being \
+                 imported; try again when `atoll upgrade status` no longer lists the view"
             );
             return Err(ApiError::new(ErrorReason::NotReady, message));
         }
@@ -432,7 +413,7 @@ fn check_hides_only_its_predecessor(
     hidden: &EventCounts,
     loads: &[Load],
 ) -> Result<(), ApiError> {
-    // Release 0.2.0 kept only the selected events, so a repeat of its load may begin earlier.
+    // An inherited load has only the selected events, so its repeat may begin earlier.
     // The start of that load is known only in milliseconds.
     let span = Period { start: EventTime::saturating(span.start.micros() / 1_000 * 1_000), ..span };
 

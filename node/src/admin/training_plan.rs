@@ -84,7 +84,7 @@ impl AdminHandler {
                 }
             };
             if drafted.is_some() {
-                trial::check_has_history(view, column.feature, &applied)?;
+                trial::check_has_history(view, column.feature, &applied, catalog)?;
             }
             if request.plan_version == 0 {
                 steps::describe_for_old_clients(view, column.feature)?;
@@ -118,9 +118,7 @@ impl AdminHandler {
     ) -> Result<(), ApiError> {
         let is_copying =
             self.node.history.current().is_some_and(|history| history.lacks_earlier_history());
-        let option = if view.definition.private_stream_id().is_some() {
-            "keeps its events in a new kind of table"
-        } else if described.stream.is_some() {
+        let option = if described.stream.is_some() {
             "is computed from a stream"
         } else if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
             "was loaded with --known-after"
@@ -266,11 +264,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
         at_us: switch.at_millis.cast_signed() * 1_000,
         revision: switch.revision.0,
     };
-    // A private stream keeps events for builds even if its owner has `history: none`.
-    let history = match view.definition.private_stream_id() {
-        Some(_) => view.definition.history(),
-        None => archived.history(),
-    };
+    let history = catalog.registry().training_history(&archived.definition);
     v1::TrainingView {
         name: view.definition.label(),
         id: archived.definition.id.0,

@@ -131,7 +131,6 @@ pub(super) fn start(
         entropy: Arc::clone(&node.components.entropy),
         memory: node.call_memory.clone(),
         quotas: Arc::clone(&node.quotas),
-        injected_bug: node.components.injected_bug,
         guard: guard.clone(),
         readiness: readiness.clone(),
         settings: gateway_settings(&node.settings),

@@ -119,7 +119,7 @@ impl FeatureTable {
             ..CatalogFeature::new(&field.name, &[])
         });
         let table = Self::new(view.name.clone(), "event field", schema, features.collect());
-        Self { is_of_stream: view.stream.is_some() && view.owner_id().is_none(), ..table }
+        Self { is_of_stream: view.kind_name() == "stream", ..table }
     }
 
     /// Makes it impossible to name these join keys as fields. They keep their ids.

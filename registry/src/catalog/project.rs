@@ -94,9 +94,7 @@ impl CatalogProject {
     /// deprecated as a whole, as a rollback leaves one. `view@version#generation` is a replacement in progress.
     pub fn view(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
         if let Some((view, generation)) = reference.split_once('#') {
-            let view = self.view(view)?;
-            // The target of a load is its stream.
-            let view = self.private_streams.get(&view.definition.id).unwrap_or(view);
+            let view = self.write_target(self.view(view)?);
             return if view.is_stream() {
                 Ok(view)
             } else {
@@ -144,11 +142,20 @@ impl CatalogProject {
             .ok_or_else(|| ended_replacement_error(view.definition.name.as_str()))
     }
 
-    /// Like [`Self::view_to_change`], for a write or deletion.
+    fn write_target<'a>(&'a self, view: &'a Arc<CatalogView>) -> &'a Arc<CatalogView> {
+        self.private_streams.get(&view.definition.id).unwrap_or(view)
+    }
+
+    /// Finds the view of rows or the stream to which a write goes.
     pub fn view_to_write(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
-        self.view(reference)?.check_is_not_fed_by_stream()?;
-        let view = self.view_to_change(reference)?;
+        let view = self.view_to_load(reference)?;
         view.check_not_being_replaced().map(|()| view)
+    }
+
+    /// Like [`Self::view_to_write`], but also finds a view that is being replaced.
+    pub fn view_to_load(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
+        self.view(reference)?.check_is_not_fed_by_stream()?;
+        Ok(self.write_target(self.view_to_change(reference)?))
     }
 
     /// Like [`Self::view`], for a change of rows. Refuses a name without a version while a service

@@ -14,7 +14,7 @@ use crate::{
 };
 use aggregate::AggregateSchema;
 use proto::{
-    id::{FeatureId, RegionId, RowSetId, SchemaVersion, ViewId},
+    id::{FeatureId, RegionId, RowSetId, SchemaVersion},
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
     time::EventTime,
@@ -39,7 +39,7 @@ pub struct CatalogView {
     pub expiry_watermark: EventTime,
     /// The list of the entity's erased keys, unless this row set is that list itself.
     pub erasure_list: Option<Arc<ErasureList>>,
-    /// For a view with inline `events`: its own deletion list, then those of its earlier versions.
+    /// For an aggregate view: the deletion list of its stream, then those of its earlier versions.
     pub deletion_lists: Vec<RowSetId>,
     /// The periods that loads supply now. Empty unless this is a stream.
     pub stream_loads: LoadTimeline,
@@ -72,8 +72,6 @@ pub struct AggregateView {
     pub feed: Option<StreamFeed>,
     /// With a private stream, these include the join keys, but no name leads to those.
     pub event_fields: FeatureTable,
-    /// The older views with the same name and entity. Some may have been dropped since.
-    pub earlier_versions: Vec<ViewId>,
 }
 
 /// How one generation of a view gets the events of its stream.
@@ -242,8 +240,8 @@ impl CatalogView {
         Err(RequestError::for_field(ErrorReason::IncompatibleChange, "view", message))
     }
 
-    /// Refuses a write or a deletion that the next build would undo. A view with inline `events`
-    /// takes both, because they reach its private stream.
+    /// Refuses a write that the next build would undo. A view with inline `events` takes writes,
+    /// because they reach its private stream.
     pub fn check_is_not_fed_by_stream(&self) -> Result<(), RequestError> {
         let Some(feed) = self.feed().filter(|feed| feed.stream.owner_id().is_none()) else {
             return Ok(());
@@ -277,8 +275,8 @@ impl CatalogView {
         self.row_set.is_erasure_list()
     }
 
-    /// Whether tombstones of this view may know erasures that no list has, which is so during an upgrade from
-    /// release 0.2.0. Those of aggregate views never count, because there a deletion looks like an erasure.
+    /// Whether tombstones of this view may know erasures that no list has, which is so while the
+    /// list is inheriting. Those of aggregate views never count, because there a deletion looks like an erasure.
     pub fn may_have_unlisted_erasures(&self) -> bool {
         self.erasure_list.as_ref().is_none_or(|list| list.is_inheriting)
             && matches!(self.kind, ViewKind::Rows)
@@ -382,28 +380,10 @@ impl AggregateView {
                 ),
             })
         });
-        let defined = registry.views.range(..view.id).map(|(_, older)| older);
-        let removed = registry.removed_views.range(..view.id).map(|(_, removed)| &removed.view);
         let mut event_fields = FeatureTable::for_events(view, &aggregation.events.fields);
         if view.private_stream_id().is_some() {
             event_fields.hide_names_of(&entity.keys);
         }
-        Self {
-            definition: aggregation.clone(),
-            stored,
-            defined_schema,
-            feed,
-            event_fields,
-            earlier_versions: defined
-                .chain(removed)
-                // Builds and training sets know only the lists, so the view of a stream obeys just
-                // the tombstones that are about to be copied into one.
-                .filter(|older| {
-                    aggregation.input.is_none() || registry.awaits_deletions_of(view, older.id)
-                })
-                .filter(|older| older.entity == view.entity && older.name == view.name)
-                .map(|older| older.id)
-                .collect(),
-        }
+        Self { definition: aggregation.clone(), stored, defined_schema, feed, event_fields }
     }
 }

@@ -71,7 +71,6 @@ impl MultiRegionOperator {
                 changelog::DEFINITIONS,
                 events::DEFINITIONS,
             ];
-            // The format of release 0.2.0 does not allow these.
             let of_erasures = self.erasures.is_some().then_some(erasure::DEFINITIONS);
             for definitions in of_erasures.into_iter().chain(common) {
                 shared_history::apply_definitions(&gateway_address(Host(0)), definitions.into())

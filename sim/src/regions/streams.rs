@@ -5,7 +5,6 @@
 mod ledger;
 mod operations;
 pub(super) mod scripts;
-mod upgrade;
 
 use super::{
     FORMATION_TIME, HOST_COUNT, MultiRegionCoverage, MultiRegionScenario,
@@ -58,8 +57,6 @@ pub enum StreamOperation {
     DataLoss,
     /// A region is also lost with its object store. It is decommissioned, and its source moves.
     RegionLoss,
-    /// Views with inline events begin in the format of release 0.2.0, and get private streams.
-    Upgrade,
     /// Script: a filter is corrected between two bursts of late events.
     Correction,
     /// Script: two loads overlap, and live events arrive for their periods.
@@ -79,7 +76,7 @@ pub enum StreamOperation {
 impl StreamOperation {
     /// Whether a script takes the place of the random faults and clients.
     pub(super) const fn is_scripted(self) -> bool {
-        !matches!(self, Self::Builds | Self::DataLoss | Self::RegionLoss | Self::Upgrade)
+        !matches!(self, Self::Builds | Self::DataLoss | Self::RegionLoss)
     }
 
     pub(super) const fn archive_interval(self) -> Duration {
@@ -102,7 +99,6 @@ impl Loss {
         let operation = scenario.stream_operation?;
         let (region, at) = match operation {
             StreamOperation::Builds
-            | StreamOperation::Upgrade
             | StreamOperation::Correction
             | StreamOperation::Loads
             | StreamOperation::Erasure
@@ -164,11 +160,7 @@ impl StreamClients {
             topics,
             trace,
             random: Mutex::new(Random::for_purpose(scenario.seed, "stream clients")),
-            ledger: Mutex::new(if operation == StreamOperation::Upgrade {
-                Ledger::for_inline_views()
-            } else {
-                Ledger::new(loss)
-            }),
+            ledger: Mutex::new(Ledger::new(loss)),
             violation: Mutex::default(),
             removed_region: Cell::default(),
             definition_holds,
@@ -315,9 +307,6 @@ impl StreamClients {
             features: EventNumber::FIELDS.into_iter().enumerate().map(to_column).collect(),
             event_times_us: times.collect(),
         };
-        if self.operation == StreamOperation::Upgrade {
-            return self.build_inline_write(&rows);
-        }
         let request_id = new_request_id(wall_micros(), &mut self.random.lock());
         v1::WriteRequest {
             project: PROJECT.into(),
@@ -335,9 +324,8 @@ impl StreamClients {
         events: &[EventNumber],
     ) -> Result<v1::WriteResponse> {
         let mut gateway = FeatureServiceClient::new(connect(host)?);
-        let row_count = request.writes.len() * events.len();
         let response = call(request, CALL_TIMEOUT, |request| gateway.write(request)).await?;
-        ensure!(response.accepted == row_count as u64, "{response:?}");
+        ensure!(response.accepted == events.len() as u64, "{response:?}");
         let mut ledger = self.ledger.lock();
         ledger.coverage.acknowledged_rows += events.len();
         for number in events {

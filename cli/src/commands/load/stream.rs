@@ -1,4 +1,4 @@
-//! Replaces a period of a stream, or of a view with inline events, with the events of some files.
+//! Replaces a period of a stream with the events of some files.
 
 use super::{LoadArguments, build_load_options, load_all, print_summary};
 use crate::commands::{context::CommandContext, exit_status::UsageError, view::builds};
@@ -90,7 +90,7 @@ pub(super) async fn run(
     ensure!(!load.summary.interrupted, "{object} is unchanged, because the load was stopped");
 
     let counts = load.summary.counts;
-    // Scripts of release 0.2.0, whose loads all end at `since`, expect that the other rows are loaded.
+    // Files may reach beyond `since`. The events from then on are rejected, and the others are loaded.
     let ends_at_since = period.is_none();
     ensure!(
         counts.rejected == 0 || ends_at_since,

@@ -11,17 +11,15 @@
 //! response: kind 1 (0 rows, 1 if the rows are too large for a message)
 //!   rows:   for each requested shard: read 1 (0 no, 1 yes) | token 1 (0 covered, 1 not yet, 2 lost)
 //!           | staleness 8 (µs, all ones for unknown)
-//!           | from version 5: other regions 2, each: region 2 | staleness relative to it 8 (as before)
+//!           | other regions 2, each: region 2 | staleness relative to it 8 (as before)
 //!           | applied positions of the shards, as a token: length 4, bytes
 //!           | for each view of each group: length 4 (all ones: the schema is unknown here) | staged rows
 //! ```
 //!
-//! All numbers are little endian. The format is never stored. The version of a request is the
-//! version in which the response must be; apart from that, requests of all versions are the
-//! same. A view's columns are sent as view, schema version and features. If the callee does not know
-//! the schema, it returns the view's values as unavailable. The staged rows belong to the keys whose
-//! shards were read, in the order of the request. Key hashes are not sent, because the callee
-//! computes them from the keys.
+//! All numbers are little endian. The format is never stored. A view's columns are sent as view,
+//! schema version and features. If the callee does not know the schema, it returns the view's values
+//! as unavailable. The staged rows belong to the keys whose shards were read, in the order of the
+//! request. Key hashes are not sent, because the callee computes them from the keys.
 
 use crate::{
     admission::LookupMemory,
@@ -32,14 +30,13 @@ use crate::{
         staging::{RowLayout, StagedRows},
     },
     routing::message_header::{
-        begin_message, decode_trace, encode_trace, finish_message, read_message_of_versions,
+        begin_message, decode_trace, encode_trace, finish_message, read_message,
     },
 };
 use bytes::Bytes;
 use parking_lot::RwLock;
 use proto::{
     codec::{ByteReader, DecodeError},
-    format::ClusterFormat,
     id::{
         ClusterId, EntityId, FeatureId, ProjectId, RegionId, Revision, RowSetId, SchemaVersion,
         ShardId,
@@ -54,6 +51,8 @@ use registry::{Catalog, aggregation::ViewAggregates};
 use replication::token::TokenCoverage;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+const VERSION: u16 = 24;
+
 const ROWS: u8 = 0;
 const TOO_LARGE: u8 = 1;
 
@@ -64,63 +63,18 @@ const LOST: u8 = 2;
 const UNKNOWN_STALENESS: u64 = u64::MAX;
 const UNKNOWN_SCHEMA: u32 = u32::MAX;
 
-/// The version of a response. The first two are those that release 0.2.0 reads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u16)]
-pub enum FetchVersion {
-    /// Has the staleness of each shard relative to the answering region only.
-    OwnRegionStaleness = 2,
-    /// Has the staleness of each shard relative to every region. The checksum does not cover the
-    /// version number. This one differs from the other in three bits, so that a changed bit cannot
-    /// turn one into the other.
-    AllRegionsStaleness = 5,
-    /// Also has the state of each cell, so that a row with a missing value is no exception.
-    CellStates = 24,
-}
-
-impl FetchVersion {
-    const ALL: [Self; 3] = [Self::OwnRegionStaleness, Self::AllRegionsStaleness, Self::CellStates];
-
-    /// The newest version that all nodes of a cluster with this format read.
-    pub fn for_format(format: ClusterFormat) -> Self {
-        if format >= ClusterFormat::CELL_STATES {
-            Self::CellStates
-        } else {
-            Self::AllRegionsStaleness
-        }
-    }
-
-    /// Reads the version of a message. Returns it with a reader for the rest.
-    fn read_version<'a>(
-        bytes: &'a [u8],
-        format: &'static str,
-    ) -> Result<(Self, ByteReader<'a>), DecodeError> {
-        let known_versions = Self::ALL.map(|version| version as u16);
-        let (number, reader) = read_message_of_versions(bytes, &known_versions, format)?;
-        let version = Self::ALL.into_iter().find(|version| *version as u16 == number);
-        Ok((version.expect("the header check accepts only known versions"), reader))
-    }
-}
-
 /// A decoded request.
 pub struct DecodedRequest {
     /// The request, without the views whose schema this node does not know.
     pub request: NodeFetchRequest,
     /// For each view of each group, whether this node knows its schema.
     pub known_views: Vec<Vec<bool>>,
-    /// The version of the response that the caller reads.
-    pub version: FetchVersion,
 }
 
 /// Encodes a request.
-pub fn encode_request(
-    request: &NodeFetchRequest,
-    version: FetchVersion,
-    cluster: ClusterId,
-) -> Bytes {
+pub fn encode_request(request: &NodeFetchRequest, cluster: ClusterId) -> Bytes {
     let fetch = &request.fetch;
-    let mut out =
-        begin_message(version as u16, 256 + fetch.groups.iter().map(size_bytes).sum::<usize>());
+    let mut out = begin_message(VERSION, 256 + fetch.groups.iter().map(size_bytes).sum::<usize>());
     out.extend(fetch.project.0.to_le_bytes());
     out.extend(fetch.revision.0.to_le_bytes());
     out.extend((request.token_wait.as_micros() as u64).to_le_bytes());
@@ -176,7 +130,7 @@ pub fn decode_request(
     cluster: ClusterId,
     layouts: &LayoutCache<impl LayoutSchemas>,
 ) -> Result<DecodedRequest, DecodeError> {
-    let (version, mut reader) = FetchVersion::read_version(bytes, "request for rows")?;
+    let mut reader = read_message(bytes, VERSION, "request for rows")?;
     let project = ProjectId(reader.u32()?);
     let revision = Revision(reader.u64()?);
     let token_wait = Duration::from_micros(reader.u64()?);
@@ -210,11 +164,7 @@ pub fn decode_request(
         replacement_ages: Vec::new(),
         needs_all_rows: false,
     });
-    Ok(DecodedRequest {
-        request: NodeFetchRequest::all(&fetch, &token, token_wait),
-        known_views,
-        version,
-    })
+    Ok(DecodedRequest { request: NodeFetchRequest::all(&fetch, &token, token_wait), known_views })
 }
 
 /// Reads the keys and the views of one entity. The flags tell for each view whether this node knows
@@ -295,7 +245,6 @@ pub enum DecodedResponse {
 pub fn encode_response(
     response: &NodeFetchResponse,
     known_views: &[Vec<bool>],
-    version: FetchVersion,
     cluster: ClusterId,
 ) -> Bytes {
     let row_bytes: usize = response
@@ -305,10 +254,10 @@ pub fn encode_response(
         .flat_map(|rows| &rows.views)
         .map(StagedRows::estimate_encoded_bytes)
         .sum();
-    let mut out = begin_message(version as u16, row_bytes.min(MESSAGE_BYTES) + (1 << 10));
+    let mut out = begin_message(VERSION, row_bytes.min(MESSAGE_BYTES) + (1 << 10));
     out.push(ROWS);
     for shard in &response.shards {
-        put_shard(shard, version, &mut out);
+        put_shard(shard, &mut out);
     }
     put_token(&response.token, cluster, &mut out);
     for (rows, known_views) in response.rows.groups.iter().zip(known_views) {
@@ -316,19 +265,19 @@ pub fn encode_response(
         for is_known in known_views {
             if *is_known {
                 let staging = views.next().expect("every known view was read");
-                put_rows(staging, version, &mut out);
+                put_rows(staging, &mut out);
             } else {
                 out.extend(UNKNOWN_SCHEMA.to_le_bytes());
             }
             if out.len() > MESSAGE_BYTES {
-                return encode_too_large(version);
+                return encode_too_large();
             }
         }
     }
     finish_message(out)
 }
 
-fn put_shard(shard: &ShardReadStatus, version: FetchVersion, out: &mut Vec<u8>) {
+fn put_shard(shard: &ShardReadStatus, out: &mut Vec<u8>) {
     out.push(u8::from(shard.is_read));
     out.push(match shard.coverage {
         TokenCoverage::Covered => COVERED,
@@ -336,17 +285,12 @@ fn put_shard(shard: &ShardReadStatus, version: FetchVersion, out: &mut Vec<u8>) 
         TokenCoverage::Lost => LOST,
     });
     put_staleness(shard.staleness, out);
-    match version {
-        FetchVersion::OwnRegionStaleness => {}
-        FetchVersion::AllRegionsStaleness | FetchVersion::CellStates => {
-            let count = u16::try_from(shard.staleness_by_origin.len())
-                .expect("ids of regions have 16 bits");
-            out.extend(count.to_le_bytes());
-            for (origin, staleness) in &shard.staleness_by_origin {
-                out.extend(origin.0.to_le_bytes());
-                put_staleness(*staleness, out);
-            }
-        }
+    let count =
+        u16::try_from(shard.staleness_by_origin.len()).expect("ids of regions have 16 bits");
+    out.extend(count.to_le_bytes());
+    for (origin, staleness) in &shard.staleness_by_origin {
+        out.extend(origin.0.to_le_bytes());
+        put_staleness(*staleness, out);
     }
 }
 
@@ -356,21 +300,16 @@ fn put_staleness(staleness: Option<Duration>, out: &mut Vec<u8>) {
     out.extend(staleness.map_or(UNKNOWN_STALENESS, micros).to_le_bytes());
 }
 
-fn encode_too_large(version: FetchVersion) -> Bytes {
-    let mut out = begin_message(version as u16, 1);
+fn encode_too_large() -> Bytes {
+    let mut out = begin_message(VERSION, 1);
     out.push(TOO_LARGE);
     finish_message(out)
 }
 
-fn put_rows(staging: &StagedRows, version: FetchVersion, out: &mut Vec<u8>) {
+fn put_rows(staging: &StagedRows, out: &mut Vec<u8>) {
     let start = out.len();
     put_length(0, out);
-    match version {
-        FetchVersion::OwnRegionStaleness | FetchVersion::AllRegionsStaleness => {
-            staging.encode_without_cell_states(out);
-        }
-        FetchVersion::CellStates => staging.encode(out),
-    }
+    staging.encode(out);
     let length = u32::try_from(out.len() - start - 4).expect("a staging area is limited to 64 MiB");
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
@@ -381,7 +320,7 @@ pub fn decode_response(
     request: &NodeFetchRequest,
     cluster: ClusterId,
 ) -> Result<DecodedResponse, DecodeError> {
-    let (version, mut reader) = FetchVersion::read_version(bytes, "rows of another node")?;
+    let mut reader = read_message(bytes, VERSION, "rows of another node")?;
     match reader.u8()? {
         ROWS => {}
         TOO_LARGE => return reader.finish().map(|()| DecodedResponse::TooLarge),
@@ -390,7 +329,7 @@ pub fn decode_response(
     let mut shards = Vec::with_capacity(request.shard_indexes.len());
     let mut is_read = vec![false; request.fetch.shards.len()];
     for index in &request.shard_indexes {
-        let shard = read_shard(&mut reader, version)?;
+        let shard = read_shard(&mut reader)?;
         is_read[usize::from(*index)] = shard.is_read;
         shards.push(shard);
     }
@@ -406,10 +345,7 @@ pub fn decode_response(
     Ok(DecodedResponse::Rows(NodeFetchResponse { rows, shards, token: applied }))
 }
 
-fn read_shard(
-    reader: &mut ByteReader<'_>,
-    version: FetchVersion,
-) -> Result<ShardReadStatus, DecodeError> {
+fn read_shard(reader: &mut ByteReader<'_>) -> Result<ShardReadStatus, DecodeError> {
     let is_read = reader.u8()?;
     let coverage = reader.u8()?;
     let staleness = read_staleness(reader)?;
@@ -419,13 +355,9 @@ fn read_shard(
         LOST => TokenCoverage::Lost,
         _ => return Err(reader.malformed("the value for the token coverage is unknown")),
     };
-    let staleness_by_origin = match version {
-        // This version has no staleness relative to other regions, so it is unknown.
-        FetchVersion::OwnRegionStaleness => Vec::new(),
-        FetchVersion::AllRegionsStaleness | FetchVersion::CellStates => (0..reader.u16()?)
-            .map(|_| Ok((RegionId(reader.u16()?), read_staleness(reader)?)))
-            .collect::<Result<_, DecodeError>>()?,
-    };
+    let staleness_by_origin = (0..reader.u16()?)
+        .map(|_| Ok((RegionId(reader.u16()?), read_staleness(reader)?)))
+        .collect::<Result<_, DecodeError>>()?;
     Ok(ShardReadStatus { is_read: is_read == 1, coverage, staleness, staleness_by_origin })
 }
 

@@ -198,14 +198,9 @@ impl Handler<FetchRegionRows> for CrossRegionFetchHandler {
         let responses = self.replicas.read_for_region(&fetch, &decoded_request.request.token).await;
         let responses =
             responses.map_err(|request_error| PeerHandlerError(request_error.to_string()))?;
-        let encoded = responses.iter().map(|response| {
-            encode_response(
-                response,
-                &decoded_request.known_views,
-                decoded_request.version,
-                cluster,
-            )
-        });
+        let encoded = responses
+            .iter()
+            .map(|response| encode_response(response, &decoded_request.known_views, cluster));
         Ok(RegionRows(Bytes::from_owner(CountedResponse {
             bytes: CrossRegionResponse(encoded.collect()).encode(),
             _memory: fetch.memory.clone(),
@@ -265,7 +260,7 @@ impl FetchClient {
         node_fetch_request: &NodeFetchRequest,
         remaining: Duration,
     ) -> Bytes {
-        let request = encode_request(node_fetch_request, self.version(), self.cluster);
+        let request = encode_request(node_fetch_request, self.cluster);
         let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(ANY);
         let mut out = begin_message(VERSION, 16 + request.len());
         out.extend(micros(remaining).to_le_bytes());

@@ -2,8 +2,7 @@
 //! the rows.
 
 use super::codec::{
-    DecodedResponse, FetchVersion, LayoutCache, decode_request, decode_response, encode_request,
-    encode_response,
+    DecodedResponse, LayoutCache, decode_request, decode_response, encode_request, encode_response,
 };
 use crate::{
     admission::{LookupMemory, LookupMemoryError, PendingResponses},
@@ -102,11 +101,6 @@ impl FetchClient {
         Self { cluster, mesh }
     }
 
-    /// The version of the responses to ask for.
-    pub(super) fn version(&self) -> FetchVersion {
-        FetchVersion::for_format(self.mesh.local_node().cluster.format().unwrap_or_default())
-    }
-
     /// Fetches rows from `node`.
     pub async fn fetch(
         &self,
@@ -114,7 +108,7 @@ impl FetchClient {
         request: &NodeFetchRequest,
         timeout: Duration,
     ) -> Result<NodeFetchResponse, FetchError> {
-        let payload = encode_request(request, self.version(), self.cluster);
+        let payload = encode_request(request, self.cluster);
         if payload.len() > MESSAGE_BYTES {
             return Err(too_large_error());
         }
@@ -200,7 +194,7 @@ impl Handler<FetchRows> for FetchHandler {
         let response = self.reader.fetch(&request.request).await;
         let memory = request.request.fetch.memory.clone();
         memory.check().map_err(memory_error)?;
-        let bytes = encode_response(&response, &request.known_views, request.version, self.cluster);
+        let bytes = encode_response(&response, &request.known_views, self.cluster);
         let elapsed_micros = self.clock.now().monotonic_micros().saturating_sub(started_at_micros);
         let shard_count = request.request.shard_indexes.len();
         let trace = request.request.fetch.trace;

@@ -12,9 +12,7 @@
 //! All numbers are little endian. This encoding is never stored, and both sides know the layout
 //! from the request.
 
-use super::{
-    ExceptionalRow, RowLayout, StagedCell, StagedRegionalValue, StagedRows, to_row_number,
-};
+use super::{ExceptionalRow, RowLayout, StagedCell, StagedRegionalValue, StagedRows};
 use proto::{
     codec::{ByteReader, DecodeError},
     record::CellState,
@@ -39,23 +37,6 @@ impl StagedRows {
     pub fn estimate_encoded_bytes(&self) -> usize {
         let values = self.fixed_bytes.len() + self.variable_bytes.len();
         8 * self.times.len() + values + self.cell_states.len()
-    }
-
-    /// Like [`Self::encode`], for a node of release 0.2.0. That release has no states of cells, so
-    /// each row with a missing value becomes an exception.
-    pub fn encode_without_cell_states(&self, out: &mut Vec<u8>) {
-        if self.cell_states.is_empty() {
-            return self.encode(out);
-        }
-        let mut converted = self.clone();
-        converted.cell_states.clear();
-        for row in 0..self.row_count() {
-            if let Some(cells) = self.cells_if_incomplete(row) {
-                converted.exceptional_rows.push((to_row_number(row), ExceptionalRow::Cells(cells)));
-            }
-        }
-        converted.sort_exceptional_rows();
-        converted.encode(out);
     }
 
     /// Appends the encoded rows to `out`.

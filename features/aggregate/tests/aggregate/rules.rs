@@ -4,11 +4,11 @@ use crate::support::{TestEvent, TestKey, TestView, aggregate, at, last_n, versio
 use aggregate::{
     Aggregate, AggregateError,
     AggregateFunction::{Count, LastN, Max, Sum},
-    AggregateReader, AggregateSchema, Event, EventCounts, EventError, FloatSums, KeyRows, Layer,
-    ReadError, TopicOffset, UpdateContext, add_events,
+    AggregateReader, AggregateSchema, Event, EventCounts, FloatSums, KeyRows, Layer, ReadError,
+    TopicOffset, UpdateContext, add_events,
 };
 use proto::{
-    id::{FeatureId, RowSetId, SchemaVersion, SourceId, SourcePartition},
+    id::{RowSetId, SchemaVersion, SourceId, SourcePartition},
     limits::MAX_FUTURE,
     record::RecordView,
     row::{EventWriter, Row},
@@ -21,7 +21,7 @@ use std::time::Duration;
 const FIELDS: [ScalarType; 2] = [ScalarType::String, ScalarType::Float64];
 const SOURCE: EventWriter = EventWriter::Source(SourceId(7));
 
-/// A view of release 0.2.0, which wrote the golden files.
+/// A view with plain float sums, as in the golden files.
 fn view() -> TestView {
     let features = [
         aggregate(Count, None, 60),
@@ -163,20 +163,6 @@ fn partial_aggregate_survives_a_tombstone_that_had_expired_where_it_began() {
 }
 
 #[test]
-fn events_that_would_spoil_a_window_or_outgrow_a_row_are_refused() {
-    let view = view();
-    let check = |text: &str, number, partition| {
-        let cells = view.encode_fields(&[TypedValue::String(text.into()), Float64(number)]);
-        Event::new(&view.schema, at(0), &cells, event(0, 1, partition, 0).offset).err()
-    };
-    assert_eq!(check(&"x".repeat(64), f64::MAX, 255), None);
-    assert_eq!(check(&"x".repeat(65), 0.0, 0), Some(EventError::TooLong(FeatureId(0))));
-    assert_eq!(check("", f64::NAN, 0), Some(EventError::NotFinite(FeatureId(1))));
-    assert_eq!(check("", f64::NEG_INFINITY, 0), Some(EventError::NotFinite(FeatureId(1))));
-    assert_eq!(check("", 0.0, 256), Some(EventError::TooManyPartitions));
-}
-
-#[test]
 fn features_of_the_wrong_kind_are_refused() {
     let add = |feature| AggregateSchema::new(FIELDS.to_vec()).add_feature(&feature).unwrap_err();
     assert_eq!(
@@ -222,7 +208,7 @@ fn no_flipped_bit_makes_a_lookup_or_an_update_panic() {
     let view = view();
     let schema = RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1));
     let cells = view.encode_fields(&[Null, Float64(1.0)]);
-    let events = [Event::new(&view.schema, at(400), &cells, event(0, 1, 0, 99).offset).unwrap()];
+    let events = [Event::from_stream(&view.schema, at(400), &cells, event(0, 1, 0, 99).offset)];
     let mut errors = 0;
     for (layer, golden) in GOLDEN {
         for bit in 0..golden.len() * 8 {

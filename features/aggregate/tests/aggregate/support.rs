@@ -149,17 +149,11 @@ impl TestView {
         context: &UpdateContext<'_>,
     ) -> Update {
         let cells: Vec<_> = events.iter().map(|event| self.encode_fields(&event.fields)).collect();
-        let checked = events
-            .iter()
-            .zip(&cells)
-            .map(|(event, cells)| Event::new(&self.schema, event.time, cells, event.offset));
+        let events = events.iter().zip(&cells).map(|(event, cells)| {
+            Event::from_stream(&self.schema, event.time, cells, event.offset)
+        });
         let [base, overlay] = &key.0;
-        add_events(
-            &checked.collect::<Result<Vec<_>, _>>().unwrap(),
-            KeyRows { base, overlay },
-            context,
-        )
-        .unwrap()
+        add_events(&events.collect::<Vec<_>>(), KeyRows { base, overlay }, context).unwrap()
     }
 
     /// Adds events to a key, and returns the update.

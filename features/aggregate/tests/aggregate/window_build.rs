@@ -55,7 +55,7 @@ fn build(
     let mut filled = BuiltKey::default();
     for (_, event) in archive.iter().rev().filter(|(added_by, _)| *added_by < number) {
         let cells = view.encode_fields(&event.fields);
-        build.add(&mut filled, &Event::new(&view.schema, event.time, &cells, None).unwrap());
+        build.add(&mut filled, &Event::from_stream(&view.schema, event.time, &cells, None));
     }
     let Some(bytes) = build.finish(filled) else { return };
     let partial = PartialAggregate {
@@ -89,8 +89,12 @@ fn filled_features_equal_those_of_a_view_that_always_had_them() {
                 sent.push(event(now + 30 - below(1_000), below(4) - 1, sent.len() as u64));
             }
             let events = &sent[first..];
-            let added = view.add(&mut key, events, &view.context(SOURCE, at(now))).added;
-            archive.extend(added.into_iter().map(|index| (number, events[index].clone())));
+            let context = view.context(SOURCE, at(now));
+            let is_new = |event: &&TestEvent| {
+                view.update(&key, std::slice::from_ref(event), &context).change.is_some()
+            };
+            archive.extend(events.iter().filter(is_new).map(|event| (number, event.clone())));
+            view.add(&mut key, events, &context);
             whole.add(&mut whole_key, events, &whole.context(SOURCE, at(now)));
             if step == 100 || step > 100 && below(20) == 0 {
                 [3, 2]
@@ -130,20 +134,8 @@ fn longer_window_does_not_take_the_events_of_expired_rows_again() {
     let replay = |forgotten_before| {
         let view = TestView::with_versions(&FIELDS, &versions(), forgotten_before);
         let context = UpdateContext { expiry_watermark: watermark, ..view.context(SOURCE, now) };
-        (view.read(&key, now).is_ok(), view.update(&key, &last, &context).added.len())
+        (view.read(&key, now).is_ok(), view.update(&key, &last, &context).change.is_some())
     };
-    assert_eq!(replay(short.schema.forgotten_by(watermark, MAX_FUTURE)), (true, 0));
-    assert_eq!(replay(EventTime::default()), (false, 1), "without the rule");
-}
-
-#[test]
-fn backfill_gives_the_history_its_old_events_once() {
-    let view = view_of(1);
-    let mut key = TestKey::default();
-    let context =
-        UpdateContext { expiry_watermark: at(-5_000), ..view.context(EventWriter::Load, at(0)) };
-    let events = [event(-9_000, 1, 0), event(-4_000, 1, 1)];
-    let [first, second] = [(); 2].map(|()| view.add(&mut key, &events, &context));
-    assert_eq!((first.added, first.skipped.expired, second.skipped.repeated), (vec![0, 1], 2, 2));
-    assert_eq!(view.read(&key, at(0)), view.read(&TestKey::default(), at(0)));
+    assert_eq!(replay(short.schema.forgotten_by(watermark, MAX_FUTURE)), (true, false));
+    assert_eq!(replay(EventTime::default()), (false, true), "without the rule");
 }

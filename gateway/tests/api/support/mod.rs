@@ -18,7 +18,6 @@ use gateway::{
 use proto::{
     environment::{Clock, ClockReading, Entropy},
     id::{ResidencyId, Revision},
-    injected_bug::BugInjection,
     reason::ErrorReason,
 };
 use registry::Catalog;
@@ -301,7 +300,6 @@ impl GatewayHarness {
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
             observers,
-            injected_bug: BugInjection::NONE,
             quotas: Arc::default(),
             source_watermarks: Arc::default(),
             lookup_log: None,

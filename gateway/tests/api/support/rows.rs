@@ -59,7 +59,6 @@ struct RowStoreState {
     last_write_time: u64,
     failed_shards: BTreeSet<ShardId>,
     adds_extra_row: bool,
-    uses_old_encoding: bool,
     write_behavior: WriteBehavior,
     staleness: Vec<(String, Option<Duration>)>,
     is_stale: bool,
@@ -87,11 +86,6 @@ impl InMemoryReplicas {
         };
         rows.add_catalog_schemas();
         rows
-    }
-
-    /// Lets the rows arrive as they do from a node of release 0.2.0.
-    pub fn use_old_encoding(&self) {
-        self.state.lock().uses_old_encoding = true;
     }
 
     /// Adds the schemas of the current catalog to the earlier ones.
@@ -269,12 +263,6 @@ impl RowStoreState {
                 StagedRows::decode(Arc::clone(layout), &bytes[..length]).is_err(),
                 "truncated rows must be rejected"
             );
-        }
-        if self.uses_old_encoding {
-            bytes.clear();
-            by_record.encode_without_cell_states(&mut bytes);
-            assert_eq!(bytes[12..16], [0; 4], "release 0.2.0 takes any flag for a truncation");
-            by_record = StagedRows::decode(Arc::clone(layout), &bytes).unwrap();
         }
         if self.adds_extra_row {
             by_record.push_absent();

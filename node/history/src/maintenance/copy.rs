@@ -136,7 +136,7 @@ impl TableCopy<'_> {
                 self.list_gaps(&source, 0).await?
             }
             Some(source) if self.has_unknown_switches(&source) => {
-                vec![self.new_gap(0, "the cluster was restored, and release 0.2.0 had not recorded when the view was replaced")]
+                vec![self.new_gap(0, "the cluster was restored, and the old cluster had not recorded when the view was replaced")]
             }
             Some(source) => {
                 let last_deletion_millis =
@@ -378,7 +378,7 @@ impl TableCopy<'_> {
         }
         let mut complete_through_millis = self.complete_through_millis(source).await?;
         // If the old cluster converted the view after the backup, this table ends there.
-        if self.view.definition.is_unconverted()
+        if self.view.as_aggregate().is_some()
             && let Some(root) = roots.first()
             && let Some(cutover_millis) = read_cutover(root, self.view_id(), self.id).await?
         {
@@ -393,7 +393,7 @@ impl TableCopy<'_> {
         {
             last.reason =
                 "the cluster was restored from a backup whose last events were not archived".into();
-        } else if self.view.as_aggregate().is_some() || self.view.definition.owner_id().is_some() {
+        } else if self.view.definition.events().is_some() {
             if last_deletion_millis > self.earlier.backup_began_millis {
                 last.reason = "the cluster was restored from a backup that has events which were deleted later".into();
             } else {
@@ -421,7 +421,7 @@ impl TableCopy<'_> {
         Ok(stuck_since.fold(end_millis, u64::min).min(self.copied_through_millis(source)))
     }
 
-    /// Release 0.2.0 said where its tables end only if it had several regions. Otherwise each node is taken to have
+    /// Without a record, a history says where its tables end only if it had several regions. Otherwise each node is taken to have
     /// archived within an interval before the newest file, and `atoll restore` warns of that.
     async fn find_end_without_record(&self, source: &Source) -> anyhow::Result<u64> {
         let gaps = self.open_source(&TableDefinition::gaps()).await?;

@@ -27,8 +27,8 @@ pub(super) enum RetentionPolicy {
     FoldChanges(Duration),
     /// Events of this age are dropped, because they have left the windows of the oldest example.
     DropEvents(Duration),
-    /// The same for a stream with this `history`, to which the longest window of its views is added.
-    DropStreamEvents(Duration),
+    /// The same for a stream, whose events stay for its `history` and the longest window of its views.
+    DropStreamEvents,
     /// The view has no history, so its settled files are dropped. Newer files may belong to a
     /// history that was just turned on again.
     DropSettledFiles,
@@ -49,7 +49,7 @@ impl RetentionPolicy {
             (Some(history), ViewKind::Aggregate(aggregate)) => {
                 Self::DropEvents(history + aggregate.definition.retention)
             }
-            (Some(history), ViewKind::Stream(_)) => Self::DropStreamEvents(history),
+            (Some(_), ViewKind::Stream(_)) => Self::DropStreamEvents,
             (None, _) if is_skipped => Self::DropSettledFiles,
             (None, _) => Self::WaitForShards,
         }

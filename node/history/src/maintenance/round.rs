@@ -223,9 +223,7 @@ impl Round<'_> {
                 changes.fold(age, gaps, record_gap).await?;
             }
             RetentionPolicy::DropEvents(age) => changes.drop_events(age, record_gap).await?,
-            RetentionPolicy::DropStreamEvents(age) => {
-                self.expire_stream(view, age, changes).await?;
-            }
+            RetentionPolicy::DropStreamEvents => self.expire_stream(view, changes).await?,
             RetentionPolicy::DropSettledFiles => changes.clear(self.settled_before).await?,
             RetentionPolicy::WaitForShards => {}
         }

@@ -1,7 +1,7 @@
 //! Decides whether a stream's table contains all events that a build needs. Pure.
 
 use super::{EventFile, VisibleEvents, intersect, list_live_periods, summaries::EventCounts};
-use crate::{gap::Gap, maintenance::import::find_close_millis};
+use crate::gap::Gap;
 use aggregate::WindowBuild;
 use proto::{
     id::{RegionId, SchemaVersion},
@@ -12,7 +12,7 @@ use registry::{
     catalog::{CatalogView, StreamFeed},
     state::View,
     stream::{
-        conversion::Inheritance,
+        inherited::Inheritance,
         load::{BEFORE_SINCE, INHERITED_LOAD, Period},
     },
 };
@@ -60,7 +60,7 @@ impl<'a> Completeness<'a> {
         if let Some((inherited, closed_at)) = self.find_inheritance()
             && end <= closed_at
         {
-            // Release 0.2.0 has let a longer window begin without the events of such a gap.
+            // Before the conversion, a longer window could begin without the events of such a gap.
             stops_build &= self.find_window_start(&inherited.computations, self.now) < end;
             periods = self.list_inherited_periods(Period { start, end });
         }
@@ -87,8 +87,8 @@ impl<'a> Completeness<'a> {
         let needed_from = self.find_window_start(&affected, self.now);
         for period in self.list_inherited_periods(Period { start, end: closed_at.plus(lead) }) {
             if period.end > needed_from {
-                let reason = "release 0.2.0 kept only the events that matched the `where` of an \
-                              existing feature";
+                let reason = "before its upgrade, the view kept only the events that matched the \
+                              `where` of an existing feature";
                 self.missing.push(MissingPeriod {
                     period,
                     reason: reason.into(),
@@ -101,7 +101,7 @@ impl<'a> Completeness<'a> {
     /// For a converted view, also returns when its old table got its last event.
     fn find_inheritance(&self) -> Option<(&'a Inheritance, EventTime)> {
         let inherited = self.feed.stream.stream.as_ref()?.inherited.as_ref()?;
-        Some((inherited, EventTime::saturating(find_close_millis(self.view)? * 1_000)))
+        Some((inherited, EventTime::saturating(self.view.imported_through_millis()? * 1_000)))
     }
 
     /// The parts of a period whose events come from the old table, because no new load covers them.
@@ -192,13 +192,9 @@ impl<'a> Completeness<'a> {
         let start = obstacles.map(|missing| missing.period.start).min().unwrap_or_default();
         let period = Period { start: start.max(reach_at(began_at).start), end: last.period.end };
         let object = self.feed.stream.object_name();
-        let option = match self.feed.stream.owner_id() {
-            Some(_) => format!("--view {}", self.view.label()),
-            None => format!("--stream {}", self.feed.stream.name),
-        };
         Err(BuildBlockedError(format!(
             "the history of {object} may lack events {period}, because {}; load that period with \
-             `atoll load {option} --period` once it has ended, or wait until the view's windows \
+             `atoll load --{object} --period` once it has ended, or wait until the view's windows \
              have passed it",
             last.reason
         )))

@@ -189,7 +189,7 @@ impl RecordDecoder {
     /// What the view misses of the records so far, although none of them was refused.
     pub fn warnings(&self) -> Vec<String> {
         let lost = self.observations.lost_features(&self.mapping).map(|feature| {
-            if self.mapping.is_stream {
+            if self.mapping.is_stream() {
                 return format!(
                     "the schema of the newest record has no field {}, so it is null; correct {}",
                     feature.path.text,
@@ -333,7 +333,7 @@ impl RecordDecoder {
     ) -> Result<IngestOutcome, RecordError> {
         let described = self.find_row(record, &contents.value)?;
         // Any field of a stream may be null, also one from the Kafka key.
-        let has_null_key = self.mapping.is_stream && record.key.is_none();
+        let has_null_key = self.mapping.is_stream() && record.key.is_none();
         let record_key =
             (self.needs_record_key && !has_null_key).then(|| self.reader.read_key(record));
         let record_key = record_key.transpose()?;
@@ -346,7 +346,7 @@ impl RecordDecoder {
             );
         if let Some(since) = self.mapping.events_since {
             described.check_is_event()?;
-            if self.mapping.is_stream {
+            if self.mapping.keys.is_empty() {
                 self.mapping.check_has_stream_field(fields)?;
             }
             if self.mapping.keys.iter().any(|key| fields.find(&key.path) == Some(&FieldValue::Null))

@@ -113,7 +113,6 @@ pub struct CompiledMapping {
     nulls: NullHandling,
     /// See [`ViewMapping::events_since`].
     pub events_since: Option<EventTime>,
-    pub is_stream: bool,
 }
 
 /// The value and the key of a record.
@@ -263,29 +262,25 @@ impl CompiledMapping {
             missing: mapping.missing,
             nulls: mapping.nulls,
             events_since: mapping.events_since,
-            is_stream: mapping.is_stream,
         })
     }
 
-    /// The key of a view's definition that has this mapping.
-    pub const fn section(&self) -> &'static str {
-        match self.events_since {
-            Some(_) if self.is_stream => "stream",
-            Some(_) => "events",
-            None => "from",
-        }
+    pub const fn is_stream(&self) -> bool {
+        self.events_since.is_some()
     }
 
     /// The setting that names the field of a feature.
     pub fn setting_of(&self, feature: &MappedFeature) -> String {
-        match self.events_since {
-            Some(_) if self.is_stream => format!(
-                "the `field` of {} in the stream's fields (write `field: $key` to read the Kafka key)",
-                feature.name
-            ),
-            Some(_) => format!("the `field` of {} in events.fields", feature.name),
-            None => format!("from.features.{}", feature.name),
+        let name = &feature.name;
+        if !self.is_stream() {
+            return format!("from.features.{name}");
         }
+        format!("the `field` of {name} (write `field: $key` to read the Kafka key)")
+    }
+
+    /// The features that are not join keys too.
+    pub fn other_features(&self) -> impl Iterator<Item = &MappedFeature> {
+        self.features.iter().filter(|feature| self.keys.iter().all(|key| key.name != feature.name))
     }
 
     /// Whether a field is taken from the record's key.
@@ -398,7 +393,7 @@ impl CompiledMapping {
                 }
             }
         }
-        if !has_field && self.events_since.is_none() {
+        if !has_field && !self.is_stream() {
             let names: Vec<&str> =
                 self.features.iter().map(|feature| feature.path.text.as_str()).take(5).collect();
             let message = format!(
@@ -435,9 +430,8 @@ impl CompiledMapping {
         match convert(value, TIMESTAMP, &event_time.rules) {
             Ok(TypedValue::Timestamp(micros)) => {
                 let event_time = check_event_time(micros, field, now);
-                event_time
-                    .map(Some)
-                    .map_err(|error| add_unit_hint(error, value, unit, self.section()))
+                let setting = if self.is_stream() { "event_time" } else { "from.event_time" };
+                event_time.map(Some).map_err(|error| add_unit_hint(error, value, unit, setting))
             }
             Ok(_) => Err(wrong_type("the event time is null".to_owned())),
             Err(error) => Err(wrong_type(format!("the event time: {error}"))),
@@ -532,15 +526,14 @@ fn add_unit_hint(
     mut error: RequestError,
     value: &FieldValue<'_>,
     unit: Option<TimeUnit>,
-    section: &str,
+    setting: &str,
 ) -> RequestError {
     if let &FieldValue::Integer(number) = value
         && let Some((guess, _)) = TimeUnit::guess(number).filter(|(guess, _)| Some(*guess) != unit)
     {
         let name = guess.as_str();
         let symbol = guess.symbol();
-        let hint =
-            format!("; {number} looks like {name}, so set unit: {symbol} in {section}.event_time");
+        let hint = format!("; {number} looks like {name}, so set unit: {symbol} in {setting}");
         error.message.push_str(&hint);
     }
     error

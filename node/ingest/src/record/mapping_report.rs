@@ -106,7 +106,7 @@ impl RecordDecoder {
             };
             Some((row.key.as_bytes(), row.event_time, record.row.as_ref()?.window.as_ref()?))
         });
-        if !self.mapping.is_stream {
+        if !self.mapping.is_stream() {
             warnings.extend(warn_about_windows(windows, now));
         }
         if self.key_check() == KeyCheck::Different {
@@ -191,7 +191,7 @@ impl RecordDecoder {
                 problem: None,
             },
         };
-        let features = self.mapping.features.iter().map(|feature| {
+        let features = self.mapping.other_features().map(|feature| {
             let MappedFeature { name, ty, path, .. } = feature;
             let is_in_schema =
                 |path: &&RecordPath| schema.is_some_and(|schema| schema.find(path).is_some());
@@ -199,7 +199,7 @@ impl RecordDecoder {
             let mut report = check_field(name, *ty, path, &feature.rules, schema);
             if report.field_type.is_none() && !feature.is_explicitly_mapped {
                 // Other writers can set the feature.
-                let problem = if self.mapping.is_stream {
+                let problem = if self.mapping.is_stream() {
                     "no such field, so it is null; if it is the Kafka key, set `field: $key`"
                 } else {
                     "no such field, so the feature keeps its value"

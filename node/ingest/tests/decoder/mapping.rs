@@ -108,7 +108,6 @@ fn stream_takes_a_nullable_field_from_the_kafka_key_and_refuses_records_without_
     fields.keys.clear();
     let of_stream = ViewMapping {
         events_since: Some(EventTime::default()),
-        is_stream: true,
         ..mapping(&[], &[("user_id", "$key")])
     };
     let mut topic = RecordedTopic::new(&recording, &SourceSettings::default(), fields, &of_stream);

@@ -10,10 +10,10 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const MANIFEST: &str = "manifest.json";
 /// The folder with the records of finished parts while the backup is incomplete.
 pub const FINISHED_PARTS: &str = "_progress";
-/// The format version of snapshots, and of the backups that release 0.2.0 can restore.
+/// The format version of snapshots, and of the oldest backups.
 pub const FORMAT: u32 = 1;
-/// The format version of a backup with definitions that release 0.2.0 would misread, such as
-/// reproducible sums and erasure lists. It is the newest one that this program reads.
+/// The format version of a backup whose definitions may have reproducible sums and erasure lists.
+/// It is the newest one that this program reads.
 pub const NEWEST_FORMAT: u32 = 2;
 
 /// The content of a manifest. Only complete backups have one.
@@ -65,7 +65,7 @@ pub struct BackupPart {
     pub began_at_us: u64,
     /// The number of rows, including tombstones.
     pub rows: u64,
-    /// The write time of each region's newest event in the totals of these rows. Release 0.2.0 did not record that.
+    /// The write time of each region's newest event in the totals of these rows. The oldest backups lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_events: Option<BTreeMap<RegionId, Hlc>>,
     /// The objects with the rows, in order.

@@ -60,14 +60,19 @@ impl FanOut<'_> {
 
     /// Kafka events keep their own offsets. If a partition loses some and reads them again, the keys
     /// that have already counted them then recognize the repeats. Loads reach views only through builds.
-    const fn topic_of(&self, chunk: &Chunk) -> Option<EventTopic> {
+    fn topic_of(&self, chunk: &Chunk) -> Option<EventTopic> {
         match chunk.origin {
             ChunkOrigin::WriteApi => Some(EventTopic {
                 writer: EventWriter::Region(self.region),
                 id_hash: self.log.sequence_id(),
             }),
             ChunkOrigin::Kafka { source, topic, .. } => {
-                Some(EventTopic { writer: EventWriter::Source(source), id_hash: topic })
+                let writer = if self.injected_bug.has(InjectedBug::PartialOfRegion) {
+                    EventWriter::Region(self.region)
+                } else {
+                    EventWriter::Source(source)
+                };
+                Some(EventTopic { writer, id_hash: topic })
             }
             ChunkOrigin::Load(_) => None,
         }
@@ -81,7 +86,9 @@ impl FanOut<'_> {
         }
         let pass = chunk.origin.kafka_pass();
         // A key that has lost its totals would skip the replay if it got later records first.
-        if pass.is_some_and(|pass| pass.incarnations < self.replayed_before) {
+        if pass.is_some_and(|pass| pass.incarnations < self.replayed_before)
+            && !self.injected_bug.has(InjectedBug::OldReadersAccepted)
+        {
             return;
         }
         let may_repeat = pass.is_some_and(|pass| {

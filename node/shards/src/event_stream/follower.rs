@@ -99,9 +99,6 @@ struct Delivery {
     /// [`Progress::counted_through`] after the writes.
     counted_through: Position,
     has_more: bool,
-    /// Whether other followers deliver Kafka records at the same moment, so that primaries should
-    /// wait for those and update each key once.
-    is_synchronized: bool,
     /// Whether the first chunk comes from a Kafka topic that was created again. Keys then forget their
     /// offsets in the old topic, so its chunks must never be sent again.
     changes_topic: bool,
@@ -198,8 +195,7 @@ impl Follower {
                 self.save_checkpoint(catalog).await?;
             }
             for (topic, parts) in delivery.batches {
-                let origin =
-                    EventOrigin::Topic { topic, reader, is_synchronized: delivery.is_synchronized };
+                let origin = EventOrigin::Topic { topic, reader };
                 let kind = BatchKind::Events(EventBatch { origin, incarnations });
                 let token = self.write(catalog, kind, parts, &mut delivery.chunks).await?;
                 delivery.checkpoint.token.merge(&token);
@@ -306,10 +302,7 @@ impl Follower {
         };
         let has_more = checkpoint.chunk_count < head.chunk_count;
         let counted_through = if has_more { last_position } else { applied };
-        let is_synchronized =
-            |chunk: &Chunk| chunk.origin.kafka_pass().is_some_and(|pass| pass.is_synchronized);
         Ok(Delivery {
-            is_synchronized: !has_more && chunks.iter().all(is_synchronized),
             batches: fan_out.to_batches(&chunks),
             chunks: counts,
             appended_at_millis,

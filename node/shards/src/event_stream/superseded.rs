@@ -1,5 +1,5 @@
-//! Remembers how many events of recent chunks belonged to deleted keys, so that a write to a view
-//! with inline events can report them as superseded. Pure.
+//! Remembers how many events of recent chunks belonged to deleted keys, so that their write
+//! can report them as superseded. Pure.
 //!
 //! The counts are only in memory. After a failover, a write may therefore report too few.
 

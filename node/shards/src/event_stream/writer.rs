@@ -77,7 +77,7 @@ pub struct CountReceipt {
     token: Vec<u8>,
     /// The other regions that are known to have all of that.
     confirmed_by: BTreeSet<RegionId>,
-    /// How many events of private streams belonged to deleted keys.
+    /// How many events belonged to deleted keys.
     superseded: u32,
 }
 

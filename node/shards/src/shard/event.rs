@@ -8,7 +8,7 @@ use crate::{
     hlc_bound::BoundWrite,
     region_link::{RegionLinkEvent, StreamProblem},
 };
-use datapath::write::writer::{ReaderToken, WriteBatch, WritePart};
+use datapath::write::writer::{WriteBatch, WritePart};
 use proto::{
     hlc::Hlc,
     id::{NodeId, RegionId, ResidencyId, ShardId},
@@ -117,8 +117,6 @@ pub struct PartWriteRequest {
     pub fence: FencingToken,
     /// The write time of the part must be larger than this.
     pub after_hlc: Hlc,
-    /// Further readers whose events were joined with those of the batch's reader.
-    pub other_readers: Vec<ReaderToken>,
     /// The first rows of the part, if the caller could prepare them.
     pub prepared: Option<Box<PreparedWrite>>,
     /// Receives the response. It is no error if the receiver no longer exists.

@@ -2,14 +2,10 @@
 
 use super::{
     event::{LogThreadEvent, PartWriteRequest},
-    event_collector::{Collected, EventCollector},
     write_preparer::WritePreparer,
 };
 use async_trait::async_trait;
-use datapath::write::{
-    primaries::part_attempt::{LocalPrimaries, PartAttempt, overloaded_response},
-    writer::ReaderToken,
-};
+use datapath::write::primaries::part_attempt::{LocalPrimaries, PartAttempt, overloaded_response};
 use replication::write::WriteOutcome;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -17,31 +13,12 @@ use tokio::sync::{mpsc, oneshot};
 /// Writes parts to the shards of this process.
 pub struct LocalShardWriter {
     pub shards: mpsc::Sender<LogThreadEvent>,
-    pub collector: EventCollector,
     pub preparer: WritePreparer,
 }
 
 #[async_trait]
 impl LocalPrimaries for LocalShardWriter {
     async fn submit(&self, part: PartAttempt<'_>) -> WriteOutcome {
-        let outcome = match self.collector.collect(part).await {
-            Collected::Alone => None,
-            Collected::Done(outcome) => Some(outcome),
-            Collected::Joined(parts) => {
-                let joined = PartAttempt { batch: &parts.batch, index: 0, ..part };
-                let outcome = self.send(joined, parts.readers.clone()).await;
-                parts.answer(&outcome)
-            }
-        };
-        match outcome {
-            Some(outcome) => outcome,
-            None => self.send(part, Vec::new()).await,
-        }
-    }
-}
-
-impl LocalShardWriter {
-    async fn send(&self, part: PartAttempt<'_>, other_readers: Vec<ReaderToken>) -> WriteOutcome {
         let prepared = self.preparer.prepare(part.batch, part.index).await;
         let (reply, response) = oneshot::channel();
         let write = PartWriteRequest {
@@ -49,7 +26,6 @@ impl LocalShardWriter {
             part_index: part.index,
             fence: part.fence,
             after_hlc: part.after_hlc,
-            other_readers,
             prepared: prepared.map(Box::new),
             reply,
         };

@@ -165,7 +165,9 @@ impl ValidationContext<'_> {
         key: &[u8],
         rows: &impl CurrentRows,
     ) -> Result<Option<Erasure>, RequestError> {
-        if self.injected_bug.has(InjectedBug::WritesIgnoreErasures) {
+        let ignores_deletions = self.injected_bug.has(InjectedBug::DeletedEventsAccepted)
+            && !view.deletion_lists.is_empty();
+        if ignores_deletions || self.injected_bug.has(InjectedBug::WritesIgnoreErasures) {
             return Ok(None);
         }
         find_erasure(view, key, self.catalog, rows)

@@ -26,7 +26,6 @@ struct ShardStatusTableState {
     reset_count: AtomicU64,
     appended_bytes: AtomicU64,
     catch_up_bytes: AtomicU64,
-    last_direct_write_millis: AtomicU64,
     replication_counters: ReplicationCounters,
     background_pace: Arc<BackgroundPace>,
     switch_reports: RwLock<SwitchReports>,
@@ -63,16 +62,6 @@ impl ShardStatusTable {
     /// Returns the state of all shards of this node.
     pub fn read(&self) -> Arc<ReplicaStatusMap> {
         Arc::clone(&self.0.statuses.read())
-    }
-
-    /// When a client last sent events directly to the keys of a view that is being converted, in
-    /// milliseconds since 1970.
-    pub fn last_direct_write_millis(&self) -> u64 {
-        self.0.last_direct_write_millis.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn record_direct_write(&self, now_millis: u64) {
-        self.0.last_direct_write_millis.store(now_millis, Ordering::Relaxed);
     }
 
     /// Whether lookups may read from a shard.

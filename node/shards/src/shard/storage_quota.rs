@@ -25,8 +25,8 @@ pub fn measure_projects(
     let mut usages = ProjectUsageMap::new();
     for (view, mut usage) in store.usage_by_row_set(shards) {
         if let Some(view) = catalog.view(view).filter(|view| !view.is_erasure_list()) {
-            // A view with inline events has as many rows as its keys need.
-            if view.definition.owner_id().is_some() {
+            // The rows of a stream only hold events on their way to the views and the history.
+            if view.is_stream() {
                 usage.rows = 0;
             }
             *usages.entry(view.definition.project).or_default() += usage;

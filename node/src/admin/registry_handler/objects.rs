@@ -93,8 +93,8 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
         }
         RegistryItem::View(view) | RegistryItem::Feature(view, _) => {
             described.read_by = registry.readers(view.id);
-            if let Some(private) = registry.private_stream_of(view)
-                && let Some(stream) = &private.stream
+            if let Some(target) = registry.stored_view(view.write_target())
+                && let Some(stream) = &target.stream
             {
                 described.loads = list_loads(registry, stream);
             }
@@ -242,10 +242,8 @@ fn summarize(registry: &Registry, object: RegistryItem<'_>) -> String {
             let entity =
                 registry.entities[&view.entity].declared_name().map_or("no entity", Name::as_str);
             let mut summary = format!("{} of {entity}", counted(view.features.len(), "feature"));
-            if let Some(stream) = view.stream_id().and_then(|id| registry.stored_view(id))
-                && stream.owner_id().is_none()
-            {
-                summary += &format!(" from stream {}", stream.name);
+            if let Some(stream) = registry.stream_setting(view) {
+                summary += &format!(" from stream {stream}");
             }
             match view.features.iter().filter(|feature| feature.deprecated).count() {
                 0 => summary,

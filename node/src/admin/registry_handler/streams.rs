@@ -54,7 +54,6 @@ impl RegistryHandler {
         let mut with_lists = next.clone();
         with_lists.add_erasure_lists(present.next_ids.entity);
         for view in next.declared_views().filter(|view| projects.contains(&view.project)) {
-            review.refusals.extend(refuse_window_before_conversion(present, view));
             review.warnings.extend(describe_short_history(present, view));
             review.warnings.extend(describe_new_text_lists(present, view));
             if view.stream.is_some() && present.stored_view(view.id).is_none() {
@@ -120,7 +119,7 @@ impl StreamReview {
                     "view {label} will start empty, without the earlier events of region {region}, \
                      because that region has no object store and thus no history"
                 ));
-            } else if view.private_stream_id().is_some() && defined.starts_with(built) {
+            } else if defined.starts_with(built) {
                 self.warnings.push(format!(
                     "view {label} will report {} as UNAVAILABLE until its longest window has \
                      passed, because region {region} has no object store and thus no history",
@@ -140,35 +139,17 @@ impl StreamReview {
             effects.push("return the corrected features as they were defined before".to_owned());
         }
         let verb = if is_changed { "will be" } else { "is still being" };
-        let history =
-            if view.private_stream_id().is_some() { "history" } else { "stream's history" };
         self.warnings.push(format!(
-            "view {label} {verb} built from its {history}. Until the build is done, lookups \
+            "view {label} {verb} built from its history. Until the build is done, lookups \
              {}; `atoll view builds` shows the progress",
             effects.join(", and ")
         ));
     }
 }
 
-/// Only nodes of release 0.2.0 could fill the new totals of a view that has no stream. The registry
-/// still has to accept such a change from those nodes.
-fn refuse_window_before_conversion(present: &Registry, view: &View) -> Option<RequestError> {
-    let before = present.stored_view(view.id)?.aggregation.as_ref()?;
-    let after = view.aggregation.as_ref()?;
-    (view.is_unconverted() && after.window_builds.len() > before.window_builds.len()).then(|| {
-        let object = view.object_name();
-        let message = format!(
-            "{object}: a feature that needs new totals cannot be added until the upgrade from \
-             release 0.2.0 has converted the view; run `atoll upgrade finalize`, or see `atoll \
-             upgrade status`"
-        );
-        RequestError::for_field(ErrorReason::IncompatibleChange, &object, message)
-    })
-}
-
-/// Warns of a new window that reaches further back than a view with inline events has kept them.
+/// Warns of a new window that reaches further back than its stream has kept events.
 fn describe_short_history(present: &Registry, view: &View) -> Option<String> {
-    let stream = present.private_stream_of(view)?;
+    let stream = present.stored_view(view.stream_id()?)?;
     let feature = view.features.iter().find(|feature| match &feature.computation {
         Some(Computation::Window(computed)) => Some(computed.window.duration()) > stream.history(),
         Some(Computation::Ratio(_)) | None => false,
@@ -192,7 +173,7 @@ fn describe_new_text_lists(present: &Registry, view: &View) -> Option<String> {
     let added = &find_text_lists(view) - &known.unwrap_or_default();
     let names: Vec<_> =
         added.iter().map(|id| view.features[usize::from(id.0)].name.as_str()).collect();
-    (view.stream_id().is_some() && !names.is_empty()).then(|| {
+    (!names.is_empty()).then(|| {
         format!(
             "view {} will leave an event out of {} if its text has more than the \
              {LIST_STRING_BYTES} bytes that a list keeps; other features still count the event",
@@ -222,7 +203,8 @@ fn describe_slow_erasure(
     let rules = next.erasure_rules_needing_build(view);
     let before = present.views.get(&view.id);
     let known_count = before.map_or(0, |before| present.erasure_rules_needing_build(before).len());
-    let entities: Vec<_> = rules.iter().map(|rule| rule.list.entity.name.as_str()).collect();
+    let mut entities: Vec<_> = rules.iter().map(|rule| rule.list.entity.name.as_str()).collect();
+    entities.dedup();
     (rules.len() > known_count).then(|| {
         format!(
             "view {} loses the values of an erased {} only with a build, which takes as long as \

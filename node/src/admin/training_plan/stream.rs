@@ -31,7 +31,7 @@ pub(super) fn check_is_not_importing(
         return Ok(());
     }
     let message = format!(
-        "the history of view {} from release 0.2.0 is being converted; try again when `atoll \
+        "the earlier history of view {} is being imported; try again when `atoll \
          upgrade status` no longer lists the view",
         view.definition.label()
     );
@@ -63,16 +63,18 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
     let stream = definition.stream.as_ref()?;
     let fields = &stream.events.fields;
     let name_of = |field: &FeatureId| fields[usize::from(field.0)].name.to_string();
-    let describe_rule = |rule: &ErasureRule| v1::TrainingErasureRule {
-        entity: rule.list.entity.name.to_string(),
-        key_fields: rule.key_fields.iter().map(name_of).collect(),
-        // The owner of a private stream skips an event without its key, whatever the other fields are.
-        blanked_fields: rule
-            .blanked_fields
-            .iter()
-            .filter(|field| stream.owner.is_none() || rule.key_fields.contains(field))
-            .map(name_of)
-            .collect(),
+    let own_keys = stream.events.find_key_fields(&view.entity).unwrap_or_default();
+    let describe_rule = |rule: &ErasureRule| {
+        let mut blanked_fields = rule.blanked_fields.clone();
+        // The view skips an event without its key, whatever the other fields are.
+        if rule.key_fields.iter().all(|field| own_keys.contains(field)) {
+            blanked_fields.retain(|field| rule.key_fields.contains(field));
+        }
+        v1::TrainingErasureRule {
+            entity: rule.list.entity.name.to_string(),
+            key_fields: rule.key_fields.iter().map(name_of).collect(),
+            blanked_fields: blanked_fields.iter().map(name_of).collect(),
+        }
     };
     let mut erasure_rules: Vec<_> =
         catalog.registry().erasure_rules(definition).iter().map(describe_rule).collect();
@@ -88,7 +90,7 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
             .collect(),
         loads: stream.loads.iter().map(describe_load).collect(),
         builds: describe_builds(view, stream),
-        is_private: stream.owner.is_some(),
+        is_private: definition.kind_name() == "view",
         since_us: stream.events.since.map_or(0, |since| since.event_time().micros().cast_signed()),
         inherited_before_us: find_end_of_inherited_events(view, catalog).unwrap_or(0),
         erasure_rules,

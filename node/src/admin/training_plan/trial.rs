@@ -32,23 +32,20 @@ pub(super) fn check_has_history(
     view: &CatalogView,
     feature: FeatureId,
     applied: &Catalog,
+    drafted: &Catalog,
 ) -> Result<(), ApiError> {
     let index = usize::from(feature.0);
     let name = &view.definition.features[index].name;
     let problem = if view.definition.stream_id().is_some() {
-        describe_missing_events(view, name, applied)
+        describe_missing_events(view, name, applied, drafted)
     } else {
         let is_archived = applied.current_view(view.definition.id).is_some_and(|present| {
             present.history().is_some() && index < present.definition.features.len()
         });
         (!is_archived).then(|| {
-            let problem = if view.definition.is_unconverted() {
-                "its view can compute new features only after `atoll upgrade finalize`"
-            } else {
-                "only a view with `stream` or `events` can compute new features from past events; \
-                 use such a view, or apply the definitions and write the data first"
-            };
-            problem.to_owned()
+            "only a view with `stream` can compute new features from past events; use such a view, \
+             or apply the definitions and write the data first"
+                .to_owned()
         })
     };
     let Some(problem) = problem else { return Ok(()) };
@@ -60,15 +57,14 @@ fn describe_missing_events(
     view: &CatalogView,
     feature: &Name,
     applied: &Catalog,
+    drafted: &Catalog,
 ) -> Option<String> {
-    let is_inline = view.definition.private_stream_id().is_some();
-    let kind = if is_inline { "view" } else { "stream" };
+    let kind = find_stream(view, drafted)?.definition.kind_name();
     let Some(stream) = find_stream(view, applied) else {
         return Some(format!("its {kind} is new; apply the {kind} and load its events first"));
     };
-    let owner = applied.registry().owner_of(&stream.definition);
-    if owner.is_some_and(|owner| owner.history().is_none()) {
-        return Some("its view has `history: none`; apply a longer `history` first".to_owned());
+    if applied.registry().training_history(&stream.definition).is_none() {
+        return Some(format!("its {kind} has `history: none`; apply a longer `history` first"));
     }
     let windows = view.definition.window_computations(feature);
     let is_read = |field: &Name| {

@@ -106,7 +106,7 @@ impl EventFeed {
         let time = wall_micros() - HIDDEN_AGE * SECOND;
         let event = SentEvent { key: 0, time, ..self.new_event(BACKFILL, workload, random) };
         let request = build_write("events", &[event], workload.next_request_id(random));
-        // The format of release 0.2.0 rejects the event.
+        // A fault may make the write fail.
         drop(RegionGateways::connect(workload)?.write(0, &request).await);
         Ok(())
     }

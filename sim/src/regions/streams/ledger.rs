@@ -173,17 +173,9 @@ pub struct Ledger {
     pub coverage: MultiRegionCoverage,
     /// How many changes each feature is known to have reflected at a revision.
     served_changes: BTreeMap<(Feature, u64), usize>,
-    /// Each view then takes its own copy of an event, so a failed write may reach only one view.
-    has_inline_views: bool,
-    /// The events that lookups have found in inline views. Their import must keep all of them.
-    seen_events: BTreeSet<(Feature, usize)>,
 }
 
 impl Ledger {
-    pub(super) fn for_inline_views() -> Self {
-        Self { has_inline_views: true, ..Self::default() }
-    }
-
     pub(super) fn new(loss: Option<Loss>) -> Self {
         Self { loss, ..Self::default() }
     }
@@ -227,11 +219,6 @@ impl Ledger {
             let count = self.count_reflected_changes(lookup, *feature, sums, fewest)?;
             self.served_changes.insert((*feature, lookup.revision), count);
             self.coverage.switches += usize::from(!lookup.is_final && count > fewest);
-            if self.has_inline_views {
-                let seen = (0..sums.len() * EVENTS_PER_KEY)
-                    .filter(|index| feature.read_count(sums, EventNumber(*index)) == Some(1));
-                self.seen_events.extend(seen.map(|index| (*feature, index)));
-            }
         }
         self.coverage.honoured_tokens += usize::from(!lookup.token_events.is_empty());
         self.coverage.unknown_staleness += usize::from(lookup.has_unknown_staleness);
@@ -327,7 +314,6 @@ impl Ledger {
         }
         let event = &self.events[number.0];
         let mut is_required = lookup.covers(event) || lookup.token_events.contains(&number);
-        is_required |= lookup.is_final && self.seen_events.contains(&(feature, number.0));
         let mut may_repeat = false;
         if let Some(loss) = self.loss
             && loss.region == event.region
@@ -349,25 +335,21 @@ impl Ledger {
     pub fn check_agreement(&self, lookups: &[Lookup]) -> Result<()> {
         for (index, event) in self.events.iter().enumerate() {
             let number = EventNumber(index);
-            let mut counts_by_stream = [BTreeMap::new(), BTreeMap::new()];
+            let mut counts = BTreeMap::new();
             for lookup in lookups {
                 for (feature, sums) in &lookup.columns {
                     if self.is_selected(*feature, &self.changes, number)
                         && !self.is_erased(*feature, number)
                     {
                         let place = (feature.name(), REGIONS[lookup.region]);
-                        let stream =
-                            usize::from(self.has_inline_views && feature.is_keyed_by_user());
-                        counts_by_stream[stream].insert(feature.read_count(sums, number), place);
+                        counts.insert(feature.read_count(sums, number), place);
                     }
                 }
             }
-            for counts in counts_by_stream {
-                ensure!(
-                    counts.len() <= 1,
-                    "event {index} ({event:?}, {counts:?}) differs between views"
-                );
-            }
+            ensure!(
+                counts.len() <= 1,
+                "event {index} ({event:?}, {counts:?}) differs between views"
+            );
         }
         Ok(())
     }

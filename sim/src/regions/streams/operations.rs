@@ -3,7 +3,6 @@
 use super::{
     CALL_TIMEOUT, STREAM, StreamClients, StreamOperation, build_key_column, call, connect,
     ledger::{Change, ERASED_USER, Sender},
-    upgrade::INLINE_VIEWS,
 };
 use crate::{
     conflicts::{PROJECT, REGIONS},
@@ -80,14 +79,11 @@ const LAST_VIEW: &str = "
 const DAY: u64 = 86_400 * SECOND;
 const EVENTS_PER_LOAD: usize = 24;
 /// The time limit of calls that wait for the object store or for other regions.
-pub(super) const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(15);
+const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl StreamClients {
     /// Returns when the faults have ended and all gateways serve all changes.
     pub(super) async fn run_operations(&self) -> Result<()> {
-        if self.operation == StreamOperation::Upgrade {
-            return Box::pin(self.run_upgrade()).await;
-        }
         sleep_until(self.fault_period.start).await;
         let erase = async {
             sleep_until(self.draw(self.fault_period.clone())).await;
@@ -145,9 +141,7 @@ impl StreamClients {
     }
 
     fn definitions(&self) -> String {
-        let is_upgrade = self.operation == StreamOperation::Upgrade;
-        let views = if is_upgrade { INLINE_VIEWS } else { STREAM_AND_VIEWS };
-        let mut text = format!("{DEFINITIONS}{views}");
+        let mut text = format!("{DEFINITIONS}{STREAM_AND_VIEWS}");
         for change in &self.ledger.lock().changes {
             match change {
                 Change::AddView => text.push_str(ADDED_VIEW),

@@ -68,10 +68,7 @@ impl StreamClients {
             }
             StreamOperation::LostShards => self.lose_shards().await?,
             StreamOperation::LostHistory => self.lose_region().await?,
-            StreamOperation::Builds
-            | StreamOperation::DataLoss
-            | StreamOperation::RegionLoss
-            | StreamOperation::Upgrade => {
+            StreamOperation::Builds | StreamOperation::DataLoss | StreamOperation::RegionLoss => {
                 unreachable!("runs with random faults have no script")
             }
         };

@@ -18,7 +18,6 @@ use proto::{
 };
 
 const CLUSTER: ClusterId = ClusterId(77);
-const NEWEST: FetchVersion = FetchVersion::CellStates;
 
 fn schema(view: u32) -> RowSchema {
     let columns = ["int64", "string", "float32"].map(|ty| Column::new(ty.parse().unwrap()));
@@ -146,7 +145,7 @@ fn response_to(request: &NodeFetchRequest, is_read: [bool; 2]) -> NodeFetchRespo
 #[test]
 fn request_survives_encoding() {
     let request = sample_request();
-    let bytes = encode_request(&request, NEWEST, CLUSTER);
+    let bytes = encode_request(&request, CLUSTER);
     let decoded_request = decode_request(&bytes, CLUSTER, &layouts(&[1, 2, 3])).unwrap();
     let fetch = &decoded_request.request.fetch;
     assert_eq!((fetch.project, fetch.revision), (ProjectId(5), Revision(8)));
@@ -176,7 +175,7 @@ fn response_survives_encoding_for_any_set_of_read_shards() {
     let known_views = [vec![true, true], vec![true]];
     for is_read in [[true, true], [true, false], [false, true], [false, false]] {
         let response = response_to(&request, is_read);
-        let bytes = encode_response(&response, &known_views, NEWEST, CLUSTER);
+        let bytes = encode_response(&response, &known_views, CLUSTER);
         let read = decode_response(&bytes, &request, CLUSTER).unwrap();
         assert_eq!(read, DecodedResponse::Rows(response));
         let DecodedResponse::Rows(read) = read else { unreachable!() };
@@ -184,44 +183,14 @@ fn response_survives_encoding_for_any_set_of_read_shards() {
     }
 }
 
-/// The caller may be a gateway of an earlier release.
-#[test]
-fn response_has_the_version_that_the_caller_reads() {
-    let node_fetch_request = sample_request();
-    let request = encode_request(&node_fetch_request, FetchVersion::OwnRegionStaleness, CLUSTER);
-    assert_eq!(request[..2], [2, 0], "the version of earlier releases");
-    let decoded_request = decode_request(&request, CLUSTER, &layouts(&[1, 2, 3])).unwrap();
-    assert_eq!(decoded_request.version, FetchVersion::OwnRegionStaleness);
-    let newer = encode_request(&node_fetch_request, NEWEST, CLUSTER);
-    assert_eq!(newer[HEADER_BYTES..], request[HEADER_BYTES..]);
-    let newer = decode_request(&newer, CLUSTER, &layouts(&[1, 2, 3])).unwrap();
-    assert_eq!(newer.version, NEWEST);
-
-    let mut response = response_to(&node_fetch_request, [true, true]);
-    let read = |version| {
-        let bytes = encode_response(&response, &decoded_request.known_views, version, CLUSTER);
-        assert_eq!(bytes[..2], (version as u16).to_le_bytes());
-        decode_response(&bytes, &node_fetch_request, CLUSTER).unwrap()
-    };
-    let older = read(FetchVersion::OwnRegionStaleness);
-    let newer = read(FetchVersion::AllRegionsStaleness);
-    assert_eq!(newer, DecodedResponse::Rows(response.clone()));
-    response.shards.iter_mut().for_each(|shard| shard.staleness_by_origin.clear());
-    assert_eq!(
-        older,
-        DecodedResponse::Rows(response),
-        "the older version has no staleness relative to other regions"
-    );
-}
-
 #[test]
 fn values_are_unavailable_if_the_callee_does_not_know_the_schema() {
     let request = sample_request();
-    let bytes = encode_request(&request, NEWEST, CLUSTER);
+    let bytes = encode_request(&request, CLUSTER);
     let decoded_request = decode_request(&bytes, CLUSTER, &layouts(&[2, 3])).unwrap();
     assert_eq!(decoded_request.known_views, [vec![false, true], vec![true]]);
     let response = response_to(&decoded_request.request, [true, true]);
-    let bytes = encode_response(&response, &decoded_request.known_views, NEWEST, CLUSTER);
+    let bytes = encode_response(&response, &decoded_request.known_views, CLUSTER);
     let DecodedResponse::Rows(read) = decode_response(&bytes, &request, CLUSTER).unwrap() else {
         panic!("expected rows");
     };
@@ -244,7 +213,7 @@ fn rows_larger_than_a_message_are_reported_as_too_large() {
         rows.push_runs(&row, EventTime::default());
     }
     large.rows.groups[1].views[0] = rows;
-    let bytes = encode_response(&large, &[vec![true, true], vec![true]], NEWEST, CLUSTER);
+    let bytes = encode_response(&large, &[vec![true, true], vec![true]], CLUSTER);
     assert!(bytes.len() < 64);
     assert_eq!(decode_response(&bytes, &request, CLUSTER), Ok(DecodedResponse::TooLarge));
 }
@@ -252,14 +221,10 @@ fn rows_larger_than_a_message_are_reported_as_too_large() {
 #[test]
 fn changed_or_truncated_messages_are_rejected() {
     let node_fetch_request = sample_request();
-    let request = encode_request(&node_fetch_request, NEWEST, CLUSTER);
+    let request = encode_request(&node_fetch_request, CLUSTER);
     let known_views = [vec![true, true], vec![true]];
-    let response = encode_response(
-        &response_to(&node_fetch_request, [true, true]),
-        &known_views,
-        NEWEST,
-        CLUSTER,
-    );
+    let response =
+        encode_response(&response_to(&node_fetch_request, [true, true]), &known_views, CLUSTER);
     let layouts = layouts(&[1, 2, 3]);
     check_rejects_changes(&request, |bytes| decode_request(bytes, CLUSTER, &layouts).is_ok());
     check_rejects_changes(&response, |bytes| {
@@ -284,14 +249,10 @@ fn check_rejects_changes(bytes: &Bytes, can_read: impl Fn(&[u8]) -> bool) {
 #[test]
 fn invalid_bytes_with_a_valid_checksum_never_panic() {
     let node_fetch_request = sample_request();
-    let request = encode_request(&node_fetch_request, NEWEST, CLUSTER);
+    let request = encode_request(&node_fetch_request, CLUSTER);
     let known_views = [vec![true, true], vec![true]];
-    let response = encode_response(
-        &response_to(&node_fetch_request, [true, true]),
-        &known_views,
-        NEWEST,
-        CLUSTER,
-    );
+    let response =
+        encode_response(&response_to(&node_fetch_request, [true, true]), &known_views, CLUSTER);
     let layouts = layouts(&[1, 2, 3]);
     for bytes in [&request, &response] {
         for index in HEADER_BYTES..bytes.len() {
@@ -313,11 +274,11 @@ fn invalid_bytes_with_a_valid_checksum_never_panic() {
 #[test]
 fn damaged_messages_with_a_valid_checksum_are_decoded_or_rejected() {
     let asked = sample_request();
-    let request = encode_request(&asked, NEWEST, CLUSTER);
+    let request = encode_request(&asked, CLUSTER);
     let cache = layouts(&[1, 2, 3]);
     let known_views = [vec![true, true], vec![true]];
     let response = response_to(&asked, [true, true]);
-    let response = encode_response(&response, &known_views, NEWEST, CLUSTER);
+    let response = encode_response(&response, &known_views, CLUSTER);
     proptest!(ProptestConfig::with_cases(10_000), |(changes: [(Index, u8); 2])| {
         drop(decode_request(&damage_payload(&request, &changes), CLUSTER, &cache));
         let response = damage_payload(&response, &changes);

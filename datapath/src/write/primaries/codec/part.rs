@@ -130,7 +130,8 @@ fn encode_kind(kind: BatchKind, out: &mut Vec<u8>) {
         out.extend(origin.writer().to_number().to_le_bytes());
         out.extend(origin.sequence_id().to_le_bytes());
         out.extend(incarnations.to_le_bytes());
-        out.push(matches!(origin, EventOrigin::Topic { is_synchronized: true, .. }).into());
+        // This byte is unused, but nodes of the previous release expect it.
+        out.push(0);
     }
 }
 
@@ -153,14 +154,10 @@ fn decode_kind(reader: &mut ByteReader<'_>) -> Result<BatchKind, DecodeError> {
     let writer = EventWriter::from_number(reader.u32()?);
     let sequence_id = reader.u32()?;
     let incarnations = reader.u64()?;
-    let synchronized_flag = reader.u8()?;
-    let origin = match (token, writer, synchronized_flag) {
-        (Some(token), _, 0 | 1) => EventOrigin::Topic {
-            topic: EventTopic { writer, id_hash: sequence_id },
-            reader: token,
-            is_synchronized: synchronized_flag == 1,
-        },
-        (None, EventWriter::Load, 0) => EventOrigin::Load { fingerprint: sequence_id },
+    let origin = match (token, writer, reader.u8()?) {
+        (Some(token), _, 0) => {
+            EventOrigin::Topic { topic: EventTopic { writer, id_hash: sequence_id }, reader: token }
+        }
         (None, EventWriter::WindowBuild { origin, version }, 0) if sequence_id == 0 => {
             EventOrigin::WindowBuild { origin, version }
         }

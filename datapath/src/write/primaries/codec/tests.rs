@@ -77,7 +77,6 @@ const READER: ReaderToken =
 const TOPIC: EventOrigin = EventOrigin::Topic {
     topic: EventTopic { writer: EventWriter::Source(SourceId(3)), id_hash: 77 },
     reader: READER,
-    is_synchronized: true,
 };
 const AFTER_HLC: Hlc = Hlc(1 << 60);
 const TIMEOUT: Duration = Duration::from_micros(123_456);
@@ -135,7 +134,6 @@ fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
         BatchKind::Request,
         BatchKind::Rows { reader: READER },
         events(TOPIC),
-        events(EventOrigin::Load { fingerprint: 5 }),
         events(EventOrigin::WindowBuild { origin: RegionId(2), version: SchemaVersion(3) }),
     ] {
         let batch = WriteBatch { kind, ..batch(rows.to_vec()) };

@@ -17,7 +17,7 @@ use crate::{
 };
 use proto::id::{RegionId, RowSetId};
 use registry::{catalog::CatalogView, stream::load::INHERITED_LOAD};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 impl Round<'_> {
     /// Blanks the events of erased keys once the first erasure has waited long enough for others.
@@ -115,7 +115,6 @@ impl Round<'_> {
     pub(super) async fn expire_stream(
         &self,
         stream: &CatalogView,
-        history: Duration,
         table: &mut TableMaintenance,
     ) -> anyhow::Result<()> {
         let id = stream.definition.id;
@@ -139,9 +138,8 @@ impl Round<'_> {
             .filter(|view| view.definition.stream_id() == Some(id))
             .filter_map(|view| Some(view.as_aggregate()?.definition.retention))
             .max();
-        // The `history` of a private stream may be its owner's longest window, which is added anyway.
-        let owner = self.catalog.registry().owner_of(&stream.definition);
-        let history = owner.map_or(history, |owner| owner.history().unwrap_or_default());
+        let history =
+            self.catalog.registry().training_history(&stream.definition).unwrap_or_default();
         let age = history + longest_window.unwrap_or_default();
         let plan = retention::plan_event_expiry(table.own_files(), age, table.now_millis());
         let Some(expiry) = table.log_if_skipped("drop events", plan) else {
@@ -190,9 +188,6 @@ impl Round<'_> {
         view: &CatalogView,
     ) -> anyhow::Result<bool> {
         let Some(stream) = view.definition.stream_id() else { return Ok(false) };
-        if view.definition.private_stream_id().is_some() {
-            return Ok(false);
-        }
         let catalog = Arc::clone(&self.catalog);
         let registry = catalog.registry();
         let lists: Vec<RowSetId> = if registry.stored_view(stream).is_some()

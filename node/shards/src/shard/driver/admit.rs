@@ -8,9 +8,8 @@ use crate::shard::{
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare, would_redate_row_before},
     write_preparer::{PreparedWrite, PrimaryRows, appends_to_stream, locate_rows},
 };
-use datapath::write::{
-    stream::{being_converted_error, find_cutover_millis, takes_directly},
-    writer::{BatchKind, EventBatch, EventOrigin, ReaderToken, WriteBatch, WritePart, WriteRow},
+use datapath::write::writer::{
+    BatchKind, EventBatch, EventOrigin, ReaderToken, WritePart, WriteRow,
 };
 use proto::{
     hlc::{Hlc, HybridClock},
@@ -20,7 +19,7 @@ use proto::{
     request::{RequestFingerprint, RequestId, RequestPartNumber},
     schema::SchemaProvider,
 };
-use registry::{catalog::CatalogView, state::ALL_REGIONS};
+use registry::state::ALL_REGIONS;
 use replication::{
     FencingToken, ReplicaEvent, ReplicaProtocol,
     write::{ReplyId, ShardWrite, ShardWriteError, WriteOutcome},
@@ -54,9 +53,6 @@ impl From<Refusal> for WriteOutcome {
 
 impl ShardDriver {
     pub(in crate::shard) fn admit_write(&mut self, write: PartWriteRequest) {
-        if self.bypasses_new_stream(&write) {
-            self.status_table.record_direct_write(self.now.wall_millis());
-        }
         let is_repeat = self.logged_row_count(&write, 0).is_some();
         if !is_repeat && let Err(refusal) = self.check_admission(&write) {
             // It is no error if the caller no longer exists.
@@ -76,16 +72,6 @@ impl ShardDriver {
         self.submit_pieces(part_id);
     }
 
-    /// Whether a client sends events directly to the keys of a view whose conversion has begun.
-    fn bypasses_new_stream(&self, write: &PartWriteRequest) -> bool {
-        let has_conversion = |row: &WriteRow| {
-            self.catalog.view(row.row_set).is_some_and(|view| find_cutover_millis(view).is_some())
-        };
-        let mut by_view = write.part().rows.chunk_by(|one, next| one.row_set == next.row_set);
-        write.batch.kind.event_origin().is_none()
-            && by_view.any(|rows| rows[0].content.is_event() && has_conversion(&rows[0]))
-    }
-
     /// Returns the number of rows in the log's entry for a piece of the part, or `None` if there is
     /// no such entry. With an entry, the request is a repeat: it needs no disk space and gets its
     /// first response, even if the store is full by now.
@@ -99,19 +85,15 @@ impl ShardDriver {
     /// disk is full or a quota is reached, or if this node does not know the schemas yet.
     fn check_admission(&self, write: &PartWriteRequest) -> Result<(), Refusal> {
         self.check_not_drained()?;
-        for reader in write.batch.kind.reader().iter().chain(&write.other_readers) {
-            check_reader(&self.fences, *reader)?;
+        if let Some(reader) = write.batch.kind.reader() {
+            check_reader(&self.fences, reader)?;
         }
-        if let BatchKind::Events(EventBatch { origin, incarnations }) = write.batch.kind {
-            if !self.injected_bug.has(InjectedBug::OldReadersAccepted) {
-                check_no_loss_since(&self.fences, incarnations)?;
-            }
-            if let EventOrigin::Load { fingerprint } = origin {
-                self.check_event_load(fingerprint, write.part())?;
-            }
+        if let BatchKind::Events(EventBatch { incarnations, .. }) = write.batch.kind
+            && !self.injected_bug.has(InjectedBug::OldReadersAccepted)
+        {
+            check_no_loss_since(&self.fences, incarnations)?;
         }
         let part = write.part();
-        self.check_conversions(write)?;
         if !self.is_resident(part) {
             let message =
                 "the region does not hold these rows' view; write them through another region";
@@ -164,7 +146,7 @@ impl ShardDriver {
         }
         let is_known = |row: &WriteRow| self.catalog.schema(row.row_set, row.schema).is_some();
         // A barrier, and a Kafka reader after a recovery, rely on the definitions that they know.
-        // So does a follower, whose events have fields that an unconverted view would reject.
+        // So does a follower.
         let is_from_topic =
             matches!(write.batch.kind.event_origin(), Some(EventOrigin::Topic { .. }));
         let is_behind_sender = self.catalog.revision() < write.batch.revision
@@ -181,23 +163,14 @@ impl ShardDriver {
         })
     }
 
-    fn check_conversions(&self, write: &PartWriteRequest) -> Result<(), Refusal> {
-        let runs = write.part().rows.chunk_by(|row, next| row.row_set == next.row_set);
-        runs.filter(|rows| rows[0].content.is_event())
-            .filter_map(|rows| self.catalog.view(rows[0].row_set))
-            .try_for_each(|view| check_conversion(view, &write.batch))
-    }
-
     /// Whether a follower or a build sends the part. A quota must stop only new events, because a
     /// stream frees its space by counting, archiving and deleting the events that it has.
     fn is_work_of_stream(&self, write: &PartWriteRequest) -> bool {
         let is_build =
             matches!(write.batch.kind.event_origin(), Some(EventOrigin::WindowBuild { .. }));
         write.part().rows.iter().all(|row| {
-            let is_new_event = write.batch.kind == BatchKind::Request && row.content.is_event();
             self.catalog.view(row.row_set).is_some_and(|view| {
-                view.feed().is_some() && !is_new_event
-                    || view.is_stream() && (is_build || !row.content.is_event())
+                view.feed().is_some() || view.is_stream() && (is_build || !row.content.is_event())
             })
         })
     }
@@ -248,24 +221,6 @@ impl ShardDriver {
             "{cause}; old rows that would be stored with their arrival time are refused for now, \
              because they could bring an erased person back; try again later"
         );
-        Err(Refusal {
-            error: RequestError::new(ErrorReason::NotReady, message),
-            retry_after: Some(RETRY_AFTER),
-        })
-    }
-
-    /// Only the event load that a view has, in its region, may write the partial aggregates of event loads.
-    fn check_event_load(&self, fingerprint: u32, part: &WritePart) -> Result<(), Refusal> {
-        let is_own = |row: &WriteRow| {
-            let load = self.catalog.view(row.row_set)?.as_aggregate()?.definition.load.as_ref()?;
-            let region = self.catalog.registry().region(load.region.as_str())?;
-            Some(load.fingerprint == fingerprint && region.id == self.host.region)
-        };
-        // All rows of an event load belong to one view.
-        if part.rows.first().and_then(is_own) == Some(true) {
-            return Ok(());
-        }
-        let message = "this node does not know of this backfill in its region; try again, through the region in which it began";
         Err(Refusal {
             error: RequestError::new(ErrorReason::NotReady, message),
             retry_after: Some(RETRY_AFTER),
@@ -537,32 +492,6 @@ impl ShardDriver {
     }
 }
 
-/// Refuses events that a sender with old definitions writes directly to the keys of a view, although
-/// they belong in its private stream.
-fn check_conversion(view: &CatalogView, batch: &WriteBatch) -> Result<(), Refusal> {
-    if find_cutover_millis(view).is_none() {
-        return Ok(());
-    }
-    let stream = view.feed().and_then(|feed| feed.stream.stream.as_ref());
-    let inherited = stream.and_then(|stream| stream.inherited.as_ref());
-    let is_outdated = inherited.is_some_and(|inherited| batch.revision < inherited.converted_at);
-    let (reason, advice) = match batch.kind.event_origin() {
-        None if !takes_directly(view, batch.id) => {
-            let error = being_converted_error(view);
-            return Err(Refusal { error, retry_after: Some(RETRY_AFTER) });
-        }
-        Some(EventOrigin::Topic { .. }) if is_outdated => {
-            (ErrorReason::RevisionChanged, "its sources start again at their checkpoints")
-        }
-        Some(EventOrigin::Load { .. }) => {
-            (ErrorReason::InvalidRequest, "upgrade the client too, and repeat the load")
-        }
-        None | Some(EventOrigin::Topic { .. } | EventOrigin::WindowBuild { .. }) => return Ok(()),
-    };
-    let message = format!("view {} was upgraded; {advice}", view.definition.label());
-    Err(Refusal { error: RequestError::new(reason, message), retry_after: None })
-}
-
 /// Checks that the node that read rows from a Kafka topic still reads that partition.
 ///
 /// `fences` must be those that this log thread has applied: a primary that was replaced then learns
@@ -599,7 +528,7 @@ pub fn check_no_loss_since(
         Ordering::Equal => return Ok(()),
         Ordering::Less => (
             ErrorReason::RevisionChanged,
-            "the region has lost data since the first of these events was sent; send them all again, in a load with --restart",
+            "the region has lost data since the first of these events was sent; send them all again",
             None,
         ),
         Ordering::Greater => (

@@ -1,28 +1,25 @@
-//! Prepares the events and deletions of aggregate views. All adjacent events of a key become one change.
+//! Prepares the events that followers send to aggregate views, and the deletions of keys. All adjacent
+//! events of a key become one change.
 
 mod injected_bugs;
 
 use super::{
-    AdmittedRow, CurrentRows, IndexedRowKey, KnownRowState, PreparedPart, SERVED, StoredRecord,
-    ValidationContext, damaged, decode_stored_row, encode_row, find_view, new_version, stream,
-    too_large, without_erased, wrong_kind,
+    AdmittedRow, CurrentRows, IndexedRowKey, PreparedPart, SERVED, StoredRecord, ValidationContext,
+    damaged, decode_stored_row, encode_row, find_view, new_version, stream, too_large,
+    without_erased, wrong_kind,
 };
 use crate::event_stream::KEY_WAS_DELETED;
 use aggregate::{
-    Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events, encode_events,
+    Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events,
     limits::SMALL_PARTIAL_BYTES,
 };
-use datapath::write::{
-    event_time_limits::check_event_time,
-    writer::{EventOrigin, WriteRow},
-};
+use datapath::write::writer::{EventOrigin, WriteRow};
 use proto::{
-    injected_bug::InjectedBug,
     merge::merge,
     reason::{ErrorReason, RequestError},
-    record::{RecordKind, RecordView},
+    record::RecordKind,
     request::{RowRejection, RowSummary},
-    row::{EventWriter, PartialAggregate, Row},
+    row::{EventWriter, Row},
     time::EventTime,
     version::CellVersion,
 };
@@ -53,12 +50,13 @@ impl KeyChange {
     }
 }
 
-/// Adjacent events of one key, after their fields were checked.
+/// Adjacent events of one key.
 struct KeyEvents<'a> {
     writes: &'a [WriteRow],
     view: &'a CatalogView,
     aggregate: &'a AggregateView,
-    /// The valid events that some feature selects.
+    writer: EventWriter,
+    /// The events that some feature selects.
     selected: Vec<Event<'a>>,
     outcome: RowSummary,
 }
@@ -166,20 +164,13 @@ impl<'a> KeyEvents<'a> {
         let view = find_view(rows[0].row_set, context.catalog)?;
         let aggregate =
             view.as_aggregate().ok_or_else(|| wrong_kind(view, "rows, and no events"))?;
-        if context.events.is_none() && !context.injected_bug.has(InjectedBug::ImportBeforeClose) {
-            check_not_closed(view, aggregate)?;
-        }
-        let mut selected = Vec::with_capacity(rows.len());
-        let mut outcome = RowSummary::default();
-        for row in rows {
-            match check_event(row, view, aggregate, context) {
-                Ok(event) if event.is_selected(&aggregate.stored.schema) => selected.push(event),
-                Ok(_) => {}
-                Err(error) => outcome.rejected.push(reject(row, error)),
-            }
-        }
-        outcome.accepted = (rows.len() - outcome.rejected.len()) as u32;
-        Ok(Self { writes: rows, view, aggregate, selected, outcome })
+        let Some(EventOrigin::Topic { topic, .. }) = context.event_origin() else {
+            return Err(wrong_kind(view, "events only from its stream"));
+        };
+        let events = rows.iter().filter_map(|row| select_event(row, aggregate, context));
+        let outcome = RowSummary { accepted: rows.len() as u32, ..RowSummary::default() };
+        let writer = topic.writer;
+        Ok(Self { writes: rows, view, aggregate, writer, selected: events.collect(), outcome })
     }
 
     /// The key's base and overlay, unless there is nothing to add to them.
@@ -190,33 +181,13 @@ impl<'a> KeyEvents<'a> {
     }
 }
 
-/// Rejects direct events once a converted view's old table is complete. The rejection is committed
-/// to the log, so it proves that no earlier attempt has written the events, even to another primary.
-fn check_not_closed(view: &CatalogView, aggregate: &AggregateView) -> Result<(), RequestError> {
-    let conversion = aggregate.definition.conversion.as_ref();
-    if conversion.is_none_or(|conversion| conversion.closed_at_millis.is_none()) {
-        return Ok(());
-    }
-    let message = format!(
-        "the request id is older than the upgrade of view {}; send the rejected events with a \
-         new id, and check the writer's clock",
-        view.definition.label()
-    );
-    Err(RequestError::for_field(ErrorReason::RequestIdExpired, "request_id", message))
-}
-
-/// Whether a stream has accepted the events, and has therefore checked and archived them.
-fn is_from_follower(aggregate: &AggregateView, context: &ValidationContext<'_>) -> bool {
-    aggregate.feed.is_some() && matches!(context.event_origin(), Some(EventOrigin::Topic { .. }))
-}
-
 fn change_key(
     events: KeyEvents<'_>,
     [base, overlay]: [StoredRecord; 2],
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<KeyChange, RequestError> {
-    let KeyEvents { writes, view, aggregate, selected: mut events, outcome } = events;
+    let KeyEvents { writes, view, aggregate, writer, selected: mut events, outcome } = events;
     let first = &writes[0];
     let mut change = KeyChange::without_records(outcome);
     let overlay_view = find_view(aggregate.stored.overlay, context.catalog)?;
@@ -227,23 +198,15 @@ fn change_key(
         let row = row.and_then(|row| without_erased(row, erasure, view.newest_schema()));
         Ok::<_, RequestError>(row.unwrap_or_default())
     };
-    let mut base = decode(base, view)?;
+    let base = decode(base, view)?;
     let overlay = decode(overlay, overlay_view)?;
     let erased_through = erasure.map(|erasure| erasure.through);
-    let earlier_deletion = find_earlier_deletion(first, aggregate, context, current_rows)?
-        .filter(|deletion| Some(deletion.event_time) > erased_through);
-    let hidden_through = earlier_deletion.map(|deletion| deletion.event_time).or(erased_through);
     let selected = events.len();
-    events.retain(|event| Some(event.time()) > hidden_through);
+    events.retain(|event| Some(event.time()) > erased_through);
     let erased = (selected - events.len()) as u32;
-    // What this version has counted already was not deleted, and a tombstone would hide it.
-    let inherited = earlier_deletion.filter(|_| base.is_empty());
-    base.deletion = base.deletion.max(inherited);
     let update_context = UpdateContext {
         schema: &aggregate.stored.schema,
-        writer: context
-            .event_origin()
-            .map_or(EventWriter::Region(context.region), EventOrigin::writer),
+        writer,
         version: new_version(first, WriteOrder::WriteTime, context),
         // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
         now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
@@ -265,20 +228,7 @@ fn change_key(
         .unwrap_or_else(|| add_events(&events, rows, &update_context))
         .map_err(damaged)?;
     let records = &mut change.row.records;
-    // The earlier version may be gone when these events are read again.
-    let inherited = inherited.filter(|deletion| deletion.event_time >= view.expiry_watermark);
-    if let Some((layer, mut sent)) = update.change {
-        sent.deletion = inherited;
-        if view.history().is_some() && !is_from_follower(aggregate, context) {
-            let bytes = encode_for_old_table(events, &update.added, aggregate).into();
-            let added = Row::from_partial(PartialAggregate { bytes, ..sent.partials()[0] });
-            records.push(encode_row(
-                &added,
-                RecordKind::Events,
-                first.key.as_bytes(),
-                view.newest_schema(),
-            )?);
-        }
+    if let Some((layer, sent)) = update.change {
         let (schema, current) = match layer {
             Layer::Base => (view.newest_schema(), base),
             Layer::Overlay => (overlay_view.newest_schema(), overlay),
@@ -293,10 +243,6 @@ fn change_key(
                 to_record(&merged, RecordKind::Image)?,
             ]);
         }
-    } else if let Some(deletion) = inherited {
-        let tombstone = Row::deleted(deletion);
-        let key = first.key.as_bytes();
-        records.push(encode_row(&tombstone, RecordKind::Tombstone, key, view.newest_schema())?);
     }
     let EventCounts { repeated, deleted, expired } = update.skipped;
     change.outcome.superseded = repeated + deleted + erased;
@@ -307,22 +253,7 @@ fn change_key(
     Ok(change)
 }
 
-/// Encodes the added events without the fields that the view has got with its private stream.
-fn encode_for_old_table(
-    mut events: Vec<Event<'_>>,
-    added: &[usize],
-    aggregate: &AggregateView,
-) -> Vec<u8> {
-    let stream = aggregate.feed.as_ref().and_then(|feed| feed.stream.stream.as_ref());
-    if let Some(inherited) = stream.and_then(|stream| stream.inherited.as_ref()) {
-        for event in &mut events {
-            event.truncate_fields(inherited.field_count);
-        }
-    }
-    encode_events(added.iter().map(|index| &events[*index]))
-}
-
-/// Tells the follower of a private stream which events a deletion hides, so that their writers get
+/// Tells the follower which events a deletion hides, so that their writers get
 /// them reported as superseded. The key has skipped its oldest `skipped_count` events.
 fn name_deleted_events(
     rows: &[WriteRow],
@@ -333,16 +264,13 @@ fn name_deleted_events(
 ) {
     let Some(aggregate) = view.as_aggregate() else { return };
     let writer = context.event_origin().map(EventOrigin::writer);
-    if view.definition.private_stream_id().is_none()
+    if !context.catalog.takes_deletions(view)
         || writer != Some(EventWriter::Region(context.region))
         || context.catalog.registry().current_generation(view.definition.id) != view.row_set
     {
         return;
     }
-    let is_selected = |row: &&WriteRow| {
-        check_event(row, view, aggregate, context)
-            .is_ok_and(|event| event.is_selected(&aggregate.stored.schema))
-    };
+    let is_selected = |row: &&WriteRow| select_event(row, aggregate, context).is_some();
     let mut hidden: Vec<_> = rows.iter().filter(is_selected).collect();
     hidden.sort_by_key(|row| row.event_time);
     hidden.truncate(skipped_count as usize);
@@ -355,75 +283,21 @@ fn name_deleted_events(
     outcome.rejected.extend(hidden.into_iter().map(|row| reject(row, error.clone())));
 }
 
-/// A new version of a view reads the same topics and files, which may still have the events of a deleted key.
-fn find_earlier_deletion(
-    row: &WriteRow,
-    aggregate: &AggregateView,
-    context: &ValidationContext<'_>,
-    current_rows: &impl CurrentRows,
-) -> Result<Option<CellVersion>, RequestError> {
-    let mut earlier =
-        aggregate.earlier_versions.iter().filter_map(|id| context.catalog.current_view(*id));
-    earlier.try_fold(None, |latest, earlier| {
-        let key = IndexedRowKey::in_row_set(row, earlier.row_set);
-        if !matches!(current_rows.known_state(key), KnownRowState::Other) {
-            return Ok(latest);
-        }
-        let Some(bytes) = current_rows.read(key)? else {
-            return Ok(latest);
-        };
-        let record = RecordView::parse(&bytes).map_err(damaged)?;
-        let hides_events = earlier.as_aggregate().is_some()
-            || context.catalog.unlisted_erasure(earlier, &record).is_some();
-        Ok(latest.max(record.deletion().filter(|_| hides_events)))
-    })
-}
-
-pub(super) fn check_time(
-    row: &WriteRow,
-    view: &CatalogView,
-    context: &ValidationContext<'_>,
-) -> Result<EventTime, RequestError> {
-    let time = row.event_time.ok_or_else(|| {
-        let message = "an event needs an event_time, which decides the windows that it counts in";
-        RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
-    })?;
-    check_event_time(time, view, context.catalog, context.min_write_time)?;
-    Ok(time)
-}
-
-fn check_event<'a>(
+/// Returns the event of a row if some feature selects it. The stream has already checked the event.
+fn select_event<'a>(
     row: &'a WriteRow,
-    view: &CatalogView,
     aggregate: &AggregateView,
     context: &ValidationContext<'_>,
-) -> Result<Event<'a>, RequestError> {
-    let event = row.content.as_event().expect("only events are prepared key by key");
-    let offset = context.event_origin().zip(event.offset).map(|(origin, place)| TopicOffset {
+) -> Option<Event<'a>> {
+    let written = row.content.as_event()?;
+    let offset = context.event_origin().zip(written.offset).map(|(origin, place)| TopicOffset {
         topic: origin.sequence_id(),
         partition: place.partition,
         offset: place.offset,
     });
-    if is_from_follower(aggregate, context)
-        && let Some(time) = row.event_time
-    {
-        return Ok(Event::from_stream(&aggregate.stored.schema, time, &event.fields, offset));
-    }
-    let time = check_time(row, view, context)?;
-    let is_load = matches!(context.event_origin(), Some(EventOrigin::Load { .. }));
-    let since = aggregate.definition.events.since;
-    if is_load != since.is_some_and(|since| time < since.event_time()) {
-        let message = if is_load {
-            "the event is not older than the view's events.since, so it is counted when it \
-             arrives from a source or a write; the backfill does not need it, so keep the files \
-             as they are"
-        } else {
-            "the event is older than the view's events.since; add it to the backfill of `atoll load`"
-        };
-        return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
-    }
-    Event::new(&aggregate.stored.schema, time, &event.fields, offset)
-        .map_err(|error| view.definition.describe_event_error(error))
+    let schema = &aggregate.stored.schema;
+    let event = Event::from_stream(schema, row.event_time?, &written.fields, offset);
+    event.is_selected(schema).then_some(event)
 }
 
 /// Deletes both rows of a key. Every deletion is an erasure, because no event can be taken out

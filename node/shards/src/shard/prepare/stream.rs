@@ -3,12 +3,13 @@
 
 use super::{
     CurrentRows, IndexedRowKey, ValidationContext, damaged, encode_row,
-    events::{KeyChange, check_time, reject},
+    events::{KeyChange, reject},
     new_version,
 };
 use aggregate::{EventError, limits::PARTITIONS};
 use bytes::Bytes;
 use datapath::write::{
+    event_time_limits::check_event_time,
     stream::check_event,
     writer::{EventBatch, EventOrigin, EventTopic, WriteRow},
 };
@@ -105,16 +106,18 @@ fn count_unserved(
     context: &ValidationContext<'_>,
 ) -> RowSummary {
     let is_live = !matches!(origin, ChunkOrigin::Load(_));
-    let owner = stream.definition.owner_id().and_then(|id| context.catalog.current_view(id));
+    let id = stream.definition.id;
     let now = context.min_write_time.event_time();
-    let expired_before = owner.and_then(|owner| Some(owner.as_aggregate()?.expired_before(now)));
-    let has_keys = owner.is_some_and(|owner| !owner.entity.keys.is_empty());
+    let views = context.catalog.views_of_stream(id).iter();
+    let expired_before =
+        views.filter_map(|view| Some(view.as_aggregate()?.expired_before(now))).min();
+    let is_blanked = context.catalog.view_with_whole_events(id).is_some();
     let mut counts = RowSummary::default();
     for event in events {
-        let is_erased = has_keys && event.fields.count() == 0;
+        let is_erased = is_blanked && event.fields.count() == 0;
         if is_erased || (is_live && stream.stream_loads.load_at(event.time).is_some()) {
             counts.superseded += 1;
-        } else if expired_before.is_some_and(|limit| event.time < limit) {
+        } else if is_live && expired_before.is_some_and(|limit| event.time < limit) {
             counts.expired += 1;
         }
     }
@@ -188,13 +191,12 @@ fn find_origin(
                 origin:
                     EventOrigin::Topic {
                         topic: EventTopic { writer: EventWriter::Source(source), id_hash },
-                        is_synchronized,
                         ..
                     },
                 incarnations,
             }),
         ) => {
-            let pass = KafkaPass { incarnations, is_synchronized, is_replay: false };
+            let pass = KafkaPass { incarnations, is_replay: false };
             Ok(ChunkOrigin::Kafka { source, topic: id_hash, pass })
         }
         _ => Err(RequestError::new(
@@ -210,7 +212,11 @@ fn admit_event(
     stream: &CatalogView,
     context: &ValidationContext<'_>,
 ) -> Result<StreamEvent, RequestError> {
-    let time = check_time(row, stream, context)?;
+    let time = row.event_time.ok_or_else(|| {
+        let message = "an event needs an event_time, which decides the windows that it counts in";
+        RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
+    })?;
+    check_event_time(time, stream, context.catalog, context.min_write_time)?;
     let event = row.content.as_event().expect("only events are appended");
     let fields = check_event(stream, &event.fields)?;
     let fields = if event.is_erased { CellList::default() } else { fields };

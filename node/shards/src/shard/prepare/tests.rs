@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::shard::row_merge::{MergeOptions, MergedRow, merge_row};
-use datapath::write::writer::{EventWrite, RowWrite, WriteContent};
+use datapath::write::writer::{RowWrite, WriteContent};
 use proto::{
     id::{FeatureId, RowSetId, SchemaVersion},
     key::EntityKey,
@@ -470,70 +470,4 @@ fn deletion_of_a_changelog_that_may_have_been_collected_leaves_newer_values() {
     };
     let rejected = prepare_one(&catalog, replayed, &rows).outcome.rejected;
     assert_eq!(rejected[0].error.reason, ErrorReason::EventTimeTooOld);
-}
-
-#[test]
-fn events_that_were_erased_in_a_view_do_not_count_in_its_next_version() {
-    let view = |name, version| {
-        format!(
-            "  - {{ name: {name}, version: {version}, entity: customer, events: {{}}, \
-             features: [{{ name: n, aggregate: count, window: 1d }}] }}\n"
-        )
-    };
-    let catalog = catalog_with(
-        &["eu"],
-        &[DEFINITIONS.to_owned(), view("taps", 1), view("taps", 2), view("other", 2)].concat(),
-    );
-    let id = |name: &str, version| {
-        catalog.project("shop").unwrap().view(&format!("{name}@{version}")).unwrap().row_set
-    };
-    let first = id("taps", 1);
-    let second = id("taps", 2);
-    let event = |view, minutes_ago: u64| WriteRow {
-        row_set: view,
-        content: WriteContent::Event(EventWrite {
-            fields: Default::default(),
-            offset: None,
-            is_erased: false,
-        }),
-        ..new_write(&catalog, "taps", EVENT_MICROS - minutes_ago * 60_000_000, RowChange::Delete)
-    };
-    let write_time = Hlc::from_millis(NOW_MILLIS - 3_600_000);
-    let event_time = write_time.event_time().plus(catalog.max_future() + catalog.max_offset());
-    let erasure = CellVersion { event_time, write_time, origin: RegionId(1) };
-    let schema = catalog.view(first).unwrap().newest_schema();
-    let mut tombstone = encode(
-        &Row::deleted(erasure),
-        RecordKind::Tombstone,
-        event(first, 0).key.as_bytes(),
-        schema,
-    )
-    .unwrap();
-    seal(&mut tombstone.bytes, proto::id::Position(1));
-
-    // The first event of the key is an erased one, or a later one.
-    for (minutes_ago, kinds) in
-        [(90, &[RecordKind::Tombstone][..]), (1, &[RecordKind::Events, RecordKind::ImageAndDelta])]
-    {
-        let mut rows = TestRows {
-            records: [(first.0, tombstone.bytes.clone())].into(),
-            ..TestRows::default()
-        };
-        let skipped = |rows: &TestRows, view, minutes_ago| {
-            prepare_one(&catalog, event(view, minutes_ago), rows).outcome.superseded
-        };
-        assert_eq!([second, id("other", 2)].map(|view| skipped(&rows, view, 90)), [1, 0]);
-        assert_eq!(write(&catalog, &mut rows, 2, event(second, minutes_ago)), kinds);
-        rows.records.remove(&first.0);
-        assert_eq!([90, 1].map(|minutes_ago| skipped(&rows, second, minutes_ago)), [1, 0]);
-    }
-
-    // The next version had an event of its stream before the erasure, and gets its backfill afterwards.
-    let mut rows = TestRows::default();
-    write(&catalog, &mut rows, 2, event(second, 1));
-    rows.records.insert(first.0, tombstone.bytes);
-    assert_eq!(write(&catalog, &mut rows, 3, event(second, 90)), []);
-    assert_eq!(prepare_one(&catalog, event(second, 90), &rows).outcome.superseded, 1);
-    write(&catalog, &mut rows, 4, event(second, 1));
-    assert_eq!(RecordView::parse(&rows.records[&second.0]).unwrap().deletion(), None);
 }

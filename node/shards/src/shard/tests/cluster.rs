@@ -17,7 +17,7 @@ use crate::{
 use bytes::Bytes;
 use datapath::{
     deadline::Deadline,
-    write::writer::{AckLevel, BatchKind, ReaderToken, RowChange, WriteBatch, WritePart},
+    write::writer::{AckLevel, BatchKind, RowChange, WriteBatch, WritePart},
 };
 use proto::{
     entry::EntryView,
@@ -42,8 +42,6 @@ pub struct TestCluster {
     pub region: TestRegionalGroup,
     pub clock: TestClock,
     pub catalog: Arc<Catalog>,
-    /// The readers that each request names besides its own.
-    pub other_readers: Vec<ReaderToken>,
     origin: RegionId,
     requests: u64,
     writes: i64,
@@ -103,7 +101,6 @@ impl TestCluster {
             clock: clock.clone(),
             catalog: environment.catalog,
             origin: environment.region,
-            other_readers: Vec::new(),
             requests: 0,
             writes: 0,
         }
@@ -196,7 +193,6 @@ impl TestCluster {
             part_index: 0,
             fence: self.region.configuration().fence,
             after_hlc,
-            other_readers: self.other_readers.clone(),
             prepared: prepared.map(Box::new),
             reply,
         };

@@ -36,15 +36,6 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
     };
     assert_eq!((error.reason, retry_after), (ErrorReason::RevisionChanged, None));
     assert_eq!(cluster.send(&written).await, receipt);
-
-    cluster.other_readers = late.kind.reader().into_iter().collect();
-    let joined = read_batch(&mut cluster, new_fence);
-    let outcome = cluster.try_send(&joined).await;
-    assert_eq!(
-        outcome,
-        Some(WriteOutcome::Refused { error, retry_after }),
-        "one of its readers was replaced"
-    );
 }
 
 #[test]
