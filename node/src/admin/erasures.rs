@@ -218,11 +218,7 @@ impl AdminHandler {
         let erasure = wire::codec::decode(request.encode_to_vec().into())
             .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let parsed = ErasedKeys::parse(&catalog, &erasure).await?;
-        let entries = parsed.to_entries().await?.ok_or_else(|| {
-            let message =
-                "the cluster keeps a list of erasures only after `atoll upgrade finalize`";
-            ApiError::new(ErrorReason::IncompatibleChange, message)
-        })?;
+        let entries = parsed.to_entries().await?;
         let request = ReportErasures { entries, checks_files: true };
         let mut reports = Vec::new();
         for region in catalog.registry().regions.values() {
