@@ -9,8 +9,9 @@
 //!
 //! The id of the store is in `store/`, together with the rows.
 
+use migrate::format::StoredFormatError;
 use proto::{
-    format::{ClusterFormat, FormatError, FormatRange},
+    format::{ClusterFormat, FormatRange},
     id::{ClusterId, NodeId},
 };
 use rustix::fs::{FlockOperation, flock};
@@ -58,7 +59,7 @@ pub enum DataDirError {
     InUse(PathBuf),
     /// The directory's format is not one of this release.
     #[error("this program cannot use the data directory {path}, because it {reason}")]
-    Format { path: PathBuf, reason: FormatError },
+    Format { path: PathBuf, reason: StoredFormatError },
     /// A file with an id has other content.
     #[error(
         "{path} contains {text:?}, which is not an id; restore the file, or start a new node with an empty directory"
@@ -100,7 +101,7 @@ impl DataDir {
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| DataDirError::InUse(path.to_owned()))?;
         let format = read_or_write(&path.join(FORMAT_FILE), FormatRange::SUPPORTED.oldest.0)?;
-        let checked = FormatRange::SUPPORTED.check(ClusterFormat(format));
+        let checked = migrate::format::check_stored(ClusterFormat(format));
         checked.map_err(|reason| DataDirError::Format { path: path.to_owned(), reason })?;
         let node = read_or_write(&path.join("node-id"), new_id)?;
         Ok(Self { path: path.to_owned(), node, _lock: lock })

@@ -5,7 +5,6 @@ pub mod clock_offsets;
 pub mod cluster_format;
 pub mod cluster_init;
 pub mod cluster_join;
-pub mod confirmed_revision;
 pub mod departures;
 pub mod enrollment;
 pub mod gossip;

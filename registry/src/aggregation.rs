@@ -7,18 +7,16 @@ use super::{
     checks::Checks,
     definition::{FeatureDefinition, ViewDefinition},
     duration::HumanDuration,
-    event_condition::{FieldCondition, is_float},
-    event_load::EventLoad,
+    event_condition::FieldCondition,
     schema,
     source::{EventTimeDefinition, ViewSourceDefinition},
     state::{Feature, View},
-    stream::{build::StreamInput, conversion::Conversion},
-    window_build::RegionBuilds,
+    stream::{build::StreamInput, inherited::{Conversion, EventLoad, RegionBuilds}},
 };
 use aggregate::{
     Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventError, EventFilter,
     FloatSums, InvalidWindowError, Operand, WindowAggregate,
-    limits::{FIELDS, HALF_LIVES_AHEAD, MAX_DAILY_WINDOW, PARTIAL_BYTES, SKETCH_BYTES, SOURCES},
+    limits::{FIELDS, HALF_LIVES_AHEAD, PARTIAL_BYTES, SKETCH_BYTES, SOURCES},
 };
 use jiff::Timestamp;
 use proto::{
@@ -136,7 +134,7 @@ pub struct Aggregation {
     /// Set for a view of a stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<StreamInput>,
-    /// Set from the moment at which a view of release 0.2.0 begins to move to a private stream.
+    /// Set if the view is older than its stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conversion: Option<Conversion>,
     /// The row set of the overlays. The bases are the view's first generation, whose id is smaller.
@@ -299,12 +297,6 @@ impl FeatureDefinition {
 }
 
 impl ViewDefinition {
-    /// Whether a feature of its inline `events` needs more than release 0.2.0 can compute.
-    pub(super) fn has_new_aggregates(&self) -> bool {
-        let computations = self.features.iter().filter_map(|feature| feature.computation().ok()?);
-        self.events.as_ref().is_some_and(|events| events.has_new_aggregates(computations))
-    }
-
     /// The type of one of its features: the one in the file, or the result of its computation.
     pub(super) fn type_of(
         &self,
@@ -326,7 +318,7 @@ impl ViewDefinition {
         }
     }
 
-    pub(super) fn find_computation(&self, name: &Name) -> Option<Computation> {
+    pub fn find_computation(&self, name: &Name) -> Option<Computation> {
         let feature = self
             .features
             .iter()
@@ -359,7 +351,7 @@ impl View {
         self.schema_with_old_layout(&self.computations()).map(Some)
     }
 
-    pub(super) fn find_computation(&self, name: &Name) -> Option<Computation> {
+    pub fn find_computation(&self, name: &Name) -> Option<Computation> {
         self.feature(name)?.1.computation.clone()
     }
 
@@ -370,14 +362,8 @@ impl View {
             .ok()
     }
 
-    /// Whether a feature needs more than release 0.2.0 can compute.
-    pub(super) fn has_new_aggregates(&self) -> bool {
-        let computations = self.features.iter().filter_map(|feature| feature.computation.clone());
-        self.events().is_some_and(|events| events.has_new_aggregates(computations))
-    }
-
     /// Says why this view cannot store events that are up to `max_future` ahead, if it cannot.
-    pub(super) fn describe_exceeded_limit(&self, max_future: Duration) -> Option<String> {
+    pub fn describe_exceeded_limit(&self, max_future: Duration) -> Option<String> {
         let short_half_life = self.features.iter().find_map(|feature| {
             let Some(Computation::Window(computation)) = &feature.computation else { return None };
             (computation.half_life?.duration() * HALF_LIVES_AHEAD < max_future).then(|| {
@@ -413,7 +399,7 @@ impl View {
     }
 
     fn describe_oversized_rows(&self, max_future: Duration) -> Option<String> {
-        // Reproducible sums need more space, but every view that release 0.2.0 accepted must still fit.
+        // Reproducible sums need more space, but the limit is stated for plain ones.
         let mut plain_view = self.clone();
         plain_view.aggregation.as_mut()?.float_sums = FloatSums::Plain;
         let schema = plain_view.aggregate_schema().ok()??;
@@ -477,44 +463,12 @@ impl EventsDefinition {
         }
     }
 
-    /// Whether both mean the same events. They may come from other sources and fields of records.
-    pub(super) fn has_same_events(&self, other: &Self) -> bool {
-        let fields = |events: &Self| {
-            events.fields.iter().map(|field| (field.name.clone(), field.ty)).collect::<Vec<_>>()
-        };
-        self.since == other.since && fields(self) == fields(other)
-    }
-
-    /// Whether the nodes and clients of release 0.2.0 can compute this from these events.
-    pub fn is_known_to_old_release(&self, computation: &WindowComputation) -> bool {
-        let WindowComputation { function, of, window, filters, n: _, p, half_life } = computation;
-        let type_of = |name: &str| self.find_field(name).ok().map(|(_, ty)| ty);
-        let adds_booleans = matches!(function, AggregateFunction::Sum | AggregateFunction::Avg)
-            && of.as_deref().and_then(type_of) == Some(ScalarType::Bool);
-        let has_plain_filters = filters.iter().all(|(name, condition)| {
-            condition.plain_values().is_some() && !type_of(name.as_str()).is_some_and(is_float)
-        });
-        function.is_known_to_old_release()
-            && window.duration() <= MAX_DAILY_WINDOW
-            && p.is_none()
-            && half_life.is_none()
-            && has_plain_filters
-            && !adds_booleans
-    }
-
-    fn has_new_aggregates(&self, mut computations: impl Iterator<Item = Computation>) -> bool {
-        computations.any(|computation| match computation {
-            Computation::Window(window) => !self.is_known_to_old_release(&window),
-            Computation::Ratio(_) => false,
-        })
-    }
-
     pub(super) fn empty_schema(&self) -> AggregateSchema {
         AggregateSchema::new(self.fields.iter().map(|field| field.ty).collect())
     }
 
     /// Replaces the names in a computation. `find` returns the computation of another feature.
-    pub(super) fn resolve(
+    pub fn resolve(
         &self,
         computation: &Computation,
         find: impl Fn(&Name) -> Option<Computation>,

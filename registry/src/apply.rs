@@ -8,8 +8,9 @@ use super::{
     plan::{OmittedObjects, RegistryPlan},
     quota::Quota,
     region::{ClusterSettings, Region, RegionConfig, RegionState, RegionalGroup},
+    rules::{PresentRules, Rules},
     state::{HistoryEntry, Registry, View},
-    stream::{build::BuildChange, conversion::ConversionStep},
+    stream::build::BuildChange,
 };
 use proto::{
     conversion::value_text::format_micros,
@@ -29,6 +30,15 @@ impl Registry {
     /// outcome of the first attempt. Only changes count as attempts: a request without effect may
     /// be executed again.
     pub fn apply(&mut self, command: RegistryCommand) -> RegistryOutcome {
+        self.apply_by(&PresentRules, command)
+    }
+
+    /// Like [`Self::apply`], for a command that may be older than the present rules.
+    pub fn apply_by(
+        &mut self,
+        rules: &'static dyn Rules,
+        command: RegistryCommand,
+    ) -> RegistryOutcome {
         let first_outcome = command.idempotency_key.and_then(|key| self.find_outcome(key));
         if let Some(outcome) = first_outcome {
             return outcome;
@@ -41,10 +51,6 @@ impl Registry {
             RegistryRequest::RecordRestoreProgress { .. }
                 | RegistryRequest::RecordBackup { .. }
                 | RegistryRequest::ChangeModel { change: ModelChange::RecordSkewReport { .. } }
-                | RegistryRequest::ConvertView {
-                    step: ConversionStep::Prepare { .. } | ConversionStep::Cancel,
-                    ..
-                }
                 | RegistryRequest::ChangeBuild {
                     change: BuildChange::FinishSlices { .. } | BuildChange::ReportProblem { .. },
                     ..
@@ -58,7 +64,7 @@ impl Registry {
             matches!(command.request, RegistryRequest::RaiseExpiryWatermarks { .. });
         let is_of_stream = matches!(command.request, RegistryRequest::ChangeStream { .. });
         let changes_definitions = command.request.changes_definitions();
-        let result = next.execute(command.request, command.at_millis);
+        let result = next.execute(rules, command.request, command.at_millis);
         match result {
             Err(refusals) => RegistryOutcome::Refused { revision: self.revision, refusals },
             Ok((changes, plan)) if changes.is_empty() => {
@@ -108,6 +114,7 @@ impl Registry {
 
     fn execute(
         &mut self,
+        rules: &'static dyn Rules,
         request: RegistryRequest,
         at_millis: u64,
     ) -> Result<ChangeSummary, Vec<RequestError>> {
@@ -132,7 +139,7 @@ impl Registry {
                     .map_err(|error| vec![error])?;
                 let omitted_objects =
                     if prune { OmittedObjects::Remove } else { OmittedObjects::Keep };
-                let (plan, mut next) = self.draft(&definitions, omitted_objects);
+                let (plan, mut next) = self.draft_by(rules, &definitions, omitted_objects);
                 if keeps_removed_rows {
                     next.keep_removed_views(self, at_millis);
                 }
@@ -142,11 +149,11 @@ impl Registry {
                 self.check_not_restoring().map_err(|error| vec![error])?;
                 self.check_revision(expect_revision).map_err(|error| vec![error])?;
                 let (plan, next) =
-                    self.draft_rollback(target_revision).map_err(|error| vec![error])?;
+                    self.draft_rollback_by(rules, target_revision).map_err(|error| vec![error])?;
                 return self.apply_plan(plan, next, breaking_changes);
             }
             RegistryRequest::ReviewProposal { id, decision, reviewer, comment } => {
-                return self.review_proposal(id, decision, reviewer, comment, at_millis);
+                return self.review_proposal(rules, id, decision, reviewer, comment, at_millis);
             }
             RegistryRequest::CreateProposal { change } => self.create_proposal(change, at_millis),
             RegistryRequest::ManageProject { project, files } => {
@@ -203,23 +210,6 @@ impl Registry {
             RegistryRequest::ChangeGeneration { view, change } => {
                 self.change_generation(view, change, at_millis)
             }
-            RegistryRequest::RecordEventLoad {
-                view,
-                region,
-                fingerprint,
-                is_complete,
-                known_after_micros,
-            } => self.record_event_load(
-                view,
-                region,
-                fingerprint,
-                is_complete,
-                known_after_micros,
-                at_millis,
-            ),
-            RegistryRequest::RecordWindowBuild { view, version, origin, progress } => {
-                Ok(self.record_window_build(view, version, origin, progress))
-            }
             RegistryRequest::RecordReplacedBackfill { view } => {
                 Ok(self.record_replaced_backfill(view))
             }
@@ -235,13 +225,13 @@ impl Registry {
             RegistryRequest::ChangeBuild { view, generation, change } => {
                 Ok(self.change_build(view, generation, change, at_millis).into_iter().collect())
             }
-            RegistryRequest::ConvertView { view, step } => {
-                self.take_conversion_step(view, step, at_millis)
-            }
             RegistryRequest::ChangeModel { change } => self.change_model(change),
-            RegistryRequest::RecordInheritedErasures => Ok(self.record_inherited_erasures()),
-            RegistryRequest::RecordInheritedDeletions { region, views } => {
-                Ok(self.record_inherited_deletions(region, &views))
+            RegistryRequest::ConvertView(_)
+            | RegistryRequest::RecordEventLoad(_)
+            | RegistryRequest::RecordWindowBuild(_)
+            | RegistryRequest::RecordInheritedErasures
+            | RegistryRequest::RecordInheritedDeletions(_) => {
+                rules.execute_migration(self, request, at_millis)
             }
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {

@@ -259,16 +259,14 @@ impl Registry {
         self.history.clear();
         self.adopt_restored_streams(regions);
         // An erasure list knows the shard of a key only by a hash with the seed of its cluster.
-        if self.has_erasure_lists() {
-            if let Some((own, old)) =
-                self.cluster_settings.as_mut().zip(backup_registry.cluster_settings)
-            {
-                Arc::make_mut(own).sharding.seed = old.sharding.seed;
-            }
-            self.erasure_lists = backup_registry.erasure_lists;
-            self.add_erasure_lists(self.next_ids.entity);
-            self.adopt_earlier_history(backup_registry.earlier_history, regions);
+        if let Some((own, old)) =
+            self.cluster_settings.as_mut().zip(backup_registry.cluster_settings)
+        {
+            Arc::make_mut(own).sharding.seed = old.sharding.seed;
         }
+        self.erasure_lists = backup_registry.erasure_lists;
+        self.add_erasure_lists(self.next_ids.entity);
+        self.adopt_earlier_history(backup_registry.earlier_history, regions);
         Ok(())
     }
 
@@ -301,7 +299,7 @@ impl Registry {
     }
 
     /// Fails during a restore, since the rows that it loads rely on the present definitions.
-    pub(super) fn check_not_restoring(&self) -> Result<(), RequestError> {
+    pub fn check_not_restoring(&self) -> Result<(), RequestError> {
         match &self.restore_progress {
             Some(progress) => Err(RequestError::new(ErrorReason::NotReady, progress.describe())),
             None => Ok(()),

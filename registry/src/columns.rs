@@ -156,8 +156,7 @@ impl Registry {
         earlier: &Self,
         earlier_service: &Service,
     ) {
-        let Some(service) = self.services.get(&id).filter(|_| self.has_reproducible_training())
-        else {
+        let Some(service) = self.services.get(&id) else {
             return;
         };
         let mut category_counts = BTreeMap::new();

@@ -5,7 +5,7 @@
 
 use super::{
     access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange},
-    definition::{DefinitionFile, ServiceDefinition, ViewDefinition},
+    definition::DefinitionFile,
     generation::GenerationChange,
     model::ModelChange,
     plan::RegistryPlan,
@@ -13,21 +13,20 @@ use super::{
     quota::Quota,
     region::{ClusterSettings, RegionConfig, RegionState},
     restore::RestoreSource,
-    state::{Registry, View},
+    state::Registry,
     store_change::StoreChange,
-    stream::{StreamChange, build::BuildChange, conversion::ConversionStep},
-    window_build::BuildProgress,
+    stream::{StreamChange, build::BuildChange},
 };
 use proto::{
     format::ClusterFormat,
-    id::{NodeId, RegionId, Revision, RowSetId, SchemaVersion, TokenId, ViewId},
+    id::{NodeId, RegionId, Revision, RowSetId, TokenId, ViewId},
     name::Name,
     reason::RequestError,
     state_machine::{self, IdempotencyKey},
     time::EventTime,
 };
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use serde_json::Value;
 
 /// A request for a change, with its author and time: the state machine has no clock.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -184,31 +183,8 @@ pub enum RegistryRequest {
     RaiseFormat { format: ClusterFormat },
     /// Takes a step in the rotation of the certificate authority. Since version 11.
     RotateAuthority { change: RotationChange },
-    /// Begins, continues or completes the event load of an aggregate view. Since version 11.
-    #[serde(rename = "record_backfill")]
-    RecordEventLoad {
-        view: ViewId,
-        region: RegionId,
-        fingerprint: u32,
-        is_complete: bool,
-        /// Since version 12.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        known_after_micros: Option<u64>,
-    },
-    /// Records that the new totals and lists of an aggregate view have the earlier events of a region. Since version 11.
-    #[serde(rename = "record_fill")]
-    RecordWindowBuild {
-        view: ViewId,
-        version: SchemaVersion,
-        origin: RegionId,
-        progress: BuildProgress,
-    },
     /// Records that a backfill of a view has taken back rows of earlier ones. Since version 12.
     RecordReplacedBackfill { view: ViewId },
-    /// Records that the erasure lists have all erasures that older tombstones knew. Since version 13.
-    RecordInheritedErasures,
-    /// Records that a region has copied the tombstones of these views into their deletion lists.
-    RecordInheritedDeletions { region: RegionId, views: Vec<ViewId> },
     /// Takes one step in the change of a region's object store. Since version 13.
     ChangeStore {
         region: RegionId,
@@ -222,10 +198,16 @@ pub enum RegistryRequest {
     ChangeStream { stream: ViewId, change: StreamChange },
     /// Takes a step in the build of a generation of a stream's view. Since version 13.
     ChangeBuild { view: ViewId, generation: RowSetId, change: BuildChange },
-    /// Takes a step in the conversion of an aggregate view of release 0.2.0. Since version 13.
-    ConvertView { view: ViewId, step: ConversionStep },
     /// Registers or unregisters a model, or records a skew report. Since version 13.
     ChangeModel { change: ModelChange },
+    /// This request and those after it are about old data. Only the crate `migrate` reads them.
+    ConvertView(Value),
+    #[serde(rename = "record_backfill")]
+    RecordEventLoad(Value),
+    #[serde(rename = "record_fill")]
+    RecordWindowBuild(Value),
+    RecordInheritedErasures,
+    RecordInheritedDeletions(Value),
 }
 
 impl RegistryRequest {
@@ -237,7 +219,8 @@ impl RegistryRequest {
             | Self::Apply { .. }
             | Self::Rollback { .. }
             | Self::ChangeStream { .. }
-            | Self::ConvertView { .. }
+            | Self::ConvertView(_)
+            | Self::RaiseFormat { .. }
             | Self::Restore { .. } => true,
             Self::ChangeBuild { change, .. } => {
                 matches!(change, BuildChange::Complete { .. } | BuildChange::Withhold { .. })
@@ -245,18 +228,16 @@ impl RegistryRequest {
             Self::ChangeGeneration { change, .. } => {
                 !matches!(change, GenerationChange::Renew { .. })
             }
-            // Erasure lists begin with this format, and writes depend on them as on definitions.
-            Self::RaiseFormat { format } => *format >= ClusterFormat::ERASURE_LISTS,
             Self::ReviewProposal { decision, .. } => *decision != ReviewDecision::Reject,
             Self::CreateProposal { .. }
             | Self::ManageProject { .. }
             | Self::ChangeModel { .. }
             | Self::RecordInheritedErasures
-            | Self::RecordInheritedDeletions { .. }
+            | Self::RecordInheritedDeletions(_)
             | Self::ChangeStore { .. }
             | Self::RecordBackup { .. }
-            | Self::RecordEventLoad { .. }
-            | Self::RecordWindowBuild { .. }
+            | Self::RecordEventLoad(_)
+            | Self::RecordWindowBuild(_)
             | Self::RecordReplacedBackfill { .. }
             | Self::RotateAuthority { .. }
             | Self::AddRegion { .. }
@@ -318,36 +299,12 @@ impl state_machine::VersionedCommand for RegistryCommand {
 
     fn required_format(&self) -> ClusterFormat {
         match &self.request {
-            RegistryRequest::Apply { definitions, .. }
-            | RegistryRequest::ReviewProposal {
-                decision: ReviewDecision::Approve { definitions, .. },
-                ..
-            } => definitions
-                .iter()
-                .map(format_of_definitions)
-                .max()
-                .unwrap_or(ClusterFormat::PACKED_ROWS),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
             RegistryRequest::ChangeBuild {
                 change: BuildChange::FinishSlices { lists_with_long_texts, .. },
                 ..
             } if !lists_with_long_texts.is_empty() => ClusterFormat::SAFE_DEFAULTS,
-            RegistryRequest::ChangeStream { .. }
-            | RegistryRequest::RecordInheritedDeletions { .. }
-            | RegistryRequest::ChangeBuild { .. }
-            | RegistryRequest::ConvertView { .. } => ClusterFormat::EVENT_STREAMS,
-            RegistryRequest::ChangeModel { .. } => ClusterFormat::MONITORING,
-            RegistryRequest::RecordInheritedErasures
-            | RegistryRequest::ChangeStore { .. }
-            | RegistryRequest::RecordBackup { .. } => ClusterFormat::ERASURE_LISTS,
-            RegistryRequest::RecordEventLoad { known_after_micros: Some(_), .. }
-            | RegistryRequest::RecordReplacedBackfill { .. } => {
-                ClusterFormat::REPRODUCIBLE_TRAINING
-            }
-            RegistryRequest::RecordEventLoad { .. } | RegistryRequest::RecordWindowBuild { .. } => {
-                ClusterFormat::AGGREGATES
-            }
-            _ => ClusterFormat::PACKED_ROWS,
+            _ => ClusterFormat::EVENT_STREAMS,
         }
     }
 
@@ -357,47 +314,12 @@ impl state_machine::VersionedCommand for RegistryCommand {
             | RegistryRequest::RaiseFormat { format } => format,
             _ => self.required_format(),
         };
-        if format >= ClusterFormat::SAFE_DEFAULTS {
-            Self::VERSION
-        } else if format >= ClusterFormat::ERASURE_LISTS {
-            13
-        } else if format >= ClusterFormat::REPRODUCIBLE_TRAINING {
-            12
-        } else {
-            11
-        }
-    }
-}
-
-fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
-    if file.views.iter().flat_map(|view| &view.features).any(|feature| feature.checks.is_some()) {
-        return ClusterFormat::MONITORING;
-    }
-    if file.services.iter().any(ServiceDefinition::has_extension)
-        || file.views.iter().any(ViewDefinition::has_new_aggregates)
-    {
-        return ClusterFormat::COMPUTED_FEATURES;
-    }
-    let mut fields =
-        file.views.iter().flat_map(|view| &view.events).flat_map(|events| &events.fields);
-    if !file.streams.is_empty()
-        || file.views.iter().any(|view| view.stream.is_some())
-        || fields.any(|field| field.erase_with.is_some())
-    {
-        ClusterFormat::EVENT_STREAMS
-    } else if file.entities.iter().any(|entity| entity.part_of.is_some()) {
-        ClusterFormat::ERASURE_LISTS
-    } else if file.services.iter().any(|service| !service.category_counts.is_empty()) {
-        ClusterFormat::REPRODUCIBLE_TRAINING
-    } else if file.views.iter().any(|view| view.events.is_some()) {
-        ClusterFormat::AGGREGATES
-    } else {
-        ClusterFormat::PACKED_ROWS
+        if format >= ClusterFormat::SAFE_DEFAULTS { Self::VERSION } else { 13 }
     }
 }
 
 /// The format that a cluster needs to restore the definitions of a backup.
-pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
+fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut builds =
         registry.generations.values().flat_map(|generations| generations.builds.values());
     if builds.any(|build| !build.lists_with_long_texts.is_empty())
@@ -406,39 +328,5 @@ pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     {
         return ClusterFormat::SAFE_DEFAULTS;
     }
-    if !registry.models.is_empty()
-        || !registry.skew_reports.is_empty()
-        || registry.views.values().any(|view| view.has_checks())
-    {
-        return ClusterFormat::MONITORING;
-    }
-    if registry.services.values().any(|service| service.extension().is_some())
-        || registry.views.values().any(|view| view.has_new_aggregates())
-    {
-        return ClusterFormat::COMPUTED_FEATURES;
-    }
-    let aggregations = || registry.views.values().filter_map(|view| view.aggregation.as_ref());
-    let mut loads = aggregations().filter_map(|aggregation| aggregation.load.as_ref());
-    let has_changed =
-        |view: &Arc<View>| !view.earlier_settings.is_empty() || !view.purges.is_empty();
-    if registry.views.values().any(|view| view.stream.is_some())
-        || registry.erasure_lists.values().any(|list| list.view.is_some())
-    {
-        ClusterFormat::EVENT_STREAMS
-    } else if !registry.erasure_lists.is_empty()
-        || registry.earlier_history.is_some()
-        || registry.views.values().any(has_changed)
-    {
-        ClusterFormat::ERASURE_LISTS
-    } else if aggregations().any(|aggregation| !aggregation.float_sums.is_plain())
-        || loads.any(|load| load.known_after_micros.is_some())
-        || registry.views.values().any(|view| view.has_replaced_backfills)
-        || registry.services.values().any(|service| !service.category_counts.is_empty())
-    {
-        ClusterFormat::REPRODUCIBLE_TRAINING
-    } else if aggregations().next().is_some() {
-        ClusterFormat::AGGREGATES
-    } else {
-        ClusterFormat::PACKED_ROWS
-    }
+    ClusterFormat::EVENT_STREAMS
 }

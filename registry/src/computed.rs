@@ -123,7 +123,7 @@ impl Registry {
 
     /// Checks the join keys and the expressions of a service, and returns its program.
     pub(super) fn check_service(&self, service: &Service) -> Result<Option<Program>, RequestError> {
-        // Nodes of release 0.2.0 must come to the same decision about all other services.
+        // Raft logs contain plain services that were accepted without these checks.
         if service.extension().is_some() {
             self.given_keys(service)?;
             self.assign_rounds(service)?;

@@ -11,6 +11,7 @@ use super::{
         COMPUTATION_FIELD, DEFAULT_VERSION_FIELD, DefinitionAction, HISTORY_FIELD, OmittedObjects,
         RegistryChange, RegistryPlan, TTL_FIELD,
     },
+    rules::{PresentRules, Rules},
     state::Registry,
 };
 use proto::{
@@ -30,11 +31,19 @@ impl Registry {
 
     /// Returns the plan of a return to an earlier revision, and the registry after it.
     pub fn draft_rollback(&self, to: Revision) -> Result<(RegistryPlan, Self), RequestError> {
+        self.draft_rollback_by(&PresentRules, to)
+    }
+
+    pub(super) fn draft_rollback_by(
+        &self,
+        rules: &'static dyn Rules,
+        to: Revision,
+    ) -> Result<(RegistryPlan, Self), RequestError> {
         let past = self.at_revision(to).ok_or_else(|| self.revision_not_retained(to))?;
         let mut present = self.clone();
         let reinstated = present.reinstate_views(&past);
         let (mut plan, mut next) =
-            present.draft(&past.export_differences(self), OmittedObjects::Deprecate);
+            present.draft_by(rules, &past.export_differences(self), OmittedObjects::Deprecate);
         for service in past.services.values() {
             let name = service.name.as_str();
             if plan.is_possible()

@@ -314,15 +314,6 @@ pub struct ServiceDefinition {
     pub tags: Option<Vec<String>>,
 }
 
-impl ServiceDefinition {
-    /// Whether it uses anything that the nodes of release 0.2.0 cannot read.
-    pub(super) fn has_extension(&self) -> bool {
-        let references = self.features.iter().chain(self.columns.iter().flatten());
-        self.input_columns.is_some()
-            || find_extension(references, &self.inputs, &self.request, &self.computed).is_some()
-    }
-}
-
 /// Names a part of a service that release 0.2.0 does not know, if there is one.
 pub(super) fn find_extension<'a>(
     features: impl Iterator<Item = &'a FeatureReference>,

@@ -62,17 +62,8 @@ impl Registry {
         self.deletion_lists(view).iter().map(|list| list.row_set()).collect()
     }
 
-    /// Whether a view must obey deletions of an earlier version that only tombstones know so far.
-    pub(crate) fn awaits_deletions_of(&self, view: &View, earlier: ViewId) -> bool {
-        let lists = self.deletion_lists(view);
-        lists.iter().any(|list| list.entity.id == list_id(earlier) && list.is_inheriting)
-    }
-
     /// Gives each view with inline `events` a list.
     pub(crate) fn add_deletion_lists(&mut self) {
-        if !self.has_private_streams() {
-            return;
-        }
         let defined = self.views.values().map(|view| (view, &self.entities[&view.entity]));
         let removed = self.removed_views.values().map(|removed| (&removed.view, &removed.entity));
         let mut views: Vec<_> = defined
@@ -99,7 +90,7 @@ impl Registry {
     }
 
     fn find_earlier_versions(&self, view: &View) -> Vec<ViewId> {
-        // In release 0.2.0, a view kept what it had counted before a deletion in an earlier version.
+        // Without a stream, a view kept what it had counted before a deletion in an earlier version.
         if view.is_unconverted() {
             return Vec::new();
         }
@@ -140,48 +131,5 @@ impl Registry {
         };
         let of_views = self.deletion_lists(view).into_iter().filter(is_of_entity);
         of_views.chain(of_entity).chain(of_owner).filter_map(to_rule).collect()
-    }
-
-    /// Whether a view's list has all deletions that release 0.2.0 recorded only as tombstones.
-    pub fn has_inherited_deletions(&self, view: &View) -> bool {
-        self.regions_with_unlisted_deletions(view).is_empty()
-    }
-
-    /// The regions that have yet to copy a view's tombstones into its list. Each one reads its own
-    /// rows, because its last deletions may not have reached the other regions.
-    pub fn regions_with_unlisted_deletions(&self, view: &View) -> BTreeSet<RegionId> {
-        let list = self.deletion_list(view).filter(|list| list.is_inheriting);
-        let Some(listed) = list.and_then(|list| list.view.as_ref()) else {
-            return BTreeSet::new();
-        };
-        let mut regions = &self.residency_regions(view.residency) - &listed.inherited_by;
-        regions.retain(|region| self.regions[region].state.accepts_writes());
-        regions
-    }
-
-    pub(crate) fn record_inherited_deletions(
-        &mut self,
-        region: RegionId,
-        views: &[ViewId],
-    ) -> Vec<String> {
-        let mut descriptions = Vec::new();
-        for id in views {
-            let Some(view) = self.stored_view(*id).cloned() else { continue };
-            let mut pending = self.regions_with_unlisted_deletions(&view);
-            if pending.remove(&region)
-                && let Some(list) = self.erasure_lists.get_mut(&list_id(*id)).map(Arc::make_mut)
-                && let Some(listed) = &mut list.view
-            {
-                listed.inherited_by.insert(region);
-                list.is_inheriting = !pending.is_empty();
-                descriptions.push(format!(
-                    "keep the earlier deletions of view {}/{} in region {}",
-                    self.projects[&view.project],
-                    view.label(),
-                    self.regions[&region].settings.name
-                ));
-            }
-        }
-        descriptions
     }
 }

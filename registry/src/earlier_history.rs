@@ -64,7 +64,7 @@ pub struct EarlierRegion {
     pub folder: Option<HistoryFolder>,
     /// Whether it had been decommissioned. The other regions have then recorded what its tables lack.
     pub was_removed: bool,
-    /// Its tables have all its writes before this time. Release 0.2.0 did not record that.
+    /// Its tables have all its writes before this time. `None` if the old cluster did not record that.
     pub complete_through_millis: Option<u64>,
     /// The paths of the tables that are complete only through an earlier time.
     pub stuck_tables: BTreeMap<String, u64>,
@@ -77,7 +77,7 @@ pub struct EarlierRegion {
 pub struct EarlierView {
     /// The schema in the backup. Both clusters may have added different features since.
     pub schema: SchemaVersion,
-    /// The replacements in the old cluster, including those after the backup. Release 0.2.0 did not record them.
+    /// The replacements in the old cluster, including those after the backup. `None` if it did not record them.
     pub switches: Option<Vec<Switch>>,
     /// Whether the old cluster turned the history off after the backup, and so dropped its files.
     pub was_turned_off: bool,

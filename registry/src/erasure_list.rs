@@ -9,7 +9,6 @@ use crate::{
 };
 use proto::{
     erasure::KeyDigest,
-    format::ClusterFormat,
     id::{EntityId, RowSetId, SchemaVersion, ViewId},
     key::{EntityKey, split_values},
     name::Name,
@@ -95,17 +94,12 @@ impl Entity {
 }
 
 impl Registry {
-    /// Whether all nodes know the rules of [`ClusterFormat::ERASURE_LISTS`].
-    pub fn has_erasure_lists(&self) -> bool {
-        self.format >= ClusterFormat::ERASURE_LISTS
-    }
-
     /// The lists that cover all views of their entity.
     pub fn entity_lists(&self) -> impl DoubleEndedIterator<Item = &Arc<ErasureList>> {
         self.erasure_lists.values().filter(|list| list.view.is_none())
     }
 
-    /// Returns `None` for the entity without keys, and until an upgrade from release 0.2.0 is finalized.
+    /// Returns `None` for the entity without keys.
     pub fn erasure_list(&self, entity: &Entity) -> Option<&Arc<ErasureList>> {
         self.erasure_lists.get(&entity.id).or_else(|| {
             self.entity_lists().find(|list| {
@@ -118,9 +112,6 @@ impl Registry {
 
     /// Gives each entity a list. Entities with an id below `first_new` may have rows and tombstones already.
     pub fn add_erasure_lists(&mut self, first_new: EntityId) {
-        if !self.has_erasure_lists() {
-            return;
-        }
         let removed = self.removed_views.values().map(|removed| &removed.entity);
         let mut entities: Vec<_> = self.entities.values().chain(removed).cloned().collect();
         entities.retain(|entity| !entity.keys.is_empty());
@@ -145,18 +136,5 @@ impl Registry {
             self.erasure_lists.insert(list.entity.id, Arc::new(list));
         }
         self.add_deletion_lists();
-    }
-
-    pub(super) fn record_inherited_erasures(&mut self) -> Vec<String> {
-        let mut descriptions = Vec::new();
-        let lists = self.erasure_lists.values_mut();
-        for list in lists.filter(|list| list.is_inheriting && list.view.is_none()) {
-            Arc::make_mut(list).is_inheriting = false;
-            descriptions.push(format!(
-                "copy the earlier erasures of entity {}/{} into its erasure list",
-                self.projects[&list.entity.project], list.entity.name
-            ));
-        }
-        descriptions
     }
 }

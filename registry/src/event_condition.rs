@@ -59,7 +59,7 @@ impl FieldCondition {
         values.list().filter(|values| !values.iter().any(is_float))
     }
 
-    /// The text for plans. They are replicated, so that of an equality must stay as in 0.2.0.
+    /// The text for plans. Stored proposals contain it, so it must not change.
     pub fn describe(&self, field: &str) -> String {
         let parts = self.comparisons().into_iter().map(|(comparison, values)| {
             let verb = match comparison {

@@ -194,9 +194,6 @@ impl Registry {
 
     /// Records in each view what a change of definitions has done to its TTL and its defaults.
     pub(super) fn record_changed_settings(&mut self, previous: &Self, now_millis: u64) {
-        if !self.has_erasure_lists() {
-            return;
-        }
         for (id, view) in &mut self.views {
             let removed = previous.removed_views.get(id).map(|removed| &removed.view);
             let before = previous.views.get(id).or(removed);

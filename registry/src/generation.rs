@@ -334,7 +334,7 @@ impl Registry {
                     revision,
                     lease_millis,
                     expires_at_millis,
-                    began_at_millis: self.has_erasure_lists().then_some(now_millis),
+                    began_at_millis: Some(now_millis),
                 });
                 "begin to replace"
             }

@@ -40,12 +40,12 @@ pub mod source;
 pub mod state;
 pub mod store_change;
 pub mod stream;
-pub mod window_build;
 
 mod columns;
 mod expected_revision;
 mod likely_mistakes;
 mod name_index;
+mod partial_windows;
 mod service_keys;
 mod wildcards;
 
@@ -56,10 +56,10 @@ mod define;
 mod export;
 mod planner;
 mod region_lifecycle;
+pub mod rules;
 mod state_entries;
 
 pub mod catalog;
-pub mod event_load;
 #[doc(hidden)]
 pub mod testing;
 

@@ -1,6 +1,6 @@
 //! Finds definitions that are valid, but probably do not mean what their author intended.
 //!
-//! Release 0.2.0 accepted them, and all nodes must keep reaching the same result for a command. So
+//! Raft logs contain them, and all nodes must keep reaching the same result for a command. So
 //! these checks run before a change is proposed, and they leave existing definitions alone.
 
 use super::{
@@ -20,7 +20,7 @@ impl Registry {
             let new = &describe_comparisons_in_texts(view) - &known.unwrap_or_default();
             problems.extend(new.into_iter().map(|problem| (view.object_name(), problem)));
         }
-        // A service cannot be corrected later. Release 0.2.0 had no inputs, so these can be refused.
+        // A service cannot be corrected later. Its inputs have always been checked, so these can be refused.
         for service in self.services_new_since(earlier) {
             for problem in self.describe_keys_named_like(service, &service.inputs) {
                 let problem = format!("{problem}, or choose another name for the caller's key");

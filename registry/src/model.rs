@@ -3,7 +3,6 @@
 
 use crate::state::{Registry, Service};
 use proto::{
-    format::ClusterFormat,
     id::ServiceId,
     reason::{ErrorReason, RequestError},
     suggestion::suggest_names,
@@ -72,11 +71,6 @@ impl Model {
 }
 
 impl Registry {
-    /// Whether all nodes know checks, models and statistics.
-    pub fn has_monitoring(&self) -> bool {
-        self.format >= ClusterFormat::MONITORING
-    }
-
     /// The most recently registered version of each of a service's models.
     pub fn newest_models_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Model>> {
         let mut names = BTreeSet::new();

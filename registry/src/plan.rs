@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The [`RegistryChange::field`] that says which version a view's name means.
-pub(super) const DEFAULT_VERSION_FIELD: &str = "without a version, the name means";
+pub const DEFAULT_VERSION_FIELD: &str = "without a version, the name means";
 pub(super) const COMPUTATION_FIELD: &str = "computation";
 pub(super) const ORDER_FIELD: &str = "order of features";
-pub(super) const TTL_FIELD: &str = "ttl";
-pub(super) const HISTORY_FIELD: &str = "history";
+pub const TTL_FIELD: &str = "ttl";
+pub const HISTORY_FIELD: &str = "history";
 
 /// What happens to objects and settings that the files omit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

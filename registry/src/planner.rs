@@ -5,7 +5,7 @@
 
 mod aggregation;
 mod computed;
-mod draft;
+pub(crate) mod draft;
 mod entity;
 mod feature;
 mod omitted;
@@ -18,6 +18,7 @@ mod view;
 use super::{
     definition::DefinitionFile,
     plan::{OmittedObjects, RegistryPlan},
+    rules::{PresentRules, Rules},
     state::Registry,
 };
 use draft::PlanDraft;
@@ -35,7 +36,16 @@ impl Registry {
         files: &[DefinitionFile],
         omitted_objects: OmittedObjects,
     ) -> (RegistryPlan, Self) {
-        let mut draft = PlanDraft::new(self, omitted_objects);
+        self.draft_by(&PresentRules, files, omitted_objects)
+    }
+
+    pub(crate) fn draft_by(
+        &self,
+        rules: &'static dyn Rules,
+        files: &[DefinitionFile],
+        omitted_objects: OmittedObjects,
+    ) -> (RegistryPlan, Self) {
+        let mut draft = PlanDraft::new(self, rules, omitted_objects);
         for file in files {
             draft.validate_file(file);
         }
@@ -54,6 +64,7 @@ impl Registry {
             draft.check_views_of_streams();
             draft.report_default_versions();
         }
+        rules.finish_plan(&mut draft);
         draft.finish()
     }
 }

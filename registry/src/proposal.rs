@@ -10,6 +10,7 @@ use super::{
     command::BreakingChanges,
     definition::DefinitionFile,
     plan::{OmittedObjects, RegistryChange, RegistryPlan},
+    rules::{PresentRules, Rules},
     state::Registry,
 };
 use proto::{
@@ -132,10 +133,20 @@ impl Registry {
         reviewer: &Person,
         definitions: &[DefinitionFile],
     ) -> Result<(RegistryPlan, Self), RequestError> {
+        self.draft_approval_by(&PresentRules, id, reviewer, definitions)
+    }
+
+    fn draft_approval_by(
+        &self,
+        rules: &'static dyn Rules,
+        id: Revision,
+        reviewer: &Person,
+        definitions: &[DefinitionFile],
+    ) -> Result<(RegistryPlan, Self), RequestError> {
         let change = &self.open_proposal(id)?.change;
         self.check_not_restoring()?;
         self.check_not_managed_by_files(change.project.as_str())?;
-        let (plan, next) = self.draft(definitions, change.omitted_objects);
+        let (plan, next) = self.draft_by(rules, definitions, change.omitted_objects);
         if !plan.is_possible() || plan.changes != change.changes {
             let new_change = plan.changes.iter().find(|planned| !change.changes.contains(planned));
             let difference = match (plan.refusals.first(), new_change) {
@@ -178,6 +189,7 @@ impl Registry {
 
     pub(super) fn review_proposal(
         &mut self,
+        rules: &'static dyn Rules,
         id: Revision,
         decision: ReviewDecision,
         reviewer: Person,
@@ -190,7 +202,7 @@ impl Registry {
         let summary = match decision {
             ReviewDecision::Approve { definitions, breaking_changes } => {
                 let (plan, mut next) =
-                    self.draft_approval(id, &reviewer, &definitions).map_err(refuse)?;
+                    self.draft_approval_by(rules, id, &reviewer, &definitions).map_err(refuse)?;
                 next.keep_removed_views(self, at_millis);
                 self.apply_plan(plan, next, breaking_changes)?
             }

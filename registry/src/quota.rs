@@ -23,7 +23,7 @@ pub struct Quota {
     /// The size of these rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
-    /// Whether the history counts toward `stored_bytes`. It does not in a quota of release 0.2.0, because the upgrade
+    /// Whether the history counts toward `stored_bytes`. It does not in a quota from before that rule, because an upgrade
     /// would then stop the writes of the project.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub counts_history: bool,

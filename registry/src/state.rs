@@ -252,8 +252,8 @@ pub struct View {
     /// What earlier generations have lost under a shorter TTL, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub purges: Vec<Purge>,
-    /// Whether a backfill has taken back rows of earlier ones. Those rows stay in the history, and the
-    /// client of release 0.2.0 does not know that it must skip them.
+    /// Whether a backfill has taken back rows of earlier ones. Those rows stay in the history, and its
+    /// readers must skip them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_replaced_backfills: bool,
     /// The settings that may change at any time.
@@ -604,12 +604,6 @@ pub fn feature_id(index: usize) -> FeatureId {
 }
 
 impl Registry {
-    /// Whether all nodes know the rules of [`ClusterFormat::REPRODUCIBLE_TRAINING`]. Until then, each node
-    /// must plan a change exactly as release 0.2.0 does, or their registries would diverge.
-    pub fn has_reproducible_training(&self) -> bool {
-        self.format >= ClusterFormat::REPRODUCIBLE_TRAINING
-    }
-
     /// Whether all nodes know the rules of [`ClusterFormat::SAFE_DEFAULTS`]. Until then, each node must
     /// plan and apply a change exactly as release 0.3.0 does.
     pub fn has_safe_defaults(&self) -> bool {

@@ -5,12 +5,12 @@
 //! `docs/explanation/event-streams.md` has the design.
 
 pub mod build;
-pub mod conversion;
+pub mod inherited;
 pub mod load;
 pub mod private;
 
 use self::{
-    conversion::Inheritance,
+    inherited::Inheritance,
     load::{Load, LoadRequest},
 };
 use crate::{
@@ -82,7 +82,7 @@ pub struct Stream {
     pub owner: Option<ViewId>,
     /// The owner's entity, which erasures need even after the registry has dropped the owner.
     pub owner_entity: Option<Arc<Entity>>,
-    /// Set if the owner is older than its stream, because release 0.2.0 has created it.
+    /// Set if the owner is older than its stream.
     pub inherited: Option<Inheritance>,
     /// The ids of [`EventsDefinition::sources`].
     pub sources: BTreeSet<SourceId>,
@@ -370,7 +370,7 @@ impl Registry {
     }
 
     /// Like [`View::object_name`], with the project.
-    fn qualified_name(&self, view: &View) -> String {
+    pub fn qualified_name(&self, view: &View) -> String {
         view.object_name_after(&format!("{}/", self.projects[&view.project]))
     }
 
@@ -382,11 +382,11 @@ impl Registry {
         Stream { complete_archives, ..Stream::default() }
     }
 
-    pub(crate) const fn next_revision(&self) -> Revision {
+    pub const fn next_revision(&self) -> Revision {
         Revision(self.revision.0 + 1)
     }
 
-    fn stream_mut(&mut self, id: ViewId) -> Result<&mut Stream, RequestError> {
+    pub fn stream_mut(&mut self, id: ViewId) -> Result<&mut Stream, RequestError> {
         let stream = self.views.get_mut(&id).and_then(|view| Arc::make_mut(view).stream.as_mut());
         stream.ok_or_else(|| RequestError::new(ErrorReason::UnknownView, "the stream was removed"))
     }

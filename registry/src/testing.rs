@@ -7,7 +7,7 @@ use proto::{format::ClusterFormat, id::RegionId};
 
 /// Creates a catalog with four shards and the definitions of a YAML file.
 pub fn catalog_with(regions: &[&str], definitions: &str) -> Catalog {
-    catalog_in_format(ClusterFormat::default(), regions, definitions)
+    catalog_in_format(ClusterFormat::EVENT_STREAMS, regions, definitions)
 }
 
 /// Like [`catalog_with`], for definitions that need a newer format.

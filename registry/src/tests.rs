@@ -5,7 +5,6 @@ mod access;
 mod aggregate_functions;
 mod aggregates;
 mod computed;
-mod conversions;
 mod definitions;
 mod erasure_lists;
 mod expected_revisions;
@@ -102,7 +101,7 @@ fn cluster_creation() -> RegistryCommand {
         settings: cluster,
         regions: vec![region("eu"), region("us")],
         security: None,
-        format: Default::default(),
+        format: ClusterFormat::EVENT_STREAMS,
     })
 }
 

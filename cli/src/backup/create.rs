@@ -15,7 +15,7 @@ use futures::{StreamExt as _, stream};
 use net::object_location::{ObjectLocation, ObjectStoreError};
 use proto::codec::DecodeError;
 use proto::format::ClusterFormat;
-use registry::{Catalog, Registry, command::format_of_backup};
+use registry::{Catalog, Registry};
 use shards::backup::{
     manifest::{
         BackupCluster, BackupManifest, BackupPart, BackupStreamPosition, FINISHED_PARTS, FORMAT,
@@ -289,11 +289,8 @@ impl BackupRun<'_> {
         let now = now_us();
         let name = format!("registry-{:010}", registry.revision);
         let first_start = parts.iter().map(|part| part.began_at_us).min();
-        let definitions = Registry::from_backup(&String::from_utf8_lossy(&registry.registry));
-        let fits_first_format = definitions
-            .is_ok_and(|definitions| format_of_backup(&definitions) <= ClusterFormat::AGGREGATES);
         let manifest = BackupManifest {
-            format: if fits_first_format { FORMAT } else { NEWEST_FORMAT },
+            format: NEWEST_FORMAT,
             cluster: BackupCluster { id: registry.cluster_id, name: registry.cluster_name },
             began_at_us: first_start.unwrap_or(now),
             ended_at_us: now,

@@ -11,7 +11,6 @@ use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
 use history::{ErasureFile, RegionRecord, ViewRecord, store_move, successors};
 use net::object_location::ObjectLocation;
 use proto::{
-    format::ClusterFormat,
     id::{Position, RegionId, ViewId},
     record::{RecordKind, encode, seal},
 };
@@ -159,7 +158,6 @@ impl OldHistory {
         ensure!(old_urls.len() == moves.len(), "name each old URL of --moved-history only once");
         let (_, mut registry) = backup.definitions().await?;
         // The cluster may have been upgraded after the backup. It then got the same lists as the restored one will.
-        registry.format = ClusterFormat::EVENT_STREAMS;
         registry.add_erasure_lists(registry.next_ids.entity);
         let catalog = Catalog::from_registry(&registry, &Catalog::default());
         let manifest = &backup.manifest;
@@ -244,7 +242,7 @@ impl OldHistory {
     fn warn_of_missing_parts(&mut self, own: BTreeSet<HistoryFolder>) {
         if !self.has_erasure_lists {
             self.warnings.push(
-                "release 0.2.0 kept no list of erasures, so erasures that were made after the \
+                "the old cluster kept no list of erasures, so erasures that were made after the \
                  backup are NOT restored; repeat them"
                     .into(),
             );
@@ -256,7 +254,7 @@ impl OldHistory {
                 && self.earlier.regions.len() == 1
             {
                 self.warnings.push(
-                    "release 0.2.0 did not record where its history ends; if `atoll status` had reported that the \
+                    "the old cluster did not record where its history ends; if `atoll status` had reported that the \
                      history was behind, do not train on the examples between that time and the restore".into());
             }
             if region.folder.is_none() && !region.was_removed {
@@ -357,7 +355,7 @@ impl OldHistory {
         let mut earlier = self.earlier.clone();
         // A view with a stream needs its own table only while that is being imported.
         let has_table = |view: &registry::state::View| {
-            let stream = registry.private_stream_of(view).and_then(|view| view.stream.as_ref());
+            let stream = view.stream_id().and_then(|id| registry.stored_view(id)?.stream.as_ref());
             view.stream_id().is_none() || stream.is_some_and(registry::stream::Stream::is_importing)
         };
         for view in

@@ -159,9 +159,9 @@ impl Hello {
     /// Fails with the reason for the caller, if the node that sends `own` cannot work with the caller.
     pub(super) fn check_formats(&self, own: &Self) -> anyhow::Result<()> {
         // Formats only rise, so the node that knows a lower one has missed a change.
-        let Some(used) = self.used_format.max(own.used_format) else {
-            return Ok(());
-        };
+        let known = self.used_format.max(own.used_format);
+        // Two nodes that have just started know no format yet, but they must have one in common.
+        let used = known.unwrap_or_else(|| self.formats.newest.min(own.formats.newest));
         self.formats
             .check(used)
             .map_err(|error| anyhow!("the release of node {} {error}", self.node))?;
@@ -248,6 +248,7 @@ mod tests {
             (hello(1, 3, 4, Some(4)), hello(2, 4, 5, Some(5)), 1, "too old"),
             (hello(1, 4, 5, Some(5)), hello(2, 3, 4, Some(4)), 2, "too old"),
             (hello(1, 6, 7, None), hello(2, 5, 6, Some(5)), 1, "too new"),
+            (hello(1, 3, 4, None), hello(2, 6, 7, None), 2, "too new"),
         ] {
             let reason = check(caller, own).unwrap_err();
             assert!(reason.contains(&format!("node {} is {fault}", NodeId(node))), "{reason}");

@@ -45,8 +45,6 @@ pub enum BackfillError {
          repeat the backfill with the same known times, or define the next version of the view"
     )]
     NoEventTimes(String),
-    #[error("a backfill can replace rows only after `atoll upgrade finalize`")]
-    UpgradeNotFinalized,
     #[error("this region does not hold view {0}; send the backfill to one that does")]
     NotHeldHere(String),
     #[error("the history shares the disk of this node, and {0}")]
@@ -86,10 +84,6 @@ impl History {
         }
         if backfill.run.replaces && view.definition.order_by == OrderBy::WriteTime {
             return Err(BackfillError::NoEventTimes(view.definition.label()));
-        }
-        // The compaction of an older node would drop the column that marks these rows.
-        if backfill.run.replaces && !batch.catalog.registry().has_reproducible_training() {
-            return Err(BackfillError::UpgradeNotFinalized);
         }
         if self.root()?.url().starts_with("file:") {
             self.shards.store().check_disk().map_err(BackfillError::DiskFull)?;

@@ -2,7 +2,7 @@
 //! regional group has accepted it.
 
 use crate::{
-    History,
+    EventTableEncoder, History,
     changes::{self, Change},
     data_file::{DataFile, FileName, FileTag, encode_rows},
     delta::AddFile,
@@ -71,6 +71,7 @@ impl PendingRows {
         self,
         catalog: &Catalog,
         erasures: &BTreeMap<RowSetId, StreamErasures>,
+        encode_event_table: EventTableEncoder,
         mut name: FileName,
     ) -> anyhow::Result<Vec<(TableId, String, DataFile)>> {
         let mut files = Vec::new();
@@ -87,7 +88,7 @@ impl PendingRows {
             let view = catalog
                 .view_or_successor(id)
                 .expect("the changes were collected with this catalog");
-            for file in changes::encode(&changes, id, view, erasures.get(&id), catalog, &mut name)?
+            for file in changes::encode(&changes, id, view, erasures.get(&id), catalog, encode_event_table, &mut name)?
             {
                 files.push((TableId::View(view.definition.id), view_path(view, catalog), file));
             }
@@ -133,8 +134,9 @@ impl<'a> BatchWriter<'a> {
         let name = self.name;
         // A table can get several files, so each call has its own range of names.
         self.name.random = name.random.wrapping_add(1 << 32);
+        let encode_event_table = self.history.encode_event_table;
         let files = run_in_background(self.history.blocking, move || {
-            rows.encode(&catalog, &erasures, name)
+            rows.encode(&catalog, &erasures, encode_event_table, name)
         })
         .await?;
         let uploads: Vec<_> = files

@@ -1,7 +1,6 @@
 //! Turns stored records into the rows of a view's table: one row for each version that a record has.
 
-pub(crate) mod column;
-mod events;
+pub mod column;
 mod stream;
 
 use crate::{
@@ -38,9 +37,14 @@ use std::sync::Arc;
 /// So many rows stay in the processor's cache while their columns are copied.
 const ROWS_PER_COPY: usize = 64;
 
+/// Encodes changes for the table that an aggregate view had before its stream. The crate `migrate`
+/// provides it.
+pub type EventTableEncoder =
+    fn(&[Change], &CatalogView, &Catalog, FileName) -> anyhow::Result<Option<DataFile>>;
+
 /// A record to archive.
 #[derive(Debug)]
-pub(crate) struct Change {
+pub struct Change {
     pub shard: ShardId,
     pub source: ChangeSource,
     pub record: Bytes,
@@ -49,7 +53,7 @@ pub(crate) struct Change {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ChangeSource {
+pub enum ChangeSource {
     /// The region accepted the record at this time.
     Log { known_micros: u64 },
     /// A stored row. Only the versions of this region count, each as known since its write time.
@@ -65,7 +69,7 @@ pub(crate) enum ChangeSource {
 
 impl Change {
     /// Since when a version of the record with this write time is known.
-    fn known_micros(&self, write_time: Hlc) -> u64 {
+    pub fn known_micros(&self, write_time: Hlc) -> u64 {
         match self.source {
             ChangeSource::Log { known_micros } | ChangeSource::Backfill { known_micros, .. } => {
                 known_micros
@@ -95,6 +99,7 @@ pub(crate) fn encode(
     view: &CatalogView,
     stream_erasures: Option<&StreamErasures>,
     catalog: &Catalog,
+    encode_event_table: EventTableEncoder,
     name: &mut FileName,
 ) -> anyhow::Result<Vec<DataFile>> {
     let file = match &view.kind {
@@ -102,7 +107,7 @@ pub(crate) fn encode(
             erasure_list::encode(changes, view, catalog, name.take())
         }
         ViewKind::Rows => encode_rows(changes, generation, view, catalog, name.take()),
-        ViewKind::Aggregate(_) => events::encode(changes, view, catalog, name.take()),
+        ViewKind::Aggregate(_) => encode_event_table(changes, view, catalog, name.take()),
         ViewKind::Stream(_) => {
             return stream::encode(changes, view, stream_erasures, catalog, name)
                 .with_context(|| format!("archive events of {}", view.definition.object_name()));
@@ -157,7 +162,7 @@ enum RowKind {
 }
 
 /// Builds a column for each join key.
-pub(crate) struct KeyColumns {
+pub struct KeyColumns {
     entity: Arc<Entity>,
     types: Vec<ScalarType>,
     pub columns: Vec<ColumnBuilder>,

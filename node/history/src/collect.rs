@@ -31,8 +31,8 @@ const READ_BYTES: usize = 1 << 20;
 /// Training sets assume that a write of another region arrives within this time, unless it is listed.
 const EXPECTED_DELAY_MILLIS: u64 = 1_000;
 
-/// A batch may still use the definitions from before a conversion for this long after its cutover.
-const CONVERSION_MARGIN_MILLIS: u64 = 60_000;
+/// The stream of a converted view can have been fed from Kafka this long before its cutover.
+const CUTOVER_MARGIN_MILLIS: u64 = 10_000;
 
 /// Reads one shard.
 #[derive(Clone)]
@@ -62,11 +62,11 @@ pub(crate) enum LogRead {
 }
 
 /// Whether the totals in an entry can have come from the view's stream, which archives their events.
-fn may_be_from_follower(view: &CatalogView, header: &EntryHeader) -> bool {
+fn may_be_from_follower(view: &CatalogView, header: &EntryHeader, catalog: &Catalog) -> bool {
     let aggregation = view.definition.aggregation.as_ref();
     let cutover = aggregation.and_then(|view| view.conversion.as_ref()?.cutover_millis);
-    view.feed().is_some()
-        || cutover.is_some_and(|millis| header.hlc.millis() < millis + CONVERSION_MARGIN_MILLIS)
+    let latest_millis = header.hlc.millis() + CUTOVER_MARGIN_MILLIS + 2 * catalog.max_offset().as_millis() as u64;
+    view.feed().is_some() && cutover.is_none_or(|millis| millis <= latest_millis)
 }
 
 impl Collector {
@@ -193,7 +193,7 @@ impl Collector {
                 };
                 if !record.partials()?.iter().all(is_window_build)
                     && !self.has_restored_totals(view.definition.id, header)
-                    && !may_be_from_follower(view, header)
+                    && !may_be_from_follower(view, header, &self.catalog)
                     && explained_views.insert(record.row_set())
                 {
                     rows.gaps.push(self.gap_before(view.definition.id, header));

@@ -41,14 +41,14 @@ const ROWS_PER_GROUP: usize = 512 << 10;
 const MAX_ROWS_PER_READ: usize = 8 << 10;
 /// The approximate size of the rows that are in Arrow's form at once. Each chunk loads the dictionaries of all
 /// columns into the processor's cache again.
-pub(crate) const CHUNK_BYTES: usize = 8 << 20;
+pub const CHUNK_BYTES: usize = 8 << 20;
 /// Keys and features have no statistics in the log, because an erasure does not rewrite it.
 const COLUMNS_WITH_STATISTICS: [&str; 3] = [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME];
 
 /// The name of a data file or a manifest, without its ending. Only the region that wrote a file replaces or
 /// deletes it, until that region is removed. So regions can share a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FileName {
+pub struct FileName {
     pub region: RegionId,
     /// When the work began that wrote it. A file that nothing lists is deleted when that is long ago.
     pub began_at_millis: u64,
@@ -81,7 +81,7 @@ impl fmt::Display for FileName {
 
 /// A number that the log has for a file.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum FileTag {
+pub enum FileTag {
     /// When its newest rows were archived. Retention counts from there, also for the old rows of a backfill.
     ArchivedAt,
     /// The known time of its first erasure, if it has any. Other files may still have that key.
@@ -140,19 +140,19 @@ impl FileTag {
 }
 
 /// Whether a file in the table of an aggregate view has any [`FileTag::LastEventAt`] of a region.
-pub(crate) fn has_events_of(file: &AddFile, origin: RegionId) -> bool {
+pub fn has_events_of(file: &AddFile, origin: RegionId) -> bool {
     let prefix = format!("atoll.lastEventAt.{}.", origin.0);
     file.tags.keys().any(|name| name.starts_with(&prefix))
 }
 
 /// A file that is not uploaded yet.
-pub(crate) struct DataFile {
+pub struct DataFile {
     pub add: AddFile,
     pub bytes: Bytes,
 }
 
 /// Writes one file into memory.
-pub(crate) struct DataFileWriter {
+pub struct DataFileWriter {
     /// It is created with the first rows, which decide about its encodings.
     writer: Option<ArrowWriter<Vec<u8>>>,
     schema: SchemaRef,
@@ -371,12 +371,12 @@ fn format_millis(millis: i64) -> anyhow::Result<Value> {
 }
 
 /// The values of a column of times that has no nulls.
-pub(crate) fn times<'a>(batch: &'a RecordBatch, column: &str) -> Option<&'a [i64]> {
+pub fn times<'a>(batch: &'a RecordBatch, column: &str) -> Option<&'a [i64]> {
     Some(batch.column_by_name(column)?.as_primitive::<TimestampMicrosecondType>().values())
 }
 
 /// Encodes the rows of the table of gaps or of delays.
-pub(crate) fn encode_rows(
+pub fn encode_rows(
     table: &TableDefinition,
     rows: &[Value],
     name: FileName,
@@ -387,7 +387,7 @@ pub(crate) fn encode_rows(
 }
 
 /// Reads a file with the table's present columns, which may be more and wider than the file's.
-pub(crate) fn read_batches(
+pub fn read_batches(
     bytes: Bytes,
     schema: &SchemaRef,
 ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<RecordBatch>> + use<>> {
@@ -430,7 +430,7 @@ pub(crate) fn read_selected_columns(
     }))
 }
 
-pub(crate) fn read_column(batch: &RecordBatch, field: &Field) -> anyhow::Result<ArrayRef> {
+pub fn read_column(batch: &RecordBatch, field: &Field) -> anyhow::Result<ArrayRef> {
     let Some(column) = batch.column_by_name(field.name()) else {
         return Ok(new_null_array(field.data_type(), batch.num_rows()));
     };

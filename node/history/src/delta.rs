@@ -8,7 +8,7 @@ mod actions;
 pub(crate) mod json_arrow;
 
 pub use actions::AddFile;
-pub(crate) use actions::{Action, Metadata, RemoveFile, Transaction};
+pub use actions::{Action, Metadata, RemoveFile, Transaction};
 
 use actions::{CommitInfo, ENGINE, PROTOCOL};
 use anyhow::{Context as _, ensure};
@@ -37,7 +37,7 @@ pub struct Snapshot {
     pub files: BTreeMap<String, AddFile>,
     pub(crate) removed: BTreeMap<String, RemoveFile>,
     /// The last number that each writer has committed.
-    pub(crate) transactions: BTreeMap<String, u64>,
+    pub transactions: BTreeMap<String, u64>,
 }
 
 /// A table, with its state as it was last read or written.
@@ -91,7 +91,7 @@ impl DeltaTable {
     }
 
     /// Reads what other writers have committed since.
-    pub(crate) async fn refresh(&mut self) -> anyhow::Result<()> {
+    pub async fn refresh(&mut self) -> anyhow::Result<()> {
         let log = self.log();
         if let Some(known) = self.snapshot.version {
             // Whether the known commit still exists tells a cleaned or deleted log from an unchanged one.
@@ -140,7 +140,7 @@ impl DeltaTable {
 
     /// Commits the actions after the version of the snapshot. Returns false, with a new snapshot, if that
     /// version exists already.
-    pub(crate) async fn commit(
+    pub async fn commit(
         &mut self,
         operation: &str,
         mut actions: Vec<Action>,

@@ -23,7 +23,7 @@ pub(crate) const RESTORE: &str = "the cluster was restored from a backup";
 
 /// A period in which a table lacks changes of one region. Training sets refuse examples in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Gap {
+pub struct Gap {
     pub view: ViewId,
     pub origin: RegionId,
     /// `None`: all shards.
@@ -38,7 +38,7 @@ pub(crate) struct Gap {
 /// Says that the table has exactly what was stored at the end of a gap. For the examples after the gap, the earlier
 /// changes of its origin and shard no longer count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub(crate) struct Baseline {
+pub struct Baseline {
     pub generation: RowSetId,
     /// The changes that were archived before the baseline have an earlier known time than this. All others have this
     /// time or a later one, as their known time or in `_baseline_time`.

@@ -35,24 +35,26 @@
 mod archiver;
 mod backfill;
 mod batch;
-mod changes;
+pub mod changes;
 mod collect;
-mod data_file;
+pub mod data_file;
 pub mod delta;
 mod disk_share;
 mod erasure_list;
-mod gap;
+mod flush;
+pub mod gap;
 mod log_hold;
 pub mod lookups;
-mod maintenance;
-mod publisher;
-mod reading;
+mod lost_import;
+pub mod maintenance;
+pub mod publisher;
+pub mod reading;
 mod region_history;
 mod region_record;
 mod restore;
 pub mod store_move;
 pub mod stream_erasure;
-mod stream_reader;
+pub mod stream_reader;
 pub mod successors;
 pub mod table;
 #[cfg(test)]
@@ -62,15 +64,16 @@ mod window_build;
 
 use anyhow::{Context as _, anyhow};
 pub use backfill::BackfillError;
+pub use changes::EventTableEncoder;
 pub use data_file::read_rows;
 use datapath::lookup::log::LookupLog;
 use disk_share::DiskUsage;
 pub use disk_share::NoSpaceError;
 pub use erasure_list::ErasureFile;
+pub use lost_import::record_lost_import;
 pub use maintenance::{
     copy::copy_transaction_id,
     erasure::ErasureProgress,
-    import::{ImportedEvents, ImportedLoad, import_events, record_lost_import},
 };
 use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
@@ -187,6 +190,7 @@ pub struct History {
     /// The result of the last maintenance on this node that reached all tables.
     pub erasure_progress: watch::Sender<Option<ErasureProgress>>,
     pub counters: HistoryCounters,
+    pub encode_event_table: EventTableEncoder,
     pub injected_bug: BugInjection,
 }
 
@@ -260,7 +264,7 @@ impl History {
     }
 
     /// Fails while the publisher has files for this table that the table does not list.
-    fn check_not_stuck(&self, path: &str) -> anyhow::Result<()> {
+    pub fn check_not_stuck(&self, path: &str) -> anyhow::Result<()> {
         match self.regional.latest().archive.stuck_tables.get(path) {
             Some(table) => Err(anyhow!("{}", table.reason)),
             None => Ok(()),
@@ -290,7 +294,7 @@ impl History {
         progress.as_ref().map_or(self.started_at_millis, |progress| progress.erased_through_millis)
     }
 
-    fn root(&self) -> anyhow::Result<&ObjectLocation> {
+    pub fn root(&self) -> anyhow::Result<&ObjectLocation> {
         self.root.as_ref().map_err(|reason| anyhow!("{reason}"))
     }
 
@@ -298,7 +302,7 @@ impl History {
         self.clock.now().wall_millis()
     }
 
-    fn age_of(&self, millis: u64) -> Duration {
+    pub fn age_of(&self, millis: u64) -> Duration {
         Duration::from_millis(self.now_millis().saturating_sub(millis))
     }
 
@@ -358,7 +362,7 @@ fn list_removed_regions(catalog: &Catalog) -> BTreeSet<RegionId> {
 
 /// Runs long work that lookups and writes must not wait for. The threads of the blocking pool could not
 /// get their priority back, so each piece of work has its own.
-async fn run_in_background<T: Send + 'static>(
+pub async fn run_in_background<T: Send + 'static>(
     executor: BlockingExecutor,
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {

@@ -11,12 +11,11 @@ mod blanking;
 mod compaction;
 pub(crate) mod copy;
 pub(crate) mod erasure;
-pub(crate) mod files;
-pub(crate) mod import;
+pub mod files;
 mod related;
 mod retention;
 mod round;
-pub(crate) mod rows;
+pub mod rows;
 #[cfg(test)]
 mod tests;
 mod vacuum;
@@ -110,7 +109,7 @@ async fn maintain_tables(
     let mut bytes = round::maintain_all(history, catalog, &placement.archive, settled_before).await;
     let recorded = &history.regional.latest().archive.table_bytes;
     bytes.retain(|view, bytes| recorded.get(view).unwrap_or(&0) != bytes);
-    if !bytes.is_empty() && history.shards.catalog().registry().has_erasure_lists() {
+    if !bytes.is_empty() {
         history.propose(ArchiveCommand::RecordSizes { bytes }).await??;
     }
     let manifests = root.join(MANIFESTS);
@@ -131,7 +130,7 @@ async fn wait_until_published(history: &History, batch: u64) -> anyhow::Result<(
 }
 
 /// Publishes the gaps that a step is about to leave in the table of a view.
-async fn publish_gaps(history: &History, gaps: Vec<Gap>) -> anyhow::Result<()> {
+pub async fn publish_gaps(history: &History, gaps: Vec<Gap>) -> anyhow::Result<()> {
     publish(history, PendingRows { gaps, ..PendingRows::default() }).await?;
     history.check_not_stuck(&TableDefinition::gaps().path)
 }
@@ -180,20 +179,20 @@ fn to_millis(duration: Duration) -> u64 {
 type RowFilter = Arc<dyn Fn(usize, usize, &RecordBatch) -> BooleanArray + Send + Sync>;
 
 /// The maintenance of one region's files in one table.
-struct TableMaintenance {
-    table: DeltaTable,
-    definition: Arc<TableDefinition>,
-    owner: FileOwner,
-    config: HistoryConfig,
-    clock: Arc<dyn Clock>,
-    blocking: BlockingExecutor,
+pub struct TableMaintenance {
+    pub table: DeltaTable,
+    pub definition: Arc<TableDefinition>,
+    pub owner: FileOwner,
+    pub config: HistoryConfig,
+    pub clock: Arc<dyn Clock>,
+    pub blocking: BlockingExecutor,
     /// Makes the names of new files unique.
-    random: u64,
+    pub random: u64,
 }
 
 impl TableMaintenance {
     /// Fails for a stuck table, because the files in its backlog would look unused, and would miss erasures.
-    async fn open(history: &History, definition: TableDefinition) -> anyhow::Result<Self> {
+    pub async fn open(history: &History, definition: TableDefinition) -> anyhow::Result<Self> {
         history.check_not_stuck(&definition.path)?;
         let owner = FileOwner::new(history.region, &history.shards.catalog());
         Self::open_in(history, history.root()?, owner, definition).await
@@ -488,7 +487,7 @@ impl TableMaintenance {
         run_in_background(self.blocking, scan).await
     }
 
-    async fn download(&self, file: &AddFile) -> anyhow::Result<Bytes> {
+    pub async fn download(&self, file: &AddFile) -> anyhow::Result<Bytes> {
         // A copy would lose the columns that this node does not know.
         if FileTag::SchemaVersion.get(file) > Some(self.definition.schema_version.into()) {
             bail!("this node does not have the newest definitions yet");
@@ -515,7 +514,7 @@ impl TableMaintenance {
     }
 
     /// The first of up to 2^32 unused names.
-    fn new_name(&mut self) -> FileName {
+    pub fn new_name(&mut self) -> FileName {
         self.random = self.random.wrapping_add(1 << 32);
         FileName {
             region: self.owner.region,
@@ -524,7 +523,7 @@ impl TableMaintenance {
         }
     }
 
-    fn now_millis(&self) -> u64 {
+    pub fn now_millis(&self) -> u64 {
         self.clock.now().wall_millis()
     }
 }

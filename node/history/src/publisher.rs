@@ -33,7 +33,7 @@ use tokio::time::Instant;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Other regions and maintenance commit to the same table, but rarely.
-pub(crate) const MAX_COMMIT_ATTEMPTS: usize = 20;
+pub const MAX_COMMIT_ATTEMPTS: usize = 20;
 /// How often tables without new files are read again, to notice that one was deleted.
 const RELOAD_INTERVAL: Duration = Duration::from_hours(1);
 
@@ -132,7 +132,6 @@ impl<'a> Publisher<'a> {
             }
         }
         let mut publication = Publication { through_batch, ..Publication::default() };
-        let is_upgraded = catalog.registry().has_erasure_lists();
         for (id, files) in files {
             let Some(definition) = plan::find_definition(id, &files, &catalog)? else {
                 continue;
@@ -143,9 +142,7 @@ impl<'a> Publisher<'a> {
                 through_batch,
                 files,
             };
-            if is_upgraded {
-                commit.count_bytes(&mut publication.added_bytes);
-            }
+            commit.count_bytes(&mut publication.added_bytes);
             match self.publish_table(commit.clone(), archive, &views).await {
                 Ok(()) => {
                     if let TableId::View(view) | TableId::Lookups(view) = id
@@ -156,7 +153,7 @@ impl<'a> Publisher<'a> {
                     }
                 }
                 // Once any view has a table, a table of gaps that was never created would look lost.
-                Err(error) if !is_upgraded || archive.tables.is_empty() => return Err(error),
+                Err(error) if archive.tables.is_empty() => return Err(error),
                 Err(error) => {
                     let reason = format!("table {} is stuck: {error:#}", definition.path);
                     self.set_aside(commit, archive, &reason).await?;
@@ -255,7 +252,7 @@ impl<'a> Publisher<'a> {
                 .into_iter()
                 .map(|(path, table)| (path, table.complete_through_millis))
                 .collect(),
-            has_erasure_lists: catalog.registry().has_erasure_lists(),
+            has_erasure_lists: true,
             region_count: catalog.registry().regions.len(),
             is_copying: history.lacks_earlier_history(),
             other_store: history.store_move().map(|unfinished| unfinished.other_url().to_owned()),

@@ -33,7 +33,7 @@ use std::collections::BTreeSet;
 pub(crate) type Batches = Box<dyn Iterator<Item = anyhow::Result<RecordBatch>> + Send>;
 
 /// The files of a table below each of the roots, each with its folder.
-pub(crate) async fn list_files(
+pub async fn list_files(
     roots: &[ObjectLocation],
     table: &TableDefinition,
 ) -> anyhow::Result<Vec<(ObjectLocation, AddFile)>> {
@@ -46,7 +46,7 @@ pub(crate) async fn list_files(
     Ok(files)
 }
 
-pub(crate) async fn read_erasures(
+pub async fn read_erasures(
     files: &[(ObjectLocation, AddFile)],
     table: &TableDefinition,
     blocking: BlockingExecutor,
@@ -74,7 +74,7 @@ pub(crate) async fn scan<S: Send + 'static>(
     run_in_background(blocking, scan).await
 }
 
-pub(crate) async fn download(
+pub async fn download(
     (folder, file): &(ObjectLocation, AddFile),
     table: &TableDefinition,
 ) -> anyhow::Result<Bytes> {
@@ -93,7 +93,7 @@ pub(crate) fn first_known_micros(file: &AddFile) -> Option<i64> {
 }
 
 /// The smallest value of a column of times, rounded down to milliseconds.
-pub(crate) fn earliest_micros(file: &AddFile, column: &str) -> Option<i64> {
+pub fn earliest_micros(file: &AddFile, column: &str) -> Option<i64> {
     read_time_statistic(file, "minValues", column)
 }
 
@@ -108,7 +108,7 @@ fn read_time_statistic(file: &AddFile, statistic: &str, column: &str) -> Option<
 }
 
 /// Returns the gaps of a view. Each has a start.
-pub(crate) async fn read_gaps(roots: &[ObjectLocation], view: ViewId) -> anyhow::Result<Vec<Gap>> {
+pub async fn read_gaps(roots: &[ObjectLocation], view: ViewId) -> anyhow::Result<Vec<Gap>> {
     let definition = TableDefinition::gaps();
     let mut tables = Vec::new();
     for root in roots {

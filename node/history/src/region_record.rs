@@ -18,7 +18,7 @@ pub struct RegionRecord {
     pub complete_through_millis: u64,
     /// The paths of the tables that are complete only through an earlier time.
     pub stuck_tables: BTreeMap<String, u64>,
-    /// False until an upgrade from release 0.2.0 is finalized.
+    /// False in the record of a cluster that had no erasure lists yet.
     pub has_erasure_lists: bool,
     /// The number of regions that its cluster has ever had.
     pub region_count: usize,
@@ -40,7 +40,7 @@ pub struct RegionRecord {
 }
 
 impl RegionRecord {
-    /// Returns `None` for a region of release 0.2.0, and for one that has never published to this folder.
+    /// Returns `None` if the region has never written a record to this folder.
     pub async fn read(root: &ObjectLocation, region: RegionId) -> anyhow::Result<Option<Self>> {
         let location = locate(root, region);
         let record = location.get().await?.map(|bytes| serde_json::from_slice(&bytes)).transpose();

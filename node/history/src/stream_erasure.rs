@@ -45,7 +45,7 @@ pub(crate) const DELETED_MICROS: i64 = 0;
 pub struct StreamErasures {
     rules: Vec<Rule>,
     /// See [`FileTag::AppliedEntries`].
-    pub(crate) entry_count: u64,
+    pub entry_count: u64,
 }
 
 /// An [`ErasureRule`] with the names of its columns and its erased keys.

@@ -10,7 +10,6 @@ use crate::{
     data_file::{FileTag, read_selected_columns, times},
     delta::{AddFile, DeltaTable},
     exists,
-    maintenance::import::find_close_millis,
     open_root,
     reading::{download, earliest_micros, first_known_micros, lacks_copy, latest_micros},
     run_in_background,
@@ -245,7 +244,7 @@ impl StreamReader {
 }
 
 /// A deleted table has no gap until the publisher notices, and must not pass for an empty one.
-pub(crate) async fn open_intact_table(
+pub async fn open_intact_table(
     root: &ObjectLocation,
     path: &str,
     region: RegionId,
@@ -271,7 +270,7 @@ pub(crate) async fn open_intact_table(
 }
 
 /// The region whose store has the files of an origin. After a restore, it may be another one.
-pub(crate) fn find_keeper(view: &View, origin: RegionId, registry: &Registry) -> RegionId {
+pub fn find_keeper(view: &View, origin: RegionId, registry: &Registry) -> RegionId {
     let copier = registry.earlier_history.as_ref().and_then(|earlier| {
         let mut copiers = earlier.assign_copies(view, registry).into_iter();
         copiers.find(|(old, _)| earlier.regions[old].successor == origin)
@@ -281,8 +280,8 @@ pub(crate) fn find_keeper(view: &View, origin: RegionId, registry: &Registry) ->
 
 /// Whether the windows of a converted view still reach the events from its old table.
 fn needs_imported_events(stream: &CatalogView, catalog: &Catalog, now_millis: u64) -> bool {
-    let passed_at = catalog.registry().owner_of(&stream.definition).and_then(|owner| {
-        Some(find_close_millis(owner)? + owner.aggregation.as_ref()?.retention.as_millis() as u64)
+    let passed_at = catalog.registry().converted_view_of(&stream.definition).and_then(|view| {
+        Some(view.imported_through_millis()? + view.aggregation.as_ref()?.retention.as_millis() as u64)
     });
     passed_at > Some(now_millis)
 }
@@ -360,11 +359,11 @@ fn intersect(one: Period, other: Period) -> Option<Period> {
     (period.start < period.end).then_some(period)
 }
 
-pub(crate) fn stream_state(stream: &CatalogView) -> &Stream {
+pub fn stream_state(stream: &CatalogView) -> &Stream {
     stream.definition.stream.as_ref().expect("the caller passes a stream")
 }
 
-pub(crate) fn numbers<'a>(batch: &'a RecordBatch, column: &str) -> &'a [i64] {
+pub fn numbers<'a>(batch: &'a RecordBatch, column: &str) -> &'a [i64] {
     batch.column_by_name(column).expect("the table has it").as_primitive::<Int64Type>().values()
 }
 

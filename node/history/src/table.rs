@@ -20,34 +20,34 @@ pub(crate) const LOOKUP_ROW: &str = "_row";
 pub(crate) const REQUEST: &str = "_request";
 pub(crate) const REQUEST_ID: &str = "_request_id";
 pub(crate) const WRITE_TIME: &str = "_write_time";
-pub(crate) const ORIGIN: &str = "_origin";
+pub const ORIGIN: &str = "_origin";
 pub(crate) const SHARD: &str = "_shard";
 pub(crate) const SCHEMA_VERSION: &str = "_schema_version";
 pub(crate) const VALUE_REGION: &str = "_value_region";
 pub(crate) const NULLS: &str = "_nulls";
 pub(crate) const DELETED: &str = "_deleted";
 pub(crate) const DELETED_THROUGH: &str = "_deleted_through";
-pub(crate) const ERASED: &str = "_erased";
-pub(crate) const PARTITION: &str = "_partition";
-pub(crate) const OFFSET: &str = "_offset";
-pub(crate) const BACKFILL: &str = "_backfill";
+pub const ERASED: &str = "_erased";
+pub const PARTITION: &str = "_partition";
+pub const OFFSET: &str = "_offset";
+pub const BACKFILL: &str = "_backfill";
 pub(crate) const BACKFILL_TIME: &str = "_backfill_time";
 pub(crate) const REPLACES: &str = "_replaces";
 pub(crate) const GENERATION: &str = "_generation";
 pub(crate) const BASELINE_TIME: &str = "_baseline_time";
-pub(crate) const LOST_TIME: &str = "_lost_time";
+pub const LOST_TIME: &str = "_lost_time";
 pub(crate) const DIGEST: &str = "digest";
 pub(crate) const IS_INHERITED: &str = "is_inherited";
-pub(crate) const ARCHIVED_BY: &str = "_archived_by";
-pub(crate) const IS_COPY: &str = "_is_copy";
-pub(crate) const LOG: &str = "_log";
-pub(crate) const REVISION: &str = "_revision";
-pub(crate) const SOURCE: &str = "_source";
-pub(crate) const TOPIC: &str = "_topic";
-pub(crate) const KAFKA_PARTITION: &str = "_kafka_partition";
-pub(crate) const KAFKA_OFFSET: &str = "_kafka_offset";
-pub(crate) const LOAD: &str = "_load";
-pub(crate) const LOAD_PART: &str = "_load_part";
+pub const ARCHIVED_BY: &str = "_archived_by";
+pub const IS_COPY: &str = "_is_copy";
+pub const LOG: &str = "_log";
+pub const REVISION: &str = "_revision";
+pub const SOURCE: &str = "_source";
+pub const TOPIC: &str = "_topic";
+pub const KAFKA_PARTITION: &str = "_kafka_partition";
+pub const KAFKA_OFFSET: &str = "_kafka_offset";
+pub const LOAD: &str = "_load";
+pub const LOAD_PART: &str = "_load_part";
 pub(crate) const ERASED_ENTITY: &str = "_erased_entity";
 
 /// What the table of a stream has before its fields.
@@ -71,7 +71,7 @@ pub(crate) const STREAM_COLUMNS: [(&str, ScalarType); 16] = [
 ];
 
 /// What a table of events has between its join keys and its fields.
-pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 15] = [
+pub const EVENT_COLUMNS: [(&str, ScalarType); 15] = [
     (EVENT_TIME, ScalarType::Timestamp),
     (KNOWN_TIME, ScalarType::Timestamp),
     (WRITE_TIME, ScalarType::Int64),
@@ -187,7 +187,7 @@ impl TableDefinition {
         Self::with_features(TableId::View(view.definition.id), &view_path(view, catalog), view, own)
     }
 
-    /// The table in which an aggregate view of release 0.2.0 has its events until its conversion.
+    /// The table in which a converted view had its events before it got a stream.
     fn for_events(view: &CatalogView, catalog: &Catalog) -> Self {
         let fields = old_event_fields(view);
         let keys = view.entity.keys.iter().map(|key| (key.name.as_str(), key.ty));
@@ -307,7 +307,7 @@ pub fn lookups_path(view: &CatalogView, catalog: &Catalog) -> String {
 }
 
 /// The fields in the table of an aggregate view. A conversion adds the join keys after them.
-pub(crate) fn old_event_fields(view: &CatalogView) -> &[EventField] {
+pub fn old_event_fields(view: &CatalogView) -> &[EventField] {
     let fields = &view.definition.events().expect("an aggregate view has events").fields;
     let is_key = |field: &EventField| view.entity.keys.iter().any(|key| key.name == field.name);
     &fields[..fields.iter().position(is_key).unwrap_or(fields.len())]

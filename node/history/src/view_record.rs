@@ -79,7 +79,7 @@ pub(crate) async fn write(
     Ok(locate(root, view.definition.id, region).put(bytes.into()).await?)
 }
 
-/// Returns `None` for a view that release 0.2.0 has dropped, since that release kept no records.
+/// Returns `None` for a view that was dropped before its cluster began to keep records.
 pub(crate) async fn read(
     root: &ObjectLocation,
     view: ViewId,

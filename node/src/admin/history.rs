@@ -652,7 +652,6 @@ impl AdminHandler {
                 | BackfillError::Computed(_)
                 | BackfillError::NoEventTimes(_)
                 | BackfillError::BeforeHistory(_) => ErrorReason::InvalidRequest,
-                BackfillError::UpgradeNotFinalized => ErrorReason::IncompatibleChange,
                 BackfillError::NotHeldHere(_) => ErrorReason::NotHeldHere,
                 BackfillError::DiskFull(_) | BackfillError::NoSpace(_) => ErrorReason::NearlyFull,
                 BackfillError::Failed(_) => ErrorReason::NotReady,

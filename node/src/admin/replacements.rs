@@ -390,7 +390,7 @@ impl AdminHandler {
         for node in members.members.keys().take(MAX_CONTACTS) {
             let mesh = &self.node.mesh;
             let response = if self.node.global.catalog().registry().format
-                >= ClusterFormat::ERASURE_LISTS
+                >= ClusterFormat::EVENT_STREAMS
             {
                 mesh.call(*node, &ReportStalenessWithout(ignored.to_vec()), RESPONSE_TIMEOUT).await
             } else {

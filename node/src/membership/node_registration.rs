@@ -69,23 +69,14 @@ pub fn own_addresses(settings: &NodeConfig) -> NodeAddresses {
 /// the reason.
 pub async fn maintain_registration(
     regional: MetadataGroup<Placement>,
-    configured: RegisteredNode,
+    own_node: RegisteredNode,
     me: LocalNode,
     failure: watch::Sender<Option<String>>,
 ) {
     let mut states = regional.watch();
     let mut was_registered = false;
     let process_runs = me.security.process_runs();
-    let allows_reference_store = || me.cluster.format() >= Some(ClusterFormat::REFERENCE_GATEWAYS);
-    if configured.reference_store.is_some() && !allows_reference_store() {
-        tracing::warn!(
-            "the role reference takes effect after `atoll upgrade finalize`; until then, this gateway \
-             asks the nodes for all rows"
-        );
-    }
     loop {
-        let reference_store = configured.reference_store.filter(|_| allows_reference_store());
-        let own_node = RegisteredNode { reference_store, ..configured.clone() };
         let placement = Arc::clone(&states.borrow_and_update());
         if is_current(&placement, &own_node) {
             was_registered = true;

@@ -57,6 +57,7 @@ fn open(node: &Node, region: &Region) -> Option<History> {
         lookup_log: Arc::clone(&node.history.lookup_log),
         erasure_progress: Default::default(),
         counters: Default::default(),
+        encode_event_table: migrate::events::encode_logged_events,
         injected_bug: components.injected_bug,
     })
 }

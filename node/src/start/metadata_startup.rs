@@ -10,7 +10,7 @@ use crate::{
     components::Components,
     config::{ClusterConfig, NodeConfig, NodeRole},
     membership::{
-        cluster_init::InitRequest, cluster_join::find_groups_through_seeds, confirmed_revision,
+        cluster_init::InitRequest, cluster_join::find_groups_through_seeds,
     },
     start_error::{MetadataError, io},
     storage::NodeStorage,
@@ -31,7 +31,7 @@ use proto::{
     state_machine::StateMachine,
 };
 use raft::{
-    group::{PeerAddress, RaftGroup, RaftGroupConfig, RaftGroupId, RaftGroupStorage, RaftTiming},
+    group::{PeerAddress, RaftGroup, RaftGroupConfig, RaftGroupId, RaftGroupStorage, RaftTiming, state_machine::ApplyCommand},
     placement::{Placement, PlacementCommand, PlacementOutcome},
 };
 use registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest};
@@ -87,7 +87,8 @@ struct RegionalGroupEntry {
 }
 
 impl MetadataStartup<'_> {
-    /// Starts both groups once the node belongs to a cluster.
+    /// Starts both groups once the node belongs to a cluster, and waits until that cluster has a format
+    /// in which the node can work.
     pub async fn start_groups(
         &self,
         groups: &LocalRaftGroups,
@@ -103,6 +104,7 @@ impl MetadataStartup<'_> {
         let regional = self
             .start_group(
                 RaftGroupId::Regional { region, number },
+                Placement::apply,
                 RaftTiming::within_a_region(),
                 workers,
             )
@@ -111,6 +113,8 @@ impl MetadataStartup<'_> {
         self.regional.get_or_init(|| regional.clone());
         self.init_regional_group(&global, &regional, group).await?;
         self.connect_to_regional_group(&global, &regional).await?;
+        let report = |reason| self.report_waiting(reason);
+        migrate::format::upgrade(&global, &*self.components.clock, report).await;
         Ok(MetadataGroups { global, regional, region })
     }
 
@@ -136,7 +140,7 @@ impl MetadataStartup<'_> {
         let timing = load_or_choose_timing(&*self.disk, regions).map_err(|error| {
             MetadataError::Disk(io("store the timing of the global group")(error).to_string())
         })?;
-        let global = self.start_group(RaftGroupId::Global, timing, startup.workers).await?;
+        let global = self.start_group(RaftGroupId::Global, migrate::registry::apply, timing, startup.workers).await?;
         startup.groups.set_global(global.member().cloned());
         Ok(global)
     }
@@ -145,11 +149,12 @@ impl MetadataStartup<'_> {
     async fn start_group<S: StateMachine>(
         &self,
         id: RaftGroupId,
+        apply_command: ApplyCommand<S>,
         timing: RaftTiming,
         workers: &Workers,
     ) -> Result<MetadataGroup<S>, MetadataError> {
         let member =
-            if self.can_vote() { Some(self.start_raft_member(id, timing).await?) } else { None };
+            if self.can_vote() { Some(self.start_raft_member(id, apply_command, timing).await?) } else { None };
         let last_report = LastReportFile::open(
             Arc::clone(&self.disk),
             format!("raft/{id}"),
@@ -178,6 +183,7 @@ impl MetadataStartup<'_> {
     async fn start_raft_member<S: StateMachine>(
         &self,
         id: RaftGroupId,
+        apply_command: ApplyCommand<S>,
         timing: RaftTiming,
     ) -> Result<RaftGroup<S>, MetadataError> {
         let applied = self.storage.applied_state(&id.to_string()).map_err(|error| {
@@ -198,7 +204,7 @@ impl MetadataStartup<'_> {
             ..RaftGroupConfig::default()
         };
         let network = Arc::new(MeshRaftNetwork(Arc::clone(self.mesh)));
-        Ok(RaftGroup::start(id, self.me.node, files, settings, network).await?)
+        Ok(RaftGroup::start(id, self.me.node, apply_command, files, settings, network).await?)
     }
 
     fn own_address(&self) -> PeerAddress {
@@ -229,30 +235,17 @@ impl MetadataStartup<'_> {
         Ok(())
     }
 
-    /// Waits until the node has the registry of an initialized cluster, with all that the node has
-    /// confirmed in earlier runs.
+    /// Waits until the node has the registry of an initialized cluster.
     async fn wait_for_registry(
         &self,
         global: &MetadataGroup<Registry>,
     ) -> Result<Arc<Registry>, MetadataError> {
-        let path = confirmed_revision::path();
-        let confirmed = confirmed_revision::read(&*self.disk)
-            .map_err(|error| MetadataError::Disk(format!("read {path}: {error}")))?;
         let mut states = global.watch();
         loop {
-            let latest = global.latest();
-            if latest.cluster_settings.is_none() {
+            if global.latest().cluster_settings.is_none() {
                 self.report_waiting("the cluster's metadata has not reached this node yet".into());
-            } else if latest.revision < confirmed {
-                self.report_waiting(format!(
-                    "this node waits for revision {confirmed} of the registry, which it had before \
-                     its restart; if the cluster has lost that revision, delete {path} in the data \
-                     directory, and restart the node"
-                ));
             }
-            let initialized = states.wait_for(|registry| {
-                registry.cluster_settings.is_some() && registry.revision >= confirmed
-            });
+            let initialized = states.wait_for(|registry| registry.cluster_settings.is_some());
             if let Ok(registry) = timeout(SEED_RETRY_INTERVAL, initialized).await {
                 return Ok(Arc::clone(&registry.expect("the group owns the sender and is alive")));
             }

@@ -18,7 +18,7 @@ use super::{
     },
     outcome::{AppliedCommand, ProposeError, RaftGroupError, RaftGroupStatus},
     snapshot::SnapshotFiles,
-    state_machine::{CommittedState, StateCloser, StateMachineStore},
+    state_machine::{ApplyCommand, CommittedState, StateCloser, StateMachineStore},
     types::{EncodedCommand, PeerAddress, RaftGroupId, Types, to_node_id},
     validation::OnlyVoterState,
 };
@@ -85,6 +85,7 @@ impl<S: StateMachine> RaftGroup<S> {
     pub async fn start(
         id: RaftGroupId,
         node: NodeId,
+        apply_command: ApplyCommand<S>,
         storage: RaftGroupStorage,
         settings: RaftGroupConfig,
         network: Arc<dyn PeerNetwork>,
@@ -111,6 +112,7 @@ impl<S: StateMachine> RaftGroup<S> {
                 )?;
                 let snapshots = SnapshotFiles::open(disk, format!("{directory}/snapshot"), id)?;
                 let machine = StateMachineStore::<S>::open(
+                    apply_command,
                     snapshots,
                     applied,
                     durable_snapshot,

@@ -69,10 +69,14 @@ impl<S> CommittedState<S> {
     }
 }
 
+/// Applies a command in the place of [`StateMachine::apply`], with the same guarantees.
+pub type ApplyCommand<S> = fn(&mut S, <S as StateMachine>::Command) -> <S as StateMachine>::Outcome;
+
 /// A state machine and its files.
 pub struct StateMachineStore<S: StateMachine> {
     state: Arc<S>,
     marker: AppliedMarker,
+    apply_command: ApplyCommand<S>,
     watch: watch::Sender<CommittedState<S>>,
     storage: Arc<StateFiles>,
 }
@@ -114,6 +118,7 @@ impl<S: StateMachine> StateMachineStore<S> {
     /// `last_log_id` is the log's last entry: an applied state beyond it belongs to another log and is
     /// ignored.
     pub fn open(
+        apply_command: ApplyCommand<S>,
         files: SnapshotFiles,
         mut applied: Box<dyn AppliedState>,
         durable_snapshot: DurableSnapshotIndex,
@@ -158,7 +163,7 @@ impl<S: StateMachine> StateMachineStore<S> {
             blocking,
             is_stopping: AtomicBool::new(false),
         });
-        Ok(Self { state, marker, watch: watch::Sender::new(committed), storage })
+        Ok(Self { state, marker, apply_command, watch: watch::Sender::new(committed), storage })
     }
 
     /// Subscribes to the committed state.
@@ -190,6 +195,7 @@ impl<S: StateMachine> StateMachineStore<S> {
     }
 
     fn apply_entry(
+        &self,
         state: &mut S,
         marker: &mut AppliedMarker,
         entry: RaftEntry,
@@ -213,7 +219,7 @@ impl<S: StateMachine> StateMachineStore<S> {
                 // that it cannot apply.
                 let command =
                     S::Command::decode(&command.0).map_err(|error| AnyError::new(&error))?;
-                let outcome = state.apply(command);
+                let outcome = (self.apply_command)(state, command);
                 EncodedCommand(
                     serde_json::to_string(&outcome).map_err(|error| AnyError::new(&error))?,
                 )
@@ -250,7 +256,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for StateMachineStore<S> {
         let mut outcomes = Vec::new();
         for entry in entries {
             let log_id = entry.log_id;
-            let outcome = Self::apply_entry(&mut state, &mut marker, entry);
+            let outcome = self.apply_entry(&mut state, &mut marker, entry);
             outcomes.push(outcome.map_err(|error| StorageIoError::apply(log_id, error))?);
         }
         let changes = self.state.changes_to(&state);

@@ -46,6 +46,7 @@ fn open(
     let files =
         SnapshotFiles::open(Arc::clone(disk), "raft/snapshot".into(), RaftGroupId::Global).unwrap();
     let machine = StateMachineStore::open(
+        Placement::apply,
         files,
         applied,
         durable_snapshot,

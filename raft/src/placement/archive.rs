@@ -176,28 +176,6 @@ pub enum ArchiveCommand {
     InStore { epoch: u32, command: Box<ArchiveCommand> },
 }
 
-impl ArchiveCommand {
-    /// Whether release 0.2.0 could not read the command.
-    pub(super) fn needs_version_7(&self) -> bool {
-        match self {
-            Self::Accept { ranges, .. } => ranges
-                .iter()
-                .flat_map(|range| range.from.iter().chain([&range.to]))
-                .any(|position| {
-                    position.baseline_micros.is_some() || !position.paused_views.is_empty()
-                }),
-            Self::Published(publication) => {
-                !publication.stuck_tables.is_empty() || !publication.added_bytes.is_empty()
-            }
-            Self::Flush { .. } | Self::RefuseBefore { .. } | Self::Rebuild { .. } => false,
-            Self::RecordSizes { .. }
-            | Self::RecordCopy(_)
-            | Self::CloseStore
-            | Self::InStore { .. } => true,
-        }
-    }
-}
-
 impl Archive {
     /// Whether a shard has lost data, and the history does not know yet which of its deletions are gone for good.
     pub fn awaits_recovery(&self, shard: ShardId, incarnation: Incarnation) -> bool {

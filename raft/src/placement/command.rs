@@ -264,18 +264,10 @@ impl state_machine::VersionedCommand for PlacementCommand {
     const VERSION: u8 = 7;
 
     fn required_format(&self) -> ClusterFormat {
-        match self {
-            Self::Archive(command) if command.needs_version_7() => ClusterFormat::ERASURE_LISTS,
-            Self::Register(node) | Self::RegisterAfter { node, .. }
-                if node.reference_store.is_some() =>
-            {
-                ClusterFormat::REFERENCE_GATEWAYS
-            }
-            _ => ClusterFormat::PACKED_ROWS,
-        }
+        ClusterFormat::EVENT_STREAMS
     }
 
     fn version(&self) -> u8 {
-        if self.required_format() >= ClusterFormat::ERASURE_LISTS { Self::VERSION } else { 6 }
+        Self::VERSION
     }
 }

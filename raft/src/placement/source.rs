@@ -104,6 +104,13 @@ pub struct TopicIdentity {
     pub id: String,
 }
 
+impl TopicIdentity {
+    /// Identifies the topic in the offsets that shards and streams store.
+    pub fn hash(&self) -> u32 {
+        xxhash_rust::xxh3::xxh3_64(self.id.as_bytes()) as u32
+    }
+}
+
 /// A checkpoint that a reader proposes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

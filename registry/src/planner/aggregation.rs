@@ -1,18 +1,16 @@
-//! Aggregate views and their sources. A view that is not [converted](crate::stream::conversion) yet
-//! keeps the rules of release 0.2.0, because old nodes must reach the same registry.
+//! Aggregate views and their sources.
 
 use super::{
     super::{
-        aggregation::{Aggregation, Computation},
+        aggregation::Aggregation,
         definition::ViewDefinition,
         source::Source,
         state::View,
         stream::Stream,
-        window_build::RegionBuilds,
     },
     draft::PlanDraft,
 };
-use aggregate::{AggregateSchema, FloatSums};
+use aggregate::FloatSums;
 use proto::{
     id::{ProjectId, SourceId},
     name::Name,
@@ -42,16 +40,11 @@ impl PlanDraft {
         };
         let overlay = self.registry.next_ids.take_row_set();
         view.order_by = OrderBy::WriteTime;
-        let float_sums = if self.registry.has_reproducible_training() {
-            FloatSums::Reproducible
-        } else {
-            FloatSums::Plain
-        };
         view.aggregation = Some(Aggregation {
             events,
             input: self.find_input(view.project, definition),
             conversion: None,
-            float_sums,
+            float_sums: FloatSums::Reproducible,
             overlay,
             retention: Duration::ZERO,
             sources: BTreeSet::new(),
@@ -62,24 +55,14 @@ impl PlanDraft {
             halted_watermark: EventTime::default(),
         });
         self.resolve_event_sources(view, object);
-        if view.is_unconverted() && self.registry.has_private_streams() {
-            self.registry.add_private_stream(view);
-        }
-        let schema = view.aggregate_schema().ok().flatten().expect("the file was validated");
-        self.fit_rows(view, &schema, object);
+        self.rules.complete_aggregate_view(self, view, object);
     }
 
-    /// Keeps the rows of a view as long as its windows need them, and refuses rows that could grow too large.
-    fn fit_rows(&mut self, view: &mut View, schema: &AggregateSchema, object: &str) {
-        let max_future = self.registry.max_future();
-        view.aggregation
-            .iter_mut()
-            .for_each(|aggregation| aggregation.retention = schema.retention(max_future));
-        // The views of streams are checked at the end of the plan.
-        if view.stream_id().is_none()
-            && let Some(problem) = view.describe_exceeded_limit(max_future)
-        {
-            self.refuse(ErrorReason::InvalidDefinition, object, format!("{object}: {problem}"));
+    /// Keeps the rows of an aggregate view as long as its windows need them.
+    pub fn fit_retention(&self, view: &mut View) {
+        let schema = view.aggregate_schema().ok().flatten().expect("the file was validated");
+        if let Some(aggregation) = &mut view.aggregation {
+            aggregation.retention = schema.retention(self.registry.max_future());
         }
     }
 
@@ -94,16 +77,13 @@ impl PlanDraft {
         if let Some(stream) = self.registry.private_stream_of(view).cloned() {
             return self.alter_private_stream(view, &stream, events, object);
         }
-        let Some(aggregation) = &mut view.aggregation else { return };
-        let describe = |events| serde_json::to_string(events).expect("a definition is plain data");
-        let from = describe(&aggregation.events);
-        let to = describe(events);
-        self.add_setting_change(view.project, object, "events", from, to);
-        aggregation.events = events.clone();
-        self.resolve_event_sources(view, object);
+        if view.is_unconverted() {
+            self.rules.alter_unconverted_events(self, view, definition, object);
+        }
     }
 
-    fn resolve_event_sources(&mut self, view: &mut View, object: &str) {
+    /// Connects an aggregate view with the sources that its `events` name.
+    pub fn resolve_event_sources(&mut self, view: &mut View, object: &str) {
         let aggregation = view.aggregation.as_mut().expect("the view has events");
         let names = &aggregation.events.sources;
         aggregation.sources =
@@ -240,13 +220,16 @@ impl PlanDraft {
         if stream.is_some() {
             return true;
         }
-        let private_stream = private_stream.as_ref().and_then(|view| view.stream.as_ref());
-        let has_conversion =
-            present.aggregation.as_ref().is_some_and(|old| old.conversion.is_some());
-        if has_conversion
-            && private_stream.is_none_or(Stream::is_importing)
-            && self.registry.inline_events(present) != definition.events
-        {
+        if present.is_unconverted() {
+            return self.rules.check_unconverted_view(self, present, definition, object);
+        }
+        let Some(stream) = private_stream.as_ref().and_then(|view| view.stream.as_ref()) else {
+            if definition.events.is_some() {
+                self.require_new_version(present, object, "it cannot get `events`".into());
+            }
+            return definition.events.is_none();
+        };
+        if stream.is_importing() && self.registry.inline_events(present) != definition.events {
             let message = format!(
                 "{object} is being upgraded, so its `events` cannot change now; try again when \
                  `atoll upgrade status` no longer lists the view"
@@ -254,31 +237,7 @@ impl PlanDraft {
             self.refuse(ErrorReason::IncompatibleChange, object, message);
             return false;
         }
-        if let Some(stream) = private_stream {
-            return self.check_same_private_stream(present, stream, definition, object);
-        }
-        let events = match (&present.aggregation, &definition.events) {
-            (None, None) => return true,
-            (Some(old), Some(new)) if !old.topics.is_empty() && old.events.keys != new.keys => {
-                self.require_new_version(present, object, FIXED_KEYS.into());
-                return false;
-            }
-            (Some(old), Some(new)) if old.events.has_same_events(new) => &old.events,
-            _ => {
-                let reason = "its `events` cannot change, except for the sources and where records have each field";
-                self.require_new_version(present, object, reason.into());
-                return false;
-            }
-        };
-        let changed = definition.features.iter().find_map(|feature| {
-            let mut names = [&feature.name].into_iter().chain(&feature.renamed_from);
-            let old: Computation = names.find_map(|name| present.find_computation(name))?;
-            let new = definition.find_computation(&feature.name)?;
-            let is_same = events.resolve(&old, |name| present.find_computation(name))
-                == events.resolve(&new, |name| definition.find_computation(name));
-            (!is_same).then(|| format!("{} is {old}, and cannot become {new}", feature.name))
-        });
-        changed.map(|reason| self.require_new_version(present, object, reason)).is_none()
+        self.check_same_private_stream(present, stream, definition, object)
     }
 
     /// Refuses to change what is fixed about inline `events`. Returns whether that is the same.
@@ -301,56 +260,5 @@ impl PlanDraft {
         };
         self.require_new_version(present, object, reason.into());
         false
-    }
-
-    /// Lets the history fill what the rows of a view lack for its new features, or refuses these.
-    pub(super) fn plan_window_build(&mut self, present: &View, view: &mut View, object: &str) {
-        let (Ok(Some(before)), Ok(Some(after))) =
-            (present.aggregate_schema(), view.aggregate_schema())
-        else {
-            return;
-        };
-        if view.history().is_none() && !self.registry.warn_of_running_builds(present).is_empty() {
-            let message = format!(
-                "{object}: new features are still being computed from its history; set `history: \
-                 none` after they are complete"
-            );
-            self.refuse(ErrorReason::IncompatibleChange, object, message);
-        }
-        if before.has_same_state(&after) {
-            return;
-        }
-        let has_history = present.history().and(view.history()).is_some();
-        let aggregation = view.aggregation.as_mut().expect("it has a schema for aggregates");
-        let obstacle = if !has_history {
-            Some("the view has `history: none`".to_owned())
-        } else if aggregation.load.as_ref().is_some_and(|load| load.was_repeated_late) {
-            Some(
-                "its backfill was repeated so late that the history may have those events twice"
-                    .to_owned(),
-            )
-        } else {
-            before.check_window_build(&after).err().map(|error| error.to_string())
-        };
-        if let Some(obstacle) = obstacle {
-            let names = view
-                .features
-                .iter()
-                .skip(present.features.len())
-                .map(|feature| feature.name.as_str());
-            let names = names.into_iter().collect::<Vec<_>>().join(", ");
-            let reason =
-                format!("the new features ({names}) cannot get the earlier events: {obstacle}");
-            return self.require_new_version(present, object, reason);
-        }
-        aggregation.window_builds.insert(view.schema, RegionBuilds::new());
-        if after.retention(self.registry.max_future()) > aggregation.retention
-            && view.expiry_watermark > aggregation.halted_watermark
-        {
-            aggregation.forgotten_before =
-                before.forgotten_by(view.expiry_watermark, self.registry.max_future());
-            aggregation.halted_watermark = view.expiry_watermark;
-        }
-        self.fit_rows(view, &after, object);
     }
 }

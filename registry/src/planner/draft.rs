@@ -5,6 +5,7 @@ use super::super::{
     name_index::NameIndex,
     object::ObjectInfo,
     plan::{DefinitionAction, OmittedObjects, RegistryChange, RegistryPlan},
+    rules::Rules,
     state::{Registry, View},
     validate,
 };
@@ -18,13 +19,14 @@ use std::{collections::BTreeSet, sync::Arc};
 /// Only a plan's first refusals suggest similar names, because each suggestion compares all names.
 const REFUSALS_WITH_SUGGESTIONS: usize = 100;
 
-pub(super) struct PlanDraft {
-    pub(super) registry: Registry,
+pub struct PlanDraft {
+    pub(super) rules: &'static dyn Rules,
+    pub registry: Registry,
     pub(super) names: NameIndex,
     /// The registry before the plan. Readers are looked up in it, since the same plan may remove
     /// the services that read an object.
-    pub(super) original_registry: Registry,
-    pub(super) plan: RegistryPlan,
+    pub original_registry: Registry,
+    pub plan: RegistryPlan,
     pub(super) omitted_objects: OmittedObjects,
     /// The projects that the files name.
     pub(super) projects: BTreeSet<ProjectId>,
@@ -35,7 +37,7 @@ pub(super) struct PlanDraft {
 }
 
 impl PlanDraft {
-    pub(super) fn new(registry: &Registry, omitted_objects: OmittedObjects) -> Self {
+    pub(super) fn new(registry: &Registry, rules: &'static dyn Rules, omitted_objects: OmittedObjects) -> Self {
         let plan = RegistryPlan {
             base_revision: registry.definitions_revision,
             changes: Vec::new(),
@@ -43,6 +45,7 @@ impl PlanDraft {
             refusals: Vec::new(),
         };
         Self {
+            rules,
             registry: registry.clone(),
             names: NameIndex::new(registry),
             original_registry: registry.clone(),
@@ -95,7 +98,7 @@ impl PlanDraft {
         self.defined_objects.contains(&(project, object.to_owned()))
     }
 
-    pub(super) fn refuse(&mut self, reason: ErrorReason, object: &str, message: String) {
+    pub fn refuse(&mut self, reason: ErrorReason, object: &str, message: String) {
         self.plan.refusals.push(RequestError::for_field(reason, object, message));
     }
 
@@ -142,7 +145,7 @@ impl PlanDraft {
     ///
     /// Different values must have different texts: a plan without changes is not applied, and an approval covers
     /// only what its plan lists.
-    pub(super) fn add_setting_change(
+    pub fn add_setting_change(
         &mut self,
         project: ProjectId,
         object: &str,

@@ -370,10 +370,10 @@ impl PlanDraft {
             return self.require_new_version(view, object, reason);
         };
         let read_by = self.readers_of(view, feature);
-        let field = if self.registry.has_reproducible_training() && !read_by.is_empty() {
-            "new categories, which only new services get"
-        } else {
+        let field = if read_by.is_empty() {
             "new categories"
+        } else {
+            "new categories, which only new services get"
         };
         let change = self.add_change(
             view.project,

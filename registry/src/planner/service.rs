@@ -77,7 +77,7 @@ impl PlanDraft {
             present.log.to_string(),
             log.to_string(),
         );
-        let request = self.merge_request_features(present, definition, object);
+        let request = self.rules.alter_request_features(self, present, definition, object);
         let computed = self.merge_computed_features(present, definition, object);
         if (&info, log, &request) == (&present.info, present.log, &present.request)
             && computed == present.computed
@@ -89,8 +89,8 @@ impl PlanDraft {
         service
     }
 
-    /// Request features are columns too, so they never change. Release 0.2.0 let them get more categories.
-    fn merge_request_features(
+    /// Request features are columns too, so they never change.
+    pub fn keep_request_features(
         &mut self,
         present: &Service,
         definition: &ServiceDefinition,
@@ -98,36 +98,17 @@ impl PlanDraft {
     ) -> Vec<RequestFeature> {
         let old = &present.request;
         let new = &definition.request;
-        let continues = |(old, new): (&RequestFeature, &RequestFeature)| {
-            (&old.name, old.ty) == (&new.name, new.ty)
-                && new.categories().starts_with(old.categories())
-        };
-        let describe = |features: &[RequestFeature]| {
-            let describe = |feature: &RequestFeature| match feature.categories().len() {
-                0 => format!("{} {}", feature.name, feature.ty),
-                count => format!("{} with {count} categories", feature.name),
-            };
-            features.iter().map(describe).collect::<Vec<_>>().join(", ")
-        };
-        let can_change = old == new || !self.registry.has_reproducible_training();
-        if can_change && old.len() == new.len() && old.iter().zip(new).all(continues) {
-            self.add_setting_change(
-                present.project,
-                object,
-                "request",
-                describe(old),
-                describe(new),
-            );
-            return new.clone();
+        if old == new {
+            return old.clone();
         }
         // A rollback keeps the categories that were added since.
-        let is_earlier = old.len() == new.len() && new.iter().zip(old).all(continues);
+        let is_earlier = RequestFeature::all_continue(new, old);
         if !is_earlier || self.omitted_objects != OmittedObjects::Deprecate {
             let message = format!(
                 "the request features of {object} are [{}] and never change (nor do their \
                  categories), because a model must get the inputs that it was trained on; define \
                  a service with another name",
-                describe(old)
+                RequestFeature::describe_all(old)
             );
             self.refuse(ErrorReason::IncompatibleChange, object, message);
         }
@@ -268,7 +249,7 @@ impl PlanDraft {
             change.to = Some(added.join(", "));
         }
         // An unchanged reference without a version moves to the newest version too, so the plan
-        // lists the columns that move. Plans that release 0.2.0 can make must keep their wording.
+        // lists the columns that move. The plans of other services are stored without that.
         if present.extension().is_some() {
             let columns = present.columns.iter().zip(&switched.columns);
             let (old, new): (Vec<_>, Vec<_>) = columns
@@ -387,4 +368,24 @@ fn join(references: &[FeatureReference]) -> String {
 fn object_info_input(definition: &ServiceDefinition) -> ObjectInfoInput<'_> {
     let ServiceDefinition { owner, description, tags, .. } = definition;
     ObjectInfoInput { owner, description, tags }
+}
+
+impl RequestFeature {
+    /// Whether `later` has the same features as `earlier`, with at most further categories.
+    pub fn all_continue(earlier: &[Self], later: &[Self]) -> bool {
+        earlier.len() == later.len()
+            && earlier.iter().zip(later).all(|(old, new)| {
+                (&old.name, old.ty) == (&new.name, new.ty)
+                    && new.categories().starts_with(old.categories())
+            })
+    }
+
+    /// Lists features in a plan or a message.
+    pub fn describe_all(features: &[Self]) -> String {
+        let describe = |feature: &Self| match feature.categories().len() {
+            0 => format!("{} {}", feature.name, feature.ty),
+            count => format!("{} with {count} categories", feature.name),
+        };
+        features.iter().map(describe).collect::<Vec<_>>().join(", ")
+    }
 }

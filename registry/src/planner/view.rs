@@ -89,8 +89,7 @@ impl PlanDraft {
         for (name, old) in default_versions(&self.original_registry) {
             if let Some(new) = after.get(&name).filter(|new| new.version != old.version) {
                 let read_by = self.registry.readers(old.id);
-                let is_added =
-                    new.version > old.version && self.registry.has_reproducible_training();
+                let is_added = new.version > old.version;
                 // Gateways refuse a write without a version while a service reads another version.
                 let breaks_writers = is_added && !read_by.is_empty();
                 let effect = if !read_by.is_empty() {
@@ -246,8 +245,8 @@ impl PlanDraft {
         if view.stream_id().is_some() {
             self.plan_corrections(present, &mut view, definition, object);
             self.registry.update_private_stream(&view);
-        } else {
-            self.plan_window_build(present, &mut view, object);
+        } else if view.is_unconverted() {
+            self.rules.alter_unconverted_windows(self, present, &mut view, object);
         }
         if view != **present {
             self.registry.views.insert(view.id, Arc::new(view));
@@ -256,9 +255,6 @@ impl PlanDraft {
 
     /// A shorter TTL or history takes values from lookups or training sets, so it needs the same confirmation as a removal.
     pub(super) fn mark_as_breaking(&mut self, before: &View, object: &str, field: &str) {
-        if !self.registry.has_erasure_lists() {
-            return;
-        }
         for change in &mut self.plan.changes {
             let is_of_view = change.object == object
                 && change.project == self.registry.projects[&before.project];
@@ -324,7 +320,7 @@ impl PlanDraft {
         }
     }
 
-    pub(super) fn require_new_version(&mut self, view: &View, object: &str, reason: String) {
+    pub fn require_new_version(&mut self, view: &View, object: &str, reason: String) {
         let message = if self.omitted_objects == OmittedObjects::Deprecate {
             format!(
                 "{object}: {reason}; a rollback cannot undo that; export the definitions of that revision \
@@ -338,8 +334,6 @@ impl PlanDraft {
                 "load its past events"
             } else if view.stream_id().is_some() {
                 "wait for its build"
-            } else if view.aggregation.is_some() {
-                "give it `events.since`, load its past events"
             } else {
                 "write its rows"
             };

@@ -46,7 +46,7 @@ pub struct StreamInput {
     pub corrected_at: BTreeMap<FeatureId, Revision>,
     /// Totals whose build began before this revision may contain erased values.
     pub erased_at: Revision,
-    /// Whether release 0.2.0 was still computing a new window when the view was converted.
+    /// Whether a new window still lacked earlier events when the view was converted.
     pub has_unfinished_fill: bool,
 }
 
@@ -190,7 +190,7 @@ impl NextIds {
 }
 
 impl Generations {
-    pub(crate) fn with_build(generation: RowSetId, build: Build) -> Self {
+    pub fn with_build(generation: RowSetId, build: Build) -> Self {
         let mut generations = Self::new(generation);
         generations.current.built_from = Some(build.revision);
         generations.builds.insert(generation, build);
@@ -267,7 +267,7 @@ impl View {
         })
     }
 
-    /// The layout of release 0.2.0, which depends on the version that added each feature.
+    /// The layout of a converted view's first rows, which depends on the version that added each feature.
     pub(crate) fn schema_with_old_layout(
         &self,
         computations: &[Computation],
@@ -433,7 +433,7 @@ impl Registry {
         Generations::with_build(view.id.first_generation(), build)
     }
 
-    pub(super) fn new_build(&self, view: &View, now_millis: u64) -> Build {
+    pub fn new_build(&self, view: &View, now_millis: u64) -> Build {
         Build {
             revision: self.next_revision(),
             began_at_millis: now_millis,

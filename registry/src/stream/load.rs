@@ -31,7 +31,7 @@ const HISTORY_MARGIN: Duration = Duration::from_hours(48);
 /// Stands for the time before a view's `since`, which is like a load without events. It is only in
 /// timelines, and never in [`Stream::loads`].
 pub const BEFORE_SINCE: LoadId = LoadId(1);
-/// The one load that a view of release 0.2.0 could have.
+/// The one load that a converted view could have before it got its stream.
 pub const INHERITED_LOAD: LoadId = LoadId(2);
 
 /// The event times from `start` up to, but not including, `end`.

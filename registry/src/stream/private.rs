@@ -10,15 +10,8 @@ use crate::{
     duration::DurationLimit,
     state::{Registry, View, ViewOptions},
 };
-use proto::{format::ClusterFormat, id::ViewId, reason::RequestError, version::OrderBy};
+use proto::{id::ViewId, reason::RequestError, version::OrderBy};
 use std::{mem, sync::Arc};
-
-impl Stream {
-    /// Whether the table still lacks events that the owner had before its conversion.
-    pub fn is_importing(&self) -> bool {
-        self.inherited.as_ref().is_some_and(|inherited| !inherited.pending_imports.is_empty())
-    }
-}
 
 impl View {
     /// The stream of a view with inline `events`.
@@ -30,11 +23,6 @@ impl View {
     /// The view to which this private stream belongs.
     pub fn owner_id(&self) -> Option<ViewId> {
         self.stream.as_ref()?.owner
-    }
-
-    /// Whether this is an aggregate view of release 0.2.0 that has no stream yet.
-    pub fn is_unconverted(&self) -> bool {
-        self.aggregation.is_some() && self.stream_id().is_none()
     }
 
     /// Builds need the events of the longest window, even if the view wants a shorter history or none.
@@ -52,12 +40,6 @@ impl View {
 }
 
 impl Registry {
-    /// Whether a new view with inline `events` gets a stream. Until then, each node must plan such
-    /// a view exactly as release 0.2.0 does.
-    pub fn has_private_streams(&self) -> bool {
-        self.format >= ClusterFormat::EVENT_STREAMS
-    }
-
     /// The views and streams that users have defined, which leaves out the private streams.
     pub fn declared_views(&self) -> impl Iterator<Item = &Arc<View>> + Clone {
         self.views.values().filter(|view| view.owner_id().is_none())
@@ -85,7 +67,7 @@ impl Registry {
 
     /// Moves the events and the sources of an aggregate view into a new private stream. The caller
     /// stores the changed view.
-    pub(crate) fn add_private_stream(&mut self, view: &mut View) -> ViewId {
+    pub fn add_private_stream(&mut self, view: &mut View) -> ViewId {
         let id = self.next_ids.view;
         self.next_ids.take_row_set();
         let has_unfinished_fill = !self.warn_of_running_builds(view).is_empty();

@@ -1,14 +1,13 @@
-//! The aggregate functions, filters and windows that release 0.2.0 did not have.
+//! Sketches, decayed totals, comparisons in filters, and long windows.
 
-use super::{apply, check_refused, command, empty_registry};
+use super::{apply, check_refused, empty_registry};
 use crate::{
-    OmittedObjects, Registry, RegistryRequest, command::BreakingChanges, parse_yaml,
+    OmittedObjects, Registry, parse_yaml,
     testing::catalog_in_format,
 };
 use proto::{
     format::ClusterFormat,
     reason::ErrorReason::{IncompatibleChange, InvalidDefinition},
-    state_machine::VersionedCommand as _,
 };
 
 const VIEW: &str = "
@@ -83,25 +82,14 @@ fn with_features(features: &[impl AsRef<str>]) -> String {
 
 fn registry_with(yaml: &str) -> Registry {
     let mut registry = empty_registry();
-    let format = ClusterFormat::COMPUTED_FEATURES;
-    registry.apply(command(RegistryRequest::RaiseFormat { format }));
     apply(&mut registry, yaml).unwrap();
     registry
 }
 
 #[test]
-fn each_new_feature_needs_the_cluster_format_and_can_join_an_existing_view() {
+fn each_feature_can_join_an_existing_view() {
     for (feature, description) in FEATURES {
         let yaml = with_features(&[feature]);
-        let request = RegistryRequest::Apply {
-            definitions: parse_yaml("news.yaml", &yaml).unwrap(),
-            prune: false,
-            expect_revision: None,
-            breaking_changes: BreakingChanges::Allowed,
-            keeps_removed_rows: true,
-        };
-        let format = command(request).required_format();
-        assert_eq!(format, ClusterFormat::COMPUTED_FEATURES, "{feature}");
         let changes = apply(&mut registry_with(VIEW), &yaml).unwrap();
         assert!(changes.iter().any(|change| change.contains(description)), "{changes:?}");
     }
@@ -140,7 +128,7 @@ fn view_has_space_for_four_windows_of_each_function() {
 #[test]
 fn row_must_have_space_for_all_regions_and_sources_and_for_a_build() {
     let mut yaml = VIEW_OF_TWO_SOURCES.to_owned();
-    let catalog = catalog_in_format(ClusterFormat::COMPUTED_FEATURES, &["eu", "us", "ap"], &yaml);
+    let catalog = catalog_in_format(ClusterFormat::EVENT_STREAMS, &["eu", "us", "ap"], &yaml);
     let mut registry = catalog.registry().clone();
     apply(&mut registry, &yaml).unwrap();
     // Each partial aggregate can then take about 107 KiB, so eight of them would fit, but not nine.

@@ -1,11 +1,10 @@
-//! Aggregate views: their definitions, and which changes a version accepts before it has a stream.
+//! Aggregate views: their definitions and their sources.
 
-use super::{apply, apply_with, check_refused, command, empty_registry, rollback};
+use super::{apply, apply_with, check_refused, empty_registry, rollback};
 use crate::{
-    Catalog, OmittedObjects, RegistryOutcome, RegistryRequest, command::BreakingChanges,
-    parse_yaml, region::RegionState, state::Registry, window_build::BuildProgress,
+    Catalog, OmittedObjects, RegistryOutcome, parse_yaml, region::RegionState, state::Registry,
 };
-use proto::{format::ClusterFormat, reason::ErrorReason, state_machine::VersionedCommand as _};
+use proto::reason::ErrorReason;
 use std::sync::Arc;
 
 const FEED: &str = "
@@ -38,13 +37,9 @@ fn feed_registry() -> Registry {
 #[test]
 fn features_get_their_types_and_the_overlays_an_id_of_their_own() {
     let catalog = Catalog::from_registry(&feed_registry(), &Catalog::default());
-    let [base, overlay] = &catalog.views().collect::<Vec<_>>()[..] else {
-        panic!("there are two stored views")
-    };
-    assert_eq!(
-        (base.is_overlay(), overlay.is_overlay(), catalog.current_views().count()),
-        (false, true, 1)
-    );
+    let views: Vec<_> = catalog.views().filter(|view| view.as_aggregate().is_some()).collect();
+    let [base, overlay] = views[..] else { panic!("there are two stored views") };
+    assert_eq!((base.is_overlay(), overlay.is_overlay()), (false, true));
     let types: Vec<_> =
         base.definition.features.iter().map(|feature| feature.ty().to_string()).collect();
     assert_eq!(types, ["float64", "int64", "int64", "float64", "int32", "list<timestamp>"]);
@@ -56,7 +51,7 @@ fn features_get_their_types_and_the_overlays_an_id_of_their_own() {
 }
 
 #[test]
-fn export_describes_the_same_view_and_needs_the_cluster_format() {
+fn export_describes_the_same_view() {
     let mut registry = feed_registry();
     let file = registry.export(registry.project("feed").unwrap()).unwrap();
     let text = serde_json::to_string(&file).unwrap();
@@ -69,14 +64,6 @@ fn export_describes_the_same_view_and_needs_the_cluster_format() {
             .export(registry.project("feed").unwrap()),
         Some(file)
     );
-    let request = RegistryRequest::Apply {
-        definitions,
-        prune: false,
-        expect_revision: None,
-        breaking_changes: BreakingChanges::Allowed,
-        keeps_removed_rows: true,
-    };
-    assert_eq!(command(request).required_format(), ClusterFormat::AGGREGATES);
     let revision = registry.revision.0;
     apply(&mut registry, &with_feature("ratio: [views_1h, dwell_7d]")).unwrap();
     assert!(matches!(rollback(&mut registry, revision), RegistryOutcome::Done { .. }));
@@ -90,69 +77,6 @@ fn version_accepts_features_that_follow_from_what_it_has_kept() {
     assert!(added[0].contains("int64, sum of dwell in 1h"), "{added:?}");
     let renamed = FEED.replace("name: views_1h,", "name: seen_1h, renamed_from: views_1h,");
     apply(&mut feed_registry(), &renamed.replace("views_1h]", "seen_1h]")).unwrap();
-    for (file, words) in [
-        (with_feature("aggregate: last_n, of: dwell, n: 50, window: 30d"), "another field"),
-        (
-            with_feature("aggregate: count, window: 2h")
-                .replace("    events:", "    history: none\n    events:"),
-            "history: none",
-        ),
-        (FEED.replace("[click, share]", "click"), "cannot become"),
-        (FEED.replace("type: int32", "type: int64"), "`events` cannot change"),
-    ] {
-        check_refused(
-            &mut feed_registry(),
-            &file,
-            ErrorReason::IncompatibleChange,
-            &[words, "define version 2"],
-        );
-    }
-}
-
-#[test]
-fn new_window_is_filled_if_the_history_has_its_events() {
-    let filtered = FEED.split_once("      - { name: dwell_7d").unwrap().0;
-    let with_filter = |filter: &str| {
-        format!(
-            "{filtered}      - {{ name: new, aggregate: count, window: 2d, where: {{ {filter} }} }}\n"
-        )
-    };
-    let mut registry = empty_registry();
-    apply(&mut registry, filtered).unwrap();
-    let view = |registry: &Registry| Arc::clone(registry.views.values().next().unwrap());
-    for filter in ["", "action: [view, like]", "dwell: 3"] {
-        check_refused(
-            &mut registry,
-            &with_filter(filter),
-            ErrorReason::IncompatibleChange,
-            &["only the events"],
-        );
-    }
-    apply(&mut registry, &with_filter("action: [view, click], dwell: 3")).unwrap();
-    let filling = view(&registry);
-    assert!(filling.retention().unwrap().as_secs() > 2 * 86_400);
-    let [warning] = &registry.warn_of_running_builds(&filling)[..] else { panic!("it warns once") };
-    assert!(
-        warning.contains("computing new from its history") && warning.contains("eu"),
-        "{warning}"
-    );
-    let without_history = with_filter("action: [view, click], dwell: 3")
-        .replace("    events:", "    history: none\n    events:");
-    check_refused(
-        &mut registry,
-        &without_history,
-        ErrorReason::IncompatibleChange,
-        &["still being computed"],
-    );
-    for origin in registry.residency_regions(filling.residency) {
-        assert_eq!(registry.warn_of_running_builds(&view(&registry)).len(), 1);
-        let mut record = |before_millis| {
-            let progress = BuildProgress { before_millis, lacks_before_millis: 0 };
-            registry.record_window_build(filling.id, filling.schema, origin, progress).len()
-        };
-        assert_eq!([5, 5, 4, 6].map(&mut record), [1, 0, 0, 1]);
-    }
-    assert_eq!(registry.warn_of_running_builds(&view(&registry)), [""; 0]);
 }
 
 #[test]
@@ -253,7 +177,7 @@ fn sources_and_fields_of_records_can_change_unless_events_would_count_twice() {
             "    events:\n      keys: { article_id: id }",
             "`events.keys` cannot change",
         ),
-        ("    events:", "    events:\n      since: 2030-01-01T00:00:00Z", "`events` cannot change"),
+        ("    events:", "    events:\n      since: 2030-01-01T00:00:00Z", "`events.since` cannot change"),
     ] {
         check_refused(
             &mut registry,

@@ -4,12 +4,8 @@ use super::*;
 use crate::{
     Catalog, ObjectPositions,
     catalog::{CatalogColumn, CatalogService},
-    command::format_of_backup,
 };
-use proto::{
-    format::ClusterFormat,
-    state_machine::{StateMachine as _, VersionedCommand as _},
-};
+use proto::state_machine::StateMachine as _;
 use std::sync::Arc;
 
 const VIEWS: &str = "project: news
@@ -55,8 +51,6 @@ fn role(name: &str, key: &str) -> String {
 
 fn registry_with(yaml: &str) -> Registry {
     let mut registry = empty_registry();
-    let format = ClusterFormat::COMPUTED_FEATURES;
-    registry.apply(command(RegistryRequest::RaiseFormat { format }));
     apply(&mut registry, yaml).unwrap();
     registry
 }
@@ -223,35 +217,6 @@ fn inputs_count_as_readers_and_can_switch_to_another_version() {
         .replace("entity: article", "entity: user\n    version: 3")
         .replace("content:*", "content@3:*");
     check_refused(registry, &without_url, ErrorReason::InvalidDefinition, &["computed:is_home"]);
-}
-
-#[test]
-fn only_services_with_new_settings_need_the_new_format_and_a_new_client() {
-    for (settings, is_new) in [
-        ("features: ['profile:age'], inputs: ['content:*']".to_owned(), true),
-        ("computed: [{ name: time, expression: 'now()' }]".to_owned(), true),
-        ("features: ['profile:*'], request: [{ name: q, type: 'vector<int8, 2>' }]".into(), true),
-        (format!("features: ['content:*', {}]", role("a", "content:author")), true),
-        (format!("features: [{}], request: [{{ name: q, type: bool }}]", role("a", "b")), false),
-    ] {
-        let yaml = with_service(&settings);
-        let request = RegistryRequest::Apply {
-            definitions: parse_yaml("news.yaml", &yaml).unwrap(),
-            prune: false,
-            expect_revision: None,
-            breaking_changes: BreakingChanges::Allowed,
-            keeps_removed_rows: true,
-        };
-        let mut registry = empty_registry();
-        apply(&mut registry, &yaml).unwrap();
-        let service = registry.services.values().next().unwrap();
-        let stored = serde_json::to_string(&(service, &request)).unwrap();
-        assert!(is_new || !(stored.contains("input") || stored.contains("computed")), "{stored}");
-        for format in [command(request).required_format(), format_of_backup(&registry)] {
-            assert_eq!(format == ClusterFormat::COMPUTED_FEATURES, is_new, "{settings}");
-        }
-        assert_eq!(service.check_readable_by_old_clients().is_err(), is_new, "{settings}");
-    }
 }
 
 #[test]

@@ -6,16 +6,6 @@ const DAY_MILLIS: u64 = 86_400_000;
 const USER: &str = "{ name: user, keys: [{ name: user_id, type: int64 }] }";
 const PAIR_KEYS: &str = "keys: [{ name: tag, type: string }, { name: user_id, type: int64 }]";
 
-fn finalize(registry: &mut Registry) {
-    registry.apply(command(RegistryRequest::RaiseFormat { format: ClusterFormat::ERASURE_LISTS }));
-}
-
-fn finalized_registry() -> Registry {
-    let mut registry = empty_registry();
-    finalize(&mut registry);
-    registry
-}
-
 fn file(entities: &[&str]) -> String {
     format!("project: shop\nentities: [{}]", entities.join(", "))
 }
@@ -62,18 +52,10 @@ fn to_day(time: EventTime) -> u64 {
 }
 
 #[test]
-fn only_entities_from_before_the_upgrade_inherit_erasures() {
+fn backup_has_the_lists() {
     let mut registry = empty_registry();
     apply(&mut registry, &file(&[USER])).unwrap();
-    assert!(registry.erasure_lists.is_empty());
-    finalize(&mut registry);
-    apply(&mut registry, &file(&[&format!("{{ name: pair, {PAIR_KEYS} }}")])).unwrap();
-    let inheriting = |registry: &Registry| -> Vec<bool> {
-        registry.erasure_lists.values().map(|list| list.is_inheriting).collect()
-    };
-    assert_eq!(inheriting(&registry), [true, false]);
-    registry.apply(command(RegistryRequest::RecordInheritedErasures));
-    assert_eq!(inheriting(&registry), [false, false]);
+    assert_eq!(registry.erasure_lists.len(), 1);
     assert_eq!(
         Registry::from_backup(&registry.to_backup()).unwrap().erasure_lists,
         registry.erasure_lists
@@ -82,7 +64,7 @@ fn only_entities_from_before_the_upgrade_inherit_erasures() {
 
 #[test]
 fn entity_that_is_defined_again_gets_its_list_back() {
-    let mut registry = finalized_registry();
+    let mut registry = empty_registry();
     for entities in [&[USER][..], &[], &[USER]] {
         prune_on_day(&mut registry, 1, &file(entities));
     }
@@ -92,7 +74,7 @@ fn entity_that_is_defined_again_gets_its_list_back() {
 
 #[test]
 fn part_is_sharded_by_its_owner_and_keeps_it() {
-    let mut registry = finalized_registry();
+    let mut registry = empty_registry();
     let pair = format!("{{ name: pair, {PAIR_KEYS}, part_of: user }}");
     apply(&mut registry, &file(&[&pair, USER])).unwrap();
     prune_on_day(&mut registry, 1, &file(&[&pair]));
@@ -109,7 +91,7 @@ fn part_is_sharded_by_its_owner_and_keeps_it() {
 
 #[test]
 fn part_that_would_not_share_the_shard_of_its_owner_is_refused() {
-    let mut registry = finalized_registry();
+    let mut registry = empty_registry();
     for (settings, problem) in [
         (format!("{PAIR_KEYS}, part_of: nobody"), "no such entity"),
         (format!("{PAIR_KEYS}, part_of: user, copies: every_node"), "every_node"),
@@ -124,7 +106,7 @@ fn part_that_would_not_share_the_shard_of_its_owner_is_refused() {
 
 #[test]
 fn rows_stay_for_purge_after_from_the_time_when_the_ttl_was_shortened() {
-    let mut registry = finalized_registry();
+    let mut registry = empty_registry();
     set_ttl_on_day(&mut registry, 1_000, "90d");
     assert_eq!(purge_on_day(&mut registry, 1_000), 903);
     set_ttl_on_day(&mut registry, 1_000, "1d");
@@ -138,7 +120,7 @@ fn rows_stay_for_purge_after_from_the_time_when_the_ttl_was_shortened() {
 
 #[test]
 fn longer_ttl_lowers_the_watermark_only_of_later_generations() {
-    let mut registry = finalized_registry();
+    let mut registry = empty_registry();
     set_ttl_on_day(&mut registry, 1_000, "1d");
     assert_eq!(purge_on_day(&mut registry, 1_000), 992);
     set_ttl_on_day(&mut registry, 1_000, "30d");

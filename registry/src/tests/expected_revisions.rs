@@ -107,7 +107,7 @@ fn revision_before_the_history_fails() {
 
 #[test]
 fn change_of_any_project_fails_before_format_7_but_is_not_quoted() {
-    let mut registry = news_registry(ClusterFormat::ERASURE_LISTS);
+    let mut registry = news_registry(ClusterFormat::EVENT_STREAMS);
     let planned = registry.revision;
     apply(&mut registry, "project: secret\n").unwrap();
     assert_eq!(

@@ -116,7 +116,7 @@ fn plan_names_the_features_that_an_existing_service_lacks() {
 
 #[test]
 fn order_of_the_file_counts_only_from_format_7_on() {
-    let mut registry = registry_in_format(ClusterFormat::ERASURE_LISTS);
+    let mut registry = registry_in_format(ClusterFormat::EVENT_STREAMS);
     let last = counts(&["day", "week"]) + RANKER;
     apply(&mut registry, &counts(&["week"])).unwrap();
     apply(&mut registry, &last).unwrap();

@@ -11,7 +11,6 @@ use crate::{
 };
 use proto::{
     event_stream::LoadId,
-    format::ClusterFormat,
     id::{RegionId, ViewId},
     reason::ErrorReason::IncompatibleChange,
     time::EventTime,
@@ -39,14 +38,8 @@ services: [{ name: ranker, features: ['engagement:clicks'] }]
 const VIEW: ViewId = ViewId(1);
 const STREAM: ViewId = ViewId(3);
 
-fn upgraded_registry() -> Registry {
-    let mut registry = empty_registry();
-    registry.apply(command(RegistryRequest::RaiseFormat { format: ClusterFormat::EVENT_STREAMS }));
-    registry
-}
-
 fn feed_registry() -> Registry {
-    let mut registry = upgraded_registry();
+    let mut registry = empty_registry();
     apply(&mut registry, FEED).unwrap();
     registry
 }
@@ -59,7 +52,7 @@ fn change_generation(registry: &mut Registry, change: GenerationChange) -> bool 
 #[test]
 fn plans_and_exports_are_the_same_as_without_a_stream() {
     let mut old = empty_registry();
-    let mut new = upgraded_registry();
+    let mut new = empty_registry();
     assert_eq!(apply(&mut new, FEED), apply(&mut old, FEED));
     let project = new.project("feed").unwrap();
     assert_eq!(new.export(project), old.export(project));
@@ -145,7 +138,7 @@ fn changed_type_of_a_field_gets_only_one_refusal() {
         "services:",
         "      - { name: time, aggregate: sum, of: dwell, window: 1h }\nservices:",
     );
-    let mut registry = upgraded_registry();
+    let mut registry = empty_registry();
     apply(&mut registry, &with_sum).unwrap();
     let changed = with_sum.replace("float64", "int64").replace(
         "services: [",

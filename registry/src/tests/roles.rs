@@ -1,8 +1,8 @@
 //! Tests of services that read a view under other names and join keys.
 
-use super::{apply, check_refused, command, empty_registry};
-use crate::{Catalog, Registry, RegistryRequest};
-use proto::{format::ClusterFormat, reason::ErrorReason, state_machine::StateMachine as _};
+use super::{apply, check_refused, empty_registry};
+use crate::{Catalog, Registry};
+use proto::{reason::ErrorReason, state_machine::StateMachine as _};
 
 const SELLER: &str = "{ features: 'activity:*', as: seller, keys: { customer_id: seller_id } }";
 
@@ -79,8 +79,6 @@ fn new_service_gets_a_warning_if_a_given_key_is_named_like_one_of_its_features()
 #[test]
 fn given_key_that_is_named_like_a_hidden_input_is_refused() {
     let mut registry = empty_registry();
-    registry
-        .apply(command(RegistryRequest::RaiseFormat { format: ClusterFormat::COMPUTED_FEATURES }));
     let yaml = with_features(&SELLER.replace("seller_id", "age"));
     apply(&mut registry, &yaml.replace("ranking,", "ranking, inputs: ['other:age'],")).unwrap();
     let refusals = registry.refuse_likely_mistakes(&empty_registry());

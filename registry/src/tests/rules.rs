@@ -533,7 +533,7 @@ fn categories_are_only_appended_and_request_features_never_change() {
     let created = apply(registry, &define("x, y", device)).unwrap();
     assert!(created.iter().any(|change| change.contains("no entity")), "{created:?}");
     for (categories, request) in
-        [("y, x", device), ("x", device), ("x, y", ""), ("x, y", &device.replace("[a]", "[b, a]"))]
+        [("y, x", device), ("x", device), ("x, y", ""), ("x, y", &device.replace("[a]", "[a, b]")), ("x, y", &device.replace("[a]", "[b, a]"))]
     {
         check_refused(
             registry,
@@ -543,8 +543,8 @@ fn categories_are_only_appended_and_request_features_never_change() {
         );
     }
     let earlier = registry.revision;
-    let more = define("x, y, z", &device.replace("[a]", "[a, b]"));
-    assert_eq!(apply(registry, &more).unwrap().len(), 2);
+    let more = define("x, y, z", device);
+    assert_eq!(apply(registry, &more).unwrap().len(), 1);
     assert!(matches!(rollback(registry, earlier.0), RegistryOutcome::Done { .. }));
     assert_eq!(
         apply_with(registry, &more, true).unwrap(),
@@ -554,13 +554,8 @@ fn categories_are_only_appended_and_request_features_never_change() {
     assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
 }
 
-fn finalize_upgrade(registry: &mut Registry) {
-    let format = proto::format::ClusterFormat::REPRODUCIBLE_TRAINING;
-    registry.apply(command(RegistryRequest::RaiseFormat { format }));
-}
-
 #[test]
-fn service_keeps_its_categories_through_an_upgrade_and_a_rollback() {
+fn service_keeps_its_categories_through_a_rollback() {
     let define = |categories: &str, service: &str| {
         format!(
             "project: p\nviews: [{{ name: v, features: [{{ name: tier, type: string, categories: [{categories}] }}] }}]\n\
@@ -572,11 +567,7 @@ fn service_keeps_its_categories_through_an_upgrade_and_a_rollback() {
         registry.count_categories(service, &service.columns[0])
     };
     let registry = &mut empty_registry();
-    apply(registry, &define("a", "old")).unwrap();
     apply(registry, &define("a, b", "old")).unwrap();
-    assert_eq!(count(registry, "old"), 2, "nodes of release 0.2.0 must get the same registry");
-
-    finalize_upgrade(registry);
     let with_two = registry.revision;
     apply(registry, &define("a, b, c", "new")).unwrap();
     assert_eq!([count(registry, "old"), count(registry, "new")], [2, 3]);
@@ -589,13 +580,11 @@ fn service_keeps_its_categories_through_an_upgrade_and_a_rollback() {
 }
 
 #[test]
-fn second_version_of_a_view_breaks_writers_once_all_nodes_agree_on_that() {
+fn second_version_of_a_view_breaks_writers() {
     let second = "project: shop\n\
         views: [{ name: activity, version: 2, entity: customer, features: [{ name: x, type: int64 }] }]";
     let second = parse_yaml("second.yaml", second).unwrap();
     let registry = &mut shop_registry();
-    assert!(!registry.plan(&second, OmittedObjects::Keep).breaks_readers());
-    finalize_upgrade(registry);
     let plan = registry.plan(&second, OmittedObjects::Keep);
     assert!(plan.breaks_readers());
     assert!(

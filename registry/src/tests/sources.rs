@@ -110,7 +110,7 @@ fn new_source_has_only_the_time_zone_that_it_names() {
 
 #[test]
 fn source_from_before_format_7_keeps_utc() {
-    let mut upgraded = registry_in_format(ClusterFormat::ERASURE_LISTS);
+    let mut upgraded = registry_in_format(ClusterFormat::EVENT_STREAMS);
     apply(&mut upgraded, &fed_shop()).unwrap();
     assert!(!upgraded.to_backup().contains("time_zone"), "release 0.3.0 stores the same");
     let mut restored = registry_in_format(ClusterFormat::SAFE_DEFAULTS);

@@ -62,14 +62,8 @@ fn corrected_news() -> String {
     news().replace("action: click", "action: tap")
 }
 
-fn upgraded_registry() -> Registry {
-    let mut registry = empty_registry();
-    registry.apply(command(RegistryRequest::RaiseFormat { format: ClusterFormat::EVENT_STREAMS }));
-    registry
-}
-
 fn registry_with(yaml: &str) -> Registry {
-    let mut registry = upgraded_registry();
+    let mut registry = empty_registry();
     apply(&mut registry, yaml).unwrap();
     registry
 }
@@ -340,7 +334,7 @@ fn restored_view_serves_its_backup_and_is_built_again_after_the_recovery() {
     apply(&mut original, &(news() + LIKES)).unwrap();
     let backup = original.with_generations_at(NOW_MILLIS + 1).unwrap().to_backup();
 
-    let mut registry = upgraded_registry();
+    let mut registry = empty_registry();
     let restore = RegistryRequest::Restore {
         source: RestoreSource { id: "first".into(), part_count: 1 },
         registry: Box::new(Registry {

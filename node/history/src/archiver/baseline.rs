@@ -6,7 +6,6 @@ use crate::{
     collect::Collector,
     gap::{Baseline, Gap},
     list_removed_regions,
-    maintenance::import::find_close_millis,
     run_in_background,
     stream_reader::stream_state,
 };
@@ -16,7 +15,7 @@ use proto::{
     id::{Incarnation, RegionId, Revision, RowSetId, StreamId},
 };
 use raft::placement::archive::ArchivePosition;
-use registry::{Catalog, catalog::CatalogView, duration::HumanDuration};
+use registry::{Catalog, catalog::CatalogView, duration::HumanDuration, state::View};
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
@@ -244,8 +243,7 @@ impl<'a> Repair<'a> {
             .incomplete
             .keys()
             .partition(|view| self.has_space || view.is_erasure_list() || is_stream(**view));
-        // The compaction of release 0.2.0 would drop the columns that mark a baseline.
-        if !views.is_empty() && catalog.registry().has_erasure_lists() {
+        if !views.is_empty() {
             let after_all_writes = (history.now_millis() + self.margin_millis()) * 1_000;
             let previous = self.collector.baseline_micros.unwrap_or(0);
             self.collector.baseline_micros = Some(after_all_writes.max(previous + 1));
@@ -342,8 +340,8 @@ impl<'a> Repair<'a> {
         let gap = Gap { start_millis: None, ..self.new_gap(view, removed, REMOVED_REGION) };
         let copying_since = if stream.complete_archives.contains(&region) {
             // Imported events have no copies.
-            let owner = self.collector.catalog.registry().owner_of(&view.definition);
-            owner.and_then(|owner| find_close_millis(owner)).unwrap_or(0)
+            let converted = self.collector.catalog.registry().converted_view_of(&view.definition);
+            converted.and_then(View::imported_through_millis).unwrap_or(0)
         } else {
             let earlier = self.collector.catalog.registry().earlier_history.as_ref();
             earlier

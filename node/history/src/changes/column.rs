@@ -23,7 +23,7 @@ use proto::{
 };
 use std::{mem, sync::Arc};
 
-pub(crate) struct ColumnBuilder {
+pub struct ColumnBuilder {
     pub ty: FeatureType,
     /// The size of a scalar or of an element, if it is fixed.
     width: Option<usize>,

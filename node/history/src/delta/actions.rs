@@ -13,7 +13,7 @@ const SCHEMA_VERSION: &str = "atoll.schemaVersion";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Action {
+pub enum Action {
     CommitInfo(CommitInfo),
     Protocol(Protocol),
     MetaData(Metadata),
@@ -24,7 +24,7 @@ pub(crate) enum Action {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct CommitInfo {
+pub struct CommitInfo {
     pub timestamp: u64,
     pub operation: String,
     pub engine_info: String,
@@ -32,14 +32,14 @@ pub(crate) struct CommitInfo {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Protocol {
+pub struct Protocol {
     min_reader_version: u32,
     min_writer_version: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Metadata {
+pub struct Metadata {
     pub id: String,
     format: Value,
     schema_string: String,
@@ -51,7 +51,7 @@ pub(crate) struct Metadata {
 /// The last number that a writer has committed. It makes a commit safe to repeat.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Transaction {
+pub struct Transaction {
     pub app_id: String,
     pub version: u64,
 }
@@ -74,14 +74,14 @@ pub struct AddFile {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RemoveFile {
+pub struct RemoveFile {
     pub path: String,
     pub deletion_timestamp: u64,
     pub data_change: bool,
 }
 
 impl AddFile {
-    pub(crate) fn to_removal(&self, now_millis: u64, data_change: bool) -> RemoveFile {
+    pub fn to_removal(&self, now_millis: u64, data_change: bool) -> RemoveFile {
         RemoveFile { path: self.path.clone(), deletion_timestamp: now_millis, data_change }
     }
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// A region as the owner of files. Regions can share a table, so each maintains only the files that
 /// it wrote, and those of removed regions, which nobody else would maintain.
 #[derive(Debug, Clone)]
-pub(crate) struct FileOwner {
+pub struct FileOwner {
     pub region: RegionId,
     pub removed_regions: BTreeSet<RegionId>,
 }
@@ -162,7 +162,7 @@ pub(super) fn inherit_tags(new: &mut AddFile, sources: &[AddFile], index: usize)
     }
 }
 
-pub(crate) fn archived_at(file: &AddFile) -> u64 {
+pub fn archived_at(file: &AddFile) -> u64 {
     FileTag::ArchivedAt.get(file).unwrap_or(file.modification_time)
 }
 
@@ -177,7 +177,7 @@ pub(crate) fn stream_class_of(file: &AddFile) -> [Option<u64>; 3] {
 }
 
 /// An import that begins again removes these files, so they are never merged with others.
-pub(super) fn is_imported(file: &AddFile) -> bool {
+pub fn is_imported(file: &AddFile) -> bool {
     FileTag::Imported.get(file).is_some()
 }
 

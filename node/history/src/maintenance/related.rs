@@ -58,7 +58,7 @@ pub(super) async fn read_activity(
         .earlier_history
         .as_ref()
         .map_or(0, |earlier| earlier.restored_at_millis.unwrap_or_else(|| history.now_millis()));
-    // The manifests tell of release 0.2.0, and of the regions that have taken over the files of a removed one.
+    // The manifests tell of regions without a record, and of those that have taken over the files of a removed one.
     let record = RegionRecord::read(root, region).await?;
     let batches = manifests.iter().filter_map(|name| FileName::parse(name));
     let last_sign = batches
@@ -76,7 +76,7 @@ pub(super) async fn read_activity(
     })
 }
 
-/// Returns the views as the related cluster defined them last. Release 0.2.0 kept no records, so the restored views
+/// Returns the views as the related cluster defined them last. If it has no records, the restored views
 /// stand in for its own.
 pub(super) async fn list_views(
     root: &ObjectLocation,

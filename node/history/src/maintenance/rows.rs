@@ -92,7 +92,7 @@ pub(crate) fn try_read_key(
 
 /// The newest erasure of each erased key.
 #[derive(Default)]
-pub(crate) struct Erasures {
+pub struct Erasures {
     /// Whether the listed entries come from deletion lists, and so must not touch other views.
     pub are_deletions: bool,
     key_count: usize,
@@ -260,7 +260,7 @@ struct FoldedRow {
     /// Examples after this time see the row. Its event time counts too, because that may be ahead of
     /// its known time. Only an erasure applies at once, although it is dated ahead.
     visible_micros: i64,
-    /// When its backfill began. Other rows have none, and neither do the backfills of release 0.2.0.
+    /// When its backfill began. Other rows have none, and neither do backfills in files without this column.
     backfill_micros: Option<i64>,
     /// Whether it takes back the rows of earlier backfills with its key and event time.
     replaces: bool,

@@ -51,7 +51,7 @@ fn key(values: &[i64]) -> EntityKey {
 impl Lists {
     fn new() -> Self {
         let mut registry = catalog_with(&["eu"], DEFINITIONS).registry().clone();
-        registry.format = ClusterFormat::ERASURE_LISTS;
+        registry.format = ClusterFormat::EVENT_STREAMS;
         registry.add_erasure_lists(EntityId(0));
         Self {
             catalog: Catalog::from_registry(&registry, &Catalog::default()),

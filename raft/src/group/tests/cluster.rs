@@ -389,7 +389,7 @@ async fn member_with_real_files_and_threads_resumes_where_it_stopped() {
         };
         let settings = RaftGroupConfig { segment_bytes: 1 << 20, ..RaftGroupConfig::default() };
         let network = RaftTestCluster::new(0).network(NodeId(1));
-        RaftGroup::<Placement>::start(RaftGroupId::Global, NodeId(1), storage, settings, network)
+        RaftGroup::<Placement>::start(RaftGroupId::Global, NodeId(1), Placement::apply, storage, settings, network)
             .await
             .unwrap()
     };

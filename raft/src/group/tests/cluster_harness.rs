@@ -124,7 +124,7 @@ impl RaftTestCluster {
         };
         let network = self.network(node);
         let group =
-            RaftGroup::start(RaftGroupId::Global, node, storage, settings, network).await.unwrap();
+            RaftGroup::start(RaftGroupId::Global, node, Placement::apply, storage, settings, network).await.unwrap();
         self.state.lock().members.insert(node, group.clone());
         group
     }

@@ -1,12 +1,12 @@
 //! Imports real Parquet files, in an object store in memory.
 
 use super::{rows::OFFSETS_PER_PAGE, *};
-use crate::{
+use history::{
     HistoryConfig,
     data_file::{FileName, encode_rows},
     delta::{DeltaTable, Metadata},
     read_rows,
-    testing::{change, owner},
+    maintenance::files::FileOwner,
 };
 use object_store::memory::InMemory;
 use proto::{
@@ -38,9 +38,11 @@ impl Clock for StoppedClock {
 
 /// The tests tell events apart by their keys.
 fn event(id: i64, fields: Value) -> Value {
-    let mut row = change(id, id, fields);
-    row["_schema_version"] = 1.into();
-    row.as_object_mut().unwrap().entry("_deleted_through").or_insert(0.into());
+    let mut row = json!({
+        "id": id, "event_time": id * 1_000, "_known_time": id * 1_000, "_write_time": id, "_origin": 1,
+        "_deleted": false, "_erased": false, "_backfill": false, "_schema_version": 1, "_deleted_through": 0,
+    });
+    row.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
     row
 }
 
@@ -93,7 +95,7 @@ async fn prepare() -> (Target, OldFiles, Arc<Converter>) {
     let maintenance = TableMaintenance {
         table,
         definition: Arc::new(new_table.clone()),
-        owner: owner(),
+        owner: FileOwner { region: ORIGIN, removed_regions: [RegionId(3)].into() },
         config: HistoryConfig {
             interval: hour,
             compact_every: hour,

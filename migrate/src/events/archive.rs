@@ -1,11 +1,13 @@
-//! Turns the records of an aggregate view into the rows of its table: one for each event, and for each erasure.
+//! Archives what release 0.2.0 had logged but not archived when it stopped. The old table of a view
+//! has one row for each event, and for each erasure.
 
-use super::{Change, KeyColumns, column::ColumnBuilder};
-use crate::{
+use super::log::decode_events;
+use aggregate::TopicOffset;
+use history::{
+    changes::{Change, KeyColumns, column::ColumnBuilder},
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
     table::{EVENT_COLUMNS, TableDefinition, old_event_fields},
 };
-use aggregate::{AggregateSchema, TopicOffset, decode_events};
 use anyhow::Context as _;
 use proto::{
     id::SchemaVersion,
@@ -20,7 +22,8 @@ use registry::{Catalog, catalog::CatalogView};
 /// What a row takes besides the bytes of its record, in each column.
 const SLOT_BYTES: usize = 8;
 
-pub(super) fn encode(
+/// The [encoder](history::EventTableEncoder) with which the archiver writes a file of such a table.
+pub fn encode_logged_events(
     changes: &[Change],
     view: &CatalogView,
     catalog: &Catalog,
@@ -30,7 +33,6 @@ pub(super) fn encode(
     let mut writer = DataFileWriter::for_new_changes(&table);
     let new_column = |ty| ColumnBuilder::new(FeatureType::Scalar(ty));
     let fields = old_event_fields(view).iter();
-    let schema = AggregateSchema::new(fields.clone().map(|field| field.ty).collect());
     let mut rows = EventRows {
         keys: KeyColumns::new(view),
         own: EVENT_COLUMNS.map(|(_, ty)| new_column(ty)),
@@ -39,7 +41,7 @@ pub(super) fn encode(
     let mut bytes = 0;
     for (index, change) in changes.iter().enumerate() {
         let count = rows
-            .add(change, &schema)
+            .add(change)
             .with_context(|| format!("archive events of view {}", view.definition.label()))?;
         bytes += change.record.len() + count * table.schema.fields().len() * SLOT_BYTES;
         if bytes >= CHUNK_BYTES || index + 1 == changes.len() {
@@ -72,7 +74,7 @@ struct RowHead {
 
 impl EventRows {
     /// Returns the number of new rows. Stored rows have no events, so only their erasures count.
-    fn add(&mut self, change: &Change, schema: &AggregateSchema) -> anyhow::Result<usize> {
+    fn add(&mut self, change: &Change) -> anyhow::Result<usize> {
         let record = RecordView::parse(&change.record)?;
         if let Some(version) = record.deletion() {
             let time = version.event_time;
@@ -91,18 +93,18 @@ impl EventRows {
             return Ok(1);
         }
         let partial = record.partials()?.pop().context("the record has no events")?;
-        let events = decode_events(partial.bytes, schema)?;
+        let events = decode_events(partial.bytes, self.fields.len())?;
         for event in &events {
             let head = RowHead {
                 version: partial.version,
-                event_time: event.time(),
+                event_time: event.time,
                 writer: Some(partial.writer),
                 schema: Some(record.schema_version()),
-                offset: event.offset(),
+                offset: event.offset,
                 deleted_through: partial.deleted_through,
             };
             self.push_head(change, record.key(), &head)?;
-            for (column, value) in self.fields.iter_mut().zip(event.fields()) {
+            for (column, value) in self.fields.iter_mut().zip(&event.fields) {
                 column.push_optional(*value)?;
             }
         }

@@ -1,5 +1,5 @@
 //! Copies the events that a view had before its conversion from its old table into the table of
-//! its private stream. The old table stays until it expires, because older backups need it.
+//! its stream. The old table stays until it expires, because older backups need it.
 //!
 //! Each commit adds the events of one old file together with the progress, so an import can stop at
 //! any moment, and two leaders can run it at once. Events of the write API have no identity besides
@@ -9,17 +9,18 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
-use super::{
-    TableMaintenance,
-    files::{archived_at, is_imported},
-    publish_gaps,
-};
-use crate::{
+use crate::registry::conversion::was_converted_at_once;
+use history::{
     History, StreamReader,
     data_file::{DataFile, FileTag, has_events_of},
     delta::{Action, AddFile, Snapshot, Transaction},
     exists,
     gap::Gap,
+    maintenance::{
+        TableMaintenance,
+        files::{archived_at, is_imported},
+        publish_gaps,
+    },
     open_root,
     publisher::MAX_COMMIT_ATTEMPTS,
     reading::{download, earliest_micros, list_files, read_erasures, read_gaps},
@@ -33,11 +34,10 @@ use net::object_location::ObjectLocation;
 use proto::{
     event_stream::KafkaOffsets,
     id::{RegionId, SourceId},
-    injected_bug::InjectedBug,
     name::EVENT_TIME,
     time::EventTime,
 };
-use registry::{Catalog, catalog::CatalogView, region::Region, state::View};
+use registry::{Catalog, catalog::CatalogView, region::Region};
 use rows::{Converter, KafkaCut, SeenRecords, TooManyRecordsError};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -54,7 +54,7 @@ const STORE_PATIENCE: Duration = Duration::from_mins(10);
 pub struct ImportedEvents {
     /// The events of the view's old load, unless this origin has none.
     pub load: Option<ImportedLoad>,
-    /// The last imported records of the sources that had left the view before its conversion.
+    /// The last imported records of the sources of which all records were imported.
     pub last_offsets: BTreeMap<SourceId, KafkaOffsets>,
     /// Whether the served totals may lack some of the events, because a restore has lost them.
     pub has_uncounted_events: bool,
@@ -67,23 +67,27 @@ pub struct ImportedLoad {
     pub first_event: EventTime,
 }
 
-/// Imports the events that `origin` has accepted, which is this region or an absent one. `view` is
-/// the stream's owner. The caller has closed its old write path, and has flushed the history since.
+/// Imports the events that `origin` has accepted, which is this region or an absent one. It leaves out
+/// the Kafka records after `checkpoints`. The caller has flushed the history since the conversion.
 pub async fn import_events(
     history: &History,
     view: &CatalogView,
+    stream: &CatalogView,
     origin: RegionId,
+    checkpoints: &BTreeMap<SourceId, KafkaOffsets>,
     catalog: &Catalog,
 ) -> anyhow::Result<ImportedEvents> {
-    ensure!(
-        !history.lacks_earlier_history(),
-        "the history from before the restore is not copied yet; see `atoll history status`"
-    );
-    let stream = view.definition.private_stream_id().and_then(|id| catalog.current_view(id));
-    let stream = stream.context("the view was removed")?;
     let closed_at_millis =
-        find_close_millis(&view.definition).context("the view still takes direct writes")?;
-    let import = Import { history, catalog, view, stream, origin, closed_at_millis };
+        view.definition.imported_through_millis().context("the old table is still open")?;
+    let state = stream_state(stream);
+    let inherited = state.inherited.as_ref().context("the view was never converted")?;
+    let last_offsets = if was_converted_at_once(&view.definition) {
+        checkpoints.clone()
+    } else {
+        let noted = |source| inherited.last_offsets.get(source).cloned().unwrap_or_default();
+        state.sources.iter().map(|source| (*source, noted(source))).collect()
+    };
+    let import = Import { history, catalog, view, stream, origin, closed_at_millis, last_offsets };
     let table = TableMaintenance::open(history, TableDefinition::for_view(stream, catalog)).await?;
     let mut target = Target::new(table, origin);
     if !target.progress.is_complete {
@@ -91,36 +95,9 @@ pub async fn import_events(
     }
     Ok(ImportedEvents {
         load: target.summarize_load(),
-        last_offsets: import.find_offsets_of_former_sources().await?,
+        last_offsets: import.find_offsets_without_checkpoint().await?,
         has_uncounted_events: target.progress.has_uncounted_events,
     })
-}
-
-/// Records a gap if a restore has left the imported events of a stream behind. They were never in
-/// the stream's logs, so the archiver cannot notice that they are missing.
-pub async fn record_lost_import(
-    history: &History,
-    stream: &CatalogView,
-    catalog: &Catalog,
-) -> anyhow::Result<()> {
-    let registry = catalog.registry();
-    let state = stream_state(stream);
-    if state.inherited.is_none()
-        || state.restored_at.is_none()
-        || registry.earlier_history.is_some()
-    {
-        return Ok(());
-    }
-    let closed_at = registry.owner_of(&stream.definition).and_then(|view| find_close_millis(view));
-    let end_millis = closed_at.unwrap_or_else(|| history.now_millis());
-    let reason = "the cluster was restored without its earlier history";
-    let gap = Gap::until(stream.definition.id, history.region, end_millis, reason);
-    publish_gaps(history, vec![gap]).await
-}
-
-/// When a converted view stopped taking direct writes. All its imported events were known by then.
-pub(crate) fn find_close_millis(view: &View) -> Option<u64> {
-    view.aggregation.as_ref()?.conversion.as_ref()?.closed_at_millis
 }
 
 /// One attempt to import the events of one origin.
@@ -131,6 +108,8 @@ struct Import<'a> {
     stream: &'a CatalogView,
     origin: RegionId,
     closed_at_millis: u64,
+    /// See [`KafkaCut::last_offsets`].
+    last_offsets: BTreeMap<SourceId, KafkaOffsets>,
 }
 
 /// The files of the old tables that an import reads, each with its folder.
@@ -254,15 +233,10 @@ impl Import<'_> {
         let inherited = state.inherited.as_ref().context("the view was never converted")?;
         let aggregation = self.view.definition.aggregation.as_ref();
         let cutover = aggregation.and_then(|view| view.conversion.as_ref()?.cutover_millis);
-        let mut cut = KafkaCut {
-            last_offsets: BTreeMap::new(),
+        let cut = KafkaCut {
+            last_offsets: self.last_offsets.clone(),
             cutover_micros: cutover.unwrap_or(self.closed_at_millis).cast_signed() * 1_000,
         };
-        let ignores_offsets = history.injected_bug.has(InjectedBug::ImportIgnoresOffsets);
-        for source in state.sources.iter().filter(|_| !ignores_offsets) {
-            let offsets = inherited.last_offsets.get(source).cloned().unwrap_or_default();
-            cut.last_offsets.insert(*source, offsets);
-        }
         let new_table = TableDefinition::for_view(self.stream, self.catalog);
         let has_changed_state =
             self.catalog.registry().regions[&self.origin].state_revision > inherited.converted_at;
@@ -299,17 +273,17 @@ impl Import<'_> {
         Ok(has_begun)
     }
 
-    /// Such a source has no checkpoint for this view, but it may be added to the view again.
-    async fn find_offsets_of_former_sources(
+    /// A source has no checkpoint after a restore, or if it has left the view, to which it may return.
+    async fn find_offsets_without_checkpoint(
         &self,
     ) -> anyhow::Result<BTreeMap<SourceId, KafkaOffsets>> {
         let state = stream_state(self.stream);
-        if state.topics.values().all(|source| state.sources.contains(source)) {
+        if state.topics.values().all(|source| self.last_offsets.contains_key(source)) {
             return Ok(BTreeMap::new());
         }
         let reader = StreamReader::open(self.history, self.stream, self.catalog).await?;
         let mut offsets = reader.find_last_offsets().await?;
-        offsets.retain(|source, _| !state.sources.contains(source));
+        offsets.retain(|source, _| !self.last_offsets.contains_key(source));
         Ok(offsets)
     }
 

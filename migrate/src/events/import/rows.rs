@@ -1,6 +1,6 @@
 //! Turns the rows of a view's old table into rows of its stream's table. It has no IO.
 
-use crate::{
+use history::{
     data_file::{DataFile, DataFileWriter, FileName, FileTag, read_batches, read_column, times},
     delta::AddFile,
     maintenance::{files::archived_at, rows::Erasures},
@@ -42,7 +42,7 @@ struct Record {
 
 /// Says which Kafka records the stream reads again, so that they must not be imported.
 pub(super) struct KafkaCut {
-    /// The last records to import, for each of the view's present sources.
+    /// The last records to import, for the sources that continue at a known offset.
     pub last_offsets: BTreeMap<SourceId, KafkaOffsets>,
     pub cutover_micros: i64,
 }
