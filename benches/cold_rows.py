@@ -32,9 +32,9 @@ from ranker import Send, measure_latencies
 
 import atoll
 from atoll import _messages as messages
-from atoll._connection import CHANNEL_OPTIONS
-from atoll._core import LOOKUP
-from atoll._lookup_request import MATRIX_TYPES
+from atoll._client.core import LOOKUP
+from atoll._lookups.request import MATRIX_TYPES
+from atoll._rpc.connection import CHANNEL_OPTIONS
 
 FEATURES = [f"x{n}" for n in range(58)]
 ROWS_PER_LOOKUP = 51

@@ -44,9 +44,9 @@ from events import DAY, ENTITIES, MINUTE, STREAM_FIELDS, define_view, now_micros
 
 import atoll
 from atoll import _messages as messages
-from atoll._connection import CHANNEL_OPTIONS
-from atoll._core import LOOKUP
-from atoll._lookup_request import MATRIX_TYPES
+from atoll._client.core import LOOKUP
+from atoll._lookups.request import MATRIX_TYPES
+from atoll._rpc.connection import CHANNEL_OPTIONS
 
 USERS = 20_000
 AUTHORS = 2_000

@@ -13,8 +13,8 @@ import numpy as np
 import pyarrow as pa
 
 from atoll import _messages as messages
-from atoll._features import FeatureType
-from atoll._frames import to_arrow_type
+from atoll._data.features import FeatureType
+from atoll._data.frames import to_arrow_type
 
 HOUR = 3_600_000_000
 FLOAT32_MAX = 3.4028234663852886e38

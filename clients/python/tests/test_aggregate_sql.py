@@ -13,10 +13,10 @@ from deltalake import DeltaTable, write_deltalake
 from test_training_sql import REGION, REGIONS, SECOND, START, is_visible, run_on_duckdb
 
 from atoll import _messages as messages
-from atoll._history_access import HistoryTable
-from atoll._sources import ViewHistory, new_changes_schema
-from atoll._sql import DUCKDB
-from atoll._training_sql import Known, ViewRead, Visibility
+from atoll._history.access import HistoryTable
+from atoll._plan.sql import DUCKDB
+from atoll._queries.sources import ViewHistory, new_changes_schema
+from atoll._queries.training_sql import Known, ViewRead, Visibility
 
 FIELDS = {"action": "string", "amount": "int64", "price": "float64", "item": "string", "is_new": "bool"}
 ODD_ACTION = "it's {é}\\"
@@ -190,5 +190,5 @@ def test_duckdb_equals_the_plain_count(tmp_path: Path, known: Known) -> None:
 
 
 def test_tables_are_streamed_as_from_an_object_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: False)
+    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: False)
     test_duckdb_equals_the_plain_count(tmp_path, "available")

@@ -6,8 +6,8 @@ import pytest
 
 import atoll
 from atoll import _messages as messages
-from atoll._calls import Call, Caller, Pause
-from atoll._core import LOOKUP, WRITE, new_request_id
+from atoll._client.core import LOOKUP, WRITE, new_request_id
+from atoll._rpc.calls import Call, Caller, Pause
 from atoll.errors import CallFailure, parse_failure
 
 NO_CONNECTION = CallFailure(14, "failed to connect to all addresses; last error: refused")

@@ -12,8 +12,8 @@ import pytest
 from secure_server import run_mutual_tls_server
 
 import atoll
-from atoll._client import _HistoryGateway
-from atoll._command import run_command
+from atoll._admin.command import run_command
+from atoll._client.sync_client import _HistoryGateway
 
 DEFINITIONS = Path(__file__).parent / "definitions"
 LOOKUP: dict[str, Any] = {"features": ["profile:level"], "shared": {"user_id": 1}, "timeout": 60}

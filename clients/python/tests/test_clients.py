@@ -70,7 +70,7 @@ def test_first_call_of_a_forked_process_needs_no_retry(
     client: atoll.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.status()
-    monkeypatch.setattr("atoll._calls.MAX_ATTEMPTS", 1)
+    monkeypatch.setattr("atoll._rpc.calls.MAX_ATTEMPTS", 1)
     # A child that takes over the connection of its parent fails only now and then.
     for _ in range(100):
         child = multiprocessing.get_context("fork").Process(target=client.status)

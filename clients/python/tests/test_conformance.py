@@ -19,9 +19,9 @@ import test_training_sql
 import yaml
 
 import atoll
-from atoll import _aggregate_sql, _stored_sql
-from atoll._sql import DUCKDB, SPARK
-from atoll._stream_history import plan_scan
+from atoll._plan.sql import DUCKDB, SPARK
+from atoll._queries import aggregate_sql, stored_sql
+from atoll._queries.stream_history import plan_scan
 
 CASES = sorted((Path(__file__).parents[3] / "conformance").glob("*.yaml"))
 assert CASES
@@ -90,19 +90,19 @@ def test_sql_matches_the_golden_files(engine: str) -> None:
     rows = replace(test_training_sql.new_read("available", 60_000_000), dialect=dialect)
     rows = replace(rows, columns={position: rows.columns[position] for position in (0, 1, 2)})
     numbers = dict.fromkeys(rows.columns, 1_000)
-    change_survey = _stored_sql.ChangeSurvey(1_000, 1_000, numbers, numbers, [[0, 1], [2]], numbers)
+    change_survey = stored_sql.ChangeSurvey(1_000, 1_000, numbers, numbers, [[0, 1], [2]], numbers)
     events = replace(test_aggregate_sql.new_read("available"), dialect=dialect)
     ranked = replace(events, columns={position: events.columns[position] for position in range(11, 15)})
     events = replace(events, columns={position: events.columns[position] for position in (0, 3, 5, 7, 8)})
-    event_survey = _aggregate_sql.EventSurvey(1_000, 3_000, 2_000, {}, {"price": (0.25, 3.0)}, set(), set())
+    event_survey = aggregate_sql.EventSurvey(1_000, 3_000, 2_000, {}, {"price": (0.25, 3.0)}, set(), set())
     stream = replace(test_stream_sql.new_read("served"), dialect=dialect)
     stream = replace(stream, columns={1: stream.columns[1]})
     scan = replace(plan_scan(stream, [], 0, test_stream_sql.at(900)), copied=(4_000, 5_000))
     queries = {
-        "functions": [_aggregate_sql.write_query(ranked, event_survey).sql],
-        "stream": [_aggregate_sql.write_query(stream, replace(event_survey, stream=scan)).sql],
-        "rows": [_stored_sql.write_survey(rows), _stored_sql.write_queries(rows, change_survey)[0].sql],
-        "events": [_aggregate_sql.write_survey(events), _aggregate_sql.write_query(events, event_survey).sql],
+        "functions": [aggregate_sql.write_query(ranked, event_survey).sql],
+        "stream": [aggregate_sql.write_query(stream, replace(event_survey, stream=scan)).sql],
+        "rows": [stored_sql.write_survey(rows), stored_sql.write_queries(rows, change_survey)[0].sql],
+        "events": [aggregate_sql.write_survey(events), aggregate_sql.write_query(events, event_survey).sql],
     }
     for name, texts in queries.items():
         path = Path(__file__).parent / "golden" / f"{name}.{engine}.sql"

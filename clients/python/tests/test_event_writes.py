@@ -12,8 +12,8 @@ import pytest
 from shop import Shop, now
 
 import atoll
-from atoll._calls import Call
-from atoll._core import new_request_id
+from atoll._client.core import new_request_id
+from atoll._rpc.calls import Call
 from atoll.errors import DEADLINE_EXCEEDED, CallFailure
 
 TAPS = """

@@ -19,9 +19,9 @@ from shop import PAST, Shop
 from test_conformance import Train
 
 import atoll
-from atoll._duckdb_engine import evaluate_expressions, open_database
-from atoll._expression_sql import OPERATORS, check_expressions, write_query
-from atoll._sql import DUCKDB, SPARK
+from atoll._plan.expression_sql import OPERATORS, check_expressions, write_query
+from atoll._plan.sql import DUCKDB, SPARK
+from atoll._training.duckdb_engine import evaluate_expressions, open_database
 
 
 def train_on_duckdb(client: atoll.Client, examples: pa.Table, **options: Any) -> pa.Table:
@@ -72,7 +72,7 @@ def test_longest_chains_are_not_expanded() -> None:
 
 
 def test_rows_keep_their_order_across_passes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("atoll._duckdb_engine.RESULT_BATCH_BYTES", 50_000)
+    monkeypatch.setattr("atoll._training.duckdb_engine.RESULT_BATCH_BYTES", 50_000)
     check_on_duckdb(new_programs(0, 1)[0], new_rows(100))
 
 

@@ -13,14 +13,14 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 from test_training_sql import REGION, SECOND, START, new_read, run_on_duckdb, to_plan
 
-from atoll._coverage import Reason
-from atoll._duckdb_engine import DuckDbEngine, open_database
-from atoll._examples import Examples
-from atoll._history import FOLD_REASON, read_gaps
-from atoll._history_access import HistoryTable
-from atoll._sources import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
-from atoll._training import Engine, note_gaps, prepare_queries
-from atoll._training_sql import Known
+from atoll._history.access import HistoryTable
+from atoll._history.tables import FOLD_REASON, read_gaps
+from atoll._plan.coverage import Reason
+from atoll._queries.sources import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
+from atoll._queries.training_sql import Known
+from atoll._training.duckdb_engine import DuckDbEngine, open_database
+from atoll._training.examples import Examples
+from atoll._training.job import Engine, note_gaps, prepare_queries
 
 WINNER_KNOWN = START + 10 * SECOND
 BASELINE = "the log was gone before it was archived"
@@ -126,7 +126,7 @@ def check_corrections_of_folded_rows(folder: Path, new_engine: Callable[[pa.Tabl
 def test_coverage_reports_corrections_that_need_folded_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
-    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: is_local)
+    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
     with open_database() as database:
         check_corrections_of_folded_rows(
             tmp_path, lambda examples, plan: DuckDbEngine(database, Examples(examples, plan, "at:us"))
@@ -175,7 +175,7 @@ def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) 
 def test_baseline_ends_the_lost_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
-    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: is_local)
+    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
     with open_database() as database:
         check_baseline(
             tmp_path, lambda examples, plan: DuckDbEngine(database, Examples(examples, plan, "at:us"))

@@ -22,9 +22,9 @@ from test_training_set import DAY, JANUARY
 
 import atoll
 from atoll import _messages as messages
-from atoll import _shared_files
-from atoll._calls import Method
-from atoll._shared_files import READ_FILE, SHARE_TABLE, SIGN_FILES, SharedFiles
+from atoll._history import shared_files
+from atoll._history.shared_files import READ_FILE, SHARE_TABLE, SIGN_FILES, SharedFiles
+from atoll._rpc.calls import Method
 
 IDS = np.arange(2_000)
 VECTORS = np.random.default_rng(1).random((len(IDS), 256), dtype="float32")
@@ -154,7 +154,7 @@ def test_only_the_columns_of_the_query_are_downloaded_and_only_once(
         return read(files, name, offset, length)
 
     monkeypatch.setattr(SharedFiles, "_read", count_and_read)
-    monkeypatch.setattr(_shared_files, "MIN_SKIPPED_BYTES", 100)
+    monkeypatch.setattr(shared_files, "MIN_SKIPPED_BYTES", 100)
     with server.connect("shop") as client:
         table_bytes = sum(
             client.history("items", storage_options=CREDENTIALS).get_add_actions()["size_bytes"].to_pylist()
@@ -195,7 +195,7 @@ def test_token_gets_nothing_of_another_project(server: SecureServer) -> None:
 def test_query_outlasts_its_urls_and_the_way_to_the_store(
     store: str, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    read_url = _shared_files._read_url
+    read_url = shared_files._read_url
     urls: list[str] = []
 
     def let_first_url_expire(url: str, offset: int, length: int) -> bytes:
@@ -208,12 +208,12 @@ def test_query_outlasts_its_urls_and_the_way_to_the_store(
     with run_secure_server(tmp_path_factory.mktemp("urls"), store, url_lifetime="3s") as server:
         add_items(server, "shop")
         with server.connect("shop", server.create_token("shop")) as reader:
-            monkeypatch.setattr(_shared_files, "_read_url", let_first_url_expire)
+            monkeypatch.setattr(shared_files, "_read_url", let_first_url_expire)
             assert train(reader) == EXPECTED
             assert len(set(urls)) > 1
 
             monkeypatch.setattr(
-                _shared_files, "_read_url", lambda _, *range: read_url("http://127.0.0.1:1", *range)
+                shared_files, "_read_url", lambda _, *range: read_url("http://127.0.0.1:1", *range)
             )
             with pytest.warns(atoll.HistoryWarning, match="comes through the gateway"):
                 assert train(reader) == EXPECTED

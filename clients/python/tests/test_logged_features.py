@@ -14,7 +14,7 @@ import yaml
 from server import read_metrics, run_server, wait_for
 
 import atoll
-from atoll._lookup_log import LookupLog
+from atoll._monitoring.lookup_log import LookupLog
 
 DEFINITIONS = yaml.safe_load("""
 entities:

@@ -15,7 +15,7 @@ from test_event_writes import lose_response
 
 import atoll
 from atoll import _messages as messages
-from atoll._calls import Call
+from atoll._rpc.calls import Call
 
 DEFINITIONS = """
 streams: [{ name: orders, fields: [{ name: id, type: int64 }] }]

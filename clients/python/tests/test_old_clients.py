@@ -15,7 +15,7 @@ from test_upgrade import use_previous_release
 
 import atoll
 from atoll import _messages as messages
-from atoll._core import DESCRIBE_TRAINING_SET, GET
+from atoll._client.core import DESCRIBE_TRAINING_SET, GET
 
 AUTHOR = {"features": "people:age", "as": "author", "keys": {"id": "people:friend"}}
 SERVICES = {

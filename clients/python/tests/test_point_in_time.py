@@ -16,8 +16,8 @@ import pytest
 from shop import DAY, HOUR, PAST, TICK, Shop, now
 
 import atoll
-from atoll._history import Gap
-from atoll._plan import check_plan
+from atoll._history.tables import Gap
+from atoll._plan.primitives import check_plan
 
 RIDES = """
 views:
@@ -255,7 +255,7 @@ def test_old_client_is_refused_only_once_it_would_ignore_an_option(
 ) -> None:
     def describe_as_old_client(view: str) -> None:
         with monkeypatch.context() as patch:
-            patch.setattr("atoll._core.PLAN_VERSION", 0)
+            patch.setattr("atoll._client.core.PLAN_VERSION", 0)
             store._describe_view(view, 30)
 
     store.define(RIDES)
@@ -328,7 +328,7 @@ def test_manifest_pins_the_definitions_and_notices_a_changed_past(
 
     with monkeypatch.context() as patch:
         gap = Gap(0, 2**51, "its changes are older than the `history` of the view")
-        patch.setattr("atoll._training.read_gaps", lambda *_: [gap])
+        patch.setattr("atoll._training.job.read_gaps", lambda *_: [gap])
         with pytest.raises(atoll.IncompleteHistory, match=r"older than the `history`.*allow_gaps=True"):
             store.training_set(examples, manifest=manifest)
         with pytest.warns(atoll.HistoryWarning, match="older than the `history`"):

@@ -19,9 +19,9 @@ from test_conformance import Train
 
 import atoll
 from atoll import _messages as messages
-from atoll._aggregate_functions import WINDOW_FUNCTIONS
-from atoll._evidence import StepEvidence
-from atoll._in_flight import can_explain_window
+from atoll._monitoring.in_flight import can_explain_window
+from atoll._plan.aggregate_functions import WINDOW_FUNCTIONS
+from atoll._plan.evidence import StepEvidence
 
 HOUR = 3_600_000_000
 DAY = 24 * HOUR

@@ -22,9 +22,9 @@ from test_skew import log_all
 from test_training_set import DAY, PROFILE, define
 
 import atoll
-from atoll._history import COMPLETE_THROUGH
-from atoll._lookup_log import MARGIN_MICROS
-from atoll._training_sql import ViewRead
+from atoll._history.tables import COMPLETE_THROUGH
+from atoll._monitoring.lookup_log import MARGIN_MICROS
+from atoll._queries.training_sql import ViewRead
 
 # Two regions share their tables.
 STORES = {"eu": "shared", "us": "shared", "ap": "own"}
@@ -349,7 +349,7 @@ def test_write_that_arrived_before_its_recorded_time_is_in_flight(
 
     # The recorded time is seldom late enough by itself, so the report is told that all writes took an hour.
     monkeypatch.setattr(ViewRead, "_arrival_time", arrive_after_an_hour)
-    monkeypatch.setattr("atoll._stream_sql.EXPECTED_DELAY_MICROS", 3_600_000_000)
+    monkeypatch.setattr("atoll._queries.stream_sql.EXPECTED_DELAY_MICROS", 3_600_000_000)
     differences = eu.client.skew_report("model").differences.to_pylist()
     assert {(row["feature"], row["served"], row["cause"]) for row in differences} == {
         ("profile:cleared", None, "in_flight"),

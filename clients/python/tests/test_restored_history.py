@@ -62,7 +62,7 @@ class Lookups:
 def refuses_old_client(client: atoll.Client, view: str = "profile") -> bool:
     """Asks for the plan of a training set as the client of release 0.2.0 does."""
     with pytest.MonkeyPatch.context() as old_client:
-        old_client.setattr("atoll._core.PLAN_VERSION", 0)
+        old_client.setattr("atoll._client.core.PLAN_VERSION", 0)
         try:
             client._describe_view(view, timeout=60)
         except atoll.InvalidArgument as error:

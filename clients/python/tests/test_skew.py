@@ -17,8 +17,8 @@ from test_training_set import JANUARY, PROFILE, define, write_randomly
 import atoll
 from atoll import _messages as messages
 from atoll.__main__ import main
-from atoll._evidence import StepEvidence
-from atoll._in_flight import can_explain_window
+from atoll._monitoring.in_flight import can_explain_window
+from atoll._plan.evidence import StepEvidence
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from shop import DAY, HOUR, PAST, Shop, now
 
 import atoll
 from atoll import _messages as messages
-from atoll._training import TrainingJob
+from atoll._training.job import TrainingJob
 
 pytestmark = pytest.mark.filterwarnings("ignore:some features do not cover", "ignore:no view can count")
 

@@ -38,8 +38,8 @@ from test_training_sql import SECOND, Histories, new_read, run_queries, to_plan
 
 import atoll
 import atoll.spark
-from atoll._expression_sql import write_query
-from atoll._spark_engine import SparkEngine
+from atoll._plan.expression_sql import write_query
+from atoll._training.spark_engine import SparkEngine
 
 # Spark leaves its sockets to the garbage collector, and warns of pandas 3.
 pytestmark = pytest.mark.filterwarnings(

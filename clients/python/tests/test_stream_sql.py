@@ -17,21 +17,21 @@ from test_aggregate_sql import VALUES, look_up
 from test_training_sql import REGION, REGIONS, SECOND, START, run_on_duckdb, to_plan
 
 from atoll import _messages as messages
-from atoll._coverage import Coverage, Reason, Shortfall
-from atoll._features import NEVER, format_micros
-from atoll._history import Gap
-from atoll._history_access import HistoryTable
-from atoll._manifest import Manifest
-from atoll._sources import ViewHistory, new_changes_schema, new_stalls_schema
-from atoll._stream_history import StreamFile, find_stream_gaps, list_stream_files, plan_scan
-from atoll._stream_timeline import (
+from atoll._data.features import NEVER, format_micros
+from atoll._history.access import HistoryTable
+from atoll._history.tables import Gap
+from atoll._plan.coverage import Coverage, Reason, Shortfall
+from atoll._queries.sources import ViewHistory, new_changes_schema, new_stalls_schema
+from atoll._queries.stream_history import StreamFile, find_stream_gaps, list_stream_files, plan_scan
+from atoll._queries.stream_timeline import (
     INHERITED_LOAD,
     LIVE,
     find_incomplete_examples,
     list_supplies,
     list_timelines,
 )
-from atoll._training_sql import Known, ViewRead
+from atoll._queries.training_sql import Known, ViewRead
+from atoll._training.manifest import Manifest
 from atoll.errors import InvalidArgument
 
 KEY_COUNT = 12
@@ -216,7 +216,7 @@ def histories(tmp_path_factory: pytest.TempPathFactory) -> StreamHistories:
 def test_duckdb_equals_the_plain_count(
     histories: StreamHistories, known: Known, is_local: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: is_local)
+    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
     histories.check(run_on_duckdb(histories.examples, new_read(known), histories.history), known)
 
 

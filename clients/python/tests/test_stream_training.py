@@ -12,7 +12,7 @@ import pytest
 
 import atoll
 from atoll import _messages as messages
-from atoll._core import GET
+from atoll._client.core import GET
 
 pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 
@@ -135,6 +135,6 @@ def test_features_without_history_and_old_clients_are_refused(
     old_request = messages.GetRequest(project=client._core.project, object="view", name="activity")
     with pytest.raises(atoll.InvalidArgument, match="upgrade the client"):
         client._run(client._core.call(GET, old_request, 30))
-    monkeypatch.setattr("atoll._core.PLAN_VERSION", 0)
+    monkeypatch.setattr("atoll._client.core.PLAN_VERSION", 0)
     with pytest.raises(atoll.InvalidArgument, match="upgrade the client"):
         train(client, "feed")

@@ -15,7 +15,7 @@ from server import wait_for
 from shop import DAY, PAST, Shop, now
 
 import atoll
-from atoll._stream_load import StreamLoad
+from atoll._loads.stream_load import StreamLoad
 
 IDS = [0, 1, 2]
 STREAM = """

@@ -18,7 +18,7 @@ from deltalake import DeltaTable, write_deltalake
 from shop import DAY, HOUR, PAST, Shop
 
 import atoll
-from atoll._zones import find_offsets
+from atoll._data.zones import find_offsets
 
 NEW_YORK = "America/New_York"
 LOCAL = datetime(2024, 7, 1, 8)

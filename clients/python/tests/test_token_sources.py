@@ -10,7 +10,6 @@ import grpc
 import pytest
 
 import atoll
-from atoll import _token
 
 
 class RefusingGateway(grpc.GenericRpcHandler):
@@ -25,7 +24,7 @@ class RefusingGateway(grpc.GenericRpcHandler):
 
 @pytest.fixture
 def gateway(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    monkeypatch.setattr(_token, "REUSE_SECONDS", 0)
+    monkeypatch.setattr("atoll._rpc.token.REUSE_SECONDS", 0)
     server = grpc.server(ThreadPoolExecutor(1), handlers=[RefusingGateway()])
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()

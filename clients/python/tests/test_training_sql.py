@@ -15,13 +15,13 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 from atoll import _messages as messages
-from atoll._duckdb_engine import DuckDbEngine, open_database
-from atoll._examples import Examples
-from atoll._history_access import HistoryTable
-from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
-from atoll._sql import DUCKDB
-from atoll._training import Engine, prepare_queries
-from atoll._training_sql import Known, ViewRead, Visibility
+from atoll._history.access import HistoryTable
+from atoll._plan.sql import DUCKDB
+from atoll._queries.sources import ViewHistory, new_changes_schema, new_delays_schema
+from atoll._queries.training_sql import Known, ViewRead, Visibility
+from atoll._training.duckdb_engine import DuckDbEngine, open_database
+from atoll._training.examples import Examples
+from atoll._training.job import Engine, prepare_queries
 
 SECOND = 1_000_000
 START = 1_700_000_000 * SECOND
@@ -192,5 +192,5 @@ def test_duckdb_equals_the_replay(tmp_path: Path, known: Known, ttl: int | None)
 
 
 def test_tables_are_streamed_as_from_an_object_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: False)
+    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: False)
     test_duckdb_equals_the_replay(tmp_path, "available", 10 * SECOND)

@@ -95,8 +95,8 @@ def test_batches_share_a_stream(
     gateway: FaultyGateway, is_async: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The result must not depend on how fast the machine is.
-    monkeypatch.setattr("atoll._write_stream.MAX_STREAM_SECONDS", 600)
-    monkeypatch.setattr("atoll._writer.IDLE_SECONDS", 600)
+    monkeypatch.setattr("atoll._writes.stream.MAX_STREAM_SECONDS", 600)
+    monkeypatch.setattr("atoll._writes.writer.IDLE_SECONDS", 600)
     assert write_rows(gateway.address, is_async, timeout=600) == len(ROWS)
     assert [len(set(request_ids)) for request_ids in gateway.streams] == [len(ROWS)]
     assert 590_000 < int(gateway.timeouts[0].removesuffix("m")) <= 600_000

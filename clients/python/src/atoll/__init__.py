@@ -10,22 +10,22 @@ Connect to a server with `atoll.Client`, or start a server on this machine with 
 import importlib
 
 from . import definitions
-from ._async_client import AsyncClient
-from ._builds import BuildStatus
-from ._client import Client
+from ._admin.builds import BuildStatus
+from ._admin.erasure import ErasedRegion, ErasureReceipt, ErasureStatus, RegionErasureStatus
+from ._admin.registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
+from ._admin.view_stats import FeatureStats, ViewStats
+from ._client.async_client import AsyncClient
+from ._client.local import LocalClient, local
+from ._client.sync_client import Client
+from ._data.feature_table import Features
 from ._display import Description
-from ._erasure import ErasedRegion, ErasureReceipt, ErasureStatus, RegionErasureStatus
-from ._feature_table import Features
-from ._load import LoadResult
-from ._local import LocalClient, local
-from ._lookup_result import LookupResult, Status
-from ._monitoring import RegisteredModel
-from ._registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
-from ._skew_report import SkewReport
-from ._training_set import TrainingSet
-from ._view_stats import FeatureStats, ViewStats
-from ._write_result import RejectedRow, WriteResult
-from ._writer import AsyncWriter, Writer, WriteTotals
+from ._loads.loader import LoadResult
+from ._lookups.result import LookupResult, Status
+from ._monitoring.models import RegisteredModel
+from ._monitoring.skew_report import SkewReport
+from ._training.training_set import TrainingSet
+from ._writes.result import RejectedRow, WriteResult
+from ._writes.writer import AsyncWriter, Writer, WriteTotals
 from .errors import (
     DeadlineExceeded,
     Error,

@@ -6,7 +6,7 @@ import argparse
 import sys
 from datetime import datetime
 
-from ._client import Client
+from ._client.sync_client import Client
 from ._display import format_count
 from .errors import Error
 

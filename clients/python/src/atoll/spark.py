@@ -26,15 +26,15 @@ from pyspark.sql.datasource import (
     WriterCommitMessage,
 )
 
-from ._client import Client
+from ._client.sync_client import Client
+from ._data.features import split_time_unit
+from ._data.zones import missing_zone, resolve_zone
 from ._display import format_count
-from ._features import split_time_unit
-from ._load import LoadResult
-from ._replacement import keep_alive, require_unexpired_row
-from ._stream_load import SentPart, StreamLoad
-from ._write_result import RejectedRow
-from ._write_rule import NAMED_ROWS, WriteRule, describe_rejected_rows
-from ._zones import missing_zone, resolve_zone
+from ._loads.loader import LoadResult
+from ._loads.replacement import keep_alive, require_unexpired_row
+from ._loads.stream_load import SentPart, StreamLoad
+from ._writes.result import RejectedRow
+from ._writes.rule import NAMED_ROWS, WriteRule, describe_rejected_rows
 from .errors import InvalidArgument, RowsRejected, renumber_rows
 
 CLIENT_OPTIONS = (

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from ._client import Client
-from ._connection import CREDENTIAL_VARIABLES
-from ._local import LocalServer
+from ._client.local import LocalServer
+from ._client.sync_client import Client
+from ._rpc.connection import CREDENTIAL_VARIABLES
 from .errors import Error
 
 

@@ -14,7 +14,7 @@ import java.util.function.LongSupplier;
 
 /**
  * Decides which gateway a call goes to, how often, and until when. It does no IO, and follows the same rules as
- * {@code _calls.py} in the Python client.
+ * {@code _rpc/calls.py} in the Python client.
  *
  * <p>A write whose outcome is unknown is repeated only at the same address. Another region does not know its request
  * id, and would count its events a second time.

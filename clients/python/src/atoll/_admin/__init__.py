@@ -1,0 +1,1 @@
+"""The calls that manage a project: definitions, builds, erasure and the statistics of views."""

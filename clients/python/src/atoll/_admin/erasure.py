@@ -1,0 +1,162 @@
+"""What the erasure of keys returns: its receipt, and later its status."""
+
+from __future__ import annotations
+
+import uuid
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+from .. import _messages as messages
+
+
+@dataclass(frozen=True)
+class ErasedRegion:
+    """When one region will have removed erased data. All times are None until it confirms the erasure.
+
+    Attributes:
+        region: The name of the region.
+        unreadable_since: When lookups in this region stopped returning the data.
+        erased_from_disks_by: The deadline for removing the keys and their values from all files on the
+            region's nodes.
+        erased_from_topics_by: The deadline for removing the data from the Kafka topics between regions. None
+            if the region uses no such topics.
+        erased_from_history_by: The deadline for removing the data from the history. None if the region keeps
+            no history.
+    """
+
+    region: str
+    unreadable_since: datetime | None
+    erased_from_disks_by: datetime | None
+    erased_from_topics_by: datetime | None
+    erased_from_history_by: datetime | None
+
+
+@dataclass(frozen=True)
+class ErasureReceipt:
+    """The receipt that `Client.erase` returns. It contains no keys, so you can keep it for your records.
+
+    Attributes:
+        id: The id of the erasure request.
+        keys: The number of distinct keys that were erased.
+        views: The number of views from which the keys were erased.
+        archived: Whether the erasure is recorded in the history. Until it is recorded there, restoring the
+            cluster from an older backup would bring the erased data back.
+        regions: An `ErasedRegion` with the deadlines for each region.
+        entities_not_erased: Other entities that include the erased entity's join keys, such as customer-item
+            pairs when you erase a customer, but are not declared as `part_of` that entity. Atoll did not
+            erase their rows.
+        views_awaiting_build: Views of streams that store the erased values under other keys, such as an
+            article's last readers, or pairs without `part_of`. They serve these values until their next
+            build. If that takes longer than `store.erase_within`, the affected features become
+            `UNAVAILABLE`, but remain stored until the build is done.
+    """
+
+    id: str
+    keys: int
+    views: int
+    archived: bool
+    regions: list[ErasedRegion]
+    entities_not_erased: list[str]
+    views_awaiting_build: list[str]
+
+    @property
+    def complete(self) -> bool:
+        """Whether all regions have confirmed the erasure."""
+        return all(region.unreadable_since is not None for region in self.regions)
+
+
+@dataclass(frozen=True)
+class RegionErasureStatus:
+    """The progress of an erasure in one region.
+
+    Attributes:
+        region: The name of the region.
+        listed: The number of keys that the region has recorded as erased.
+        unreadable: The number of erased keys for which lookups no longer return data.
+        removed_from_disks: The number of keys that are gone from the nodes' disks.
+        removed_from_history: The number of erased keys whose data is gone from the history. None if the
+            region keeps no history.
+        due_by: The deadline by which the region must finish removing the erased data. None if the region has
+            finished for all keys that it has recorded as erased.
+        overdue: Whether the region has missed the deadline.
+        problem: Why the counts may be too low, for example because a node did not answer.
+    """
+
+    region: str
+    listed: int
+    unreadable: int
+    removed_from_disks: int
+    removed_from_history: int | None
+    due_by: datetime | None
+    overdue: bool
+    problem: str | None
+
+
+@dataclass(frozen=True)
+class ErasureStatus:
+    """The progress of an erasure in all regions, from `Client.erasure_status`.
+
+    Attributes:
+        keys: The number of distinct keys that you asked about.
+        regions: A `RegionErasureStatus` for each region.
+        entities_not_erased: Other entities that include the erased entity's join keys, but are not declared
+            as `part_of` that entity. The erasure skips their rows, which remain even when `complete` is True.
+    """
+
+    keys: int
+    regions: list[RegionErasureStatus]
+    entities_not_erased: list[str]
+
+    @property
+    def complete(self) -> bool:
+        """Whether all keys are gone from the disks and the history of every region."""
+        return all(region.listed == self.keys and region.due_by is None for region in self.regions)
+
+
+def new_receipt(response: messages.EraseResponse) -> ErasureReceipt:
+    regions = [
+        ErasedRegion(
+            region=region.region,
+            unreadable_since=_read_time(region, "unreadable_at_us"),
+            erased_from_disks_by=_read_time(region, "erased_from_disks_at_us"),
+            erased_from_topics_by=_read_time(region, "erased_from_topics_at_us"),
+            erased_from_history_by=_read_time(region, "erased_from_history_at_us"),
+        )
+        for region in response.regions
+    ]
+    request_id = str(uuid.UUID(bytes=response.request_id))
+    return ErasureReceipt(
+        request_id,
+        response.keys,
+        response.views,
+        response.is_archived,
+        regions,
+        list(response.entities_not_erased),
+        list(response.views_awaiting_build),
+    )
+
+
+def new_erasure_status(response: messages.ErasureStatusResponse) -> ErasureStatus:
+    regions = [
+        RegionErasureStatus(
+            region=region.region,
+            listed=region.listed,
+            unreadable=region.unreadable,
+            removed_from_disks=region.removed_from_disks,
+            removed_from_history=region.removed_from_history
+            if region.HasField("removed_from_history")
+            else None,
+            due_by=_read_time(region, "due_at_us"),
+            overdue=region.is_overdue,
+            problem=region.problem or None,
+        )
+        for region in response.regions
+    ]
+    return ErasureStatus(response.keys, regions, list(response.entities_not_erased))
+
+
+def _read_time(message: Any, field: str) -> datetime | None:
+    if not message.HasField(field):
+        return None
+    return datetime.fromtimestamp(0, timezone.utc) + timedelta(microseconds=getattr(message, field))

@@ -1,0 +1,1 @@
+"""The public clients, which run the operations of the other subpackages."""

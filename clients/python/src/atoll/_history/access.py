@@ -1,0 +1,261 @@
+"""Opens the tables of the history: through the gateway with a token, or directly in their object stores."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import tempfile
+from collections.abc import Collection, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal
+
+from .. import _messages as messages
+from .._data.frames import require_package
+from ..errors import Error, InvalidArgument, NotFound
+from .shared_files import SHARE_TABLE, Gateway, SharedFiles
+from .tables import warn
+
+if TYPE_CHECKING:
+    from deltalake import DeltaTable
+
+StorageOptions = Mapping[str, str] | None
+Access = Literal["gateway", "direct"]
+
+
+@dataclass(frozen=True)
+class HistoryTable:
+    """One version of a table.
+
+    Attributes:
+        shared: Set if `delta` is only a local copy of the table's log. A data file must then be fetched
+            before it is read.
+        needed_files: If set, no files with other names are listed or fetched. A scan may still read them.
+    """
+
+    delta: DeltaTable
+    shared: SharedFiles | None = None
+    _files_by_period: dict[str | None, list[str]] = field(default_factory=dict)
+    needed_files: frozenset[str] | None = None
+
+    def with_files(self, names: frozenset[str]) -> HistoryTable:
+        return replace(self, needed_files=names)
+
+    def list_files(self, period: str | None) -> list[str]:
+        """Returns the URIs of the files that may have rows of a period. deltalake reads the log for that."""
+        if period not in self._files_by_period:
+            self._files_by_period[period] = self.delta.file_uris(file_pruning_predicate=period)
+        uris = self._files_by_period[period]
+        if self.needed_files is None:
+            return uris
+        return [uri for uri in uris if os.path.basename(uri) in self.needed_files]
+
+    def fetch(self, period: str | None = None, columns: Collection[str] | None = None) -> None:
+        """Makes these columns readable in the files that may have rows of a period. Default: everything."""
+        if self.shared is not None:
+            self.shared.download(self.list_sizes(period), columns)
+
+    def list_sizes(self, period: str | None) -> dict[str, int]:
+        """Returns the size in bytes of each file that may have rows of a period, by its name."""
+        names = map(os.path.basename, self.list_files(period))
+        return {name: self._sizes[name] for name in names}
+
+    @cached_property
+    def _sizes(self) -> dict[str, int]:
+        import pyarrow as pa
+
+        files = pa.table(self.delta.get_add_actions())
+        return dict(zip(files["path"].to_pylist(), files["size_bytes"].to_pylist()))
+
+
+class HistoryAccess:
+    """The way to the tables for one call of the client. Leaving its context deletes all downloads."""
+
+    def __init__(self, gateway: Gateway, access: Access | None, storage_options: StorageOptions) -> None:
+        if access not in (None, "gateway", "direct"):
+            raise InvalidArgument(f'access is {access!r}; use "gateway" or "direct"', argument="access")
+        if access == "gateway" and storage_options is not None:
+            message = 'storage_options are only for access="direct"; leave one of them out'
+            raise InvalidArgument(message, argument="storage_options")
+        self._gateway = gateway
+        self._is_direct = access == "direct" or storage_options is not None
+        self._url_problems: dict[str, str] = {}
+        self._storage_options = storage_options or {}
+        self._folders = ExitStack()
+
+    def __enter__(self) -> HistoryAccess:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._folders.close()
+        for region, problem in self._url_problems.items():
+            warn(
+                f"this process cannot download from the object store of region {region} ({problem}), so the"
+                " history comes through the gateway, which is slower"
+            )
+
+    def open_tables(
+        self, regions: list[messages.HistoryRegion], path: str, *, may_be_missing: bool | None = None
+    ) -> list[HistoryTable]:
+        """Opens a table in each object store of the regions.
+
+        Args:
+            may_be_missing: Whether a store may lack the table. By default, only that of a region which has
+                stopped for good may, because it has no tables for the views that were created later.
+
+        Raises:
+            NotFound: A table does not exist.
+            Error: A table cannot be read, or another program has changed it.
+        """
+        tables = []
+        for region in self._select_owners(regions):
+            try:
+                tables.append(self._open(region, path, regions))
+            except NotFound:
+                is_required = region.is_writing if may_be_missing is None else not may_be_missing
+                if is_required:
+                    raise
+        return list({table.delta.metadata().id: table for table in tables}.values())
+
+    def _select_owners(self, regions: list[messages.HistoryRegion]) -> list[messages.HistoryRegion]:
+        """Asks each running region, since one URL can mean two stores, such as folders on two machines."""
+        owners = []
+        places = set()
+        for region in sorted(regions, key=lambda region: not region.is_writing):
+            place = (region.url, region.endpoint)
+            if place not in places or (region.is_writing and not self._is_direct):
+                owners.append(region)
+            places.add(place)
+        return owners
+
+    def _open(
+        self, region: messages.HistoryRegion, path: str, all_regions: list[messages.HistoryRegion]
+    ) -> HistoryTable:
+        url = f"{region.url}/{path}"
+        if self._is_direct:
+            options = _complete_options(url, region.endpoint, self._storage_options)
+            delta = _open_delta_table(url, options, url)
+            place = (region.url, region.endpoint)
+            for writer in (other for other in all_regions if (other.url, other.endpoint) == place):
+                committed = _read_committed_transactions(writer, path, options)
+                if _lacks_commits(delta, committed):
+                    # The region may have committed since the table was opened.
+                    delta = _open_delta_table(url, options, url)
+                    _check_commits(delta, committed, url)
+            return HistoryTable(delta)
+        table = messages.SharedTable(region=region.name, path=path)
+        request = messages.ShareHistoryTableRequest(project=self._gateway.project, table=table)
+        response = self._gateway.call(SHARE_TABLE, request)
+        if not response.log:
+            raise NotFound(f"there is no table at {url}; see `atoll history status`")
+        folder = Path(self._folders.enter_context(tempfile.TemporaryDirectory(prefix="atoll-")))
+        if special := re.search(r"[#?\\]|%[0-9a-fA-F]{2}", folder.as_posix()):
+            raise Error(
+                f"deltalake cannot read {folder}; set TMPDIR to a folder without {special[0]!r} in its path"
+            )
+        shared = SharedFiles(
+            self._gateway, response.table, folder, self._url_problems, has_urls=response.has_urls
+        )
+        shared.download_log(response.log)
+        delta = _open_delta_table(f"file://{folder}", {}, url)
+        _check_commits(delta, response.committed_transactions, url)
+        return HistoryTable(delta, shared)
+
+
+def _read_committed_transactions(
+    region: messages.HistoryRegion, path: str, options: dict[str, str]
+) -> dict[str, int]:
+    """Returns the last version that each writer of a region has committed to a table, by the writer's id."""
+    from deltalake.exceptions import DeltaError
+    from deltalake.fs import DeltaStorageHandler
+
+    name = f"regions/region-{region.id}.json"
+    try:
+        with DeltaStorageHandler(region.url, options).open_input_file(name) as file:
+            record = json.loads(file.read())
+    except FileNotFoundError:
+        # Release 0.2.0 writes no such record.
+        return {}
+    except (DeltaError, OSError, ValueError) as error:
+        warn(
+            f"cannot read {region.url}/{name} ({error}), so it is unknown whether somebody has deleted"
+            " the last commits of the history; allow your credentials to read that file"
+        )
+        return {}
+    suffix = f"/{path}"
+    batches = record["committed_batches"].items()
+    return {key.removesuffix(suffix): batch for key, batch in batches if key.endswith(suffix)}
+
+
+def _lacks_commits(table: DeltaTable, committed: Mapping[str, int]) -> bool:
+    for writer, expected in committed.items():
+        # A table that was begun again after a loss does not know the earlier writers, and has a gap instead.
+        version = table.transaction_version(writer)
+        if version is not None and version < expected:
+            return True
+    return False
+
+
+def _check_commits(table: DeltaTable, committed: Mapping[str, int], url: str) -> None:
+    if _lacks_commits(table, committed):
+        raise Error(
+            f"the last commits of the table at {url} are missing, so it lacks rows; put the deleted files"
+            " back into its _delta_log folder, or move the table's folder away so that Atoll begins a new one"
+        )
+
+
+def _open_delta_table(url: str, options: dict[str, str], original_url: str) -> DeltaTable:
+    """Opens a table, or a local copy of the one at `original_url`."""
+    require_package("deltalake", extra="history")
+    from deltalake import DeltaTable
+    from deltalake.exceptions import DeltaError, TableNotFoundError
+
+    # deltalake 1.7 misreads such a path, whether it is escaped or not.
+    if url.startswith("file:") and (special := re.search("#|%[0-9a-fA-F]{2}", url)):
+        raise Error(
+            f"deltalake cannot read {url}; move the data to a folder without {special[0]!r} in its path"
+        )
+    try:
+        table = DeltaTable(url, storage_options=options)
+        # Despite the limit, deltalake 1.7 first lists the commits that have landed since the line above.
+        *_, last_commit = table.history(1)
+    except TableNotFoundError as error:
+        advice = "check the permission to list it, and `atoll history status`"
+        if url.startswith("file:"):
+            advice = (
+                "the history is stored on the server's machine. Run this code on that machine, or give the"
+                " region an object store"
+            )
+        raise NotFound(f"there is no table at {url}; {advice}") from error
+    except (DeltaError, OSError) as error:
+        advice = "see `atoll history status`"
+        if url == original_url:
+            advice = (
+                "direct access needs credentials for that store, in the environment or in `storage_options`"
+            )
+        raise Error(f"cannot read the table at {original_url} ({error}); {advice}") from error
+    # Atoll adds nothing after the commit of another program, so such a commit is the last one.
+    if last_commit.get("engineInfo") != "Atoll":
+        raise Error(
+            f"another program has changed the table at {original_url} (version {table.version()},"
+            f" {last_commit.get('operation')}), so it no longer says what lookups returned; `atoll history"
+            " status` says how to repair it"
+        )
+    return table
+
+
+def _complete_options(url: str, endpoint: str, options: Mapping[str, str]) -> dict[str, str]:
+    """Adds the region's S3 server, unless the caller names one. Of two spellings, deltalake takes any."""
+    by_name = {name.lower().removeprefix("aws_"): value for name, value in options.items()}
+    named = by_name.get("endpoint_url") or by_name.get("endpoint")
+    endpoint = named or endpoint or os.environ.get("AWS_ENDPOINT_URL", "")
+    added = {}
+    if url.startswith(("s3:", "s3a:")) and endpoint:
+        if not named:
+            added["aws_endpoint_url"] = endpoint
+        if "allow_http" not in by_name:
+            added["allow_http"] = str(endpoint.startswith("http:")).lower()
+    return added | dict(options)

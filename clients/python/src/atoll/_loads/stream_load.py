@@ -1,0 +1,317 @@
+"""Replaces a period of a stream, or of a view with inline events, for `Client.load` and Spark.
+
+The events of a load count only once the load is completed, so a failure needs no cleanup.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import date, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import numpy as np
+
+from .. import _messages as messages
+from .._client.core import (
+    WRITE,
+    WRITE_ROWS,
+    Core,
+    WriteOptions,
+    encode_table,
+    new_request_id,
+    read_rejected_row,
+)
+from .._data.features import EPOCH, ViewSchema, datetime_to_micros, format_micros, read_times, split_time_unit
+from .._data.tables import Table, read_table
+from .._data.zones import DAY_MICROS, is_all_at_midnight
+from .._lookups.request import parse_seconds
+from .._rpc.calls import Caller, Delivery, Method, Operation, Pause
+from .._writes.result import WriteResult
+from .._writes.rule import ROW_FAULTS, describe_rejected_rows
+from ..errors import (
+    DeadlineExceeded,
+    Error,
+    InvalidArgument,
+    Overloaded,
+    RowsRejected,
+    Unavailable,
+    renumber_rows,
+    require_type,
+)
+from .loader import LoadResult
+
+Period = tuple[str | date, str | date] | str
+
+BEGIN_LOAD = Method("/atoll.v1.AdminService/BeginLoad", messages.BeginLoadResponse)
+COMPLETE_LOAD = Method("/atoll.v1.AdminService/CompleteLoad", messages.CompleteLoadResponse)
+
+# A long load must outlast a failover. The region remembers a request's id for ten minutes.
+REPEAT_SECONDS = 120.0
+REPEAT_PAUSE_SECONDS = 1.0
+
+# How long the history may take to archive the events of a load.
+COMPLETION_SECONDS = 3_600.0
+
+HOUR_MICROS = 3_600_000_000
+
+# In UTC, the midnight of a time zone is at one time of day in winter, and at another in summer.
+MAX_MIDNIGHTS = 2
+
+
+@dataclass
+class SentPart:
+    """The events that one attempt of one sender has written."""
+
+    number: int
+    events: int = 0
+    is_all_at_midnight: bool = True
+    # Only as many as are needed to tell times from dates.
+    times_of_day: set[int] = field(default_factory=set)
+
+
+class StreamLoad:
+    """One load. It has no connection, so Spark can copy it to its executors after `begin`."""
+
+    def __init__(
+        self,
+        project: str,
+        schema: ViewSchema,
+        *,
+        event_time: str,
+        period: Period | None,
+        known_after: str | timedelta | None,
+        allow_smaller: bool,
+        timeout: float,
+        zone: ZoneInfo | None = None,
+    ) -> None:
+        require_type("allow_smaller", allow_smaller, bool, "give True or False")
+        self._project = project
+        self._schema = schema
+        self._options = WriteOptions(event_time)
+        self._time_column, self._time_unit = split_time_unit(event_time, "event_time")
+        self._period = None if period is None else _parse_period(period, zone)
+        self._zone = zone
+        self._known_after_us: int | None = None
+        if known_after is not None:
+            require_type("known_after", known_after, (str, timedelta), 'name its unit, such as "5s"')
+            self._known_after_us = round(parse_seconds(known_after, "known_after") * 1e6)
+        self._allow_smaller = allow_smaller
+        self._timeout = timeout
+        self._target = ""
+        # All later calls go to the gateway that began the load, because a load must stay in one region.
+        self._address = ""
+
+    def check_columns(self, names: Sequence[str]) -> None:
+        kind = self._schema.kind
+        owner = f"{kind} {self._schema.name}"
+        fields = [*self._schema.keys, *self._schema.features]
+        if missing := [name for name in self._schema.keys if name not in names]:
+            message = f"the data has no column {missing[0]!r}, which is a join key; add or rename one"
+            raise InvalidArgument(message, reason="MISSING_KEY", argument=missing[0])
+        if self._time_column not in names:
+            raise InvalidArgument(
+                f"the data has no column {self._time_column!r} for the event time; name one of its columns as"
+                f" event_time: {', '.join(names)}",
+                argument="event_time",
+            )
+        if missing := [name for name in fields if name not in names]:
+            raise InvalidArgument(
+                f"the data has no column {missing[0]!r}, which is a field of {owner}; add the column,"
+                " with nulls if the events lack this field",
+                argument=missing[0],
+            )
+        if unknown := [name for name in names if name not in fields and name != self._time_column]:
+            raise InvalidArgument(
+                f"{owner} has no field {' or '.join(map(repr, unknown))}. Add the missing fields to"
+                f" the {kind}, or load only its columns, in `client.load` with"
+                f" columns={list(dict.fromkeys([*fields, self._time_column]))}",
+                reason="UNKNOWN_FEATURE",
+                argument=unknown[0],
+            )
+
+    def begin(self, core: Core) -> Operation[None]:
+        request = messages.BeginLoadRequest(
+            project=self._project, stream=self._schema.name, period=self._encode_period()
+        )
+        delivery = Delivery()
+        self._target = (yield from core.call(BEGIN_LOAD, request, self._timeout, delivery)).target
+        assert delivery.address is not None
+        self._address = delivery.address
+
+    def send(
+        self, batches: Iterable[object], *, number: int = 0, columns: Sequence[str] | None = None
+    ) -> Operation[SentPart]:
+        """Writes tables as one part of the load. No other attempt may use the part's number."""
+        part = SentPart(number)
+        target = replace(self._schema, name=f"{self._target}.{number}" if number else self._target)
+        try:
+            for table in self._read_tables(batches, columns):
+                with renumber_rows(lambda row: part.events + row):
+                    self._check_times(table, part)
+                    requests = encode_table(self._project, target, table, self._options, self._zone)
+                for start, request in requests.items():
+                    yield from self._write(request, part.events + start)
+                part.events += table.row_count
+        except Error as error:
+            cause = error.message.removesuffix(". The write may have been applied")
+            error._reword(f"{cause}. {self._describe_effect()}")
+            raise
+        return part
+
+    def complete(self, core: Core, parts: Sequence[SentPart]) -> Operation[LoadResult]:
+        filled = [part for part in parts if part.events]
+        if self._known_after_us is None and filled and all(part.is_all_at_midnight for part in filled):
+            error = self._new_dates_error("has only times at midnight")
+            error._reword(f"{error.message}. {self._describe_effect()}")
+            raise error
+        request = messages.CompleteLoadRequest(
+            project=self._project,
+            target=self._target,
+            period=self._encode_period(),
+            known_after_us=self._known_after_us,
+            allow_smaller=self._allow_smaller,
+            parts=[messages.LoadedPart(part=part.number, events=part.events) for part in filled],
+        )
+        deadline = time.monotonic() + COMPLETION_SECONDS
+        while True:
+            try:
+                response = yield from Caller([self._address]).call(COMPLETE_LOAD, request, self._timeout)
+                break
+            except (DeadlineExceeded, Overloaded, Unavailable) as error:
+                if time.monotonic() >= deadline:
+                    error._reword(
+                        f"{error.message}. The load may have been completed; it is safe to repeat it"
+                    )
+                    raise
+            yield Pause(REPEAT_PAUSE_SECONDS)
+        core.observe_revision(response.revision)
+        if self._known_after_us is None and _has_one_time_of_day(parts):
+            logging.getLogger("atoll").warning(
+                "All loaded events have the same time of day. If their times are really dates, repeat the"
+                ' load with known_after="1d", so that a training example in the morning does not see the'
+                " whole day"
+            )
+        start = EPOCH + timedelta(microseconds=response.period.start_us)
+        end = EPOCH + timedelta(microseconds=response.period.end_us)
+        hidden = response.hidden_events if response.HasField("hidden_events") else None
+        return LoadResult(accepted=response.events, period=(start, end), hidden=hidden)
+
+    def _describe_effect(self) -> str:
+        return f"The load has not changed {self._schema.kind} {self._schema.name}"
+
+    def _new_dates_error(self, finding: str) -> InvalidArgument:
+        return InvalidArgument(
+            f"column {self._time_column!r} {finding}, so a training example in the morning would see the"
+            ' events of the whole day; say when they became known, such as known_after="1d", or "0s" if they'
+            " really happened at midnight. A plain date means midnight UTC, so if your day ends later than"
+            " that of UTC, add the difference",
+            argument="known_after",
+        )
+
+    def _read_tables(self, batches: Iterable[object], columns: Sequence[str] | None) -> Iterator[Table]:
+        """Yields small tables, so that a large frame is never encoded all at once."""
+        for batch in batches:
+            table = read_table(batch, "source")
+            if not table.row_count:
+                continue
+            if columns is not None:
+                table.columns = {name: column for name, column in table.columns.items() if name in columns}
+            self.check_columns(list(table.columns))
+            for start in range(0, table.row_count, WRITE_ROWS):
+                yield table.slice(start, start + WRITE_ROWS)
+
+    def _encode_period(self) -> messages.EventPeriod | None:
+        if self._period is None:
+            return None
+        return messages.EventPeriod(start_us=self._period[0], end_us=self._period[1])
+
+    def _check_times(self, table: Table, part: SentPart) -> None:
+        name = self._time_column
+        column = table.columns[name]
+        times = read_times(name, column, self._time_unit, "event_time", self._zone)
+        if self._known_after_us is None and part.is_all_at_midnight:
+            if column.has_only_dates:
+                raise self._new_dates_error("contains dates")
+            part.is_all_at_midnight = is_all_at_midnight(column, times, self._zone)
+        if len(part.times_of_day) <= MAX_MIDNIGHTS:
+            part.times_of_day.update(np.unique(times % DAY_MICROS)[: MAX_MIDNIGHTS + 1].tolist())
+        if self._period is None:
+            return
+        start, end = self._period
+        if len(outside := np.flatnonzero((times < start) | (times >= end))):
+            raise InvalidArgument(
+                f"the event in row {outside[0]} is at {format_micros(int(times[outside[0]]))}, outside the"
+                f" period from {format_micros(start)} up to but not including {format_micros(end)};"
+                " filter the events, or widen the period, in which a plain date means midnight UTC",
+                argument="period",
+            )
+
+    def _write(self, request: messages.WriteRequest, first_row: int) -> Operation[None]:
+        """Repeats a request with the same id until all its events are stored."""
+        request.request_id = new_request_id()
+        deadline = time.monotonic() + REPEAT_SECONDS
+        while True:
+            try:
+                response = yield from Caller([self._address]).call(
+                    WRITE, request, self._timeout, is_bulk=True
+                )
+                _require_all_events(response, first_row)
+                return
+            except (DeadlineExceeded, Overloaded, Unavailable):
+                if time.monotonic() >= deadline:
+                    raise
+            yield Pause(REPEAT_PAUSE_SECONDS)
+
+
+def _require_all_events(response: messages.WriteResponse, first_row: int) -> None:
+    rejected = [read_rejected_row(row, first_row) for row in response.rejected]
+    if invalid := [row for row in rejected if row.reason in ROW_FAULTS]:
+        error = RowsRejected(
+            f"Atoll rejected the event in {describe_rejected_rows(invalid, len(invalid))}. Correct or remove"
+            " such events, and repeat the load",
+            reason=invalid[0].reason,
+            argument=invalid[0].field or None,
+        )
+        error.result = WriteResult(rejected_rows=rejected)
+        raise error
+    if rejected:
+        raise Unavailable(rejected[0].message, reason=rejected[0].reason)
+    if response.unknown:
+        message = "Atoll did not confirm all events in time; repeat the load with a longer timeout"
+        raise DeadlineExceeded(message, reason="DEADLINE")
+
+
+def _has_one_time_of_day(parts: Sequence[SentPart]) -> bool:
+    """Whether the times look like dates that were converted in a time zone that the data does not name."""
+    times = {time for part in parts for time in part.times_of_day}
+    if not 0 < len(times) <= MAX_MIDNIGHTS or any(time % (HOUR_MICROS // 4) for time in times):
+        return False
+    return max(times) - min(times) in (0, HOUR_MICROS, DAY_MICROS - HOUR_MICROS)
+
+
+def _parse_period(period: Period, zone: ZoneInfo | None) -> tuple[int, int]:
+    limits = period.split("/") if isinstance(period, str) else period
+    if not isinstance(limits, (list, tuple)) or len(limits) != 2:
+        message = f'period is {period!r}; give a start and an end, as a pair or as "2026-11-01/2026-12-01"'
+        raise InvalidArgument(message, argument="period")
+    return _parse_limit(limits[0], zone), _parse_limit(limits[1], zone)
+
+
+def _parse_limit(limit: str | date, zone: ZoneInfo | None) -> int:
+    moment = limit
+    if isinstance(limit, str):
+        kind = date if re.fullmatch(r"\d{4}-?\d\d-?\d\d", limit) else datetime
+        with suppress(ValueError):
+            moment = kind.fromisoformat(limit.replace("Z", "+00:00"))
+    if not isinstance(moment, date):
+        raise InvalidArgument(
+            f'period contains {limit!r}; give a time with a time zone, such as "2026-11-01T06:00:00Z", or a'
+            " date, which means midnight UTC",
+            argument="period",
+        )
+    return datetime_to_micros("period", moment, zone)

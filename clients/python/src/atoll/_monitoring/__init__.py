@@ -1,0 +1,1 @@
+"""Registered models, drift, logged lookups and training-serving skew."""

@@ -1,0 +1,176 @@
+"""Says which events of a stream count for which examples. This module has no IO.
+
+For each event time, the newest load that covers it supplies all events, and live events count only where no
+load does. Times are microseconds since 1970, and periods include their start but not their end.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from .. import _messages as messages
+from .._data.features import NEVER
+from .._plan.primitives import list_fields, list_window_steps, reach_micros
+from .training_sql import ViewRead
+
+# Stands for the live events where the id of a load is expected.
+LIVE = -1
+
+# Supplies no events. It hides the live events before the `since` of a view with inline events.
+BEFORE_SINCE = 1
+
+# The id of the load that a view has brought along from release 0.2.0.
+INHERITED_LOAD = 2
+
+# A hole that is shorter than this share of a window does not make the window incomplete.
+TOLERATED_HOLE_SHARE = 0.001
+
+Period = tuple[int, int]
+
+
+class Supply(NamedTuple):
+    """A period of event times, and the load whose events count in it."""
+
+    start: int
+    end: int
+    load: int
+
+
+class Timeline(NamedTuple):
+    """The supplies that the examples of a period see. They are those of one revision of the registry."""
+
+    examples: Period
+    revision: int
+    supplies: list[Supply]
+
+    def find_examples(self, events: Period, reach: int) -> list[Period]:
+        """Returns the period of the examples whose windows can contain these events, unless it is empty."""
+        start = max(events[0], self.examples[0])
+        end = min(events[1] + reach, self.examples[1])
+        return [(start, end)] if start < end else []
+
+
+def list_supplies(
+    loads: Iterable[messages.TrainingLoad], revision: int = NEVER, since: int = 0
+) -> list[Supply]:
+    """Divides all event times among the live events and the loads that counted at a revision."""
+    starts = [0, since] if since else [0]
+    suppliers = [BEFORE_SINCE, LIVE] if since else [LIVE]
+    for load in loads:
+        if load.completed_at > revision or (load.HasField("undone_at") and load.undone_at <= revision):
+            continue
+        covered = slice(bisect_left(starts, load.start_us), bisect_right(starts, load.end_us))
+        suppliers[covered] = [load.id, suppliers[covered.stop - 1]]
+        starts[covered] = [load.start_us, load.end_us]
+    return list(map(Supply, starts, [*starts[1:], NEVER], suppliers))
+
+
+def list_build_periods(stream: messages.TrainingStream) -> list[tuple[messages.TrainingBuild, Period]]:
+    """Returns when each build was served. The first one also stands for all that are forgotten."""
+    switches = [build.at_us for build in stream.builds[1:]]
+    return list(zip(stream.builds, zip([0, *switches], [*switches, NEVER])))
+
+
+def list_timelines(read: ViewRead, earliest: int, latest: int) -> list[Timeline]:
+    """Returns the timelines of the examples between two times, with the supplies that their windows reach."""
+    stream = read.view.stream
+    revisions = [(NEVER, (0, NEVER))]
+    if read.visibility.known == "served":
+        revisions = [(build.built_from, period) for build, period in list_build_periods(stream)]
+    reach = reach_micros(read.columns.values())
+    timelines = []
+    for revision, (since, until) in revisions:
+        if since <= latest and earliest < until:
+            oldest = max(since, earliest) - reach
+            newest = min(until, latest) + read.view.events.max_future_us
+            supplies = list_supplies(stream.loads, revision, stream.since_us)
+            reached = [supply for supply in supplies if supply.end > oldest and supply.start <= newest]
+            timelines.append(Timeline((since, until), revision, reached))
+    return timelines
+
+
+def list_used_fields(view: messages.TrainingView, columns: Iterable[messages.TrainingColumn]) -> set[str]:
+    """Returns the fields that some columns depend on, including the join keys."""
+    return {*list_fields(view, columns), *(key.table_column for key in view.keys)} - {"event_time"}
+
+
+def list_erasure_rules(read: ViewRead) -> list[messages.TrainingErasureRule]:
+    """Returns the rules that can change the columns."""
+    used = list_used_fields(read.view, read.columns.values())
+    rules = read.view.stream.erasure_rules
+    return [rule for rule in rules if not rule.key_fields or used.intersection(rule.blanked_fields)]
+
+
+def find_creation_time(stream: messages.TrainingStream) -> int:
+    return min(stream.fields_added_at_us.values(), default=0)
+
+
+def has_loads(stream: messages.TrainingStream) -> bool:
+    """Whether the stream has a load that was not undone."""
+    return any(not load.HasField("undone_at") for load in stream.loads)
+
+
+def name_event_holder(view: messages.TrainingView) -> str:
+    """Returns the name of the object to which users write the view's events."""
+    return f"view {view.name}" if view.stream.is_private else f"stream {view.stream.name}"
+
+
+def _find_start_of_live_events(stream: messages.TrainingStream, first_live_event: int) -> int:
+    """Returns the time from which the live events are taken for complete."""
+    if not has_loads(stream):
+        return first_live_event
+    # The first live event says nothing about the time after a load: it may be a single late event, or follow
+    # a quiet moment. It decides only if the creation time is unknown.
+    return stream.since_us or find_creation_time(stream) or first_live_event
+
+
+def find_incomplete_examples(
+    view: messages.TrainingView, column: messages.TrainingColumn, timeline: Timeline, first_live_event: int
+) -> list[Period]:
+    """Returns the times of the examples whose windows overlap a period without the events of a column."""
+    return merge_periods(
+        examples
+        for start, end in find_holes(view, column, timeline, first_live_event)
+        for examples in timeline.find_examples((start + 1, end), _find_longest_window(column))
+    )
+
+
+def _find_longest_window(column: messages.TrainingColumn) -> int:
+    return max(step.events.window_us for step in list_window_steps([column]))
+
+
+def find_holes(
+    view: messages.TrainingView, column: messages.TrainingColumn, timeline: Timeline, first_live_event: int
+) -> list[Period]:
+    """Returns the periods for which neither a load nor the live events have what a column needs."""
+    stream = view.stream
+    created_at = find_creation_time(stream)
+    added_at = max((stream.fields_added_at_us[name] for name in list_used_fields(view, [column])), default=0)
+    live_since = _find_start_of_live_events(stream, first_live_event)
+    if added_at > created_at:
+        live_since = max(live_since, added_at)
+    incomplete_loads = {load.id for load in stream.loads if load.written_before_us < added_at}
+    if column.lacks_inherited_events:
+        live_since = max(live_since, stream.inherited_before_us)
+        incomplete_loads.add(INHERITED_LOAD)
+    holes = merge_periods(
+        (start, min(end, live_since) if load == LIVE else end)
+        for start, end, load in timeline.supplies
+        if load in (LIVE, BEFORE_SINCE) or load in incomplete_loads
+    )
+    # A load without a period ends with its last event, which leaves a short hole before the next load.
+    tolerated = _find_longest_window(column) * TOLERATED_HOLE_SHARE
+    return [(start, end) for start, end in holes if end - start >= tolerated]
+
+
+def merge_periods(periods: Iterable[Period]) -> list[Period]:
+    """Sorts periods, joins those that touch, and drops the empty ones."""
+    merged: list[Period] = []
+    for start, end in sorted(periods):
+        if merged and start <= merged[-1][1]:
+            merged[-1] = (merged[-1][0], max(merged[-1][1], end))
+        elif start < end:
+            merged.append((start, end))
+    return merged

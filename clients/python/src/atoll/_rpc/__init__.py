@@ -1,0 +1,1 @@
+"""How the client reaches a gateway: addresses, credentials, channels and retries."""

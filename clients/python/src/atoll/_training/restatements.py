@@ -1,0 +1,48 @@
+"""Counts the rows of earlier backfills that a new backfill does not take the place of."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from .. import _messages as messages
+from .._data.features import format_micros
+from .._plan.sql import DUCKDB, listed
+from .._queries.sources import Source, new_changes_schema
+from .._queries.training_sql import ViewRead, Visibility
+from .duckdb_engine import open_database, select_source
+
+if TYPE_CHECKING:
+    from .._history.access import HistoryTable
+
+
+def count_restated_rows(
+    view: messages.TrainingView, tables: list[HistoryTable], backfill_time: int, event_times: tuple[int, int]
+) -> int:
+    """Counts the earlier rows that share a key and an event time with a backfill, but no known time.
+
+    Args:
+        backfill_time: When that backfill began, in microseconds since 1970.
+        event_times: Its first and its last event time.
+    """
+    identity = [*(key.table_column for key in view.keys), "event_time"]
+    schema = new_changes_schema(ViewRead(view, {}, Visibility("available", 0, []), DUCKDB))
+    source = Source(tables, schema).select(
+        [*identity, "_known_time", "_backfill", "_backfill_time", "_replaces"]
+    )
+    first, last = map(format_micros, event_times)
+    source = replace(source, flag="_backfill", period=f"event_time >= '{first}' AND event_time <= '{last}'")
+    columns = listed(map(DUCKDB.name.format, identity))
+    query = f"""
+        WITH versions AS MATERIALIZED (
+          SELECT {columns}, coalesce(epoch_us(max(_backfill_time)), 0) AS _made,
+            epoch_us(max(_backfill_time) FILTER (_replaces)) AS _replacing
+          FROM backfills GROUP BY {columns}, _known_time),
+        touched AS (
+          SELECT {columns}, coalesce(max(_replacing), 0) AS _replaced_before
+          FROM versions GROUP BY {columns} HAVING count(*) > 1 AND bool_or(_made = {backfill_time}))
+        SELECT count(*) FROM versions JOIN touched USING ({columns})
+        WHERE _made >= _replaced_before AND _made < {backfill_time}"""
+    with open_database() as database:
+        backfills = select_source(database, "backfills", source)
+        return database.execute(f"WITH backfills AS ({backfills}) FROM ({query})").fetchall()[0][0]

@@ -1,0 +1,1 @@
+"""Writes of rows and events, in single calls or through a writer."""
