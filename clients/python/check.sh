@@ -20,12 +20,12 @@ mkdir -p "$folder"
 venv="$(cd "$folder" && pwd)/client-$(basename "$package")"
 
 # A change of the dependencies makes a new environment.
-wanted="$(git hash-object "$here/pyproject.toml" "$client/pyproject.toml")"
-if [[ "$(cat "$venv/installed" 2>/dev/null)" != "$wanted" ]]; then
+wanted="$(sed -n '/^\[project\]/,/^\[tool\./p' "$here/pyproject.toml" "$client/pyproject.toml" | git hash-object --stdin)"
+if [[ "$(cat "$venv/dependencies" 2>/dev/null)" != "$wanted" ]]; then
     command -v python3 >/dev/null || { echo "python3 is missing: install Python 3.10 or later" >&2; exit 1; }
     rm -rf "$venv"
     python3 -m venv "$venv"
-    echo "$wanted" >"$venv/installed"
+    echo "$wanted" >"$venv/dependencies"
 fi
 if [[ ! -e "$venv/installed-$extras" ]]; then
     requirements=("$here[$extras]")
@@ -42,9 +42,10 @@ unset PYTHONDONTWRITEBYTECODE
 if [[ "$command" =~ ^(both|lint)$ ]]; then
     "$venv/bin/ruff" format --check .
     "$venv/bin/ruff" check .
-    "$venv/bin/pyright" --pythonpath "$venv/bin/python"
+    # Tests need no type annotations, and some packages consist only of tests.
+    [[ ! -d src ]] || "$venv/bin/pyright" --pythonpath "$venv/bin/python"
 fi
-options=(-q -rfEs -p no:cacheprovider --durations=5)
+options=(-q -rfEs -p no:cacheprovider --durations=5 --override-ini=tmp_path_retention_policy=failed)
 case "$command" in
 both | test) "$venv/bin/pytest" "${options[@]}" "${@:2}" ;;
 test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_{spark,models,span_export}.py "${@:2}" ;;

@@ -34,7 +34,7 @@ def find_ports(count: int) -> int:
 
     def try_range() -> int | None:
         # The other test suites, which run at the same time, use lower ports.
-        first = random.randrange(28_000, 32_000)
+        first = random.randrange(29_000, 32_000)
         try:
             for port in range(first, first + count):
                 for kind in socket.SOCK_STREAM, socket.SOCK_DGRAM:

@@ -13,7 +13,7 @@ use std::{
 /// One port each for gRPC, HTTP, peers, region links and gossip.
 pub const PORTS_PER_NODE: u16 = 5;
 /// The tests of the demo use lower ports. Above this range follow the ports of `atoll serve --port 0`,
-/// of the clients' tests (from 27,000) and of the console's tests (from 28,000).
+/// of the clients' tests (from 27,000) and of the console's tests (from 29,000).
 const PORTS: Range<u16> = 12_000..17_000;
 /// `cargo xtask test` runs at most this number of tests at a time.
 const TEST_SLOTS: u16 = 12;

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from server import run_server
+from server import MAX_WORKERS, run_server
 from shop import Shop
 
 import atoll
@@ -14,13 +16,24 @@ import atoll
 DEFINITIONS = Path(__file__).parent / "definitions"
 
 
-@pytest.fixture(scope="session")
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """The tests mostly wait for servers, so a core can serve two workers. A single file needs no worker."""
+    workers = min(2 * (os.cpu_count() or 1), MAX_WORKERS)
+    if any(Path(argument).is_dir() for argument in config.args):
+        return workers
+    files = {argument.partition("::")[0] for argument in config.args}
+    return min(workers, len(files)) if len(files) > 1 else 0
+
+
+@pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a server with the definitions of the tests."""
-    with run_server(tmp_path_factory.mktemp("server")) as address:
+    """A server with the definitions of the tests. Each file has its own, so files can run in any order."""
+    folder = tmp_path_factory.mktemp("server")
+    with run_server(folder) as address:
         with atoll.Client(address, project="lab") as client:
             client.apply(DEFINITIONS)
         yield address
+    shutil.rmtree(folder / "data")
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import shutil
 import socket
@@ -10,7 +11,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,24 @@ import pytest
 # A debug build on a busy machine needs a while.
 START_SECONDS = 60.0
 
-# The tests use 100 ports from this one on.
-FIRST_PORT = int(os.environ.get("ATOLL_TEST_PORT", "27000"))
+# Each worker of pytest-xdist has ports of its own. `find_port` searches the first of them, and
+# test_operations.py uses the rest. The ports of all workers end where those of the console's tests begin.
+MAX_WORKERS = 10
+PORTS_PER_WORKER = 150
+SEARCHED_PORTS = 100
+
+
+def _first_port() -> int:
+    first = int(os.environ.get("ATOLL_TEST_PORT", "27000"))
+    worker = os.environ.get("PYTEST_XDIST_WORKER")
+    if worker is None:
+        return first
+    # The tests of Go, Feast and Java use the ports in between.
+    return first + 500 + PORTS_PER_WORKER * int(worker.removeprefix("gw"))
+
+
+FIRST_PORT = _first_port()
+_candidate_ports = itertools.cycle(range(FIRST_PORT, FIRST_PORT + SEARCHED_PORTS))
 
 # A node has one port for each of these.
 LISTENERS = ["grpc", "http", "peer", "link", "gossip"]
@@ -36,16 +53,27 @@ def find_binary() -> str:
     return str(Path(binary).absolute())
 
 
-def find_port(count: int = 2) -> int:
-    """Returns the first of some free ports in a row. A server needs one for gRPC, and the next for HTTP."""
-    # Even a single server also listens for peers, on the ports that follow those two.
-    width = max(count, len(LISTENERS))
-    for first in range(FIRST_PORT, FIRST_PORT + 100 - width + 1, count):
-        with ExitStack() as sockets, suppress(OSError):
-            for port in range(first, first + width):
-                sockets.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return first
-    raise RuntimeError(f"no {count} free ports from {FIRST_PORT} to {FIRST_PORT + 100}; set ATOLL_TEST_PORT")
+def find_port(count: int = len(LISTENERS)) -> int:
+    """Returns the first of some free ports in a row. By default, they are enough for one node.
+
+    The search continues where the last one ended, because a server may not listen on its ports yet.
+    """
+    row: list[int] = []
+    for port in itertools.islice(_candidate_ports, SEARCHED_PORTS + count):
+        if port == FIRST_PORT:
+            row = []
+        row = [*row, port] if _is_free(port) else []
+        if len(row) == count:
+            return row[0]
+    end = FIRST_PORT + SEARCHED_PORTS
+    raise RuntimeError(f"no {count} free ports from {FIRST_PORT} to {end}; set ATOLL_TEST_PORT")
+
+
+def _is_free(port: int) -> bool:
+    # Like a server, this ignores the closed connections that linger for a minute.
+    with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+        return True
+    return False
 
 
 def wait_for(description: str, condition: Callable[[], bool], pause_seconds: float = 0.1) -> None:
@@ -65,7 +93,7 @@ def wait_until_ready(process: subprocess.Popen[bytes], port: int) -> None:
             error.close()
         except OSError:
             pass
-        time.sleep(0.1)
+        time.sleep(0.02)
     raise RuntimeError("the server did not become ready; see its log in the temporary folder")
 
 
