@@ -2,6 +2,7 @@
 # Checks the Python client: formatting, types, and tests against a real server. Needs Python 3.10 or later with
 # venv, and a package index. ATOLL_BINARY names the server; default: atoll on the PATH. ATOLL_DEV_DIR overrides the
 # folder of the virtual environment, target/dev. ATOLL_PACKAGE is the path from clients/ to another package that uses it.
+# ATOLL_FOLDER is a folder of other tests, which are checked in the environment of the client.
 #
 #   check.sh [lint | test [ARGUMENT...]]        default: both
 #   check.sh test-without-spark [ARGUMENT...]   needs neither Java nor the large downloads of Spark and the model libraries
@@ -10,7 +11,7 @@ command="${1:-both}"
 case "$command" in
 both | lint | test) extras=test,check ;;
 test-without-spark) extras=test ;;
-*) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
+*) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
 esac
 client="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 package="${ATOLL_PACKAGE:-python}"
@@ -35,7 +36,7 @@ if [[ ! -e "$venv/installed-$extras" ]]; then
     touch "$venv/installed-$extras"
 fi
 
-cd "$here"
+cd "${ATOLL_FOLDER:-$here}"
 # The sources precede the installed packages, which may be older. Nothing is written to the tree.
 export PYTHONPATH="$here/src:$client/src" PYTHONPYCACHEPREFIX="$venv/bytecode" RUFF_NO_CACHE=true
 unset PYTHONDONTWRITEBYTECODE
