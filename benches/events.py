@@ -1,11 +1,11 @@
 """Measures what an event costs the server: when it is written, and when a view is built from a stream's history.
 
     pip install "./clients/python[history]"
-    python benches/events.py write target/release/atoll [RELEASE_0_2_0]
+    python benches/events.py write target/release/atoll [EARLIER_BUILD]
     python benches/events.py build target/release/atoll
 
-Both use the views of a ranker, with 12 features in three windows. No timing is asserted. The baseline of `write`
-is release 0.2.0, which wrote inline events directly to a view's keys. Without it, all events pass through streams.
+Both use the views of a ranker, with 12 features in three windows. No timing is asserted. `write` can
+compare the program with an earlier build.
 """
 
 from __future__ import annotations
@@ -140,12 +140,6 @@ class Way:
             assert self.server.client.write(name, rows, timeout=600).accepted == len(events)
 
 
-def define_inline_views(server: Server, prefix: str, entities: list[str]) -> Way:
-    views = [define_view(f"{prefix}_{entity}", entity, events={"fields": FIELDS}) for entity in entities]
-    server.client.apply({"views": views})
-    return Way(server, {view["name"]: ENTITIES[view["entity"]] for view in views})
-
-
 def define_stream(server: Server, name: str, entities: list[str]) -> Way:
     keys = [key for key in KEYS if any(key in ENTITIES[entity] for entity in entities)]
     fields = [{"name": key, "type": "int64"} for key in keys] + FIELDS
@@ -155,13 +149,12 @@ def define_stream(server: Server, name: str, entities: list[str]) -> Way:
 
 
 def measure_writes(server: Server, earlier: Server | None, past_events: int) -> None:
-    """Compares the views of a stream with views that each take and archive their own events."""
+    """Measures streams with one view and with four."""
     # The first word of a label says which measurement it is compared with.
     ways = {}
     for count, noun, entities in ("four", "views", list(ENTITIES)), ("one", "view", ["article"]):
         if earlier:
-            ways[f"{count} inline {noun}, earlier build"] = define_inline_views(earlier, count, entities)
-        ways[f"{count} inline {noun}"] = define_inline_views(server, f"inline_{count}", entities)
+            ways[f"{count} {noun} of a stream, earlier build"] = define_stream(earlier, count, entities)
         ways[f"{count} {noun} of a stream"] = define_stream(server, count, entities)
     users = past_events // 20
     past = draw_events(past_events, users, now_micros() - 30 * DAY, now_micros())
@@ -266,7 +259,7 @@ def main() -> None:
     )
     parser.add_argument("benchmark", choices=["write", "build"])
     parser.add_argument("program")
-    parser.add_argument("earlier", nargs="?", help="a build whose inline views are the baseline")
+    parser.add_argument("earlier", nargs="?", help="a build to compare with")
     parser.add_argument(
         "--events",
         type=int,
