@@ -85,9 +85,6 @@ pub fn router(gateway: &Arc<Gateway>, scheme: Scheme) -> Router {
         )
         .route("/console/ingestion", show(Ingestion, ingestion::show_sources))
         .route("/console/ingestion/history", show(Ingestion, ingestion::show_history))
-        // Bookmarks may still use the addresses that these two pages had in release 0.2.0.
-        .route("/console/streams", show(Ingestion, ingestion::show_sources))
-        .route("/console/streams/history", show(Ingestion, ingestion::show_history))
         .route("/console/operations", show(Operations, operations::show_nodes))
         .route("/console/operations/nodes/{name}", show(Operations, operations::show_node))
         .route("/console/operations/shards", show(Operations, operations::show_shards))

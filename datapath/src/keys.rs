@@ -438,7 +438,7 @@ mod tests {
         for (ty, is_timestamp) in [(ScalarType::Timestamp, true), (ScalarType::Int64, false)] {
             assert_eq!(find_error(Some(!is_timestamp), ty), Some(ErrorReason::WrongType));
             assert_eq!(find_error(Some(is_timestamp), ty), None);
-            // Clients of release 0.2.0 do not set the flag.
+            // The flag is optional.
             assert_eq!(find_error(None, ty), None);
         }
     }

@@ -115,11 +115,6 @@ impl WriteExecutor {
         trace: Option<TraceContext>,
     ) -> Result<CompletedWrite, ApiError> {
         check_token(&request.token)?;
-        if request.past_events.is_some() {
-            let message = "this client is too old to load events; upgrade it to the cluster's \
-                           release, and repeat the load";
-            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "past_events", message));
-        }
         let project = catalog.project(&request.project)?;
         let context = WriteContext {
             id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,

@@ -49,17 +49,6 @@ impl Service {
         let features = self.references.iter();
         find_extension(features, &self.input_references, &self.request, &self.computed)
     }
-
-    /// Fails if a client of release 0.2.0 would get the columns or the keys of the service wrong.
-    pub fn check_readable_by_old_clients(&self) -> Result<(), RequestError> {
-        let Some(extension) = self.extension() else { return Ok(()) };
-        let message = format!(
-            "service {} has {extension}, which this client does not understand; upgrade the client \
-             to a release after 0.2.0",
-            self.name
-        );
-        Err(RequestError::for_field(ErrorReason::InvalidRequest, "service", message))
-    }
 }
 
 impl Registry {

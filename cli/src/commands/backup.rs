@@ -106,7 +106,7 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
     Ok(())
 }
 
-/// A backup is good even if this fails, as it does during an upgrade from release 0.2.0.
+/// A backup is good even if this fails.
 async fn record_in_cluster(context: &CommandContext, manifest: &BackupManifest, is_verified: bool) {
     let request = RecordBackupRequest {
         cluster_id: manifest.cluster.id.clone(),

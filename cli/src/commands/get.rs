@@ -48,9 +48,8 @@ pub struct GetArguments {
     pub rows: Vec<KeyArgument>,
 
     /// Consistency token that an earlier write or lookup printed. The result will be at least as
-    /// new as that write or lookup. The older spelling, `get --token`, also works
-    // The alias is free because the access token's `--token` is not a global option.
-    #[arg(long, alias = "token", value_name = "TOKEN")]
+    /// new as that write or lookup
+    #[arg(long, value_name = "TOKEN")]
     pub consistency_token: Option<String>,
 
     /// How far the result may lag behind the latest writes, for example 5s

@@ -120,10 +120,6 @@ pub struct LoadArguments {
     #[arg(skip)]
     pub target: Option<String>,
 
-    /// The view's `events.since`, if the files have later events that the load must reject.
-    #[arg(skip)]
-    pub since_micros: Option<i64>,
-
     /// Add the rows only to the history, as past values for training sets. Lookups never return
     /// these rows. Requires --known-time or --known-after
     #[arg(long, requires = "known")]
@@ -466,7 +462,6 @@ async fn build_load_options(
         retry_limits: RetryLimits::default(),
         value_region: cluster.region,
         backfill: arguments.backfill.then(|| Backfill { known_after_us, ..Backfill::default() }),
-        since_micros: arguments.since_micros,
         rows_per_second: arguments.rows_per_second.map(f64::from),
         restart: arguments.restart,
         keep_state: false,

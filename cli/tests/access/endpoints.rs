@@ -82,7 +82,6 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "CompleteReplacement"
         | "CancelReplacement"
         | "UndoReplacement"
-        | "BackfillEvents"
         | "BeginLoad"
         | "CompleteLoad"
         | "ListBuilds"

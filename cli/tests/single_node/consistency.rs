@@ -152,7 +152,7 @@ fn token_of_another_cluster_is_refused() {
         "state:a",
         "--rows",
         "id=1",
-        "--token",
+        "--consistency-token",
         token.as_str().unwrap(),
     ]);
     output.expect_failure(1, &["TOKEN_UNKNOWN"]);

@@ -1,8 +1,8 @@
-//! `--output json` is stable: each field that release 0.2.0 printed is still there, with the same JSON
+//! `--output json` is stable: each recorded field is still there, with the same JSON
 //! type, even if it is zero, empty or null. Later releases may add fields.
 //!
 //! To record the fields of another command, add it here and run the test with `ATOLL_RECORD_JSON_OF`
-//! set to the `atoll` program of release 0.2.0.
+//! set to the `atoll` program of the last release.
 
 use serde_json::Value as Json;
 use std::{
@@ -17,8 +17,7 @@ use test_harness::{
     single_node::SingleNode,
 };
 
-const RECORDED_FIELDS: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/json-fields-0.2.0.json");
+const RECORDED_FIELDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/json-fields.json");
 
 const DEFINITIONS: &str = "
 project: shop

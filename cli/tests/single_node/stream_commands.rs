@@ -172,15 +172,20 @@ views:
     let past = days_ago(3);
     let recent = days_ago(1);
     let huge = "a".repeat(70_000);
-    let rows = format!("1,1,a,{past}\n1,8,{huge},{past}\n1,2,a,{recent}\n");
-    node.write_file("past.csv", &format!("id,value,note,ts\n{rows}"));
     let load = "load --view spending --event-time ts --file";
+    for (event, problem) in [
+        (format!("1,8,{huge},{past}"), "row 2 is not a valid event"),
+        (format!("1,2,a,{recent}"), "is not before the view's `events.since`"),
+    ] {
+        node.write_file("bad.csv", &format!("id,value,note,ts\n1,16,a,{past}\n{event}\n"));
+        run(&node, &format!("{load} bad.csv --on-rejected skip")).expect_failure(1, &[problem]);
+    }
+    node.write_file("past.csv", &format!("id,value,note,ts\n1,1,a,{past}\n"));
     for _ in 0..2 {
-        let loaded = run(&node, &format!("{load} past.csv --rejects bad.jsonl --output json"));
-        let summary: Json = serde_json::from_str(&loaded.stdout).unwrap();
+        let loaded = run(&node, &format!("{load} past.csv --output json")).expect_success();
+        let summary: Json = serde_json::from_str(&loaded).unwrap();
         let counts = ["accepted", "rejected", "done"].map(|name| summary[name].as_u64().unwrap());
-        assert_eq!(counts, [1, 2, 3]);
-        loaded.expect_failure(1, &[]);
+        assert_eq!(counts, [1, 0, 1]);
         assert_eq!(read_total(&node), 1.0);
     }
 

@@ -182,7 +182,6 @@ const ENDPOINTS: &[Endpoint] = &[
     audited_grpc_endpoint("/atoll.v1.AdminService/CompleteReplacement", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/CancelReplacement", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/UndoReplacement", InProject(Write)),
-    audited_grpc_endpoint("/atoll.v1.AdminService/BackfillEvents", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BeginLoad", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/CompleteLoad", InProject(Write)),
     grpc_endpoint("/atoll.v1.AdminService/ListBuilds", InProject(See)),

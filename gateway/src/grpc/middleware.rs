@@ -82,8 +82,11 @@ impl Service<Request<Body>> for Middleware {
     fn call(&mut self, mut request: Request<Body>) -> CallFuture {
         let Some(endpoint) = find_endpoint(request.uri().path()) else {
             // tonic's router would answer with this status too.
-            let status =
-                Status::unimplemented(format!("there is no gRPC method {}", request.uri().path()));
+            let status = Status::unimplemented(format!(
+                "there is no gRPC method {}; if the client is older than the cluster, upgrade the \
+                 client",
+                request.uri().path()
+            ));
             return Either::Left(ready(Ok(status.into_http())));
         };
         let authorization = self.guard.authorize(request.headers(), endpoint);

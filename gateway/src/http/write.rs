@@ -215,7 +215,6 @@ fn parse_write(
         view_rows.push(columns.finish(view_body.view.clone())?);
     }
     let request = packed::WriteRequest {
-        past_events: None,
         project: body.project,
         request_id: parse_request_id(body.request_id.as_deref())?,
         writes: view_rows,

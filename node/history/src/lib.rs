@@ -85,7 +85,6 @@ use raft::placement::{
     archive::{ArchiveCommand, CopyState},
     command::PlacementError,
 };
-pub use reading::has_lost_writes;
 pub use region_history::RegionHistory;
 pub use region_record::RegionRecord;
 use registry::{Catalog, earlier_history::HistoryFolder, region::ObjectStoreConfig};

@@ -1,7 +1,7 @@
 //! Reads the tables of the history, for restores, imports and builds.
 
 use crate::{
-    archiver::baseline::{DATA_LOSS, REMOVED_REGION},
+    archiver::baseline::REMOVED_REGION,
     copy_transaction_id,
     data_file::{FileTag, read_batches, read_rows},
     delta::{AddFile, DeltaTable},
@@ -138,12 +138,6 @@ pub(crate) async fn read_gaps(roots: &[ObjectLocation], view: ViewId) -> anyhow:
         }
     }
     Ok(gaps)
-}
-
-/// Whether a view's table in this history has changes that stop counting because a shard has lost them.
-pub async fn has_lost_writes(root: &ObjectLocation, view: ViewId) -> anyhow::Result<bool> {
-    let gaps = read_gaps(std::slice::from_ref(root), view).await?;
-    Ok(gaps.iter().any(|gap| gap.reason == DATA_LOSS && gap.baseline.is_some()))
 }
 
 pub(crate) fn read_key(

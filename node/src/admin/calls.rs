@@ -456,7 +456,7 @@ impl AdminCallHandler<v1::DescribeTrainingSetRequest> for AdminHandler {
         request: v1::DescribeTrainingSetRequest,
     ) -> Result<v1::DescribeTrainingSetResponse> {
         context.caller.require_in_project(Permission::See, &request.project)?;
-        self.describe_training_set(&request).await
+        self.describe_training_set(&request)
     }
 }
 
@@ -499,16 +499,6 @@ impl AdminCallHandler<v1::CancelReplacementRequest> for AdminHandler {
         Ok(v1::ReplacementResponse {
             revision: self.cancel_replacement(context, &request).await?.0,
         })
-    }
-}
-
-impl AdminCallHandler<v1::BackfillEventsRequest> for AdminHandler {
-    async fn handle(
-        &self,
-        context: &AdminContext,
-        request: v1::BackfillEventsRequest,
-    ) -> Result<v1::BackfillEventsResponse> {
-        super::stream_loads::refuse_old_load(context, &request)
     }
 }
 
@@ -634,7 +624,7 @@ impl AdminCallHandler<v1::CheckManifestRequest> for AdminHandler {
     ) -> Result<v1::CheckManifestResponse> {
         context.caller.require_in_project(Permission::See, &request.project)?;
         let plan = request.plan.unwrap_or_default();
-        self.check_manifest(&request.project, &request.service, &plan).await?;
+        self.check_manifest(&request.project, &request.service, &plan)?;
         Ok(v1::CheckManifestResponse {})
     }
 }

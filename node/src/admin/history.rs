@@ -69,7 +69,7 @@ pub struct ArchiveReport {
     complete_through_millis: u64,
     problem: Problem,
     is_copying: bool,
-    /// Whether no shard has ever continued after a data loss. It is false if the region did not answer.
+    /// Whether no shard has ever continued after a data loss. Only nodes of release 0.3.0 read it.
     has_kept_all_writes: bool,
 }
 
@@ -384,11 +384,6 @@ impl Node {
             .context("its logged lookups are still being archived")??
     }
 
-    pub(super) async fn confirms_that_no_writes_were_lost(&self, region: &Region) -> bool {
-        let request = ReportArchive { flush_through_millis: None, tables: Vec::new() };
-        self.fetch_archive_report(region, &request, RESPONSE_TIMEOUT).await.has_kept_all_writes
-    }
-
     /// The newest error of a worker of the history, on any node of the region.
     async fn find_history_error(&self) -> Option<String> {
         let workers = self.list_workers().await.workers.into_iter();
@@ -489,7 +484,6 @@ impl Node {
                 complete_through_millis,
                 problem: Problem::of_any_project(problem),
                 is_copying: false,
-                // Until the upgrade is finalized, old clients are served as release 0.2.0 served them.
                 has_kept_all_writes: true,
             })
         };

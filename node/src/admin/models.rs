@@ -38,7 +38,7 @@ impl AdminHandler {
         check_name("name", name)?;
         check_name("version", version)?;
         if let Some(plan) = &request.plan {
-            self.check_manifest(project, service, plan).await?;
+            self.check_manifest(project, service, plan)?;
         }
         let catalog = self.catalog_feed.current();
         let service = catalog.project(project)?.service(service)?;
@@ -59,7 +59,7 @@ impl AdminHandler {
     }
 
     /// Fails unless a service returns the columns of the training set that had the plan `trained`.
-    pub(super) async fn check_manifest(
+    pub(super) fn check_manifest(
         &self,
         project: &str,
         service: &str,
@@ -79,7 +79,7 @@ impl AdminHandler {
             plan_version: TRAINING_PLAN_VERSION,
             ..Default::default()
         };
-        let served = self.describe_training_set(&request).await?;
+        let served = self.describe_training_set(&request)?;
         let mut differences = manifest::list_differences(trained, &served)?;
         if differences.is_empty() {
             return Ok(());

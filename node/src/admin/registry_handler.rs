@@ -261,13 +261,6 @@ impl RegistryBackend for RegistryHandler {
             let name = request.name.strip_suffix("@1").unwrap_or(&request.name);
             let stream = registry.view(project, name, None).filter(|view| view.stream.is_some());
             if let Some(stream) = stream {
-                if request.object == "view" && !request.include_streams {
-                    let message = format!(
-                        "{name} is a stream and not a view; to write to a stream, upgrade the \
-                         client to a release after 0.2.0"
-                    );
-                    return Err(ApiError::for_field(ErrorReason::InvalidRequest, "name", message));
-                }
                 return Ok(objects::describe(registry, RegistryItem::Stream(stream)));
             }
         }
@@ -283,13 +276,6 @@ impl RegistryBackend for RegistryHandler {
             let names: Vec<_> = names.into_iter().chain(streams).collect();
             return Err(unknown_object(&request, &names));
         };
-        // `atoll get` of release 0.2.0 derives the keys of a lookup from this definition.
-        if let RegistryItem::Service(service) = objects[index]
-            && request.object == "service"
-            && !request.include_streams
-        {
-            service.check_readable_by_old_clients()?;
-        }
         if let RegistryItem::View(view) = objects[index]
             && !request.in_file_order
         {
@@ -328,10 +314,7 @@ impl RegistryBackend for RegistryHandler {
         } else {
             caller.require_in_project(Permission::See, &request.project)?;
             let project = project_id(&registry, caller, &request.project)?;
-            let mut objects = objects::list(&registry, project, &request.object);
-            if request.object.is_empty() && !request.include_streams {
-                objects.retain(|object| object.kind() != "stream");
-            }
+            let objects = objects::list(&registry, project, &request.object);
             objects.into_iter().map(|object| objects::describe(&registry, object)).collect()
         };
         Ok(v1::ListResponse { revision: registry.definitions_revision.0, objects })

@@ -268,21 +268,6 @@ impl AdminHandler {
     }
 }
 
-/// Answers the call with which `atoll load` of release 0.2.0 begins to load events.
-pub(super) fn refuse_old_load(
-    context: &AdminContext,
-    request: &v1::BackfillEventsRequest,
-) -> Result<v1::BackfillEventsResponse, ApiError> {
-    let v1::BackfillEventsRequest { project, view, .. } = request;
-    context.caller.require_in_project(Permission::Write, project)?;
-    context.note.write(format!("view {project}/{view}"));
-    let message = format!(
-        "this client is too old to load events into view {view}; upgrade it to a release after \
-         0.2.0, and run the same command again"
-    );
-    Err(ApiError::new(ErrorReason::InvalidRequest, message))
-}
-
 /// Compares a load with the history.
 struct LoadCheck {
     node: Arc<Node>,

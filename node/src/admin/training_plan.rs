@@ -8,28 +8,31 @@ mod trial;
 
 use super::AdminHandler;
 use datapath::error::ApiError;
-use futures::future::join_all;
 use history::table::{column_name, owner_columns, view_path};
 use proto::{conversion::value_json, reason::ErrorReason};
 use registry::{
     Catalog,
     catalog::{CatalogColumn, CatalogView, FeatureSource},
-    earlier_history::{EarlierView, HistoryFolder},
+    earlier_history::EarlierView,
     expiry::EarlierSettings,
     generation::{Generations, Switch},
     region::Region,
 };
-use std::{collections::BTreeSet, time::Duration};
-use tokio::time::timeout;
+use std::collections::BTreeSet;
 use wire::{TRAINING_PLAN_VERSION, v1};
 
-const GAPS_TIMEOUT: Duration = Duration::from_secs(3);
-
 impl AdminHandler {
-    pub(super) async fn describe_training_set(
+    pub(super) fn describe_training_set(
         &self,
         request: &v1::DescribeTrainingSetRequest,
     ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
+        if request.plan_version < TRAINING_PLAN_VERSION {
+            let message = format!(
+                "this client is too old to compute training sets, because it does not ask for \
+                 `plan_version` {TRAINING_PLAN_VERSION}; upgrade the client to the cluster's release"
+            );
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message));
+        }
         let applied = self.catalog_feed.current();
         let drafted = trial::draft_catalog(&applied, request)?;
         let catalog = drafted.as_ref().unwrap_or(&applied);
@@ -48,9 +51,6 @@ impl AdminHandler {
                 let service = project.service(name)?;
                 let definition = catalog.registry().service(project.id, name);
                 let definition = definition.expect("a catalog has the services of its registry");
-                if request.plan_version == 0 {
-                    definition.check_readable_by_old_clients()?;
-                }
                 if let Some(program) = &service.program {
                     response.computed = computed::describe_columns(&definition.computed, program);
                     response.expression_steps = computed::describe_steps(program);
@@ -86,19 +86,12 @@ impl AdminHandler {
             if drafted.is_some() {
                 trial::check_has_history(view, column.feature, &applied)?;
             }
-            if request.plan_version == 0 {
-                steps::describe_for_old_clients(view, column.feature)?;
-            }
             let known = reads.iter().position(|read| read.is_same_read(&column.source));
             let index = known.unwrap_or(reads.len());
             if known.is_none() {
-                let described = describe_view(view, &column.source, catalog);
-                if request.plan_version == 0 {
-                    self.check_readable_by_old_clients(view, &described, catalog).await?;
-                }
                 stream::check_is_not_importing(view, catalog)?;
                 reads.push(&column.source);
-                response.views.push(described);
+                response.views.push(describe_view(view, &column.source, catalog));
             }
             response.columns.push(v1::TrainingColumn {
                 view: index as u32,
@@ -107,68 +100,6 @@ impl AdminHandler {
             });
         }
         Ok(response)
-    }
-
-    /// Fails if the view uses an option that the client of release 0.2.0 would silently ignore.
-    async fn check_readable_by_old_clients(
-        &self,
-        view: &CatalogView,
-        described: &v1::TrainingView,
-        catalog: &Catalog,
-    ) -> Result<(), ApiError> {
-        let is_copying =
-            self.node.history.current().is_some_and(|history| history.lacks_earlier_history());
-        let option = if view.definition.private_stream_id().is_some() {
-            "keeps its events in a new kind of table"
-        } else if described.stream.is_some() {
-            "is computed from a stream"
-        } else if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
-            "was loaded with --known-after"
-        } else if view.definition.has_replaced_backfills {
-            "was backfilled with replace=True"
-        } else if is_copying && described.restore.is_some() {
-            "may still lack its history from before the restore"
-        } else if self.may_have_lost_writes(view, catalog).await {
-            "may have lost writes in `atoll recover --accept-loss`"
-        } else {
-            return Ok(());
-        };
-        let message = format!(
-            "view {} {option}, which this client would ignore; upgrade the client",
-            described.name
-        );
-        Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message))
-    }
-
-    async fn may_have_lost_writes(&self, view: &CatalogView, catalog: &Catalog) -> bool {
-        let regions = list_archiving_regions(view, catalog).into_iter();
-        let answers = regions.map(|region| self.may_have_lost_writes_in(region, view));
-        join_all(answers).await.contains(&true)
-    }
-
-    /// The gaps in a region's history give the exact answer, but only the client may be able to read them. The
-    /// region is then asked whether any of its shards has ever lost writes.
-    async fn may_have_lost_writes_in(&self, region: &Region, view: &CatalogView) -> bool {
-        let root = if region.id == self.node.region.id() {
-            self.node.history.current().map(|history| history.root.clone().ok())
-        } else {
-            HistoryFolder::of_region(region, self.node.cluster)
-                .map(|folder| history::open_folder(&folder).ok())
-        };
-        let Some(root) = root else {
-            return false;
-        };
-        let read_gaps = async {
-            let root = root?;
-            if region.state.holds_data() && !history::exists(&root).await.ok()? {
-                return None;
-            }
-            history::has_lost_writes(&root, view.definition.id).await.ok()
-        };
-        match timeout(GAPS_TIMEOUT, read_gaps).await {
-            Ok(Some(has_lost_writes)) => has_lost_writes,
-            Ok(None) | Err(_) => !self.node.confirms_that_no_writes_were_lost(region).await,
-        }
     }
 }
 
@@ -334,7 +265,6 @@ fn describe_column(
         table_column: column_name(feature).to_string(),
         r#type: column.ty.to_string(),
         stored_type: feature.ty().to_string(),
-        combine: format!("{:?}", feature.combine).to_lowercase(),
         default_json: default
             .map(|value| value_json::render(&value))
             .filter(|json| !json.is_null())
@@ -342,7 +272,6 @@ fn describe_column(
         default_for_null: feature.default_for_null,
         categories: column.categories().to_vec(),
         feature: feature.name.to_string(),
-        aggregates: steps::describe_for_old_clients(view, column.feature).unwrap_or_default(),
         steps: steps::plan_steps(view, column.feature),
         lacks_inherited_events: stream::lacks_inherited_events(view, &windows, catalog),
     }

@@ -128,7 +128,6 @@ proptest! {
         let rows = v1::ViewRows { view: "v".into(), keys, features, event_times_us: times };
         check_wire_format::<packed::WriteRequest>(&v1::WriteRequest {
         backfill: Some(v1::Backfill { known_after_us: Some(7), sequence: 2, backfill_time_us: Some(8), replace: true, deleted_rows: vec![1] }),
-            past_events: Some(v1::PastEvents { fingerprint: 3, incarnations: 4, offsets: vec![5, 6] }),
             project: "p".into(), request_id: Bytes::from_static(&[1; 16]), writes: vec![rows.clone(), rows],
             ack: 1, token: Bytes::new(), value_region: "eu".into(),
         });

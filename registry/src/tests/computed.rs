@@ -250,7 +250,6 @@ fn only_services_with_new_settings_need_the_new_format_and_a_new_client() {
         for format in [command(request).required_format(), format_of_backup(&registry)] {
             assert_eq!(format == ClusterFormat::COMPUTED_FEATURES, is_new, "{settings}");
         }
-        assert_eq!(service.check_readable_by_old_clients().is_err(), is_new, "{settings}");
     }
 }
 

@@ -89,16 +89,8 @@ pub(super) async fn run(
     }
     ensure!(!load.summary.interrupted, "{object} is unchanged, because the load was stopped");
 
-    let counts = load.summary.counts;
-    // Scripts of release 0.2.0, whose loads all end at `since`, expect that the other rows are loaded.
-    let ends_at_since = period.is_none();
-    ensure!(
-        counts.rejected == 0 || ends_at_since,
-        "{object} is unchanged, because events were rejected; correct or remove them, and load again"
-    );
-
-    let completed =
-        complete_load(&one_gateway, &arguments, target, given_period, counts.accepted).await?;
+    let accepted = load.summary.counts.accepted;
+    let completed = complete_load(&one_gateway, &arguments, target, given_period, accepted).await?;
     let (text, result) = describe_result(&object, &arguments, &completed);
     let name = if definition.is_stream {
         context.output.print_result(|| text, || result)?;
@@ -107,8 +99,7 @@ pub(super) async fn run(
         context.output.print_note(&text);
         format!("{}@{}", definition.name, definition.version)
     };
-    wait_for_lookups(context, &arguments, name, completed.revision).await?;
-    load.check_rejected_rows(arguments.on_rejected)
+    wait_for_lookups(context, &arguments, name, completed.revision).await
 }
 
 fn check_arguments(
@@ -209,7 +200,12 @@ async fn end_at_since(
              --event-time, or add --period to replace later events"
         );
     };
-    arguments.since_micros = (events.end_us > since_micros).then_some(since_micros);
+    ensure!(
+        events.end_us <= since_micros,
+        "an event at {} is not before the view's `events.since`, {since}. Nothing was loaded, so \
+         leave out such events, or add --period to replace later events too",
+        format_micros(events.end_us - 1)
+    );
     if arguments.known_after.is_none() {
         // A repeat keeps the delay, because training would otherwise see the events too early.
         let view =

@@ -94,7 +94,7 @@ async fn show_progress(
 }
 
 /// Formats the views that are being built, as an addition to the output of another command. Returns
-/// `None` if there are none, or if the gateway does not say, as one of release 0.2.0 cannot.
+/// `None` if there are none, or if the gateway does not answer.
 pub async fn describe_running(
     context: &CommandContext,
     request: ListBuildsRequest,

@@ -1296,9 +1296,7 @@ type WriteRequest struct {
 	// that first accepted the write.
 	ValueRegion string `protobuf:"bytes,6,opt,name=value_region,json=valueRegion,proto3" json:"value_region,omitempty"`
 	// If set, the rows are past changes. They are added to the history, and lookups never return them.
-	Backfill *Backfill `protobuf:"bytes,7,opt,name=backfill,proto3" json:"backfill,omitempty"`
-	// Only clients of release 0.2.0 set this, and their request is refused. Use AdminService.BeginLoad.
-	PastEvents    *PastEvents `protobuf:"bytes,8,opt,name=past_events,json=pastEvents,proto3" json:"past_events,omitempty"`
+	Backfill      *Backfill `protobuf:"bytes,7,opt,name=backfill,proto3" json:"backfill,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1382,76 +1380,6 @@ func (x *WriteRequest) GetBackfill() *Backfill {
 	return nil
 }
 
-func (x *WriteRequest) GetPastEvents() *PastEvents {
-	if x != nil {
-		return x.PastEvents
-	}
-	return nil
-}
-
-// How release 0.2.0 numbered the events of a load.
-type PastEvents struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Fingerprint uint32                 `protobuf:"fixed32,1,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
-	// From the response of BackfillEvents.
-	Incarnations uint64 `protobuf:"varint,2,opt,name=incarnations,proto3" json:"incarnations,omitempty"`
-	// The number of each row. They ascend through the whole backfill, and are the same in each attempt.
-	Offsets       []uint64 `protobuf:"varint,3,rep,packed,name=offsets,proto3" json:"offsets,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PastEvents) Reset() {
-	*x = PastEvents{}
-	mi := &file_atoll_client_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PastEvents) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PastEvents) ProtoMessage() {}
-
-func (x *PastEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PastEvents.ProtoReflect.Descriptor instead.
-func (*PastEvents) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *PastEvents) GetFingerprint() uint32 {
-	if x != nil {
-		return x.Fingerprint
-	}
-	return 0
-}
-
-func (x *PastEvents) GetIncarnations() uint64 {
-	if x != nil {
-		return x.Incarnations
-	}
-	return 0
-}
-
-func (x *PastEvents) GetOffsets() []uint64 {
-	if x != nil {
-		return x.Offsets
-	}
-	return nil
-}
-
 // Says when the rows of a backfill became known, so that training sets do not see them earlier. Each
 // row needs an event time.
 type Backfill struct {
@@ -1476,7 +1404,7 @@ type Backfill struct {
 
 func (x *Backfill) Reset() {
 	*x = Backfill{}
-	mi := &file_atoll_client_proto_msgTypes[10]
+	mi := &file_atoll_client_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1416,7 @@ func (x *Backfill) String() string {
 func (*Backfill) ProtoMessage() {}
 
 func (x *Backfill) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[10]
+	mi := &file_atoll_client_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1429,7 @@ func (x *Backfill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backfill.ProtoReflect.Descriptor instead.
 func (*Backfill) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{10}
+	return file_atoll_client_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Backfill) GetKnownAfterUs() uint64 {
@@ -1582,7 +1510,7 @@ type WriteResponse struct {
 
 func (x *WriteResponse) Reset() {
 	*x = WriteResponse{}
-	mi := &file_atoll_client_proto_msgTypes[11]
+	mi := &file_atoll_client_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1522,7 @@ func (x *WriteResponse) String() string {
 func (*WriteResponse) ProtoMessage() {}
 
 func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[11]
+	mi := &file_atoll_client_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1535,7 @@ func (x *WriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
 func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{11}
+	return file_atoll_client_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WriteResponse) GetRequestId() []byte {
@@ -1738,7 +1666,7 @@ type RejectedRow struct {
 
 func (x *RejectedRow) Reset() {
 	*x = RejectedRow{}
-	mi := &file_atoll_client_proto_msgTypes[12]
+	mi := &file_atoll_client_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +1678,7 @@ func (x *RejectedRow) String() string {
 func (*RejectedRow) ProtoMessage() {}
 
 func (x *RejectedRow) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[12]
+	mi := &file_atoll_client_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +1691,7 @@ func (x *RejectedRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedRow.ProtoReflect.Descriptor instead.
 func (*RejectedRow) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{12}
+	return file_atoll_client_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RejectedRow) GetWrite() uint32 {
@@ -1816,7 +1744,7 @@ type WriteAck struct {
 
 func (x *WriteAck) Reset() {
 	*x = WriteAck{}
-	mi := &file_atoll_client_proto_msgTypes[13]
+	mi := &file_atoll_client_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1828,7 +1756,7 @@ func (x *WriteAck) String() string {
 func (*WriteAck) ProtoMessage() {}
 
 func (x *WriteAck) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[13]
+	mi := &file_atoll_client_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1841,7 +1769,7 @@ func (x *WriteAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteAck.ProtoReflect.Descriptor instead.
 func (*WriteAck) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{13}
+	return file_atoll_client_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WriteAck) GetRequestId() []byte {
@@ -1908,7 +1836,7 @@ type WriteError struct {
 
 func (x *WriteError) Reset() {
 	*x = WriteError{}
-	mi := &file_atoll_client_proto_msgTypes[14]
+	mi := &file_atoll_client_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1920,7 +1848,7 @@ func (x *WriteError) String() string {
 func (*WriteError) ProtoMessage() {}
 
 func (x *WriteError) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[14]
+	mi := &file_atoll_client_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1933,7 +1861,7 @@ func (x *WriteError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteError.ProtoReflect.Descriptor instead.
 func (*WriteError) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{14}
+	return file_atoll_client_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WriteError) GetCode() int32 {
@@ -1984,7 +1912,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_atoll_client_proto_msgTypes[15]
+	mi := &file_atoll_client_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +1924,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[15]
+	mi := &file_atoll_client_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +1937,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{15}
+	return file_atoll_client_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EraseRequest) GetProject() string {
@@ -2063,7 +1991,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_atoll_client_proto_msgTypes[16]
+	mi := &file_atoll_client_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2075,7 +2003,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[16]
+	mi := &file_atoll_client_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2088,7 +2016,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{16}
+	return file_atoll_client_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EraseResponse) GetRequestId() []byte {
@@ -2167,7 +2095,7 @@ type ErasedRegion struct {
 
 func (x *ErasedRegion) Reset() {
 	*x = ErasedRegion{}
-	mi := &file_atoll_client_proto_msgTypes[17]
+	mi := &file_atoll_client_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2179,7 +2107,7 @@ func (x *ErasedRegion) String() string {
 func (*ErasedRegion) ProtoMessage() {}
 
 func (x *ErasedRegion) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[17]
+	mi := &file_atoll_client_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2192,7 +2120,7 @@ func (x *ErasedRegion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErasedRegion.ProtoReflect.Descriptor instead.
 func (*ErasedRegion) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{17}
+	return file_atoll_client_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ErasedRegion) GetRegion() string {
@@ -2249,7 +2177,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_atoll_client_proto_msgTypes[18]
+	mi := &file_atoll_client_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2261,7 +2189,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[18]
+	mi := &file_atoll_client_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2274,7 +2202,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{18}
+	return file_atoll_client_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeleteRequest) GetProject() string {
@@ -2370,7 +2298,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_atoll_client_proto_msgTypes[19]
+	mi := &file_atoll_client_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2382,7 +2310,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[19]
+	mi := &file_atoll_client_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2395,7 +2323,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{19}
+	return file_atoll_client_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ScanRequest) GetProject() string {
@@ -2455,7 +2383,7 @@ type ScanPage struct {
 
 func (x *ScanPage) Reset() {
 	*x = ScanPage{}
-	mi := &file_atoll_client_proto_msgTypes[20]
+	mi := &file_atoll_client_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +2395,7 @@ func (x *ScanPage) String() string {
 func (*ScanPage) ProtoMessage() {}
 
 func (x *ScanPage) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[20]
+	mi := &file_atoll_client_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +2408,7 @@ func (x *ScanPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanPage.ProtoReflect.Descriptor instead.
 func (*ScanPage) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{20}
+	return file_atoll_client_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ScanPage) GetPart() uint32 {
@@ -2665,7 +2593,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x04view\x18\x01 \x01(\tR\x04view\x12.\n" +
 	"\x04keys\x18\x02 \x03(\v2\x1a.atoll.client.v1.KeyColumnR\x04keys\x123\n" +
 	"\bfeatures\x18\x03 \x03(\v2\x17.atoll.client.v1.ColumnR\bfeatures\x12$\n" +
-	"\x0eevent_times_us\x18\x04 \x03(\fR\feventTimesUs\"\xd0\x02\n" +
+	"\x0eevent_times_us\x18\x04 \x03(\fR\feventTimesUs\"\x98\x02\n" +
 	"\fWriteRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1d\n" +
 	"\n" +
@@ -2674,14 +2602,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x03ack\x18\x04 \x01(\x0e2\x14.atoll.client.v1.AckR\x03ack\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12!\n" +
 	"\fvalue_region\x18\x06 \x01(\tR\vvalueRegion\x125\n" +
-	"\bbackfill\x18\a \x01(\v2\x19.atoll.client.v1.BackfillR\bbackfill\x12<\n" +
-	"\vpast_events\x18\b \x01(\v2\x1b.atoll.client.v1.PastEventsR\n" +
-	"pastEvents\"l\n" +
-	"\n" +
-	"PastEvents\x12 \n" +
-	"\vfingerprint\x18\x01 \x01(\aR\vfingerprint\x12\"\n" +
-	"\fincarnations\x18\x02 \x01(\x04R\fincarnations\x12\x18\n" +
-	"\aoffsets\x18\x03 \x03(\x04R\aoffsets\"\xe5\x01\n" +
+	"\bbackfill\x18\a \x01(\v2\x19.atoll.client.v1.BackfillR\bbackfillJ\x04\b\b\x10\t\"\xe5\x01\n" +
 	"\bBackfill\x12)\n" +
 	"\x0eknown_after_us\x18\x01 \x01(\x04H\x00R\fknownAfterUs\x88\x01\x01\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12-\n" +
@@ -2849,7 +2770,7 @@ func file_atoll_client_proto_rawDescGZIP() []byte {
 }
 
 var file_atoll_client_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_atoll_client_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_atoll_client_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_atoll_client_proto_goTypes = []any{
 	(Type)(0),               // 0: atoll.client.v1.Type
 	(ValueStatus)(0),        // 1: atoll.client.v1.ValueStatus
@@ -2866,18 +2787,17 @@ var file_atoll_client_proto_goTypes = []any{
 	(*OriginStaleness)(nil), // 12: atoll.client.v1.OriginStaleness
 	(*ViewRows)(nil),        // 13: atoll.client.v1.ViewRows
 	(*WriteRequest)(nil),    // 14: atoll.client.v1.WriteRequest
-	(*PastEvents)(nil),      // 15: atoll.client.v1.PastEvents
-	(*Backfill)(nil),        // 16: atoll.client.v1.Backfill
-	(*WriteResponse)(nil),   // 17: atoll.client.v1.WriteResponse
-	(*RejectedRow)(nil),     // 18: atoll.client.v1.RejectedRow
-	(*WriteAck)(nil),        // 19: atoll.client.v1.WriteAck
-	(*WriteError)(nil),      // 20: atoll.client.v1.WriteError
-	(*EraseRequest)(nil),    // 21: atoll.client.v1.EraseRequest
-	(*EraseResponse)(nil),   // 22: atoll.client.v1.EraseResponse
-	(*ErasedRegion)(nil),    // 23: atoll.client.v1.ErasedRegion
-	(*DeleteRequest)(nil),   // 24: atoll.client.v1.DeleteRequest
-	(*ScanRequest)(nil),     // 25: atoll.client.v1.ScanRequest
-	(*ScanPage)(nil),        // 26: atoll.client.v1.ScanPage
+	(*Backfill)(nil),        // 15: atoll.client.v1.Backfill
+	(*WriteResponse)(nil),   // 16: atoll.client.v1.WriteResponse
+	(*RejectedRow)(nil),     // 17: atoll.client.v1.RejectedRow
+	(*WriteAck)(nil),        // 18: atoll.client.v1.WriteAck
+	(*WriteError)(nil),      // 19: atoll.client.v1.WriteError
+	(*EraseRequest)(nil),    // 20: atoll.client.v1.EraseRequest
+	(*EraseResponse)(nil),   // 21: atoll.client.v1.EraseResponse
+	(*ErasedRegion)(nil),    // 22: atoll.client.v1.ErasedRegion
+	(*DeleteRequest)(nil),   // 23: atoll.client.v1.DeleteRequest
+	(*ScanRequest)(nil),     // 24: atoll.client.v1.ScanRequest
+	(*ScanPage)(nil),        // 25: atoll.client.v1.ScanPage
 }
 var file_atoll_client_proto_depIdxs = []int32{
 	0,  // 0: atoll.client.v1.Column.type:type_name -> atoll.client.v1.Type
@@ -2894,24 +2814,23 @@ var file_atoll_client_proto_depIdxs = []int32{
 	7,  // 11: atoll.client.v1.ViewRows.features:type_name -> atoll.client.v1.Column
 	13, // 12: atoll.client.v1.WriteRequest.writes:type_name -> atoll.client.v1.ViewRows
 	5,  // 13: atoll.client.v1.WriteRequest.ack:type_name -> atoll.client.v1.Ack
-	16, // 14: atoll.client.v1.WriteRequest.backfill:type_name -> atoll.client.v1.Backfill
-	15, // 15: atoll.client.v1.WriteRequest.past_events:type_name -> atoll.client.v1.PastEvents
-	18, // 16: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
-	18, // 17: atoll.client.v1.WriteResponse.first_uncounted:type_name -> atoll.client.v1.RejectedRow
-	17, // 18: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
-	20, // 19: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
-	6,  // 20: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	23, // 21: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
-	6,  // 22: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	5,  // 23: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
-	6,  // 24: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
-	7,  // 25: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
-	9,  // 26: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	15, // 14: atoll.client.v1.WriteRequest.backfill:type_name -> atoll.client.v1.Backfill
+	17, // 15: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
+	17, // 16: atoll.client.v1.WriteResponse.first_uncounted:type_name -> atoll.client.v1.RejectedRow
+	16, // 17: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
+	19, // 18: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
+	6,  // 19: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	22, // 20: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
+	6,  // 21: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	5,  // 22: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
+	6,  // 23: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
+	7,  // 24: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
+	9,  // 25: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_atoll_client_proto_init() }
@@ -2925,26 +2844,26 @@ func file_atoll_client_proto_init() {
 		(*LookupRequest_Features)(nil),
 	}
 	file_atoll_client_proto_msgTypes[6].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[9].OneofWrappers = []any{}
 	file_atoll_client_proto_msgTypes[10].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[11].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[13].OneofWrappers = []any{
+	file_atoll_client_proto_msgTypes[12].OneofWrappers = []any{
 		(*WriteAck_Response)(nil),
 		(*WriteAck_Error)(nil),
 	}
-	file_atoll_client_proto_msgTypes[14].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[17].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[18].OneofWrappers = []any{
+	file_atoll_client_proto_msgTypes[13].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[16].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[17].OneofWrappers = []any{
 		(*DeleteRequest_View)(nil),
 		(*DeleteRequest_Entity)(nil),
 	}
-	file_atoll_client_proto_msgTypes[19].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_atoll_client_proto_rawDesc), len(file_atoll_client_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   21,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -11,7 +11,6 @@ use crate::{
 };
 use arrow_array::RecordBatch;
 use hashbrown::HashTable;
-use proto::reason::ErrorReason;
 use std::sync::Arc;
 use wire::{codec, packed};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -100,8 +99,6 @@ pub struct BatchReader {
     limits: BatchLimits,
     /// The event time of rows that have none.
     event_time_micros: i64,
-    /// Rows from this time on are rejected. All rows are then read one by one, which is slower.
-    pub(super) since_micros: Option<i64>,
     last_row: u64,
 }
 
@@ -114,25 +111,22 @@ impl BatchReader {
         event_time_micros: i64,
         last_row: u64,
     ) -> Self {
-        Self { source, view, limits, event_time_micros, since_micros: None, last_row }
+        Self { source, view, limits, event_time_micros, last_row }
     }
 
     /// Reads the next batch, or `None` at the end of the file. The batch ends at the limits, or
     /// exactly at row `end_row` if an earlier run ended a batch there.
     pub fn next(&mut self, end_row: Option<u64>) -> Result<Option<LoadBatch>, SourceError> {
-        if self.since_micros.is_none()
-            && let Some(batch) = self.next_columns(end_row)?
-        {
+        if let Some(batch) = self.next_columns(end_row)? {
             return Ok(Some(batch));
         }
         let mut contents = BatchContents::default();
         let mut last_row = self.last_row;
         while !contents.is_full(self.limits, end_row, last_row) {
-            let Some(mut row) = self.source.next_row()? else {
+            let Some(row) = self.source.next_row()? else {
                 break;
             };
             last_row = row.number;
-            row.result = row.result.and_then(|typed| self.check_is_before_since(typed));
             contents.add(row, self.event_time_micros);
         }
         if last_row == self.last_row {
@@ -140,15 +134,6 @@ impl BatchReader {
         }
         let previous_row = std::mem::replace(&mut self.last_row, last_row);
         Ok(Some(self.build_batch(contents, previous_row, last_row)))
-    }
-
-    fn check_is_before_since(&self, row: TypedRow) -> Result<TypedRow, RowError> {
-        if self.since_micros.is_none_or(|since| row.event_time < Some(since)) {
-            return Ok(row);
-        }
-        let message = "the event is not older than the view's events.since, so it is counted when \
-            it arrives from a source or a write; to replace such events too, add --period";
-        Err(RowError::new(ErrorReason::InvalidRequest, "event_time", message))
     }
 
     /// Reads the next batch at once, if its rows need not be read one by one.

@@ -47,8 +47,6 @@ pub struct LoadOptions {
     pub value_region: String,
     /// Set if the rows are past changes for the history.
     pub backfill: Option<packed::Backfill>,
-    /// The view's `events.since`, if events from that time on are to be rejected.
-    pub since_micros: Option<i64>,
     /// The rate limit, if any.
     pub rows_per_second: Option<f64>,
     /// The path of the rejects file.
@@ -321,9 +319,7 @@ impl LoadRun {
         // The start of the load is no time for a past row, so the gateway rejects those without one.
         let is_past = options.backfill.is_some() || options.has_events();
         let event_time = if is_past { NO_EVENT_TIME } else { state.event_time_micros };
-        let mut batch_reader =
-            BatchReader::new(source, view, options.limits, event_time, state.done);
-        batch_reader.since_micros = options.since_micros;
+        let batch_reader = BatchReader::new(source, view, options.limits, event_time, state.done);
         if options.keep_state {
             options.save_state(&state)?;
         } else if !is_resumed && !options.has_events() {
@@ -442,8 +438,7 @@ impl LoadRun {
         {
             return Err(LoadError::NotAcknowledged { first, last, cause });
         }
-        // The load of a view reports invalid events and goes on, as in release 0.2.0.
-        if self.options.view_schema.view.is_stream {
+        if self.options.has_events() {
             check_nothing_is_rejected(&batch, &response)?;
         }
         self.conflict_hashes.remove(&batch);

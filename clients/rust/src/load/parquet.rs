@@ -367,7 +367,7 @@ fn check_types(
     Err(FormatError::ColumnTypes(messages.join("; ")))
 }
 
-/// The exports of release 0.2.0 have no mark, but usually a column with the event times of each feature.
+/// An export without the mark usually has a column with the event times of each feature.
 fn is_export(metadata: &ParquetMetaData, columns: &[String]) -> bool {
     let mut entries = metadata.file_metadata().key_value_metadata().into_iter().flatten();
     entries.any(|entry| entry.key == EXPORT_MARK)

@@ -80,7 +80,6 @@ impl LoadTest {
         let binding = ColumnBinding::new(&view_schema, map, event_time)?
             .with_time_zone(self.options.time_zone.parse().unwrap());
         let options = LoadOptions {
-            since_micros: None,
             view_schema,
             view,
             file: self.path(self.file),

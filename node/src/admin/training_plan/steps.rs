@@ -2,10 +2,7 @@
 //! which the crate `aggregate` composes its function.
 
 use aggregate::{Comparison, Operand, Operation, Term, WindowAggregate};
-use datapath::error::ApiError;
-use proto::{
-    id::FeatureId, name::EVENT_TIME, reason::ErrorReason, schema::Combine, types::ScalarType,
-};
+use proto::{id::FeatureId, name::EVENT_TIME, schema::Combine, types::ScalarType};
 use registry::{
     aggregation::{EventsDefinition, WindowComputation},
     catalog::CatalogView,
@@ -55,24 +52,6 @@ pub(super) fn plan_steps(view: &CatalogView, feature: FeatureId) -> Vec<v1::Plan
         steps.add(operation, Vec::new(), None);
     }
     steps.0
-}
-
-/// Describes a feature's windows to the client of release 0.2.0. Fails if that client would
-/// compute something else.
-pub(super) fn describe_for_old_clients(
-    view: &CatalogView,
-    feature: FeatureId,
-) -> Result<Vec<v1::TrainingAggregate>, ApiError> {
-    let windows = list_windows(view, feature);
-    if windows.iter().all(|window| window.events.is_known_to_old_release(&window.computation)) {
-        return Ok(windows.iter().map(FeatureWindow::describe_for_old_clients).collect());
-    }
-    let message = format!(
-        "feature {}:{} is a kind of aggregate that this client cannot compute; upgrade the client",
-        view.definition.label(),
-        view.definition.features[usize::from(feature.0)].name
-    );
-    Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message))
 }
 
 /// The steps of one column. Each method returns the index of the step that has its result.
@@ -141,23 +120,6 @@ impl FeatureWindow<'_> {
             p: aggregate.p.unwrap_or(0.0),
             half_life_us: decay.map_or(0, |decay| decay.half_life_micros),
             epoch_half_lives: decay.map_or(0, |decay| decay.epoch_half_lives as u32),
-        }
-    }
-
-    fn describe_for_old_clients(&self) -> v1::TrainingAggregate {
-        let v1::WindowEvents { field, window_us, hop_us, n, list_fields, .. } =
-            self.select_events();
-        let filters = self.computation.filters.iter().map(|(name, condition)| {
-            (name.to_string(), serde_json::json!(condition.plain_values()).to_string())
-        });
-        v1::TrainingAggregate {
-            function: self.computation.function.as_str().into(),
-            field,
-            window_us,
-            hop_us,
-            filters: filters.collect(),
-            n,
-            list_fields,
         }
     }
 }
