@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import json
 import random
 from pathlib import Path
 from typing import Any
 
 import aggregate_reference as reference
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
-from deltalake import DeltaTable, write_deltalake
+from deltalake import DeltaTable
 from test_training_sql import REGION, REGIONS, SECOND, START, is_visible, run_on_duckdb
 
 from atoll import _messages as messages
+from atoll._data.features import format_micros
 from atoll._history.access import HistoryTable
 from atoll._plan.sql import DUCKDB
 from atoll._queries.sources import ViewHistory, new_changes_schema
+from atoll._queries.stream_history import list_stream_files
 from atoll._queries.training_sql import Known, ViewRead, Visibility
 
 FIELDS = {"action": "string", "amount": "int64", "price": "float64", "item": "string", "is_new": "bool"}
@@ -73,11 +77,23 @@ FEATURES = {
     "median": ("float64", [with_settings(step("PERCENTILE", "price", 125), p=0.5)]),
     "trend": ("float64", [with_settings(step("DECAYED_SUM", "price", 125), **DECAY)]),
 }
+LOAD = messages.TrainingLoad(
+    id=2**62,
+    start_us=START + 500 * SECOND,
+    end_us=START + 650 * SECOND,
+    written_before_us=START + 2_000 * SECOND,
+    completed_at=1,
+)
 
 
 def new_read(known: Known) -> ViewRead:
     key = messages.TrainingKey(name="user_id", type="int64", table_column="user_id")
-    view = messages.TrainingView(name="view@1", keys=[key], events=messages.TrainingEvents(fields=FIELDS))
+    events = messages.TrainingEvents(fields=FIELDS | {"user_id": "int64"}, max_future_us=250 * SECOND)
+    stream = messages.TrainingStream(name="stream", fields_added_at_us=dict.fromkeys(events.fields, START))
+    stream.loads.append(LOAD)
+    stream.builds.add(built_from=LOAD.completed_at)
+    stream.erasure_rules.add(entity="user", key_fields=["user_id"], blanked_fields=["user_id"])
+    view = messages.TrainingView(name="view@1", keys=[key], events=events, stream=stream)
     columns = [
         messages.TrainingColumn(
             name=name, type=kind, stored_type=kind, steps=steps, default_json="-1" if name == "rate" else None
@@ -88,33 +104,55 @@ def new_read(known: Known) -> ViewRead:
 
 
 def new_history(key: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
-    """Returns the rows of a key's table, and the events among them that count. Equal times are frequent."""
+    """Returns a key's rows in the stream's table, and the events that count. Equal times are frequent."""
     draw = random.Random(key)
-    erasure = START + 300 * SECOND if draw.random() < 0.2 else 0
-    common = {"user_id": key, "_shard": 0, "_deleted": False, "_erased": False, "_backfill": False}
+    erased_through = START + 300 * SECOND if draw.random() < 0.2 else 0
+    common = {"user_id": key, "_erased": False, "_is_copy": False, "_load": None, "_log": key}
     rows, events = [], []
-    if erasure:
-        times = dict.fromkeys(["event_time", "_known_time", "_deleted_through"], erasure)
-        rows.append(common | times | {"_origin": 2, "_deleted": True, "_erased": True})
+    if erased_through:
+        notice = {"_erased": True, "_erased_entity": "user", "_origin": 2, "_archived_by": 2}
+        rows.append(common | notice | dict.fromkeys(["event_time", "_known_time"], erased_through))
     for offset in range(draw.choice([0, 3, 30, 150])):
         origin, known = draw.choice(REGIONS), START + draw.randint(0, 300) * 5 * SECOND
+        time = known - draw.choice([0, 0, 0, 5, 60, 130, 700, -250]) * SECOND
         row = common | {name: None if draw.random() < 0.1 else draw.choice(it) for name, it in VALUES.items()}
-        row |= {
-            "event_time": known - draw.choice([0, 0, 0, 5, 60, 130, 700, -250]) * SECOND,
-            "_known_time": known,
-            "_origin": origin,
-            # A region may not have heard of the erasure.
-            "_deleted_through": draw.choice([0, erasure]),
-            "seen": known if origin == REGION else known + SECOND,
-        }
-        if draw.random() < 0.1:
-            row |= {"_backfill": True, "seen": row["event_time"]}
-        if draw.random() < 0.7:
-            row |= {"_source": 1, "_topic": 9, "_partition": offset % 2, "_offset": offset // 2}
-            rows += [row | {"_known_time": known + 20 * SECOND}] * (draw.random() < 0.2)
-        rows.append(row)
-        events += [row] * (row["_deleted_through"] == erasure)
+        row |= {"event_time": time, "_known_time": known, "_origin": origin, "_archived_by": origin}
+        row |= {"_offset": offset, "seen": known if origin == REGION else known + SECOND}
+        is_hidden = LOAD.start_us <= time < LOAD.end_us
+        if is_hidden and draw.random() < 0.7:
+            row |= {"_load": LOAD.id, "_load_part": 0, "seen": time}
+            is_hidden = False
+        # After a data loss, a region archives some events again.
+        rows += [row, row | {"_is_copy": True}] if draw.random() < 0.15 else [row]
+        if time > erased_through and not is_hidden:
+            events.append(row)
     return rows, events
+
+
+def write_stream_table(folder: Path, read: ViewRead, all_rows: list[dict[str, Any]]) -> None:
+    """Divides the rows into files as the server does, and writes only the statistics that it writes."""
+    files: dict[object, list[dict[str, Any]]] = {}
+    for row in all_rows:
+        kind = tuple(map(row.get, ["_origin", "_archived_by", "_is_copy", "_load", "_erased"]))
+        files.setdefault(kind, []).append(row)
+    others = {"_archived_by": "int32", "_log": "int64", "_offset": "int64", "_erased_entity": "string"}
+    schema = pa.schema([*new_changes_schema(read), *pa.schema(others)])
+    DeltaTable.create(folder, schema)
+    actions = []
+    for number, rows in enumerate(files.values()):
+        path = folder / f"{number}.parquet"
+        pq.write_table(pa.Table.from_pylist(rows, schema), path)
+        names = [] if rows[0]["_erased"] else ["_origin", "_archived_by", "_is_copy", "_load"]
+        common = {name: rows[0][name] for name in names if rows[0][name] is not None}
+        stats: dict[str, Any] = {"numRecords": len(rows)}
+        for key, choose in ("minValues", min), ("maxValues", max):
+            stats[key] = common | {
+                time: format_micros(choose(row[time] for row in rows))
+                for time in ("event_time", "_known_time")
+            }
+        file = {"path": path.name, "size": path.stat().st_size, "stats": json.dumps(stats)}
+        actions.append({"add": file | {"partitionValues": {}, "modificationTime": 0, "dataChange": True}})
+    (folder / "_delta_log" / f"{1:020}.json").write_text("\n".join(map(json.dumps, actions)))
 
 
 def compute(step: messages.PlanStep, events: list[dict[str, Any]], now: int) -> Any:
@@ -166,9 +204,10 @@ class EventHistories:
     def __init__(self, folder: Path, key_count: int) -> None:
         histories = [new_history(key) for key in range(key_count)]
         self._events = [events for _, events in histories]
-        schema = new_changes_schema(new_read("served"))
-        write_deltalake(folder, pa.Table.from_pylist([row for rows, _ in histories for row in rows], schema))
-        self.history = ViewHistory([HistoryTable(DeltaTable(folder))])
+        read = new_read("served")
+        write_stream_table(folder, read, [row for rows, _ in histories for row in rows])
+        tables = [HistoryTable(DeltaTable(folder))]
+        self.history = ViewHistory(tables, stream_files=list_stream_files(tables, read.view, set(REGIONS)))
         draw = random.Random(0)
         self._keys = [draw.randrange(key_count) for _ in range(20 * key_count)]
         self._times = [

@@ -214,7 +214,7 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
     examples = pd.DataFrame({"article_id": 7, "at": times})
     available = feed.training_set(examples, "filled", time="at")
     assert available.to_pandas()["filled:views_1h"].tolist() == [1, 9, 41]
-    with pytest.warns(atoll.HistoryWarning, match="view filled@1 may have neither a load nor live events"):
+    with pytest.warns(atoll.HistoryWarning, match="stream filled may have neither a load nor live events"):
         as_served = feed.training_set(examples, "filled", time="at", known="served")
     assert as_served.to_pandas()["filled:views_1h"].tolist() == [0, 0, 41]
 

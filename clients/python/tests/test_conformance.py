@@ -94,15 +94,19 @@ def test_sql_matches_the_golden_files(engine: str) -> None:
     events = replace(test_aggregate_sql.new_read("available"), dialect=dialect)
     ranked = replace(events, columns={position: events.columns[position] for position in range(11, 15)})
     events = replace(events, columns={position: events.columns[position] for position in (0, 3, 5, 7, 8)})
-    event_survey = aggregate_sql.EventSurvey(1_000, 3_000, 2_000, {}, {"price": (0.25, 3.0)}, set(), set())
+    event_survey = aggregate_sql.EventSurvey(3_000, 2_000, {}, {"price": (0.25, 3.0)}, set(), set())
     stream = replace(test_stream_sql.new_read("served"), dialect=dialect)
     stream = replace(stream, columns={1: stream.columns[1]})
     scan = replace(plan_scan(stream, [], 0, test_stream_sql.at(900)), copied=(4_000, 5_000))
+    plain_scan = plan_scan(events, [], 0, test_stream_sql.at(900))
     queries = {
-        "functions": [aggregate_sql.write_query(ranked, event_survey).sql],
-        "stream": [aggregate_sql.write_query(stream, replace(event_survey, stream=scan)).sql],
+        "functions": [aggregate_sql.write_query(ranked, event_survey, plain_scan).sql],
+        "stream": [aggregate_sql.write_query(stream, event_survey, scan).sql],
         "rows": [stored_sql.write_survey(rows), stored_sql.write_queries(rows, change_survey)[0].sql],
-        "events": [aggregate_sql.write_survey(events), aggregate_sql.write_query(events, event_survey).sql],
+        "events": [
+            aggregate_sql.write_survey(events),
+            aggregate_sql.write_query(events, event_survey, plain_scan).sql,
+        ],
     }
     for name, texts in queries.items():
         path = Path(__file__).parent / "golden" / f"{name}.{engine}.sql"

@@ -64,9 +64,7 @@ def test_gap_lasts_until_the_winner_has_arrived(
     row = {"view_id": read.view.id, "origin": 2, "start_time": 0, "end_time": WINNER_KNOWN}
     gaps = write_table("gaps", [row | {"reason": reason}])
 
-    (gap,) = read_gaps(
-        gaps, read.view, [], list(read.columns.values()), partial(history.find_last_arrival, read)
-    )
+    (gap,) = read_gaps(gaps, read.view, [], partial(history.find_last_arrival, read))
 
     # The history lacks the older value, so an example that does not see the winner gets the default.
     examples = pa.table({"user_id": [7], "at": [gap.end + 1]})
@@ -112,7 +110,7 @@ def check_corrections_of_folded_rows(folder: Path, new_engine: Callable[[pa.Tabl
     read = replace(read, columns={0: read.columns[0]})
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
 
-    gaps = read_gaps([HistoryTable(DeltaTable(folder / "gaps"))], read.view, [], [read.columns[0]])
+    gaps = read_gaps([HistoryTable(DeltaTable(folder / "gaps"))], read.view, [])
     read = note_gaps(replace(read, dialect=engine.dialect), gaps)
     result: Any = engine.compute(
         prepare_queries(engine, read, ViewHistory([HistoryTable(DeltaTable(folder / "changes"))]))
@@ -159,7 +157,7 @@ def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) 
         folder / "gaps", pa.Table.from_pylist([gap | {"reason": BASELINE, "tombstone_watermark": 0}], schema)
     )
     gaps = [HistoryTable(DeltaTable(folder / "gaps"))]
-    read = note_gaps(replace(read, columns={0: read.columns[0]}), read_gaps(gaps, read.view, [], []))
+    read = note_gaps(replace(read, columns={0: read.columns[0]}), read_gaps(gaps, read.view, []))
     write_deltalake(folder / "changes", pa.Table.from_pylist(changes, new_changes_schema(read)))
     examples = [{"user_id": user_id, "at": at} for at in (end - 2 * SECOND, end + 1) for user_id in range(5)]
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))

@@ -250,26 +250,6 @@ def test_write_warns_of_events_that_no_training_set_will_have(store: Shop) -> No
     assert store.lookup(features=["rides:count"], rows={"id": [1]}, timeout=30).to_numpy().tolist() == [[1]]
 
 
-def test_old_client_is_refused_only_once_it_would_ignore_an_option(
-    store: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def describe_as_old_client(view: str) -> None:
-        with monkeypatch.context() as patch:
-            patch.setattr("atoll._client.core.PLAN_VERSION", 0)
-            store._describe_view(view, 30)
-
-    store.define(RIDES)
-    store.define(PLANS)
-    store.backfill("plans", {"id": 1, "price": 5}, event_time=PAST, known_after="0s")
-    describe_as_old_client("plans")
-
-    store.backfill("plans", {"id": 1, "price": 5}, event_time=PAST, known_after="1d", replace=True)
-    store.define(PLANS.replace("default: -1 }", "default: -1 }, { name: seats, type: int32 }"))
-    for view, option in [("plans", "replace=True"), ("rides", "new kind of table")]:
-        with pytest.raises(atoll.InvalidArgument, match=f"{option}.*upgrade the client"):
-            describe_as_old_client(view)
-
-
 def test_manifest_notices_a_backfill_that_was_running(store: Shop) -> None:
     store.define(PLANS)
     examples = [{"id": 0, "event_time": PAST + DAY}]

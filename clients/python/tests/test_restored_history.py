@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -57,29 +56,6 @@ class Lookups:
             client.training_set(examples, features=features, time="at", progress=False).to_arrow().to_pylist()
         )
         assert [[row[feature] for feature in features] for row in rows] == self.values
-
-
-def refuses_old_client(client: atoll.Client, view: str = "profile") -> bool:
-    """Asks for the plan of a training set as the client of release 0.2.0 does."""
-    with pytest.MonkeyPatch.context() as old_client:
-        old_client.setattr("atoll._client.core.PLAN_VERSION", 0)
-        try:
-            client._describe_view(view, timeout=60)
-        except atoll.InvalidArgument as error:
-            assert "lost writes" in str(error) and "upgrade the client" in str(error)
-            return True
-    return False
-
-
-@contextmanager
-def unreadable_gaps(folder: Path) -> Iterator[None]:
-    files = {file: file.read_bytes() for file in folder.rglob("gaps/*.parquet")}
-    assert files
-    for file in files:
-        file.write_bytes(b"")
-    yield
-    for file, content in files.items():
-        file.write_bytes(content)
 
 
 def test_history_outlives_two_clusters(tmp_path: Path) -> None:
@@ -263,8 +239,6 @@ def test_lost_deletion_stops_counting_and_a_collected_one_does_not(tmp_path: Pat
         wait_for("the next collection", has_no_tombstones)
         for region in (eu, us):
             assert [train(region.client, ["session"], user, now()) for user in users] == expected
-        with unreadable_gaps(tmp_path):
-            assert refuses_old_client(us.client, "session")
         eu.client.restore("session", as_of=now(), allow_smaller=True)
         assert [look_up(eu.client, ["session"], user) for user in users] == expected
 
@@ -290,8 +264,6 @@ def test_damaged_old_table_holds_up_only_the_past_of_its_own_view(tmp_path: Path
             file.write_bytes(content)
         wait_for("the copy", lambda: "copied" not in succeed(region, "history", "status"))
         assert all(train(client, ["profile"], KEPT, before))
-        with unreadable_gaps(tmp_path / "second"):
-            assert not refuses_old_client(client)
 
 
 def test_writes_that_a_shard_has_lost_stop_counting_after_its_baseline(tmp_path: Path) -> None:
@@ -324,9 +296,6 @@ def test_writes_that_a_shard_has_lost_stop_counting_after_its_baseline(tmp_path:
         lookups.add(client)
         assert lookups.values[1:] == [[None], [f"older of {KEPT}"]]
         lookups.check(client)
-        assert refuses_old_client(client)
-        with unreadable_gaps(tmp_path):
-            assert refuses_old_client(client)
         define(client, VIEWS | {"profile": VIEWS["profile"] | {"history": "1s"}})
         wait_for("the fold", is_folded)
         assert train(client, ["profile"], KEPT, now()) == lookups.values[-1]

@@ -9,19 +9,18 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 import pytest
 import test_aggregate_sql
 from deltalake import DeltaTable, write_deltalake
-from test_aggregate_sql import VALUES, look_up
+from test_aggregate_sql import VALUES, look_up, write_stream_table
 from test_training_sql import REGION, REGIONS, SECOND, START, run_on_duckdb, to_plan
 
 from atoll import _messages as messages
-from atoll._data.features import NEVER, format_micros
+from atoll._data.features import NEVER
 from atoll._history.access import HistoryTable
 from atoll._history.tables import Gap
 from atoll._plan.coverage import Coverage, Reason, Shortfall
-from atoll._queries.sources import ViewHistory, new_changes_schema, new_stalls_schema
+from atoll._queries.sources import ViewHistory, new_stalls_schema
 from atoll._queries.stream_history import StreamFile, find_stream_gaps, list_stream_files, plan_scan
 from atoll._queries.stream_timeline import (
     INHERITED_LOAD,
@@ -76,9 +75,10 @@ ERASURES = [("user", 1, at(300)), ("user", 1, at(900)), ("user", 2, at(220)), ("
 
 def new_read(known: Known) -> ViewRead:
     read = test_aggregate_sql.new_read(known)
-    read.view.events.fields.update({"user_id": "int64", "shop_id": "int64"})
+    read.view.events.fields["shop_id"] = "int64"
     read.view.events.max_future_us = 60 * SECOND
     stream = read.view.stream
+    stream.Clear()
     stream.fields_added_at_us.update(dict.fromkeys(read.view.events.fields, START))
     stream.loads.extend(LOADS)
     for time, revision in BUILDS:
@@ -140,26 +140,6 @@ def blank(event: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def write_table(folder: Path, schema: pa.Schema, files: list[list[dict[str, Any]]]) -> None:
-    """Writes a Delta table with only those statistics that the server writes."""
-    DeltaTable.create(folder, schema)
-    actions = []
-    for number, rows in enumerate(files):
-        path = folder / f"{number}.parquet"
-        pq.write_table(pa.Table.from_pylist(rows, schema), path)
-        names = [] if rows[0]["_erased"] else ["_origin", "_archived_by", "_is_copy", "_load"]
-        common = {name: rows[0][name] for name in names if rows[0][name] is not None}
-        stats: dict[str, Any] = {"numRecords": len(rows)}
-        for key, choose in ("minValues", min), ("maxValues", max):
-            stats[key] = common | {
-                time: format_micros(choose(row[time] for row in rows))
-                for time in ("event_time", "_known_time")
-            }
-        file = {"path": path.name, "size": path.stat().st_size, "stats": json.dumps(stats)}
-        actions.append({"add": file | {"partitionValues": {}, "modificationTime": 0, "dataChange": True}})
-    (folder / "_delta_log" / f"{1:020}.json").write_text("\n".join(map(json.dumps, actions)))
-
-
 class StreamHistories:
     """The table of a stream, and examples for it."""
 
@@ -173,14 +153,8 @@ class StreamHistories:
             rows.append(
                 notice | {"event_time": through, "_known_time": through, "_origin": 1, "_archived_by": 1}
             )
-        files: dict[object, list[dict[str, Any]]] = {}
-        for row in rows:
-            kind = tuple(map(row.get, ["_origin", "_archived_by", "_is_copy", "_load", "_erased"]))
-            files.setdefault(kind, []).append(row)
         read = new_read("served")
-        others = {"_archived_by": "int32", "_log": "int64", "_offset": "int64", "_erased_entity": "string"}
-        schema = pa.schema([*new_changes_schema(read), *pa.schema(others)])
-        write_table(folder / "stream", schema, list(files.values()))
+        write_stream_table(folder / "stream", read, rows)
         delays: list[Any] = [(REGION, 2, 0, shard, *times, None) for shard, times in enumerate(DELAYS)]
         delays += [(REGION, origin, None, 0, *times, read.view.id) for origin, *times in STALLS]
         delays.append((REGION, REGION, None, 0, at(0), at(1500), at(1600), read.view.id + 1))
@@ -243,9 +217,9 @@ def test_a_load_repairs_a_gap_and_a_deleted_load_is_one(histories: StreamHistori
     assert (gap.start, gap.end) == (at(200), at(445) - 1)
 
 
-def test_restore_of_an_inline_view_leaves_a_gap_only_for_the_outage(histories: StreamHistories) -> None:
+def test_restore_with_a_baseline_leaves_a_gap_only_for_the_outage(histories: StreamHistories) -> None:
     read = new_read("available")
-    read.view.stream.MergeFrom(messages.TrainingStream(is_private=True, since_us=at(600)))
+    read.view.stream.MergeFrom(messages.TrainingStream(since_us=at(600)))
     outage = Gap(at(700), at(800), "restored")
     recorded = [replace(outage, baseline_end=outage.end)]
     assert find_stream_gaps(read, histories.history.stream_files, recorded, at(0), at(2000)) == [outage]
@@ -317,10 +291,10 @@ def test_late_event_does_not_hide_the_hole_after_a_load_if_the_events_have_no_fi
 
 
 def new_converted_read() -> ViewRead:
-    """Release 0.2.0 has loaded the seconds from 100 to 400. A later load replaces those from 600 on."""
+    """The inherited load covers the seconds from 100 to 400. A later load replaces those from 600 on."""
     read = new_read("available")
     stream = read.view.stream
-    stream.MergeFrom(messages.TrainingStream(is_private=True, since_us=at(400), inherited_before_us=at(900)))
+    stream.MergeFrom(messages.TrainingStream(since_us=at(400), inherited_before_us=at(900)))
     stream.ClearField("loads")
     stream.loads.extend([new_load(10, 100, 400), new_load(20, 600, 790)])
     stream.loads[0].id = INHERITED_LOAD
@@ -339,6 +313,7 @@ def test_converted_view_is_incomplete_for_a_new_filter_except_in_later_loads() -
 
 def test_manifest_from_before_a_conversion_gets_only_the_inherited_load() -> None:
     plan = to_plan(test_aggregate_sql.new_read("available"))
+    plan.views[0].ClearField("stream")
     manifest = Manifest("lab", None, "eu", "available", "at", 0, (0, 0), plan, [[]], [0], [])
     [view] = manifest.pin(to_plan(new_converted_read())).views
     assert [load.id for load in view.stream.loads] == [INHERITED_LOAD]

@@ -11,8 +11,6 @@ from typing import Any
 import pytest
 
 import atoll
-from atoll import _messages as messages
-from atoll._client.core import GET
 
 pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 
@@ -114,9 +112,7 @@ def test_a_trial_applies_nothing_and_respects_erasures(client: atoll.Client) -> 
     assert client.definitions().content == before
 
 
-def test_features_without_history_and_old_clients_are_refused(
-    client: atoll.Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_features_without_history_are_refused(client: atoll.Client) -> None:
     device = {"name": "device", "type": "string"}
     trials = {
         "only a view with `stream`": {"views": [{"name": "trial", "entity": "user", "features": [device]}]},
@@ -132,9 +128,3 @@ def test_features_without_history_and_old_clients_are_refused(
     for message, definitions in trials.items():
         with pytest.raises(atoll.InvalidArgument, match=message):
             train(client, features=["trial:*"], definitions=definitions)
-    old_request = messages.GetRequest(project=client._core.project, object="view", name="activity")
-    with pytest.raises(atoll.InvalidArgument, match="upgrade the client"):
-        client._run(client._core.call(GET, old_request, 30))
-    monkeypatch.setattr("atoll._client.core.PLAN_VERSION", 0)
-    with pytest.raises(atoll.InvalidArgument, match="upgrade the client"):
-        train(client, "feed")

@@ -9,25 +9,73 @@ example_keys AS MATERIALIZED (
 -- The examples with that number, which is null if a join key is null.
 keyed_examples AS (
   SELECT _row, _time, _key FROM dated_examples LEFT JOIN example_keys USING (_k0, _served_generation)),
--- The events of the examples' keys that can be in a window, unless they were erased.
+-- Each event of the stream once.
+unique_events AS (
+  SELECT c.event_time, c._known_time, c._origin, c._load, c._load_part,
+    c."item", c."price", c."user_id"
+  FROM changes AS c WHERE NOT c._erased AND NOT c._is_copy),
+-- The load whose events count in each period, or -1 for the live events.
+supplies AS (
+  SELECT * FROM (VALUES
+    (0, 1700000500000000, -1, 0, 4611686018427387904, 4611686018427387904, 4611686018427387904),
+    (1700000500000000, 1700000650000000, 4611686018427387904, 0, 1700002000000000, 4611686018427387904, 4611686018427387904),
+    (1700000650000000, 4611686018427387904, -1, 0, 4611686018427387904, 4611686018427387904, 4611686018427387904)
+  ) AS given(_start, _end, _supplier, _known_after, _written_before, _first_revision, _last_revision)),
+-- The erasures that may not have reached all files yet.
+notices AS MATERIALIZED (
+  SELECT * FROM erasures),
+-- The time through which each key of entity user is erased.
+erased0 AS (
+  SELECT c."user_id", max(epoch_us(c.event_time)) AS _through
+  FROM notices AS c WHERE _erased_entity = 'user' GROUP BY c."user_id"),
+-- From each known time until the next one: when all followers had counted their earlier events.
+slowest_stalls AS (
+  SELECT origin, epoch_us(first_known_time) AS _since,
+    epoch_us(lead(first_known_time) OVER so_far) AS _next,
+    epoch_us(max(last_known_time) OVER so_far) AS _last,
+    epoch_us(max(arrival_time) OVER so_far) AS _counted
+  FROM stalls
+  WHERE region = 1 AND stream_id = 0
+  WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)),
+-- These periods once for each of their time slots.
+stalled AS (
+  SELECT origin, _since, least(_next, _last + 1) AS _until, _counted,
+    unnest(generate_series((_since - (_since) % 10000000), least(_next, _last + 1), 10000000)) AS _slot
+  FROM slowest_stalls WHERE _since < least(_next, _last + 1)),
+-- From each known time until the next one: when all shards had delivered their earlier writes.
+slowest_delays AS (
+  SELECT origin, epoch_us(first_known_time) AS _since,
+    epoch_us(lead(first_known_time) OVER so_far) AS _next,
+    epoch_us(max(arrival_time) OVER so_far) AS _arrival
+  FROM delays
+  WHERE region = 1 AND residency = 0
+  WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)),
+-- These periods once for each of their hours.
+late AS (
+  SELECT origin, _since, least(_next, _arrival) AS _until, _arrival,
+    unnest(generate_series((_since - (_since) % 3600000000), least(_next, _arrival), 3600000000)) AS _hour
+  FROM slowest_delays WHERE _since < least(_next, _arrival)),
+-- The events of the examples' keys that can be in a window, without their erased fields.
 archived_events AS MATERIALIZED (
-  SELECT _key, _earliest, _latest, c._backfill, c._source, c._topic, c._partition, c._offset,
-    greatest(CASE WHEN c._backfill THEN least(epoch_us(c.event_time) + 0, CASE WHEN c._origin = 1 THEN epoch_us(c._known_time) ELSE coalesce(epoch_us(late.arrival_time), epoch_us(c._known_time) + 1000000) END) ELSE CASE WHEN c._origin = 1 THEN epoch_us(c._known_time) ELSE coalesce(epoch_us(late.arrival_time), epoch_us(c._known_time) + 1000000) END END, epoch_us(c.event_time) + 1) AS _visible,
-    c."event_time", c."item", c."price"
-  FROM changes AS c JOIN example_keys ON c."user_id" = _k0
-  LEFT JOIN delays AS late ON late.region = 1 AND late.residency = 0
-    AND late.origin = c._origin AND late.shard = c._shard
-    AND epoch_us(c._known_time) - epoch_us(c._known_time) % 1000 BETWEEN epoch_us(late.first_known_time) AND epoch_us(late.last_known_time)
-  ANTI JOIN erasures AS erasures ON erasures."user_id" = c."user_id"
-    AND c._deleted_through < erasures._deleted_through
-  WHERE NOT c._erased AND epoch_us(c.event_time) >= _earliest - 660000000),
--- A record that was read again after a data loss can be archived twice, but counts once.
+  SELECT _key, _earliest, _latest, c._load, c._known_time,
+    greatest(CASE WHEN c._load IS NULL THEN CASE WHEN c._origin = 1 THEN greatest(epoch_us(c._known_time), stalled._counted) ELSE greatest(late._arrival, greatest(epoch_us(c._known_time), stalled._counted) + 1000000) END ELSE epoch_us(c.event_time) + _known_after END, epoch_us(c.event_time) + 1) AS _visible,
+    c."event_time",
+    c."item",
+    c."price"
+  FROM unique_events AS c JOIN example_keys ON c."user_id" = _k0
+  JOIN supplies ON _supplier = coalesce(c._load, -1) AND epoch_us(c._known_time) < _written_before
+    AND epoch_us(c.event_time) >= _start AND epoch_us(c.event_time) < _end
+  LEFT JOIN erased0 ON erased0."user_id" = c."user_id"
+  LEFT JOIN stalled ON stalled.origin = c._origin
+    AND stalled._slot = (epoch_us(c._known_time) - (epoch_us(c._known_time)) % 10000000)
+    AND epoch_us(c._known_time) >= stalled._since AND epoch_us(c._known_time) < stalled._until
+  LEFT JOIN late ON late.origin = c._origin
+    AND late._hour = (greatest(epoch_us(c._known_time), stalled._counted) - (greatest(epoch_us(c._known_time), stalled._counted)) % 3600000000)
+    AND greatest(epoch_us(c._known_time), stalled._counted) >= late._since AND greatest(epoch_us(c._known_time), stalled._counted) < late._until
+  WHERE epoch_us(c.event_time) >= _earliest - 660000000 AND epoch_us(c.event_time) > coalesce(erased0._through, -1)),
+-- Those that an example can see.
 plain_events AS (
-  SELECT _key, _earliest, _latest, c."event_time", c."item", c."price", epoch_us(c.event_time) AS _at, _visible
-  FROM archived_events AS c WHERE _visible <= _latest AND _offset IS NULL
-  UNION ALL SELECT _key, _earliest, _latest, c."event_time", c."item", c."price", epoch_us(c.event_time), min(_visible)
-  FROM archived_events AS c WHERE _visible <= _latest AND _offset IS NOT NULL
-  GROUP BY _key, _earliest, _latest, c."event_time", c."item", c."price", c._source, c._topic, c._partition, c._offset),
+  SELECT *, epoch_us(c.event_time) AS _at FROM archived_events AS c WHERE _visible <= _latest),
 -- The same, with the values that the features derive from each event.
 events AS (
   SELECT *,
@@ -343,7 +391,7 @@ results AS (
 -- For the coverage: the oldest event of each key that was written instead of loaded.
 oldest_writes AS (
   SELECT _key, min(epoch_us(c.event_time)) AS _oldest_write
-  FROM archived_events AS c WHERE NOT _backfill GROUP BY _key)
+  FROM archived_events AS c WHERE _load IS NULL GROUP BY _key)
 SELECT _row,
   CASE WHEN _key IS NOT NULL THEN _result11 END AS _value11,
   CASE WHEN _key IS NOT NULL THEN _result12 END AS _value12,
@@ -352,20 +400,20 @@ SELECT _row,
   CAST(CASE
     WHEN _key IS NULL THEN 1
     WHEN _time > _oldest_write AND _time < 3000 THEN 4
-    WHEN _time < 125001000 THEN 6 END AS TINYINT) AS _reason11,
+    WHEN _time >= 1 AND _time < 1700000125000000 THEN 6 END AS TINYINT) AS _reason11,
   CAST(CASE
     WHEN _key IS NULL THEN 1
     WHEN _time > _oldest_write AND _time < 3000 THEN 4
-    WHEN _time < 600001000 THEN 6 END AS TINYINT) AS _reason12,
+    WHEN _time >= 1 AND _time < 1700000600000000 THEN 6 END AS TINYINT) AS _reason12,
   CAST(CASE
     WHEN _key IS NULL THEN 1
     WHEN _time > _oldest_write AND _time < 3000 THEN 4
-    WHEN _time < 125001000 THEN 6
+    WHEN _time >= 1 AND _time < 1700000125000000 THEN 6
     WHEN _result13 IS NULL THEN 11 END AS TINYINT) AS _reason13,
   CAST(CASE
     WHEN _key IS NULL THEN 1
     WHEN _time > _oldest_write AND _time < 3000 THEN 4
-    WHEN _time < 125001000 THEN 6
+    WHEN _time >= 1 AND _time < 1700000125000000 THEN 6
     WHEN _result14 IS NULL THEN 11 END AS TINYINT) AS _reason14
 FROM results
 LEFT JOIN oldest_writes USING (_key)

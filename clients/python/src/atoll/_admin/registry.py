@@ -354,12 +354,10 @@ def _read_text(path: Path) -> str:
 
 
 def new_definitions(project: str, response: messages.ListResponse) -> Definitions:
-    keys = {"entity": "entities", "source": "sources", "view": "views", "service": "services"}
+    keys = {"entity": "entities"} | {kind: f"{kind}s" for kind in ("source", "stream", "view", "service")}
     content: dict[str, Any] = {"project": project} | {key: [] for key in keys.values()}
-    # A server of release 0.2.0 refuses to apply even an empty list of streams.
-    keys["stream"] = "streams"
     for item in response.objects:
-        content.setdefault(keys[item.object], []).append(json.loads(item.definition))
+        content[keys[item.object]].append(json.loads(item.definition))
     return Definitions(response.revision, content)
 
 

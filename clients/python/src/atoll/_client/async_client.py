@@ -17,7 +17,6 @@ from .._admin.erasure import ErasureReceipt, ErasureStatus
 from .._admin.registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from .._admin.view_stats import ViewStats
 from .._data.zones import resolve_zone
-from .._deprecation import resolve_token
 from .._lookups.request import Matrix, OnStale, OnUnavailable, new_lookup_request
 from .._lookups.result import LookupResult
 from .._monitoring.models import check_manifest
@@ -79,11 +78,8 @@ class AsyncClient:
         event_times: bool = False,
         matrix: Matrix | None = None,
         request_id: str | None = None,
-        token: bytes | None = None,
     ) -> LookupResult:
         """Reads the current feature values from the online store. See `Client.lookup`."""
-        if token is not None:
-            consistency_token = resolve_token("lookup", token, consistency_token)
         request = new_lookup_request(
             self._core.project,
             service,
@@ -114,11 +110,8 @@ class AsyncClient:
         consistency_token: bytes | None = None,
         value_region: str | None = None,
         timeout: float = 10.0,
-        token: bytes | None = None,
     ) -> WriteResult:
         """Writes rows to a feature view, or events to a stream. See `Client.write`."""
-        if token is not None:
-            consistency_token = resolve_token("write", token, consistency_token)
         options = WriteOptions(event_time, ack, nulls, consistency_token, value_region)
         return await self._run(self._core.write(view, data, options, on_rejected, timeout))
 

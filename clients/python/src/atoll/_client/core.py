@@ -34,6 +34,7 @@ from .._admin.registry import (
     read_definitions,
 )
 from .._admin.view_stats import ViewStats, new_view_stats
+from .._data.durations import parse_seconds
 from .._data.features import (
     TIME_TYPES,
     FeatureType,
@@ -51,7 +52,7 @@ from .._data.features import (
 from .._data.tables import Table, TableColumn, is_scalar, read_table, with_nan_as_value
 from .._display import format_count
 from .._history.tables import warn
-from .._lookups.request import LookupRequest, check_token, parse_seconds
+from .._lookups.request import LookupRequest, check_token
 from .._lookups.result import LookupResult
 from .._plan.primitives import PLAN_VERSION
 from .._rpc.calls import Caller, Delivery, Method, Operation, Pause, Result
@@ -466,7 +467,7 @@ class Core:
     def complete_replacement(
         self, target: str, wait_seconds: float, *, allow_smaller: bool, token: bytes = b""
     ) -> Operation[bytes]:
-        """Returns the token of the job's writes, extended by the switch. Release 0.2.0 cannot extend it."""
+        """Returns the token of the job's writes, extended by the switch."""
         self._schemas.pop(target, None)
         request = messages.CompleteReplacementRequest(
             project=self.project, target=target, allow_smaller=allow_smaller, token=token
@@ -475,7 +476,7 @@ class Core:
         while True:
             try:
                 response = yield from self._caller.call(COMPLETE_REPLACEMENT, request, REPLACEMENT_SECONDS)
-                return response.token or token
+                return response.token
             except (DeadlineExceeded, Unavailable):
                 if time.monotonic() >= end:
                     raise

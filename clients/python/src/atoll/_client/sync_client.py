@@ -22,16 +22,16 @@ from .._admin.command import format_key, format_time, run_command
 from .._admin.erasure import ErasureReceipt, ErasureStatus
 from .._admin.registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from .._admin.view_stats import ViewStats
+from .._data.durations import parse_seconds
 from .._data.features import ViewSchema, datetime_to_micros
 from .._data.zones import resolve_zone
-from .._deprecation import resolve_token
 from .._history.access import Access, HistoryAccess, StorageOptions
 from .._history.tables import list_paths, select_regions, select_store, warn
 from .._loads.change_load import ChangeLoader
 from .._loads.loader import Loader, LoadResult, is_stream, read_batches
 from .._loads.replacement import LEASE_SECONDS, keep_alive, require_unexpired_row
 from .._loads.stream_load import Period, StreamLoad
-from .._lookups.request import Matrix, OnStale, OnUnavailable, new_lookup_request, parse_seconds
+from .._lookups.request import Matrix, OnStale, OnUnavailable, new_lookup_request
 from .._lookups.result import LookupResult
 from .._monitoring import models
 from .._monitoring.logged_features import read_logged_features
@@ -139,7 +139,6 @@ class Client:
         event_times: bool = False,
         matrix: Matrix | None = None,
         request_id: str | None = None,
-        token: bytes | None = None,
     ) -> LookupResult:
         """Reads the current feature values from the online store.
 
@@ -177,7 +176,6 @@ class Client:
                 features must be numeric. `LookupResult.to_numpy` explains when rounding to float32 is safe.
             request_id: Your name for this lookup, of at most 128 bytes. If the service logs the lookup,
                 `Client.logged_features` returns its values under this name, so that you can join labels.
-            token: The deprecated name of `consistency_token`.
 
         Returns:
             A `LookupResult` with the rows in the order of `rows`. Without `rows`, the result contains one
@@ -203,8 +201,6 @@ class Client:
             >>> result.to_dict()
             {'customer_activity:orders_30d': [0, 0], 'item_sales:units_30d': [120, 0]}
         """
-        if token is not None:
-            consistency_token = resolve_token("lookup", token, consistency_token)
         request = new_lookup_request(
             self._core.project,
             service,
@@ -235,7 +231,6 @@ class Client:
         consistency_token: bytes | None = None,
         value_region: str | None = None,
         timeout: float = 10.0,
-        token: bytes | None = None,
     ) -> WriteResult:
         """Writes rows to a feature view, or events to a stream.
 
@@ -273,7 +268,6 @@ class Client:
                 writes only to its first gateway address. It does not fail over, because a gateway in another
                 region would overwrite that region's value.
             timeout: The time limit for each request, in seconds.
-            token: The deprecated name of `consistency_token`.
 
         Returns:
             A `WriteResult` with the row counts. Superseded and expired rows are no failure.
@@ -303,8 +297,6 @@ class Client:
             values that way. For a feature with the check `finite`, it stays NaN and fails the check. Any
             other NaN stays NaN in a float feature, and becomes null in a feature of another type.
         """
-        if token is not None:
-            consistency_token = resolve_token("write", token, consistency_token)
         options = WriteOptions(event_time, ack, nulls, consistency_token, value_region)
         return self._run(self._core.write(view, data, options, on_rejected, timeout))
 
@@ -828,12 +820,6 @@ class Client:
         if deleted is not None:
             require_type("deleted", deleted, str, "give the name of a boolean column")
         require_type("replace", replace, bool, "give True or False")
-        # An older server would ignore both options.
-        if (deleted or replace) and not self._describe_view(view, timeout).plan_version:
-            raise Error(
-                "the server runs release 0.2.0, which does not support `deleted` or `replace` in a"
-                " backfill; upgrade the server"
-            )
         run = BackfillRun(micros, known_time, deleted, replace)
         options = WriteOptions(event_time, nulls=nulls, value_region=value_region, backfill=run)
         if is_stream(data):

@@ -177,7 +177,7 @@ def _read_committed_transactions(
         with DeltaStorageHandler(region.url, options).open_input_file(name) as file:
             record = json.loads(file.read())
     except FileNotFoundError:
-        # Release 0.2.0 writes no such record.
+        # A history can lack this record.
         return {}
     except (DeltaError, OSError, ValueError) as error:
         warn(

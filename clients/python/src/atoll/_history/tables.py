@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 
 from .. import _messages as messages
 from .._data.features import format_micros
-from .._plan.primitives import reach_micros
 from ..errors import Error, HistoryWarning, IncompleteHistory, InvalidArgument
 
 if TYPE_CHECKING:
@@ -120,26 +119,23 @@ def read_gaps(
     tables: list[HistoryTable],
     view: messages.TrainingView,
     regions: list[messages.HistoryRegion],
-    columns: list[messages.TrainingColumn],
     find_last_arrival: Callable[[int], int] | None = None,
     changes: Sequence[HistoryTable] = (),
 ) -> list[Gap]:
-    """Returns the gaps of a view in their order. Those that overlap, such as of several shards, are one.
+    """Returns the gaps of a view that stores rows, in their order. Gaps that overlap are merged.
 
     Args:
         tables: The tables of gaps.
         regions: The regions whose changes of the view are read.
-        columns: Those of the view. A missing event is missed until it would have left their windows.
         find_last_arrival: Returns when the reading region had received all changes up to a known time.
         changes: The tables of the view. After a restore, they say whether the earlier history is copied.
     """
     reason = "its rows of that time were replaced, and are older than its `history`"
     replaced = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
-    aftermath = reach_micros(columns) + view.events.max_future_us
-    found = read_recorded_gaps(tables, view, regions, changes, aftermath)
+    found = read_recorded_gaps(tables, view, regions, changes)
     # A region serves a value that the history lacks until its successor arrives, and only that region
     # records the arrival.
-    if find_last_arrival and not view.HasField("events"):
+    if find_last_arrival:
         found = [replace(gap, end=find_last_arrival(gap.end)) for gap in merge_gaps(found)]
     return merge_gaps(replaced + found)
 
@@ -149,9 +145,8 @@ def read_recorded_gaps(
     view: messages.TrainingView,
     regions: list[messages.HistoryRegion],
     changes: Sequence[HistoryTable],
-    aftermath: int = 0,
 ) -> list[Gap]:
-    """Returns the single gaps for `read_gaps`. Those without a baseline are extended by `aftermath`."""
+    """Returns the single gaps that the tables record for a view or its stream."""
     import pyarrow as pa
 
     # The gap of a removed region begins where its own tables end.
@@ -166,7 +161,7 @@ def read_recorded_gaps(
     for transaction in view.restore.transactions:
         if not any(table.delta.transaction_version(transaction) for table in changes):
             reason = "the history from before the restore is not copied yet (see `atoll history status`)"
-            found.append(Gap(0, view.restore.at_us + aftermath, reason))
+            found.append(Gap(0, view.restore.at_us, reason))
     for table in tables:
         if not table.delta.file_uris():
             continue
@@ -180,15 +175,15 @@ def read_recorded_gaps(
             rows["origin"].to_pylist(), starts, ends, rows["reason"].to_pylist(), have_baselines
         ):
             if start is None and origin not in ends_of_tables:
-                found.append(Gap(0, end + aftermath, "a region was removed, and its tables cannot be read"))
+                found.append(Gap(0, end, "a region was removed, and its tables cannot be read"))
             elif start is None and ends_of_tables[origin] > end:
                 continue  # The removed region's own tables cover the whole gap.
             elif has_baseline:
                 found.append(Gap(start or 0, end, reason, baseline_end=end))
             elif reason == FOLD_REASON:
-                found.append(Gap(0, end + aftermath, reason, folded_through=end))
+                found.append(Gap(0, end, reason, folded_through=end))
             else:
-                found.append(Gap(ends_of_tables[origin] if start is None else start, end + aftermath, reason))
+                found.append(Gap(ends_of_tables[origin] if start is None else start, end, reason))
     return found
 
 

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from .._data.durations import parse_seconds
 from .._data.features import TIME_TYPES, datetime_to_micros, format_micros, read_times
 from .._data.frames import require_package, without_views
 from .._data.tables import read_column
 from .._display import format_count
-from .._lookups.request import parse_seconds
 from .._writes.result import WriteResult
 from ..errors import Error, InvalidArgument
 from .loader import Loader, LoadResult, find_lake, format_position, select

@@ -44,7 +44,7 @@ class LoadResult:
         hidden: For a load of events, the number of events that counted in that period before. None if the
             response with this number was lost, or if the files of those events could not be read.
         consistency_token: For `Client.replace`, a token with which lookups never return the old rows. It is
-            empty for other loads, and if the cluster runs release 0.2.0.
+            empty for other loads.
         unknown: In the `result` of an error, the positions of the rows that Atoll did not confirm. The load
             has stopped after the batch with these rows.
     """

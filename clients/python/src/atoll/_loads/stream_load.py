@@ -1,4 +1,4 @@
-"""Replaces a period of a stream, or of a view with inline events, for `Client.load` and Spark.
+"""Replaces a period of a stream, for `Client.load` and Spark.
 
 The events of a load count only once the load is completed, so a failure needs no cleanup.
 """
@@ -26,10 +26,10 @@ from .._client.core import (
     new_request_id,
     read_rejected_row,
 )
+from .._data.durations import parse_seconds
 from .._data.features import EPOCH, ViewSchema, datetime_to_micros, format_micros, read_times, split_time_unit
 from .._data.tables import Table, read_table
 from .._data.zones import DAY_MICROS, is_all_at_midnight
-from .._lookups.request import parse_seconds
 from .._rpc.calls import Caller, Delivery, Method, Operation, Pause
 from .._writes.result import WriteResult
 from .._writes.rule import ROW_FAULTS, describe_rejected_rows

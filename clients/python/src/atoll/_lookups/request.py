@@ -6,7 +6,6 @@ separately and then joined. So all fields but the keys are checked and encoded o
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 
 from .. import _messages as messages
+from .._data.durations import parse_seconds
 from .._data.features import FeatureColumn, FeatureType, encode_key, encode_vectors, infer_key_type
 from .._data.tables import TableColumn, from_objects, is_scalar, read_table
 from ..errors import InvalidArgument, require_type
@@ -25,8 +25,6 @@ from ..errors import InvalidArgument, require_type
 Matrix = Literal["float32", "float64"]
 OnStale = Literal["fail", "serve"]
 OnUnavailable = Literal["fail", "serve"]
-
-DURATION_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 # The numbers of `MatrixType`.
 MATRIX_TYPES = {None: 0, "float32": 1, "float64": 2}
@@ -331,19 +329,3 @@ def check_token(token: object) -> None:
             " with base64.b64decode"
         )
         require_type("consistency_token", token, bytes, advice)
-
-
-def parse_seconds(duration: str | float | timedelta, argument: str) -> float:
-    """Reads a duration: "5s", "20ms", seconds as a number, or a timedelta."""
-    if isinstance(duration, timedelta) and duration >= timedelta(0):
-        return duration.total_seconds()
-    if isinstance(duration, str):
-        match = re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)
-        if match:
-            return float(match[1]) * DURATION_SECONDS[match[2]]
-    elif isinstance(duration, (int, float)) and 0 <= duration * 1e6 < 2**63:
-        return float(duration)
-    raise InvalidArgument(
-        f'{argument} is {duration!r}; give seconds, or a string such as "5s" or "20ms" (ms, s, m, h or d)',
-        argument=argument,
-    )

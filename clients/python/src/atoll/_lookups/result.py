@@ -37,7 +37,6 @@ from .._data.frames import (
     rename_columns,
 )
 from .._data.tables import Mask
-from .._deprecation import TokenAttribute
 from .._display import format_count
 from ..errors import Error, InvalidArgument, require_type
 from .request import LookupRequest
@@ -149,13 +148,8 @@ class LookupResult(Features):
 
     @property
     def consistency_token(self) -> bytes:
-        """A token that you can pass to a later call, so that it sees everything that this lookup saw.
-
-        The old name of this attribute, `token`, is deprecated.
-        """
+        """A token that you can pass to a later call, so that it sees everything that this lookup saw."""
         return self._response.token
-
-    token = TokenAttribute()
 
     @property
     def region(self) -> str:

@@ -74,7 +74,9 @@ def read_logged_features(
             views.append(rows.filter(rows["_row_count"].is_valid()))
             has_old_lookups |= len(views[-1]) < len(rows)
         if has_old_lookups:
-            warn("the lookups that release 0.2.0 logged are left out, because their rows cannot be joined")
+            warn(
+                "the logged lookups without a `_row_count` are left out, because their rows cannot be joined"
+            )
         if len(views) > 1:
             views = [
                 log.mark_removed(rows, read.view, regions)

@@ -89,7 +89,7 @@ class LookupLog:
             served.append(f"{_may_be_blanked(read, number)} AS _is_blanked{number}")
         copied = "".join(f'"{name}", ' for name in [*keys, *joined])
         has_key = "" if keeps_null_keys else "".join(f' AND "{name}" IS NOT NULL' for name in keys)
-        # Release 0.2.0 logged no end, but its time was taken after all reads.
+        # In files without `_end_time`, the lookup's time was taken after all reads.
         end = "epoch_us(coalesce(_end_time, _lookup_time))"
         database.execute(f"""
             CREATE OR REPLACE TABLE logged AS
@@ -154,7 +154,7 @@ def _list_erasure_conditions(read: ViewRead) -> list[str]:
     def list_equal(names: Iterable[str]) -> list[str]:
         return [f'e."{name}" = logged."{name}"' for name in names]
 
-    if read.has_stream:
+    if read.has_events:
         rules = (rule for rule in list_erasure_rules(read) if set(rule.key_fields) <= set(keys))
         matches = [[f"_erased_entity = '{rule.entity}'", *list_equal(rule.key_fields)] for rule in rules]
     else:

@@ -111,7 +111,7 @@ class _ViewCheck:
         region_ids = sorted(region.id for region in check.status.regions)
         # This is known="served", except that it includes backfills, so that the report can point them out.
         self._visibility = Visibility("available", 0, region_ids, sees_early_arrivals=True)
-        if self._view.HasField("stream"):
+        if self._view.HasField("events"):
             self._visibility = replace(self._visibility, known="served")
         self._period = (check.start, check.status.now_us + MARGIN_MICROS)
         self._read = ViewRead(self._view, dict(enumerate(self._columns)), self._visibility, DUCKDB)
@@ -136,7 +136,7 @@ class _ViewCheck:
         import pyarrow.compute as pc
 
         rows = pa.concat_tables(self._kept, promote_options="default")
-        # Release 0.2.0 logged no `_row_count`, and it had no derived features.
+        # Rows without a `_row_count` cannot be joined, and their lookups had no derived features.
         is_current = pc.field("_revision") >= self._check.service_revision
         rows = rows.filter(is_current & pc.field("_row_count").is_valid())
         rows = self._log.mark_removed(rows, self._view, self.regions)
@@ -164,7 +164,7 @@ class _ViewCheck:
     def _enter_region(self, region: messages.HistoryRegion) -> Visibility:
         """Lets the following queries see the history as the lookups of this region did."""
         visibility = replace(self._visibility, region=region.id)
-        delays = self._open("delays", [region]) if visibility.needs_delays or self._read.has_stream else []
+        delays = self._open("delays", [region]) if visibility.needs_delays or self._read.has_events else []
         self._history = replace(self._history, delays=delays)
         return visibility
 
@@ -211,7 +211,7 @@ class _ViewCheck:
     def _select_changes(self, history: ViewHistory) -> str:
         """Returns the query for the view's changes. For a stream, it also fills the table `erased_keys`."""
         read = self._read
-        if not read.has_stream:
+        if not read.has_events:
             return select_source(self._database, "history", Source(history.tables, new_changes_schema(read)))
         period = (self._period[0] - MARGIN_MICROS, self._period[1])
         inputs = {

@@ -137,7 +137,7 @@ class SkewReport:
     - `erased`: The key was erased, or the value may contain an erased key's data. `differences` then
       shows neither the key nor the served value.
     - `rounding`: Serving and training added the same floats in a different order, so the sums were rounded
-      differently. This affects only views created by release 0.2.0.
+      differently. This affects only views that store plain sums of floats.
     - `unexplained`: No other cause applies. Please report such a difference as a bug.
 
     Computed features are not logged, so the report computes them again from the logged inputs. A difference

@@ -54,22 +54,14 @@ class Shortfall:
         """Continues the words "for N examples," with the problem and its remedy. None if nothing is wrong."""
         view = self.view.name
         add_past = "Add past rows with client.backfill"
-        lack = f"begins before the first event of view {view} that contains the required fields"
         stream = self.view.stream
-        if self.view.HasField("stream"):
-            kind, name = ("view", view) if stream.is_private else ("stream", stream.name)
+        if self.view.HasField("events"):
             add_past = "Add past events with client.load"
-            if stream.inherited_before_us:
-                add_past += (
-                    f" (before its upgrade at {format_micros(stream.inherited_before_us)}, the view may not"
-                    " have kept all events)"
-                )
-            lack = (
-                f"overlaps a period in which {kind} {name} may have neither a load nor live events with the"
-                " required fields"
+        if stream.inherited_before_us:
+            add_past += (
+                f" (before its upgrade at {format_micros(stream.inherited_before_us)}, the view may not"
+                " have kept all events)"
             )
-        elif self.view.HasField("events"):
-            add_past = "After `atoll upgrade finalize`, add past events with client.load"
         keys = " or ".join(key.name for key in self.view.keys if not key.feature)
         explanations = {
             Reason.NO_KEY: (
@@ -96,7 +88,9 @@ class Shortfall:
                 " key, or repeat the backfill with replace=True and an earlier known time"
             ),
             Reason.INCOMPLETE_WINDOW: (
-                f"the window may undercount, because it {lack}. {add_past}, or drop these examples"
+                f"the window may undercount, because it overlaps a period in which stream {stream.name} may"
+                f" have neither a load nor live events with the required fields. {add_past}, or drop these"
+                " examples"
             ),
             Reason.CORRECTED_AFTER_RETENTION: (
                 f"an older value may be missing. A backfill with replace=True corrected rows of view {view}"

@@ -44,12 +44,13 @@ COMPARISONS = dict(
 
 def check_plan(plan: messages.DescribeTrainingSetResponse) -> None:
     """Refuses a plan of which this client might compute any part differently than a lookup does."""
-    if plan.plan_version == 0:
-        raise Error("the server runs release 0.2.0; upgrade it, or train with the client of that release")
     known_parts = deepcopy(plan)
     known_parts.DiscardUnknownFields()
     if plan.plan_version != PLAN_VERSION or known_parts.ByteSize() != plan.ByteSize():
-        raise Error("this client does not understand the plan of the training set; upgrade the client")
+        raise Error(
+            "this client does not understand the plan of the training set; upgrade the client, or the servers"
+            " if they are older"
+        )
     names = set()
     for column in plan.columns:
         if not _can_compute(column, plan.views[column.view]):

@@ -1,6 +1,6 @@
 """The queries for an aggregate view, which compute windows over its archived events. This module has no IO.
 
-This module selects the events and assembles the query. Each function is in `_plan.aggregate_functions`.
+`stream_sql` selects the events, `_plan.aggregate_functions` has each function, and this module joins them.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from .. import _messages as messages
 from .._data.features import NEVER
 from .._plan.aggregate_functions import FORMULAS, WINDOW_FUNCTIONS, Count, WindowFunction
 from .._plan.coverage import Reason
-from .._plan.primitives import COMPARISONS, list_fields, list_window_steps, reach_micros
-from .._plan.sql import Steps, listed, select, to_double_literal
+from .._plan.primitives import COMPARISONS, list_fields, list_window_steps
+from .._plan.sql import listed, select, to_double_literal
 from .._plan.window_sql import QueryParts, WindowSql
 from .stream_history import StreamScan
 from .stream_sql import add_archived_events
@@ -34,7 +34,6 @@ class EventSurvey:
     """What is known about the events of a view before its main query. Times are microseconds since 1970.
 
     Attributes:
-        first_event: The time of the oldest event in the history.
         first_arrival: When the first event arrived that counts only from its arrival. None unless an
             example precedes that.
         first_read: The time of the oldest event that the query reads.
@@ -42,17 +41,14 @@ class EventSurvey:
         sizes: The smallest and the largest absolute value apart from zero, for the fields that need them.
         signed_fields: Those of these fields that have negative values.
         fields_without_nulls: The counted fields that every event has. Their counts equal that of all events.
-        stream: Set for a view of a stream.
     """
 
-    first_event: int
     first_arrival: int | None
     first_read: int
     new_fields: dict[str, int]
     sizes: dict[str, tuple[float, float]]
     signed_fields: set[str]
     fields_without_nulls: set[str]
-    stream: StreamScan | None = None
 
 
 def _list_operands(read: ViewRead, is_wanted: Callable[[WindowFunction], bool] = lambda _: True) -> list[str]:
@@ -66,14 +62,11 @@ def _list_sized_fields(read: ViewRead) -> list[str]:
 
 
 def _counts_from_arrival(read: ViewRead) -> str:
-    if read.has_stream and read.visibility.known == "available":
-        return "_load IS NULL"
-    return {"available": "NOT _backfill", "served": "TRUE", "event": "FALSE"}[read.visibility.known]
+    return {"available": "_load IS NULL", "served": "TRUE", "event": "FALSE"}[read.visibility.known]
 
 
 def list_surveyed_columns(read: ViewRead) -> list[str]:
-    kinds = ["_load", "_is_copy"] if read.has_stream else ["_backfill"]
-    return ["event_time", "_known_time", *kinds, "_erased", *_list_operands(read)]
+    return ["event_time", "_known_time", "_load", "_is_copy", "_erased", *_list_operands(read)]
 
 
 def write_survey(read: ViewRead) -> str:
@@ -96,7 +89,7 @@ def write_survey(read: ViewRead) -> str:
     return f"{select(*results)}\nFROM {read.table('changes')} AS c WHERE NOT _erased"
 
 
-def read_survey(read: ViewRead, row: Mapping[str, Any], first_event: int, first_example: int) -> EventSurvey:
+def read_survey(read: ViewRead, row: Mapping[str, Any], first_example: int) -> EventSurvey:
     fields = list(enumerate(_list_operands(read)))
     can_miss_writes = first_example < (row["first_arrival"] or 0)
     floats = list(enumerate(_list_sized_fields(read)))
@@ -106,7 +99,6 @@ def read_survey(read: ViewRead, row: Mapping[str, Any], first_event: int, first_
         fields_without_nulls={
             name for number, name in fields if name in counted and row[f"values{number}"] == row["events"]
         },
-        first_event=first_event,
         first_arrival=row["first_arrival"] if can_miss_writes else None,
         first_read=row["first_read"] or NEVER,
         new_fields={
@@ -135,8 +127,8 @@ def _seems_new(read: ViewRead, row: Mapping[str, Any], number: int, field: str) 
     return min(absence * later_rate, row["events"] - value_count) >= MIN_MISSING_VALUES
 
 
-def write_query(read: ViewRead, survey: EventSurvey) -> Query:
-    return _QueryWriter(read, survey).write()
+def write_query(read: ViewRead, survey: EventSurvey, scan: StreamScan) -> Query:
+    return _QueryWriter(read, survey, scan).write()
 
 
 def is_selected(read: ViewRead, events: messages.WindowEvents, without_nulls: Collection[str] = ()) -> str:
@@ -191,9 +183,10 @@ def _define(names_by_sql: Mapping[str, str]) -> list[str]:
 
 
 class _QueryWriter:
-    def __init__(self, read: ViewRead, survey: EventSurvey) -> None:
+    def __init__(self, read: ViewRead, survey: EventSurvey, scan: StreamScan) -> None:
         self._read = read
         self._survey = survey
+        self._scan = scan
         self._parts = QueryParts(read.dialect)
 
     def write(self) -> Query:
@@ -204,7 +197,12 @@ class _QueryWriter:
         ]
         steps = read.begin_query()
         derived = _define(self._parts.event_values)
-        self._select_events(steps, "plain_events" if derived else "events")
+        add_archived_events(steps, read, self._scan)
+        steps.add(
+            "plain_events" if derived else "events",
+            "Those that an example can see.",
+            f"SELECT *, {read.event_time} AS _at FROM archived_events AS c WHERE _visible <= _latest",
+        )
         if derived:
             comment = "The same, with the values that the features derive from each event."
             steps.add("events", comment, select("*", *derived), "FROM plain_events AS c")
@@ -230,42 +228,6 @@ class _QueryWriter:
             )
             sources.append("LEFT JOIN oldest_writes USING (_key)")
         return finish_query(read, steps, sources, features, row_bytes)
-
-    def _select_events(self, steps: Steps, name: str) -> None:
-        read = self._read
-        fields = listed(map(read.column, list_fields(read.view, read.columns.values())))
-        if self._survey.stream:
-            add_archived_events(steps, read, self._survey.stream)
-            steps.add(
-                name,
-                "Those that an example can see.",
-                f"SELECT *, {read.event_time} AS _at FROM archived_events AS c WHERE _visible <= _latest",
-            )
-            return
-        place = "c._source, c._topic, c._partition, c._offset"
-        steps.add(
-            "archived_events",
-            "The events of the examples' keys that can be in a window, unless they were erased.",
-            select(
-                f"_key, _earliest, _latest, c._backfill, {place}",
-                f"{read.visible_time()} AS _visible",
-                fields,
-            ),
-            read.from_changes_of_examples(),
-            read.unless_erased("c._deleted_through < {erasures}._deleted_through"),
-            f"WHERE NOT c._erased AND {read.event_time} >= _earliest - {reach_micros(read.columns.values())}",
-            is_shared=True,
-        )
-        columns = f"_key, _earliest, _latest, {fields}"
-        steps.add(
-            name,
-            "A record that was read again after a data loss can be archived twice, but counts once.",
-            f"SELECT {columns}, {read.event_time} AS _at, _visible",
-            "FROM archived_events AS c WHERE _visible <= _latest AND _offset IS NULL",
-            f"UNION ALL SELECT {columns}, {read.event_time}, min(_visible)",
-            "FROM archived_events AS c WHERE _visible <= _latest AND _offset IS NOT NULL",
-            f"GROUP BY {columns}, {place}",
-        )
 
     def _result(self, column: messages.TrainingColumn) -> str:
         last = column.steps[-1]
@@ -296,21 +258,17 @@ class _QueryWriter:
             reasons.append(
                 (f"_time > _oldest_write AND _time < {survey.first_arrival}", Reason.WRITTEN_LATER)
             )
-        first_event = survey.first_event
         if first_value := max(survey.new_fields.get(step.events.field, 0) for step in column.steps):
             reasons.append((f"_time > {survey.first_read} AND _time <= {first_value}", Reason.BEFORE_FEATURE))
-            first_event = first_value
-        if first_value or not survey.stream:
-            reasons.append((f"_time < {first_event + longest_window}", Reason.INCOMPLETE_WINDOW))
+            reasons.append((f"_time < {first_value + longest_window}", Reason.INCOMPLETE_WINDOW))
+        view, first_live_event = self._read.view, self._scan.first_live_event
         holes: list[Period] = []
-        if scan := survey.stream:
-            view = self._read.view
-            incomplete: list[Period] = []
-            for timeline in scan.timelines:
-                holes += find_holes(view, column, timeline, scan.first_live_event)
-                incomplete += find_incomplete_examples(view, column, timeline, scan.first_live_event)
-            for start, end in merge_periods(incomplete):
-                reasons.append((f"_time >= {start} AND _time < {end}", Reason.INCOMPLETE_WINDOW))
+        incomplete: list[Period] = []
+        for timeline in self._scan.timelines:
+            holes += find_holes(view, column, timeline, first_live_event)
+            incomplete += find_incomplete_examples(view, column, timeline, first_live_event)
+        for start, end in merge_periods(incomplete):
+            reasons.append((f"_time >= {start} AND _time < {end}", Reason.INCOMPLETE_WINDOW))
         if (WINDOW_FUNCTIONS | FORMULAS)[column.steps[-1].operation].may_be_null:
             reasons.append((f"_result{position} IS NULL", Reason.EMPTY_WINDOW))
         return FeatureSql(f"CASE WHEN _key IS NOT NULL THEN _result{position} END", reasons, holes=holes)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from .. import _messages as messages
 from .._data.features import FeatureType, format_micros, parse_json_value
 from .._data.frames import to_arrow_type
-from .._plan.primitives import list_fields, reach_micros
+from .._plan.primitives import reach_micros
 from .stream_history import StreamFile, StreamScan, plan_scan
 from .stream_sql import list_stream_fields
 from .stream_timeline import list_erasure_rules
@@ -90,7 +90,7 @@ class ViewHistory:
     """The tables with the changes of one view, with the delays of the reading region, and with the gaps.
 
     Attributes:
-        stream_files: For a view of a stream, the result of `list_stream_files`.
+        stream_files: For an aggregate view, the result of `list_stream_files`.
     """
 
     tables: list[HistoryTable]
@@ -112,16 +112,9 @@ class ViewHistory:
                 is_recent = f"({is_recent} OR _known_time >= '{format_micros(oldest)}')"
             period += f" AND {is_recent}"
         sources = {"changes": replace(everything, period=period)}
-        if read.has_stream:
+        if read.has_events:
             scan = plan_scan(read, self.stream_files, earliest, latest)
             sources = _list_stream_sources(read, scan, sources["changes"], is_recent)
-        elif read.has_events:
-            erasures = everything.select([*keys, "_deleted_through", "_erased", "event_time", "_known_time"])
-            # An old erasure also hides the newer events of a region that had not heard of it yet.
-            has_one_region = len(read.visibility.regions) == 1
-            sources["erasures"] = replace(
-                erasures, flag="_erased", period=is_recent if has_one_region else None
-            )
         else:
             erasures = everything.select([*keys, "_write_time", "_erased", "event_time", "_known_time"])
             sources["erasures"] = replace(erasures, flag="_erased", period=is_recent)
@@ -135,11 +128,11 @@ class ViewHistory:
                 sources["corrections"] = replace(sources["replacements"], period=is_folded)
             if read.baseline_ends:
                 sources["baselines"] = Source(self.gaps, new_baselines_schema(), f"view_id = {read.view.id}")
-        if read.view.owner_columns and not read.has_stream:
-            sources["owner_erasures"] = sources["erasures"]
+            if read.view.owner_columns:
+                sources["owner_erasures"] = sources["erasures"]
         if read.visibility.needs_delays:
             sources["delays"] = Source(self.delays, new_delays_schema())
-        if read.has_stream and read.visibility.needs_follower_delays:
+        if read.has_events and read.visibility.needs_follower_delays:
             sources["stalls"] = Source(self.delays, new_stalls_schema())
         return sources
 
@@ -188,7 +181,7 @@ def new_changes_schema(read: ViewRead) -> pyarrow.Schema:
     import pyarrow as pa
 
     time = pa.timestamp("us", tz="UTC")
-    if read.has_stream:
+    if read.has_events:
         kinds = read.view.events.fields
         fields = {name: to_arrow_type(FeatureType(kinds[name])) for name in list_stream_fields(read)}
         fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_is_copy": pa.bool_()}
@@ -197,12 +190,7 @@ def new_changes_schema(read: ViewRead) -> pyarrow.Schema:
     fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_shard": pa.int32()}
     fields |= {"_erased": pa.bool_(), "_backfill": pa.bool_()}
     if read.baseline_ends:
-        fields["_lost_time" if read.has_events else "_baseline_time"] = time
-    if read.has_events:
-        fields |= dict.fromkeys(["_source", "_topic", "_offset"], pa.int64())
-        fields |= {"_partition": pa.int32(), "_deleted_through": time}
-        types = list_fields(read.view, read.columns.values())
-        return pa.schema(fields | {name: to_arrow_type(FeatureType(kind)) for name, kind in types.items()})
+        fields["_baseline_time"] = time
     fields |= {
         "_write_time": pa.int64(),
         "_deleted": pa.bool_(),

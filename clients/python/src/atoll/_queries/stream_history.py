@@ -25,7 +25,6 @@ from .stream_timeline import (
     has_loads,
     list_build_periods,
     list_timelines,
-    name_event_holder,
 )
 from .training_sql import ViewRead
 
@@ -179,7 +178,7 @@ def find_stream_gaps(
             return expired
         reason = (
             f"events of the load from {format_micros(load.start_us)} to {format_micros(load.end_us)} are not"
-            f" in the table of {name_event_holder(read.view)}"
+            f" in the table of stream {stream.name}"
         )
         return [Gap(load.start_us, load.end_us, reason)]
 

@@ -18,10 +18,10 @@ from .training_sql import ViewRead
 # Stands for the live events where the id of a load is expected.
 LIVE = -1
 
-# Supplies no events. It hides the live events before the `since` of a view with inline events.
+# Supplies no events. It hides the live events before the stream's `since`.
 BEFORE_SINCE = 1
 
-# The id of the load that a view has brought along from release 0.2.0.
+# The id of the load that a stream has inherited, together with the table of a view that had no stream.
 INHERITED_LOAD = 2
 
 # A hole that is shorter than this share of a window does not make the window incomplete.
@@ -110,11 +110,6 @@ def find_creation_time(stream: messages.TrainingStream) -> int:
 def has_loads(stream: messages.TrainingStream) -> bool:
     """Whether the stream has a load that was not undone."""
     return any(not load.HasField("undone_at") for load in stream.loads)
-
-
-def name_event_holder(view: messages.TrainingView) -> str:
-    """Returns the name of the object to which users write the view's events."""
-    return f"view {view.name}" if view.stream.is_private else f"stream {view.stream.name}"
 
 
 def _find_start_of_live_events(stream: messages.TrainingStream, first_live_event: int) -> int:

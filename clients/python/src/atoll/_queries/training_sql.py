@@ -24,7 +24,6 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from .. import _messages as messages
-from .._data.features import NEVER
 from .._plan.coverage import Reason
 from .._plan.sql import Dialect, Steps, exceeds_float32, listed, select
 
@@ -83,10 +82,6 @@ class ViewRead:
         return self.view.HasField("events")
 
     @property
-    def has_stream(self) -> bool:
-        return self.view.HasField("stream")
-
-    @property
     def sees_folded_backfills(self) -> bool:
         return self.folded_through > 0 and self.visibility.known != "served"
 
@@ -105,7 +100,7 @@ class ViewRead:
         return f"{table}.{self.dialect.name.format(name)}"
 
     def visible_time(self) -> str:
-        """The time of the first example that can see the change `c`."""
+        """The time of the first example that can see the change `c` of a stored row."""
         # An example is often an event itself. If it saw events of its own time, it would see its label.
         after_event = f"{self.event_time} + 1"
         if self.visibility.known == "event":
@@ -113,17 +108,12 @@ class ViewRead:
         arrival = self._arrival_time()
         if self.visibility.known == "served":
             return arrival
-        if self.has_events:
-            on_time = f"least({self.event_time} + {self.view.events.known_after_us}, {arrival})"
-            arrival = f"CASE WHEN c._backfill THEN {on_time} ELSE {arrival} END"
         return arrival if self.visibility.sees_early_arrivals else f"greatest({arrival}, {after_event})"
 
     def _arrival_time(self) -> str:
         if not self.visibility.needs_delays:
             return self.known_time
-        is_local = f"c._origin = {self.visibility.region}"
-        if not self.has_events:
-            is_local += " OR c._backfill"
+        is_local = f"c._origin = {self.visibility.region} OR c._backfill"
         recorded = f"{self.dialect.micros}(late.arrival_time)"
         remote = f"coalesce({recorded}, {self.known_time} + {EXPECTED_DELAY_MICROS})"
         return f"CASE WHEN {is_local} THEN {self.known_time} ELSE {remote} END"
@@ -134,7 +124,7 @@ class ViewRead:
         keys = listed([*(f"_k{index}" for index in range(len(self.view.keys))), "_served_generation"])
         dates = f"{self._generation_of_example()} AS _served_generation"
         if self.baseline_ends:
-            dates += f", {self._last_baseline_before('_time')} AS _last_baseline"
+            dates += f", {self._last_baseline()} AS _last_baseline"
             keys += ", _last_baseline"
         steps.add(
             "dated_examples",
@@ -155,14 +145,14 @@ class ViewRead:
         )
         return steps
 
-    def _last_baseline_before(self, time: str) -> str:
-        cases = "".join(f" WHEN {time} > {end} THEN {end}" for end in reversed(self.baseline_ends))
+    def _last_baseline(self) -> str:
+        cases = "".join(f" WHEN _time > {end} THEN {end}" for end in reversed(self.baseline_ends))
         return f"CASE{cases} ELSE 0 END"
 
     def _generation_of_example(self) -> str:
         """A generation of a stream's view is named after the revision that decides its loads."""
         switches = [(switch.at_us, switch.generation) for switch in self.view.switches]
-        if self.has_stream and self.visibility.known == "served":
+        if self.has_events and self.visibility.known == "served":
             switches = [(build.at_us, build.built_from) for build in self.view.stream.builds]
         (_, first), *later = switches or [(0, self.view.id)]
         cases = "".join(f" WHEN _time >= {time} THEN {generation}" for time, generation in reversed(later))
@@ -173,19 +163,10 @@ class ViewRead:
         return [f"{self.column(key.table_column)} = _k{index}" for index, key in enumerate(self.view.keys)]
 
     def from_changes_of_examples(self) -> str:
-        """The FROM clause for the changes `c` of the examples' keys."""
+        """The FROM clause for the changes `c` of the examples' keys, in a view that stores rows."""
         conditions = self.list_key_conditions()
-        if not self.has_events:
-            conditions.append(f"coalesce(c._generation, {self.view.id}) = _served_generation")
-        elif self.baseline_ends:
-            conditions.append(f"coalesce({self.dialect.micros}(c._lost_time), {NEVER}) > _last_baseline")
-            # An event that was sent again after a restore must not count beside the lost one.
-            if self.visibility.known == "event":
-                arrival = self._last_baseline_before(self.known_time)
-                conditions.append(f"(c._backfill OR {arrival} <= _last_baseline)")
-        clause = (
-            f"FROM {self.table('changes')} AS c JOIN example_keys ON {' AND '.join(conditions) or 'TRUE'}"
-        )
+        conditions.append(f"coalesce(c._generation, {self.view.id}) = _served_generation")
+        clause = f"FROM {self.table('changes')} AS c JOIN example_keys ON {' AND '.join(conditions)}"
         if not self.visibility.needs_delays:
             return clause
         micros = self.dialect.micros

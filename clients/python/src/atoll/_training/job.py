@@ -51,7 +51,7 @@ def note_stream_files(
     history: ViewHistory, view: messages.TrainingView, regions: list[messages.HistoryRegion]
 ) -> ViewHistory:
     """Tells the queries of a stream's view about the files in the tables of these regions."""
-    if not view.HasField("stream"):
+    if not view.HasField("events"):
         return history
     origins = {region.id for region in regions if region.is_writing and not region.is_removed}
     return replace(history, stream_files=list_stream_files(history.tables, view, origins))
@@ -61,19 +61,16 @@ def find_gaps(
     read: ViewRead, history: ViewHistory, regions: list[messages.HistoryRegion], period: tuple[int, int]
 ) -> list[Gap]:
     """Returns the gaps of a view, or at least those that concern the examples of a period."""
-    if read.has_stream:
+    if read.has_events:
         recorded = read_recorded_gaps(history.gaps, read.view, regions, history.tables)
         return find_stream_gaps(read, history.stream_files, recorded, *period)
     find_last_arrival = partial(history.find_last_arrival, read)
-    columns = list(read.columns.values())
-    return read_gaps(history.gaps, read.view, regions, columns, find_last_arrival, history.tables)
+    return read_gaps(history.gaps, read.view, regions, find_last_arrival, history.tables)
 
 
 def note_gaps(read: ViewRead, gaps: list[Gap]) -> ViewRead:
     """Tells the queries of a view how much of its history has been folded, and when changes were lost."""
     baseline_ends = {gap.baseline_end for gap in gaps}
-    if read.has_events and not read.has_stream:
-        baseline_ends.add(read.view.restore.at_us)
     folded_through = max((gap.folded_through for gap in gaps), default=0)
     return replace(read, folded_through=folded_through, baseline_ends=tuple(sorted(baseline_ends - {0})))
 
@@ -106,20 +103,16 @@ def _prepare_events(engine: Engine, read: ViewRead, history: ViewHistory) -> lis
     changes = history.list_sources(read, *engine.period)["changes"]
     surveyed = aggregate_sql.list_surveyed_columns(read)
     row = engine.select_row(aggregate_sql.write_survey(read), read, {"changes": changes.select(surveyed)})
+    survey = aggregate_sql.read_survey(read, row, engine.period[0])
     first_event = min(read_statistics(changes.tables, "min.event_time"), default=NEVER)
-    survey = aggregate_sql.read_survey(read, row, first_event, engine.period[0])
     if survey.new_fields and first_event < survey.first_read:
-        tables = history.tables
-        if read.has_stream:
-            files = plan_scan(read, history.stream_files, 0, engine.period[1]).event_files
-            tables = [table.with_files(files) for table in tables]
+        files = plan_scan(read, history.stream_files, 0, engine.period[1]).event_files
+        tables = [table.with_files(files) for table in history.tables]
         older = replace(changes, tables=tables, period=f"event_time < '{format_micros(survey.first_read)}'")
         survey = replace(survey, new_fields=_confirm_new_fields(engine, read, older, survey.new_fields))
-    if read.has_stream:
-        survey = replace(survey, stream=plan_scan(read, history.stream_files, *engine.period))
     if read.view.events.has_plain_float_sums:
         _warn_of_canceling_divisors(read, survey.signed_fields)
-    return [aggregate_sql.write_query(read, survey)]
+    return [aggregate_sql.write_query(read, survey, plan_scan(read, history.stream_files, *engine.period))]
 
 
 def _confirm_new_fields(
@@ -166,9 +159,9 @@ def _warn_of_canceling_divisors(read: ViewRead, signed_fields: set[str]) -> None
         ):
             warn(
                 f"{column.name} divides by a sum whose positive and negative values can cancel out, and"
-                f" view {read.view.name} still sums floats with the rounding errors of release 0.2.0. Where"
-                " a training set divides by 0, a lookup may return a huge number. Run `atoll upgrade"
-                " finalize`, and define the next version of the view"
+                f" view {read.view.name} stores plain sums of floats, which have rounding errors. Where a"
+                " training set divides by 0, a lookup may return a huge number. Define the next version of"
+                " the view"
             )
 
 
@@ -202,7 +195,7 @@ class TrainingJob:
             )
         check_plan(self.plan)
         for view in self.plan.views:
-            if self.known == "served" and view.HasField("stream") and not view.stream.builds:
+            if self.known == "served" and view.HasField("events") and not view.stream.builds:
                 message = f'view {view.name} was never applied, so nothing was served; use known="available"'
                 raise InvalidArgument(message, argument="known")
         if is_spark_frame(examples):
@@ -281,7 +274,7 @@ class TrainingJob:
         else:
             self.flush([*regions, own] if own.url else regions, None)
         self.flush(regions, latest)
-        has_streams = any(view.HasField("stream") for view in self.plan.views)
+        has_streams = any(view.HasField("events") for view in self.plan.views)
         needs_delays = visibility.needs_follower_delays if has_streams else visibility.needs_delays
 
         def open_all() -> list[ViewHistory]:
@@ -395,16 +388,17 @@ class TrainingJob:
             return manifest
         changes = {}
         for number, (read, history) in enumerate(zip(reads, histories)):
-            was_converted = read.has_stream and not self.pinned.plan.views[number].HasField("stream")
+            pinned_view = self.pinned.plan.views[number]
+            was_converted = read.has_events and not pinned_view.HasField("stream")
             was_copied = was_converted or read.view.restore.at_us > self.pinned.built_at
             if not was_copied and not set(self.pinned.tables[number]) <= set(tables[number]):
                 changes[read.view.name] = "its history tables were recreated"
-            elif self.pinned.plan.views[number].events.known_after_us != read.view.events.known_after_us:
+            elif was_converted and pinned_view.events.known_after_us != _find_inherited_delay(read.view):
                 changes[read.view.name] = "a load has set a different --known-after"
             elif count := _count_added_rows(engine, read, history, self.pinned.built_at):
                 cause = "a load" if read.has_events else "a backfill"
                 if self.known == "event":
-                    has_pinned_loads = read.has_stream and not was_converted
+                    has_pinned_loads = read.has_events and not was_converted
                     cause = "a late write" if has_pinned_loads else f"{cause} or a late write"
                 changes[read.view.name] = (
                     f"{cause} has added {format_count(count, 'row')} for the examples' keys"
@@ -421,6 +415,10 @@ class TrainingJob:
                 "build a new training set without the manifest",
             )
         return manifest if changes else self.pinned
+
+
+def _find_inherited_delay(view: messages.TrainingView) -> int:
+    return next((load.known_after_us for load in view.stream.loads if load.id == INHERITED_LOAD), 0)
 
 
 def _read_views(
@@ -467,20 +465,17 @@ def _count_added_rows(engine: Engine, read: ViewRead, history: ViewHistory, sinc
     """Counts the rows that were added after a time, although they belong to the examples' past."""
     if read.visibility.known == "served":
         return 0
-    if read.has_stream:
+    if read.has_events:
         return _count_added_events(engine, read, history, since)
-    added_at = read.known_time
-    is_seen = f"{read.visible_time()} <= _latest"
-    if not read.has_events:
-        added_at = f"coalesce({read.dialect.micros}(c._backfill_time), {added_at})"
-        is_seen += f" OR c._replaces AND {read.event_time} < _latest"
+    added_at = f"coalesce({read.dialect.micros}(c._backfill_time), {read.known_time})"
+    is_seen = f"{read.visible_time()} <= _latest OR c._replaces AND {read.event_time} < _latest"
     is_past = f"{read.event_time} < {since}" if read.visibility.known == "event" else "c._backfill"
     sql = read.begin_query().finish(
         "SELECT count(*) AS added",
         read.from_changes_of_examples(),
         f"WHERE {added_at} > {since} AND {is_past} AND ({is_seen})",
     )
-    without_values = read if read.has_events else replace(read, columns={})
+    without_values = replace(read, columns={})
     return engine.select_row(sql, read, history.list_sources(without_values, *engine.period))["added"]
 
 

@@ -32,7 +32,7 @@ class Manifest:
         backfilled_rows: For each view, how many rows its backfills had for that period. One that was still
             running has more by the time of a rebuild.
         definitions: The files with definitions that were tried without being applied.
-        cluster: The id of the cluster whose history was read. Manifests of release 0.3.0 have none.
+        cluster: The id of the cluster whose history was read. Empty if the manifest does not record it.
     """
 
     project: str
@@ -155,7 +155,8 @@ class Manifest:
             if view.HasField("stream"):
                 # A stream keeps all events, so a feature can still be computed as before its correction.
                 has_valid_steps = view.id == present_view.id and _has_fields(present_view, column)
-            elif present_view.HasField("stream") and not present_view.stream.inherited_before_us:
+            elif view.HasField("events") and not present_view.stream.inherited_before_us:
+                # The manifest names no stream, so its events count only if today's stream has inherited them.
                 has_valid_steps = False
             if not has_same_keys or not has_same_type or not has_valid_steps:
                 raise InvalidArgument(

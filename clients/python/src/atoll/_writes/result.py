@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .._data.tables import library_of
-from .._deprecation import TokenAttribute, accept_token_keyword
 from .._display import format_count
 
 
@@ -28,7 +27,6 @@ class RejectedRow:
     message: str
 
 
-@accept_token_keyword
 @dataclass
 class WriteResult:
     """The outcome of a write, a deletion or a backfill.
@@ -43,8 +41,7 @@ class WriteResult:
         rejected_rows: A `RejectedRow` for each row that Atoll refused.
         unknown: In the `result` of an error, the positions of the rows that Atoll did not confirm before the
             timeout. Write these rows again with the same event times.
-        consistency_token: A token that you can pass to a later call, so that the call sees this write. The
-            old name of this attribute, `token`, is deprecated.
+        consistency_token: A token that you can pass to a later call, so that the call sees this write.
         region: The region that accepted the write.
         confirmed: The regions that have confirmed the complete write.
         restated: The number of rows from earlier backfills that this backfill did not overwrite, because it
@@ -69,8 +66,6 @@ class WriteResult:
     _data: Any = field(default=None, repr=False)
     _kind: str = field(default="view", repr=False, compare=False)
     _has_events: bool = field(default=False, repr=False, compare=False)
-
-    token = TokenAttribute()
 
     def __repr__(self) -> str:
         return (

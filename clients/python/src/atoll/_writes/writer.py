@@ -17,7 +17,6 @@ from typing import Any
 
 import numpy as np
 
-from .._deprecation import TokenAttribute
 from .._history.tables import warn
 from ..errors import Error, InvalidArgument, describe, renumber_rows
 from .result import RejectedRow, WriteResult, describe_uncounted
@@ -71,15 +70,12 @@ class WriteTotals:
         rejected: The first 10,000 rejected rows, as dicts that also contain `reason`, `field` and `message`.
         rejected_rows: A `RejectedRow` for each of those rows.
         consistency_token: A token that you can pass to a later call, so that the call sees the last batch.
-            The old name of this attribute, `token`, is deprecated.
         error: The exception that stopped the writer, or None.
         unconfirmed: The rows in the batch that failed. To retry without counting events twice, pass this list
             to `Client.write` within ten minutes. Use the same client, and the same `event_time` and `nulls`
             as for the writer.
         unsent: The rows that were queued behind the failed batch. Write these rows in a separate call.
     """
-
-    token = TokenAttribute()
 
     def __init__(self, rule: WriteRule) -> None:
         self._rule = replace(rule, unknown_advice=UNKNOWN_ADVICE)
