@@ -195,7 +195,9 @@ def render_signature(name: str, function: Callable[..., Any]) -> str:
 
 
 def render_members(kind: type, prefix: str = "") -> Iterator[str]:
-    for name in vars(kind):
+    # `Client` inherits its methods from one private class for each job.
+    owners = kind.__mro__[:-1] if kind is atoll.Client else [kind]
+    for name in (name for owner in owners for name in vars(owner)):
         if name.startswith("_") and name != "__getitem__":
             continue
         member = getattr(kind, name)

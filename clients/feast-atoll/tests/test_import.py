@@ -149,7 +149,7 @@ def test_converted_views_return_what_feast_computes(address: str, tmp_path: Path
     # The last card has no row.
     requests = [{"card_id": card_id, "amount": 5.0} for card_id in range(len(ROWS) + 1)]
     with atoll.Client(address, project="imported") as client:
-        # Release 0.2.0 printed the first file, and an import can be repeated.
+        # An import can add the on-demand views later, and can be repeated.
         for file in stored_only, definitions, definitions:
             client.apply(file)
         client.write("stats", ROWS)

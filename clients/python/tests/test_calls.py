@@ -6,8 +6,9 @@ import pytest
 
 import atoll
 from atoll import _messages as messages
-from atoll._client.core import LOOKUP, WRITE, new_request_id
-from atoll._rpc.calls import Call, Caller, Pause
+from atoll._lookups.operations import LOOKUP
+from atoll._rpc.calls import Call, Caller, Pause, new_request_id
+from atoll._writes.operations import WRITE
 from atoll.errors import CallFailure, parse_failure
 
 NO_CONNECTION = CallFailure(14, "failed to connect to all addresses; last error: refused")

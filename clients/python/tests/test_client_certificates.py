@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import pickle
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +13,10 @@ import pytest
 from secure_server import run_mutual_tls_server
 
 import atoll
+from atoll import _messages as messages
 from atoll._admin.command import run_command
-from atoll._client.sync_client import _HistoryGateway
+from atoll._admin.operations import LIST
+from atoll._client.base import _HistoryGateway
 
 DEFINITIONS = Path(__file__).parent / "definitions"
 LOOKUP: dict[str, Any] = {"features": ["profile:level"], "shared": {"user_id": 1}, "timeout": 60}
@@ -57,8 +60,8 @@ def test_certificate_reaches_the_atoll_command_and_executors(connection: dict[st
     with atoll.Client(**connection) as client:
         assert run_command(client._config, None, ["token", "list"], 60)
         connect = pickle.dumps(_HistoryGateway(client, 60).for_executors())
-    with pickle.loads(connect)()._client as executor:
-        assert executor.lookup(**LOOKUP).to_dict() == EXPECTED
+    with closing(pickle.loads(connect)()) as executor:
+        assert executor.call(LIST, messages.ListRequest(project=executor.project)).objects
 
 
 def test_mistakes_in_the_files_are_named(connection: dict[str, Any]) -> None:

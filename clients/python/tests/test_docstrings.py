@@ -16,7 +16,7 @@ def test_examples_of_docstrings_run(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     # Other tests write to the project shop, so the examples need their own server.
     with run_server(tmp_path) as address, atoll.Client(address, project="shop") as client:
         client.apply("examples/shop")
-        for public in (getattr(atoll, name) for name in atoll.__all__):
+        for public in [*atoll.Client.__bases__, *(getattr(atoll, name) for name in atoll.__all__)]:
             names = {"atoll": atoll, "client": client}
             for test in doctest.DocTestFinder().find(public, module=inspect.getmodule(public), globs=names):
                 runner.run(test)

@@ -12,8 +12,7 @@ import pytest
 from shop import Shop, now
 
 import atoll
-from atoll._client.core import new_request_id
-from atoll._rpc.calls import Call
+from atoll._rpc.calls import Call, new_request_id
 from atoll.errors import DEADLINE_EXCEEDED, CallFailure
 
 TAPS = """

@@ -24,6 +24,7 @@ import atoll
 from atoll import _messages as messages
 from atoll._history import shared_files
 from atoll._history.shared_files import READ_FILE, SHARE_TABLE, SIGN_FILES, SharedFiles
+from atoll._history.status import read_history_status
 from atoll._rpc.calls import Method
 
 IDS = np.arange(2_000)
@@ -222,7 +223,7 @@ def test_query_outlasts_its_urls_and_the_way_to_the_store(
 def test_stuck_table_is_named_only_to_its_own_project(tmp_path: Path) -> None:
     def read_problem(project: str) -> str:
         with server.connect(project, server.create_token(project)) as reader:
-            return reader._run(reader._core.history_status(60)).regions[0].problem
+            return reader._run(read_history_status(reader._core, 60)).regions[0].problem
 
     with run_secure_server(tmp_path, "folder") as server:
         add_items(server, "shop")

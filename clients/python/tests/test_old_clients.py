@@ -5,7 +5,7 @@ import pytest
 
 import atoll
 from atoll import _messages as messages
-from atoll._client.core import DESCRIBE_TRAINING_SET
+from atoll._training.planning import DESCRIBE_TRAINING_SET
 
 
 def test_request_without_a_plan_version_gets_no_plan(client):

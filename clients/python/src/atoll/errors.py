@@ -6,7 +6,10 @@ name of the error, such as "UNKNOWN_SERVICE"; the reference of the HTTP interfac
 
 from __future__ import annotations
 
+import inspect
+import os
 import re
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -202,3 +205,12 @@ def parse_failure(code: int, message: str, details: bytes | None) -> CallFailure
             retry_after = delay.seconds + delay.nanos / 1e9
     # The details repeat the message, which grpcio 1.86 in rare cases leaves percent-encoded.
     return CallFailure(code, status.message or message, reason, argument, retry_after)
+
+
+def warn(message: str) -> None:
+    """Warns in the name of the code that called the client."""
+    package = os.path.dirname(__file__) + os.sep
+    frame, level = inspect.currentframe(), 1
+    while frame is not None and frame.f_code.co_filename.startswith(package):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(message, HistoryWarning, stacklevel=level)

@@ -31,7 +31,14 @@ from ._data.features import split_time_unit
 from ._data.zones import missing_zone, resolve_zone
 from ._display import format_count
 from ._loads.loader import LoadResult
-from ._loads.replacement import keep_alive, require_unexpired_row
+from ._loads.replacement import (
+    begin_replacement,
+    cancel_replacement,
+    complete_replacement,
+    keep_alive,
+    renew_replacement,
+    require_unexpired_row,
+)
 from ._loads.stream_load import SentPart, StreamLoad
 from ._writes.result import RejectedRow
 from ._writes.rule import NAMED_ROWS, WriteRule, describe_rejected_rows
@@ -244,7 +251,7 @@ class _ReplacingWriter(_Writer, DataSourceArrowWriter):
         self._view = options["view"]
         self._allows_smaller = _read_allow_smaller(options)
         with Client(**self._client) as client:
-            self._load["view"] = client._run(client._core.begin_replacement(self._view, LEASE_SECONDS))
+            self._load["view"] = client._run(begin_replacement(client._core, self._view, LEASE_SECONDS))
         self._rule = replace(self._rule, name=self._load["view"])
 
     def write(self, iterator: Iterator[Any]) -> _TaskResult:
@@ -256,19 +263,19 @@ class _ReplacingWriter(_Writer, DataSourceArrowWriter):
         with self._keep_alive() as client:
             target = self._load["view"]
             client._run(
-                client._core.complete_replacement(target, WAIT_SECONDS, allow_smaller=self._allows_smaller)
+                complete_replacement(client._core, target, WAIT_SECONDS, allow_smaller=self._allows_smaller)
             )
 
     def abort(self, messages: list[Any]) -> None:
         with Client(**self._client) as client:
-            client._run(client._core.cancel_replacement(self._load["view"]))
+            client._run(cancel_replacement(client._core, self._load["view"]))
 
     @contextmanager
     def _keep_alive(self) -> Iterator[Client]:
         with Client(**self._client) as client:
 
             def renew() -> None:
-                client._run(client._core.renew_replacement(self._load["view"]))
+                client._run(renew_replacement(client._core, self._load["view"]))
 
             renew()
             with keep_alive(renew):
@@ -281,7 +288,7 @@ class _PartResult(WriterCommitMessage):
 
 
 class _PeriodWriter(DataSourceArrowWriter):
-    """Replaces a period of an event stream, or of a view with inline events.
+    """Replaces a period of an event stream.
 
     Each attempt of a task writes a part of its own. Spark commits one attempt of each task, and the events of
     all other parts never count.

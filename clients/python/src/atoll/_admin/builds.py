@@ -7,13 +7,20 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from importlib.util import find_spec
 
 from .. import _messages as messages
+from .._data.durations import parse_seconds
 from .._data.features import EPOCH
-from .._history.tables import warn
-from .._rpc.calls import Operation, Pause
-from ..errors import DeadlineExceeded, Error, Overloaded, Unavailable
+from .._rpc.calls import Method, Operation, Pause
+from .._rpc.core import Core
+from ..errors import DeadlineExceeded, Error, Overloaded, Unavailable, require_type, warn
+
+LIST_BUILDS = Method("/atoll.v1.AdminService/ListBuilds", messages.ListBuildsResponse)
+
+# The time limit for each call of a client that waits for builds.
+LIST_BUILDS_SECONDS = 10.0
 
 POLL_SECONDS = 0.25
 
@@ -134,3 +141,23 @@ def _display_progress(*, is_wanted: bool) -> Iterator[Callable[[float], object]]
         miniters=0,
     ) as bar:
         yield lambda share: bar.update(round(share * 100) - bar.n)
+
+
+def list_builds(
+    core: Core, name: str | None, timeout: float, *, confirm_completion: bool = False
+) -> Operation[list[BuildStatus]]:
+    if name is not None:
+        require_type("name", name, str, "give the name of a stream or of one of its views")
+    request = messages.ListBuildsRequest(
+        project=core.project,
+        name=name,
+        min_revision=core.revision,
+        confirm_completion=confirm_completion,
+    )
+    response = yield from core.call(LIST_BUILDS, request, timeout)
+    return [new_build_status(status) for status in response.views]
+
+
+def wait_for_builds(core: Core, name: str | None, timeout: float, *, progress: bool) -> Operation[None]:
+    list_again = partial(list_builds, core, name, LIST_BUILDS_SECONDS, confirm_completion=True)
+    return poll_builds(list_again, parse_seconds(timeout, "timeout"), progress=progress)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import base64
 import json
 import os
+import shutil
 import subprocess
 import tempfile
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -25,9 +27,6 @@ def run_command(
     config: ConnectionConfig, zone: ZoneInfo | None, arguments: list[str], timeout: float | None
 ) -> dict[str, Any]:
     """Returns what the command prints with `--output json`."""
-    # That module imports the client, which imports this one.
-    from .._client.local import find_program
-
     environment = {name: value for name, value in os.environ.items() if name not in CREDENTIAL_VARIABLES}
     environment["ATOLL_GATEWAY"] = ",".join(config.addresses)
     environment.pop(ZONE_VARIABLE, None)
@@ -79,3 +78,25 @@ def format_key(key: Mapping[str, Any], zone: ZoneInfo | None) -> list[str]:
         raise InvalidArgument(f"join key {name} is {value!r}; give one value of its type", argument=name)
 
     return [f"{name}={format_value(name, value)}" for name, value in key.items()]
+
+
+def find_program() -> str:
+    """Returns the path of the server."""
+    # This import is slow, and model servers do not need it.
+    from importlib import metadata
+
+    if named := os.environ.get("ATOLL_BINARY"):
+        if program := shutil.which(named):
+            return program
+        raise Error(f"ATOLL_BINARY is {named!r}, which is not a program; correct or unset the variable")
+    # A notebook's kernel often runs without its environment's programs on the PATH.
+    with suppress(metadata.PackageNotFoundError):
+        for file in metadata.files("atoll-server") or []:
+            if file.name == "atoll" and (program := shutil.which(str(file.locate()))):
+                return program
+    if program := shutil.which("atoll"):
+        return program
+    raise Error(
+        "the program atoll was not found; put it on the PATH (a clone builds it in target/debug), set"
+        " ATOLL_BINARY to its path, or install the wheel atoll-server that deploy/package.sh builds"
+    )

@@ -1,13 +1,24 @@
-"""What the erasure of keys returns: its receipt, and later its status."""
+"""Erases keys, and reads the receipt and later the status of an erasure."""
 
 from __future__ import annotations
 
+import json
+import logging
 import uuid
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
 from .. import _messages as messages
+from .._data.features import FeatureType, encode_key
+from .._data.tables import is_scalar, read_table
+from .._rpc.calls import Method, Operation, new_request_id
+from .._rpc.core import Core
+from ..errors import DeadlineExceeded, InvalidArgument, require_type
+
+ERASE = Method("/atoll.v1.FeatureService/Erase", messages.EraseResponse)
+ERASURE_STATUS = Method("/atoll.v1.AdminService/ErasureStatus", messages.ErasureStatusResponse)
 
 
 @dataclass(frozen=True)
@@ -160,3 +171,48 @@ def _read_time(message: Any, field: str) -> datetime | None:
     if not message.HasField(field):
         return None
     return datetime.fromtimestamp(0, timezone.utc) + timedelta(microseconds=getattr(message, field))
+
+
+def erase_keys(core: Core, entity: str, keys: object, timeout: float) -> Operation[ErasureReceipt]:
+    columns = yield from _encode_entity_keys(core, entity, keys, timeout)
+    request = messages.EraseRequest(
+        project=core.project, entity=entity, keys=columns, request_id=new_request_id()
+    )
+    receipt = new_receipt((yield from core.call(ERASE, request, timeout)))
+    if missing := [region.region for region in receipt.regions if region.unreadable_since is None]:
+        message = f"the erasure is not confirmed by {', '.join(missing)} yet; call erase again for a receipt"
+        raise DeadlineExceeded(message, reason="DEADLINE")
+    if receipt.views_awaiting_build:
+        logging.getLogger("atoll").warning(
+            "These views still serve data of the erased keys until their next build: %s. If that takes"
+            " longer than `store.erase_within`, the affected features become UNAVAILABLE, but remain"
+            " stored. A view of pairs is erased at once if its entity has"
+            " `part_of: %s`",
+            ", ".join(receipt.views_awaiting_build),
+            entity,
+        )
+    return receipt
+
+
+def read_erasure_status(core: Core, entity: str, keys: object, timeout: float) -> Operation[ErasureStatus]:
+    columns = yield from _encode_entity_keys(core, entity, keys, timeout)
+    request = messages.ErasureStatusRequest(project=core.project, entity=entity, keys=columns)
+    return new_erasure_status((yield from core.call(ERASURE_STATUS, request, timeout)))
+
+
+def _encode_entity_keys(
+    core: Core, entity: str, keys: object, timeout: float
+) -> Operation[list[messages.KeyColumn]]:
+    require_type("entity", entity, str, "give the name of an entity")
+    definition = json.loads((yield from core.read_definition("entity", entity, timeout)))
+    types = {key["name"]: FeatureType.parse(key["type"]) for key in definition["keys"]}
+    is_one_key = isinstance(keys, Mapping) and all(map(is_scalar, keys.values()))
+    table = read_table([keys] if is_one_key else keys, "keys")
+    # With a further column, the caller may mean a pair, and would erase the whole person instead.
+    if set(table.columns) != set(types):
+        raise InvalidArgument(
+            f"keys has the columns {', '.join(table.columns) or 'none'}; give exactly the join keys of"
+            f" entity {entity}: {', '.join(types)}",
+            argument="keys",
+        )
+    return [encode_key(name, table.columns[name], name, kind, core.zone) for name, kind in types.items()]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from html import escape
@@ -11,6 +12,14 @@ import numpy as np
 
 from .. import _messages as messages
 from .._display import format_count, to_html_table, to_text_table
+from .._rpc.calls import Method, Operation
+from .._rpc.core import Core, check_view
+from ..errors import InvalidArgument, require_type
+
+VIEW_STATS = Method("/atoll.v1.AdminService/ViewStats", messages.ViewStatsResponse)
+
+# The server's limit for a sample.
+SAMPLE_ROWS = 1_000
 
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 QUANTILES = ("min", "25 %", "median", "75 %", "max")
@@ -118,3 +127,21 @@ def new_view_stats(response: messages.ViewStatsResponse) -> ViewStats:
         response.lookups_last_hour,
         list(response.warnings),
     )
+
+
+def read_stats(core: Core, view: str, timeout: float) -> Operation[ViewStats]:
+    check_view(view)
+    request = messages.ViewStatsRequest(project=core.project, view=view)
+    return new_view_stats((yield from core.call(VIEW_STATS, request, timeout)))
+
+
+def read_sample(core: Core, view: str, rows: int, timeout: float) -> Operation[list[dict[str, Any]]]:
+    check_view(view)
+    require_type("rows", rows, (int,), "give a number of rows")
+    if not 0 <= rows <= SAMPLE_ROWS:
+        raise InvalidArgument(
+            f"rows is {rows}; a sample can contain at most {SAMPLE_ROWS:,} rows", argument="rows"
+        )
+    request = messages.ViewStatsRequest(project=core.project, view=view, sample_rows=rows)
+    response = yield from core.call(VIEW_STATS, request, timeout)
+    return [json.loads(row) for row in response.sample]

@@ -12,22 +12,26 @@ from typing import TYPE_CHECKING, Any
 import grpc
 import grpc.aio
 
-from .._admin.builds import BuildStatus
-from .._admin.erasure import ErasureReceipt, ErasureStatus
+from .._admin.builds import BuildStatus, list_builds, wait_for_builds
+from .._admin.erasure import ErasureReceipt, ErasureStatus, erase_keys, read_erasure_status
+from .._admin.operations import apply_changes, list_definitions, plan_changes, read_status
 from .._admin.registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
-from .._admin.view_stats import ViewStats
+from .._admin.view_stats import ViewStats, read_sample, read_stats
 from .._data.zones import resolve_zone
+from .._lookups.operations import Lookups
 from .._lookups.request import Matrix, OnStale, OnUnavailable, new_lookup_request
 from .._lookups.result import LookupResult
 from .._monitoring.models import check_manifest
 from .._rpc.calls import Call, Caller, Operation, Result
 from .._rpc.connection import Channels, ConnectionConfig, read_failure
+from .._rpc.core import Core
+from .._writes.operations import Writes
+from .._writes.requests import Ack, Nulls, WriteOptions
 from .._writes.result import WriteResult
 from .._writes.rule import OnRejected, WriteRule
 from .._writes.stream import AsyncWriteStream
 from .._writes.writer import AsyncWriter
 from ..errors import Error
-from .core import Ack, Core, Nulls, WriteOptions
 
 
 class AsyncClient:
@@ -60,6 +64,8 @@ class AsyncClient:
         self._channels = Channels(config, grpc.aio)
         self._config = config
         self._core = Core(project, Caller(config.addresses), resolve_zone(time_zone))
+        self._lookups = Lookups(self._core)
+        self._writes = Writes(self._core)
         self._is_closed = False
 
     async def lookup(
@@ -96,7 +102,7 @@ class AsyncClient:
             request_id=request_id,
             zone=self._core.zone,
         )
-        return await self._run(self._core.lookup(request, timeout))
+        return await self._run(self._lookups.lookup(request, timeout))
 
     async def write(
         self,
@@ -113,7 +119,7 @@ class AsyncClient:
     ) -> WriteResult:
         """Writes rows to a feature view, or events to a stream. See `Client.write`."""
         options = WriteOptions(event_time, ack, nulls, consistency_token, value_region)
-        return await self._run(self._core.write(view, data, options, on_rejected, timeout))
+        return await self._run(self._writes.write(view, data, options, on_rejected, timeout))
 
     def writer(
         self,
@@ -133,7 +139,7 @@ class AsyncClient:
         options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_streamed=True)
         stream = AsyncWriteStream(self._channels, self._config)
         return AsyncWriter(
-            lambda rows: self._run(self._core.write_part(view, rows, options, timeout), stream),
+            lambda rows: self._run(self._writes.write_part(view, rows, options, timeout), stream),
             stream.close,
             WriteRule(view, on_rejected),
             batch_rows=batch_rows,
@@ -152,41 +158,41 @@ class AsyncClient:
         timeout: float = 10.0,
     ) -> WriteResult:
         """Deletes rows from a view. See `Client.delete`."""
-        return await self._run(self._core.delete(view, keys, event_time, ack, on_rejected, timeout))
+        return await self._run(self._writes.delete(view, keys, event_time, ack, on_rejected, timeout))
 
     async def erase(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureReceipt:
         """Permanently erases all data about some keys. See `Client.erase`."""
-        return await self._run(self._core.erase(entity, keys, timeout))
+        return await self._run(erase_keys(self._core, entity, keys, timeout))
 
     async def erasure_status(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureStatus:
         """Checks the progress of an erasure in each region. See `Client.erasure_status`."""
-        return await self._run(self._core.erasure_status(entity, keys, timeout))
+        return await self._run(read_erasure_status(self._core, entity, keys, timeout))
 
     async def builds(self, name: str | None = None, *, timeout: float = 30.0) -> list[BuildStatus]:
         """Reports which aggregate views are being built. See `Client.builds`."""
-        return await self._run(self._core.builds(name, timeout))
+        return await self._run(list_builds(self._core, name, timeout))
 
     async def wait_for_builds(
         self, name: str | None = None, *, timeout: float = 3600.0, progress: bool = True
     ) -> None:
         """Waits until lookups reflect the definitions and all loads. See `Client.wait_for_builds`."""
-        await self._run(self._core.wait_for_builds(name, timeout, progress=progress))
+        await self._run(wait_for_builds(self._core, name, timeout, progress=progress))
 
     async def stats(self, view: str, *, timeout: float = 30.0) -> ViewStats:
         """Summarizes the data in a view. See `Client.stats`."""
-        return await self._run(self._core.stats(view, timeout))
+        return await self._run(read_stats(self._core, view, timeout))
 
     async def sample(self, view: str, rows: int = 10, *, timeout: float = 30.0) -> list[dict[str, Any]]:
         """Returns up to 1,000 of a view's rows. See `Client.sample`."""
-        return await self._run(self._core.sample(view, rows, timeout))
+        return await self._run(read_sample(self._core, view, rows, timeout))
 
     async def definitions(self, *, timeout: float = 30.0) -> Definitions:
         """Fetches the project's current definitions. See `Client.definitions`."""
-        return await self._run(self._core.definitions(timeout))
+        return await self._run(list_definitions(self._core, timeout))
 
     async def plan(self, paths: Paths, *, prune: bool = False, timeout: float = 30.0) -> Plan:
         """Shows what `apply` would change, without changing anything. See `Client.plan`."""
-        return await self._run(self._core.plan(paths, prune, timeout))
+        return await self._run(plan_changes(self._core, paths, prune, timeout))
 
     async def apply(
         self,
@@ -198,7 +204,9 @@ class AsyncClient:
         timeout: float = 30.0,
     ) -> ApplyResult:
         """Creates or updates the project's definitions. See `Client.apply`."""
-        return await self._run(self._core.apply(paths, prune, break_readers, expect_revision, timeout))
+        return await self._run(
+            apply_changes(self._core, paths, prune, break_readers, expect_revision, timeout)
+        )
 
     async def check_manifest(
         self, manifest: Mapping[str, Any], *, service: str | None = None, timeout: float = 30.0
@@ -208,7 +216,7 @@ class AsyncClient:
 
     async def status(self, *, timeout: float = 5.0) -> ClusterStatus:
         """Reports the cluster's health. See `Client.status`."""
-        return await self._run(self._core.status(timeout))
+        return await self._run(read_status(self._core, timeout))
 
     async def close(self) -> None:
         """Closes the connections. Later calls raise `Error`."""

@@ -16,9 +16,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
+from .._admin.command import find_program
 from .._data.zones import resolve_zone
 from .._rpc.connection import ConnectionConfig
 from ..errors import Error, InvalidArgument
+from .base import ClientBase
 from .sync_client import Client
 
 START_SECONDS = 120.0
@@ -86,7 +88,8 @@ class LocalClient(Client):
 
     def __init__(self, server: LocalServer, project: str, zone: ZoneInfo | None) -> None:
         # Credentials in the environment belong to another cluster, so this client does not read them.
-        self._connect(ConnectionConfig([server.address], token=None, certificates=None), project, zone)
+        config = ConnectionConfig([server.address], token=None, certificates=None)
+        ClientBase.__init__(self, config, project, zone)
         self._server = server
         self.address = server.address
         self.console_url = server.console_url
@@ -203,25 +206,3 @@ def _disown_servers() -> None:
 _running_servers: set[LocalServer] = set()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_disown_servers)
-
-
-def find_program() -> str:
-    """Returns the path of the server."""
-    # This import is slow, and model servers do not need it.
-    from importlib import metadata
-
-    if named := os.environ.get("ATOLL_BINARY"):
-        if program := shutil.which(named):
-            return program
-        raise Error(f"ATOLL_BINARY is {named!r}, which is not a program; correct or unset the variable")
-    # A notebook's kernel often runs without its environment's programs on the PATH.
-    with suppress(metadata.PackageNotFoundError):
-        for file in metadata.files("atoll-server") or []:
-            if file.name == "atoll" and (program := shutil.which(str(file.locate()))):
-                return program
-    if program := shutil.which("atoll"):
-        return program
-    raise Error(
-        "the program atoll was not found; put it on the PATH (a clone builds it in target/debug), set"
-        " ATOLL_BINARY to its path, or install the wheel atoll-server that deploy/package.sh builds"
-    )

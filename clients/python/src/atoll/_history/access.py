@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Literal
 
 from .. import _messages as messages
 from .._data.frames import require_package
-from ..errors import Error, InvalidArgument, NotFound
+from ..errors import Error, InvalidArgument, NotFound, warn
 from .shared_files import SHARE_TABLE, Gateway, SharedFiles
-from .tables import warn
 
 if TYPE_CHECKING:
     from deltalake import DeltaTable

@@ -5,20 +5,15 @@
 
 from __future__ import annotations
 
-import inspect
-import os
-import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .. import _messages as messages
 from .._data.features import format_micros
-from ..errors import Error, HistoryWarning, IncompleteHistory, InvalidArgument
-
-if TYPE_CHECKING:
-    from .access import HistoryAccess, HistoryTable
+from ..errors import Error, IncompleteHistory, InvalidArgument
+from .access import HistoryAccess, HistoryTable
 
 # The transaction in the table of gaps whose version is the millisecond through which a region is archived.
 COMPLETE_THROUGH = "atoll/region-{}/complete-through"
@@ -212,12 +207,3 @@ def read_statistics(tables: list[HistoryTable], name: str) -> list[int]:
         if table.delta.file_uris():
             numbers += pa.table(table.delta.get_add_actions(flatten=True))[name].cast(pa.int64()).to_pylist()
     return numbers
-
-
-def warn(message: str) -> None:
-    """Warns in the name of the code that called the client."""
-    package = os.path.dirname(os.path.dirname(__file__)) + os.sep
-    frame, level = inspect.currentframe(), 1
-    while frame is not None and frame.f_code.co_filename.startswith(package):
-        frame, level = frame.f_back, level + 1
-    warnings.warn(message, HistoryWarning, stacklevel=level)

@@ -1,14 +1,29 @@
-"""What a job does while it replaces the rows of a view."""
+"""The calls that replace the rows of a view or undo a change, and what a job does between them."""
 
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
+from .. import _messages as messages
+from .._rpc.calls import Method, Operation, Pause, new_request_id
+from .._rpc.core import Core, check_view
 from .._writes.result import WriteResult
-from ..errors import Error, InvalidArgument
+from ..errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, require_type
 from .loader import LoadResult
+
+BEGIN_REPLACEMENT = Method("/atoll.v1.AdminService/BeginReplacement", messages.BeginReplacementResponse)
+RENEW_REPLACEMENT = Method("/atoll.v1.AdminService/RenewReplacement", messages.ReplacementResponse)
+COMPLETE_REPLACEMENT = Method(
+    "/atoll.v1.AdminService/CompleteReplacement", messages.CompleteReplacementResponse
+)
+CANCEL_REPLACEMENT = Method("/atoll.v1.AdminService/CancelReplacement", messages.ReplacementResponse)
+UNDO_REPLACEMENT = Method("/atoll.v1.AdminService/UndoReplacement", messages.ReplacementResponse)
+
+# The gateway waits ten seconds for other regions before it answers a call of a replacement.
+REPLACEMENT_SECONDS = 30.0
 
 # If the process is killed, other writes to the view are refused for this long.
 LEASE_SECONDS = 60
@@ -41,3 +56,53 @@ def require_unexpired_row(result: WriteResult | LoadResult, view: str) -> None:
             f"view {view} was not replaced, because all new rows are older than its ttl; check their times"
         )
         raise InvalidArgument(message, argument="event_time")
+
+
+def begin_replacement(core: Core, view: str, lease_seconds: int) -> Operation[str]:
+    """Returns the target, which stands for the view in the writes of the new rows."""
+    check_view(view)
+    request = messages.BeginReplacementRequest(
+        project=core.project, view=view, lease_seconds=lease_seconds, request_id=new_request_id()
+    )
+    return (yield from core.call(BEGIN_REPLACEMENT, request, REPLACEMENT_SECONDS)).target
+
+
+def renew_replacement(core: Core, target: str) -> Operation[None]:
+    request = messages.RenewReplacementRequest(project=core.project, target=target)
+    yield from core.call(RENEW_REPLACEMENT, request, REPLACEMENT_SECONDS)
+
+
+def complete_replacement(
+    core: Core, target: str, wait_seconds: float, *, allow_smaller: bool, token: bytes = b""
+) -> Operation[bytes]:
+    """Returns the token of the job's writes, extended by the switch."""
+    core.schemas.pop(target, None)
+    request = messages.CompleteReplacementRequest(
+        project=core.project, target=target, allow_smaller=allow_smaller, token=token
+    )
+    end = time.monotonic() + wait_seconds
+    while True:
+        try:
+            response = yield from core.call(COMPLETE_REPLACEMENT, request, REPLACEMENT_SECONDS)
+            return response.token
+        except (DeadlineExceeded, Unavailable):
+            if time.monotonic() >= end:
+                raise
+        yield Pause(1.0)
+
+
+def cancel_replacement(core: Core, target: str) -> Operation[None]:
+    """Reports no error: the one that led here matters more, and the replacement expires anyway."""
+    core.schemas.pop(target, None)
+    request = messages.CancelReplacementRequest(project=core.project, view=target)
+    with suppress(Error):
+        yield from core.call(CANCEL_REPLACEMENT, request, REPLACEMENT_SECONDS)
+
+
+def undo_change(core: Core, view: str, timeout: float, *, break_readers: bool) -> Operation[None]:
+    check_view(view)
+    require_type("break_readers", break_readers, bool, "give True or False")
+    request = messages.UndoReplacementRequest(
+        project=core.project, view=view, break_readers=break_readers, request_id=new_request_id()
+    )
+    core.observe_revision((yield from core.call(UNDO_REPLACEMENT, request, timeout)).revision)

@@ -17,20 +17,14 @@ from zoneinfo import ZoneInfo
 import numpy as np
 
 from .. import _messages as messages
-from .._client.core import (
-    WRITE,
-    WRITE_ROWS,
-    Core,
-    WriteOptions,
-    encode_table,
-    new_request_id,
-    read_rejected_row,
-)
 from .._data.durations import parse_seconds
 from .._data.features import EPOCH, ViewSchema, datetime_to_micros, format_micros, read_times, split_time_unit
 from .._data.tables import Table, read_table
 from .._data.zones import DAY_MICROS, is_all_at_midnight
-from .._rpc.calls import Caller, Delivery, Method, Operation, Pause
+from .._rpc.calls import Caller, Delivery, Method, Operation, Pause, new_request_id
+from .._rpc.core import Core
+from .._writes.operations import WRITE, read_rejected_row
+from .._writes.requests import WRITE_ROWS, WriteOptions, encode_table
 from .._writes.result import WriteResult
 from .._writes.rule import ROW_FAULTS, describe_rejected_rows
 from ..errors import (
@@ -139,7 +133,7 @@ class StreamLoad:
             project=self._project, stream=self._schema.name, period=self._encode_period()
         )
         delivery = Delivery()
-        self._target = (yield from core.call(BEGIN_LOAD, request, self._timeout, delivery)).target
+        self._target = (yield from core.call(BEGIN_LOAD, request, self._timeout, delivery=delivery)).target
         assert delivery.address is not None
         self._address = delivery.address
 

@@ -11,7 +11,7 @@ from .. import _messages as messages
 from .._data.features import FeatureType
 from .._data.frames import new_arrow_field, require_package, to_arrow_type, with_categories
 from .._display import format_count
-from .._history.tables import select_regions, warn
+from .._history.tables import select_regions
 from .._lookups.result import Status
 from .._plan.expression_sql import list_dependencies, list_inputs
 from .._plan.primitives import check_plan, type_of
@@ -21,7 +21,7 @@ from .._queries.training_sql import ViewRead, Visibility, narrow
 from .._training.duckdb_engine import evaluate_expressions, open_database
 from .._training.examples import list_keys, list_returned_columns
 from .._training.job import Flush
-from ..errors import InvalidArgument
+from ..errors import InvalidArgument, warn
 from .lookup_log import LookupLog, to_logged_form
 from .skew_rows import Flags, JoinedLookups, choose, to_flags
 

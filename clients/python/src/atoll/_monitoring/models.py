@@ -12,15 +12,14 @@ from zoneinfo import ZoneInfo
 
 from .. import _messages as messages
 from .._admin.view_stats import EPOCH
-from .._client.core import Core, new_request_id
 from .._data.durations import parse_seconds
 from .._data.features import datetime_to_micros
 from .._data.frames import require_package
-from .._history.tables import warn
-from .._rpc.calls import Method, Operation
+from .._rpc.calls import Method, Operation, new_request_id
+from .._rpc.core import Core
 from .._training.manifest import Manifest
 from .._training.summary import to_baseline
-from ..errors import InvalidArgument, require_type
+from ..errors import InvalidArgument, require_type, warn
 
 if TYPE_CHECKING:
     import pyarrow

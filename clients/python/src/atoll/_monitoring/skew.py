@@ -91,7 +91,7 @@ class SkewCheck:
         differences = pa.concat_tables(tables)
         if has_derived_features(self.described):
             logs = [view.to_logged_view(tables) for view, (_, tables) in zip(views, results)]
-            derived, derived_tables = DerivedCheck(self, logs).run()
+            derived, derived_tables = DerivedCheck(self.described, self.status, self.start, logs).run()
             by_name |= {feature.name: feature for feature in derived}
             names = pa.array([feature.name for feature in derived])
             direct = differences.filter(~pc.field("feature").isin(names))

@@ -29,8 +29,6 @@ from .skew_rows import Flags, JoinedLookups, LoggedView, choose, find_indexes, t
 if TYPE_CHECKING:
     import pyarrow
 
-    from .skew import SkewCheck
-
 # If several inputs differ, the first of their causes counts. So no input excuses an unexplained one.
 RANKED_CAUSES = list(dict.fromkeys(["unexplained", "unavailable", "definitions", *CAUSES]))
 UNEXPLAINED, UNAVAILABLE, DEFINITIONS = range(3)
@@ -82,12 +80,18 @@ class _Keys:
 class DerivedCheck:
     """Compares the derived features of one service."""
 
-    def __init__(self, check: SkewCheck, views: list[LoggedView]) -> None:
-        self._plan = check.described
+    def __init__(
+        self,
+        plan: messages.DescribeTrainingSetResponse,
+        status: messages.HistoryStatusResponse,
+        start: int,
+        views: list[LoggedView],
+    ) -> None:
+        self._plan = plan
         self._views = views
-        self._region_names = {region.id: region.name for region in check.status.regions}
+        self._region_names = {region.id: region.name for region in status.regions}
         self._lookups = JoinedLookups(self._plan, [view.rows for view in views])
-        self._is_recent = self._lookups.times >= check.start
+        self._is_recent = self._lookups.times >= start
         self._nowhere = np.zeros(len(self._lookups), bool)
         self._has_erased_key = self._any(self._read_flags(view, "_is_erased") for view in range(len(views)))
         columns = [*self._plan.columns, *self._plan.request, *self._plan.computed]

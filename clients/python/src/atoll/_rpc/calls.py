@@ -7,6 +7,7 @@ the same decisions.
 
 from __future__ import annotations
 
+import os
 import random
 import time
 from collections.abc import Callable, Generator
@@ -248,3 +249,11 @@ def parse_addresses(address: str | list[str]) -> list[str]:
                 argument="address",
             )
     return list(dict.fromkeys(addresses))
+
+
+def new_request_id() -> bytes:
+    """Returns a UUID of version 7, which starts with the time in milliseconds."""
+    number = time.time_ns() // 1_000_000 << 80 | int.from_bytes(os.urandom(10), "big")
+    number = number & ~(0xF << 76) | 0x7 << 76
+    number = number & ~(0x3 << 62) | 0x2 << 62
+    return number.to_bytes(16, "big")

@@ -17,7 +17,7 @@ from .. import _messages as messages
 from .._data.features import NEVER, format_micros
 from .._display import format_count
 from .._history.access import HistoryAccess
-from .._history.tables import Gap, read_gaps, read_recorded_gaps, read_statistics, select_regions, warn
+from .._history.tables import Gap, read_gaps, read_recorded_gaps, read_statistics, select_regions
 from .._plan import expression_sql
 from .._plan.coverage import Coverage, Reason, Shortfall
 from .._plan.primitives import Primitive, check_plan, list_rounds, list_used_columns
@@ -27,7 +27,7 @@ from .._queries.stream_history import find_stream_gaps, list_stream_files, plan_
 from .._queries.stream_sql import add_archived_events
 from .._queries.stream_timeline import INHERITED_LOAD, list_build_periods, list_erasure_rules
 from .._queries.training_sql import Known, Query, ViewRead, Visibility
-from ..errors import IncompleteHistory, InvalidArgument, NotFound
+from ..errors import IncompleteHistory, InvalidArgument, NotFound, warn
 from .duckdb_engine import DuckDbEngine, open_database
 from .examples import Examples
 from .manifest import Manifest

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 from .. import _messages as messages
-from .._history.tables import warn
 from .._plan.primitives import list_window_steps
 from .._plan.sql import listed, select
 from .._queries.aggregate_sql import LIST_STRING_BYTES, list_filter_conditions, list_length_conditions
 from .._queries.training_sql import ViewRead
+from ..errors import warn
 
 # A warning names so many values of a field, and so many characters of each.
 NAMED_VALUES = 5

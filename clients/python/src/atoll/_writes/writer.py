@@ -17,8 +17,7 @@ from typing import Any
 
 import numpy as np
 
-from .._history.tables import warn
-from ..errors import Error, InvalidArgument, describe, renumber_rows
+from ..errors import Error, InvalidArgument, describe, renumber_rows, warn
 from .result import RejectedRow, WriteResult, describe_uncounted
 from .rule import WriteRule
 from .unfinished import REPEAT_ADVICE
