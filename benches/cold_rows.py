@@ -25,15 +25,16 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import atoll
 import grpc
 import numpy as np
+from events import Server, random, run_server
+from ranker import Send, measure_latencies
+
+import atoll
 from atoll import _messages as messages
 from atoll._lookups.operations import LOOKUP
 from atoll._lookups.request import MATRIX_TYPES
 from atoll._rpc.connection import CHANNEL_OPTIONS
-from events import Server, random, run_server
-from ranker import Send, measure_latencies
 
 FEATURES = [f"x{n}" for n in range(58)]
 ROWS_PER_LOOKUP = 51

@@ -36,24 +36,17 @@ from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-import atoll
 import grpc
 import numpy as np
 import pyarrow as pa
 import redis
+from events import DAY, ENTITIES, MINUTE, STREAM_FIELDS, define_view, now_micros, run_server
+
+import atoll
 from atoll import _messages as messages
 from atoll._lookups.operations import LOOKUP
 from atoll._lookups.request import MATRIX_TYPES
 from atoll._rpc.connection import CHANNEL_OPTIONS
-from events import (
-    DAY,
-    ENTITIES,
-    MINUTE,
-    STREAM_FIELDS,
-    define_view,
-    now_micros,
-    run_server,
-)
 
 USERS = 20_000
 AUTHORS = 2_000
