@@ -26,7 +26,7 @@ mod watermarks;
 #[cfg(test)]
 mod simulation;
 
-use assignment::{SourceReadPlan, plan_sources};
+use assignment::plan_sources;
 use async_trait::async_trait;
 pub use connector::SourceConnector;
 pub use mapping_check::check_mappings;
@@ -42,12 +42,18 @@ use raft::{
 pub use reader::{MAX_IN_FLIGHT_KIB, ReaderEnvironment};
 use registry::Catalog;
 use replication::PrimaryId;
-use runtime::workers::{Workers, record_error};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use runtime::{
+    Jobs,
+    workers::{Workers, record_error},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use supervisor::supervise_source;
 use tokio::{
     sync::watch,
-    task::JoinSet,
     time::{MissedTickBehavior, interval},
 };
 pub use watermarks::{WatermarkPoller, WatermarkReporter};
@@ -95,27 +101,27 @@ impl IngestService {
     /// that one that returns is not read before its last readers have ended.
     async fn follow_definitions(self: Arc<Self>) {
         let mut catalogs = self.environment.catalogs.clone();
-        let mut plans: BTreeMap<SourceId, watch::Sender<Option<Arc<SourceReadPlan>>>> =
-            BTreeMap::new();
-        let mut supervisors = JoinSet::new();
+        let mut supervisors = Jobs::default();
+        let mut sources = BTreeSet::<SourceId>::new();
         loop {
             let catalog = Arc::clone(&catalogs.borrow_and_update());
-            let mut wanted = plan_sources(&catalog, self.region, self.environment.injected_bug);
-            for (id, plan) in &plans {
-                let new_plan = wanted.remove(id).map(Arc::new);
-                plan.send_if_modified(|present| {
+            let plans = plan_sources(&catalog, self.region, self.environment.injected_bug);
+            let plans: BTreeMap<_, _> =
+                plans.into_iter().map(|(id, plan)| (id, Arc::new(plan))).collect();
+            sources.extend(plans.keys());
+            supervisors.update_with_state(sources.iter().copied(), |id| {
+                let (sender, receiver) = watch::channel(plans.get(id).cloned());
+                (sender, supervise_source(Arc::clone(&self), receiver))
+            });
+            for (id, sender) in supervisors.states() {
+                let new_plan = plans.get(id).cloned();
+                sender.send_if_modified(|present| {
                     let is_new = *present != new_plan;
                     *present = new_plan;
                     is_new
                 });
             }
-            for (id, plan) in wanted {
-                let (sender, receiver) = watch::channel(Some(Arc::new(plan)));
-                plans.insert(id, sender);
-                supervisors.spawn(supervise_source(Arc::clone(&self), receiver));
-            }
-            let is_read = |id| plans.get(&id).is_some_and(|plan| plan.borrow().is_some());
-            self.table.retain(is_read);
+            self.table.retain(|id| plans.contains_key(&id));
             self.forget_removed_sources(&catalog).await;
             if catalogs.changed().await.is_err() {
                 return;

@@ -36,10 +36,10 @@ use proto::{
 };
 use raft::placement::Placement;
 use registry::Catalog;
-use runtime::{BlockingExecutor, workers::spawn_subtask};
+use runtime::{BlockingExecutor, Jobs};
 use std::{collections::BTreeMap, sync::Arc};
 pub(crate) use superseded::KEY_WAS_DELETED;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, watch};
 pub use writer::{AwaitCounted, CountWaiter, StreamWriter};
 
 /// Limits the memory of all followers of a node. A row takes about 200 bytes.
@@ -93,22 +93,16 @@ impl StreamFollowers {
         let mut catalogs = self.environment.catalogs.clone();
         let mut placements = self.environment.placements.clone();
         let row_permits = Arc::new(Semaphore::new(MAX_ROWS_IN_FLIGHT));
-        // A follower ends when its sender is dropped.
-        let mut followers = BTreeMap::<Assignment, (Arc<Follower>, oneshot::Sender<()>)>::new();
+        let mut followers = Jobs::default();
         loop {
             let catalog = Arc::clone(&catalogs.borrow_and_update());
             let placement = Arc::clone(&placements.borrow_and_update());
-            let mut earlier = std::mem::take(&mut followers);
-            let mut running = FollowerMap::new();
-            for assignment in self.assign_partitions(&catalog, &placement) {
-                let (follower, stop) = earlier
-                    .remove(&assignment)
-                    .unwrap_or_else(|| self.start(assignment, &row_permits));
-                running.insert((assignment.stream, assignment.partition), Arc::clone(&follower));
-                followers.insert(assignment, (follower, stop));
-            }
-            drop(earlier);
-            self.running.send_replace(running);
+            let wanted = self.assign_partitions(&catalog, &placement);
+            followers.update_with_state(wanted, |assignment| self.start(*assignment, &row_permits));
+            let running = followers.states().map(|(assignment, follower)| {
+                ((assignment.stream, assignment.partition), Arc::clone(follower))
+            });
+            self.running.send_replace(running.collect());
             tokio::select! {
                 biased;
                 changed = catalogs.changed() => changed?,
@@ -121,21 +115,19 @@ impl StreamFollowers {
         &self,
         assignment: Assignment,
         row_permits: &Arc<Semaphore>,
-    ) -> (Arc<Follower>, oneshot::Sender<()>) {
+    ) -> (Arc<Follower>, impl Future<Output = ()> + use<>) {
         let environment = Arc::clone(&self.environment);
         let follower = Arc::new(Follower::new(environment, assignment, Arc::clone(row_permits)));
-        let (stop, stopped) = oneshot::channel();
         let running = Arc::clone(&follower);
-        spawn_subtask(async move {
+        let job = async move {
             // A follower can stop at any moment, because views skip the events that they have counted.
             tokio::select! {
                 biased;
-                _ = stopped => {}
                 () = running.follow() => {}
                 () = running.clean_up_regularly() => {}
             }
-        });
-        (follower, stop)
+        };
+        (follower, job)
     }
 
     fn assign_partitions(&self, catalog: &Catalog, placement: &Placement) -> Vec<Assignment> {

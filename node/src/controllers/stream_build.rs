@@ -9,11 +9,6 @@ pub mod flush;
 mod steps;
 
 use crate::{admin::AdminHandler, node::Node};
-use futures::{
-    FutureExt as _, StreamExt as _,
-    future::{AbortHandle, abortable},
-    stream::FuturesUnordered,
-};
 use history::BuildBlockedError;
 use proto::{
     event_stream::StreamPartition,
@@ -21,12 +16,8 @@ use proto::{
 };
 use raft::placement::Placement;
 use registry::{Catalog, catalog::CatalogView, stream::build::BuildChange};
-use runtime::{wait_for_next_period, workers::record_error};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use runtime::{Jobs, wait_for_next_period, workers::record_error};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use steps::StreamBuilder;
 use tokio::time::{Instant, sleep};
 
@@ -63,30 +54,18 @@ enum Task {
 /// Starts and stops this node's jobs for as long as the node runs.
 pub async fn run(admin: Arc<AdminHandler>) -> anyhow::Result<()> {
     let mut catalogs = admin.catalog_feed.subscribe();
-    let builder = StreamBuilder::new(Arc::clone(&admin));
-    let mut handles = BTreeMap::<Job, AbortHandle>::new();
-    let mut running = FuturesUnordered::new();
+    let builder = Arc::new(StreamBuilder::new(Arc::clone(&admin)));
+    let mut jobs = Jobs::default();
     loop {
         let catalog = Arc::clone(&catalogs.borrow_and_update());
-        let mut obsolete = std::mem::take(&mut handles);
-        let mut jobs = list_jobs(&admin.node, &catalog);
-        jobs.extend(list_erasure_jobs(&admin.node, &catalog));
-        for job in jobs {
-            if let Some(handle) = obsolete.remove(&job) {
-                handles.insert(job, handle);
-            } else {
-                let (future, handle) = abortable(repeat(&builder, job).boxed());
-                running.push(future);
-                handles.insert(job, handle);
-            }
-        }
-        obsolete.values().for_each(AbortHandle::abort);
+        let mut wanted = list_jobs(&admin.node, &catalog);
+        wanted.extend(list_erasure_jobs(&admin.node, &catalog));
+        jobs.update(wanted, |job| repeat(Arc::clone(&builder), *job));
         builder.forget_removed_streams(&catalog);
         tokio::select! {
             biased;
             changed = catalogs.changed() => changed?,
             () = wait_for_next_period(CHECK_INTERVAL) => {}
-            Some(_) = running.next() => {}
         }
     }
 }
@@ -192,7 +171,7 @@ fn list_own_slices(
 }
 
 /// Repeats a job until it is dropped. Even after a success, the node may have got further slices.
-async fn repeat(builder: &StreamBuilder, job: Job) {
+async fn repeat(builder: Arc<StreamBuilder>, job: Job) {
     let mut pause = MIN_PAUSE;
     let mut failing_since: Option<Instant> = None;
     let mut failures = 0;
