@@ -1,6 +1,7 @@
 //! Formats numbers, times and texts for people. Templates call these methods on their values.
 
 use askama::filters::{Html, HtmlSafe, escape};
+use byte_unit::{Byte, UnitType};
 use jiff::Timestamp;
 use proto::plural;
 use serde_json::value::RawValue;
@@ -57,10 +58,8 @@ pub trait Number {
     }
 
     fn in_bytes(&self) -> String {
-        const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-        let bytes = self.to_f64();
-        let unit = (0..UNITS.len()).rfind(|unit| bytes >= 1024_f64.powi(*unit as i32)).unwrap_or(0);
-        format!("{}\u{a0}{}", (bytes / 1024_f64.powi(unit as i32)).grouped(), UNITS[unit])
+        let size = Byte::from_u64(self.to_f64() as u64).get_appropriate_unit(UnitType::Binary);
+        format!("{}\u{a0}{}", size.get_value().grouped(), size.get_unit())
     }
 
     /// A number of seconds, in the unit that needs few digits.

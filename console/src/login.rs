@@ -15,6 +15,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, Method, StatusCode, header, request::Parts},
     response::{AppendHeaders, Html, IntoResponse as _, Redirect, Response},
 };
+use cookie::Cookie;
 use datapath::error::ApiError;
 use gateway::{access::Permission, http::check_origin, local_client::LocalClient};
 use proto::reason::ErrorReason;
@@ -42,7 +43,7 @@ struct LoginPage<'a> {
 /// Identifies the caller by the cookie or, without one, by the header `authorization`.
 pub fn authenticate(console: &Console, headers: &HeaderMap) -> Result<LocalClient, ApiError> {
     match find_token(headers) {
-        Some(token) => authenticate_token(console, token),
+        Some(token) => authenticate_token(console, &token),
         None => LocalClient::new(&console.gateway, headers),
     }
 }
@@ -71,7 +72,7 @@ pub async fn show(State(console): State<Arc<Console>>, request: Request) -> Resp
     };
     // The provider usually still knows the person, and sends a new token without asking.
     if let Some(url) =
-        find_token(headers).and_then(|token| single_sign_on::find_renewal(&console, token, next))
+        find_token(headers).and_then(|token| single_sign_on::find_renewal(&console, &token, next))
     {
         return ([(header::SET_COOKIE, expired_cookie())], Redirect::to(&url)).into_response();
     }
@@ -155,19 +156,17 @@ fn authenticate_token(console: &Console, token: &str) -> Result<LocalClient, Api
     )
 }
 
-fn find_token(headers: &HeaderMap) -> Option<&str> {
+fn find_token(headers: &HeaderMap) -> Option<String> {
     find_cookie(headers, COOKIE)
 }
 
-pub fn find_cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
+pub fn find_cookie(headers: &HeaderMap, name: &str) -> Option<String> {
     // Other programs on the same host may have set cookies that are not text.
-    let cookies = headers
-        .get_all(header::COOKIE)
-        .iter()
-        .flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
-    let mut cookies =
-        cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='));
-    cookies.find(|(name, _)| *name == wanted).map(|(_, value)| value)
+    let lines = headers.get_all(header::COOKIE).iter();
+    let lines = lines.map(|line| String::from_utf8_lossy(line.as_bytes()));
+    let cookie =
+        lines.flat_map(Cookie::split_parse).flatten().find(|cookie| cookie.name() == name)?;
+    Some(cookie.value().to_owned())
 }
 
 /// A link to the form must not lead to another site afterwards.

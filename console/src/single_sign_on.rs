@@ -109,7 +109,7 @@ pub async fn finish(State(console): State<Arc<Console>>, request: Request) -> Re
     let (request, _) = request.into_parts();
     let parameters = Parameters::from_query(&request.uri);
     let login = find_cookie(&request.headers, COOKIE)
-        .and_then(|cookie| serde_urlencoded::from_str(cookie).ok());
+        .and_then(|cookie| serde_urlencoded::from_str(&cookie).ok());
     let Some(login) = login.filter(|login: &PendingLogin| login.state == parameters.get("state"))
     else {
         let message = "this login did not begin in this tab, or it took too long; log in again";

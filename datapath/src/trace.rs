@@ -5,6 +5,7 @@
 //! sees a slow call in a tracing tool can search for its trace id in the logs of every node.
 
 use axum::http::HeaderMap;
+use data_encoding::HEXLOWER;
 use std::fmt;
 
 /// The name of the HTTP and gRPC header.
@@ -85,31 +86,23 @@ impl TraceContext {
     }
 }
 
-/// Decodes lowercase hexadecimal digits; the standard forbids uppercase ones.
+/// Decodes `2 * N` lowercase hexadecimal digits; the standard forbids uppercase ones.
 fn decode_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
+    HEXLOWER.decode_mut(text, &mut bytes).ok()?;
     Some(bytes)
 }
 
 /// Formats the value of the header.
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("00-")?;
-        for (index, byte) in self.0.iter().enumerate() {
-            if index == Self::PARENT_OFFSET || index == Self::FLAGS_OFFSET {
-                f.write_str("-")?;
-            }
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        write!(
+            f,
+            "00-{}-{}-{:02x}",
+            HEXLOWER.encode_display(self.trace_id()),
+            HEXLOWER.encode_display(self.parent_span_id()),
+            self.0[Self::FLAGS_OFFSET]
+        )
     }
 }
 

@@ -17,9 +17,11 @@ pub mod state_machine;
 pub mod suggestion;
 
 pub mod conversion;
+pub mod lenient_json;
 pub mod types;
 pub mod value;
 
+pub mod backoff;
 pub mod duration;
 pub mod environment;
 pub mod hlc;

@@ -10,6 +10,7 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 use std::{fmt, time::Duration};
+use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// A UUID of version 7. It contains the time at which it was issued, so ids that are too old can be
@@ -102,13 +103,7 @@ impl RequestId {
 
 impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, byte) in self.0.iter().enumerate() {
-            if matches!(i, 4 | 6 | 8 | 10) {
-                f.write_str("-")?;
-            }
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        write!(f, "{}", Uuid::from_bytes(self.0))
     }
 }
 
@@ -122,16 +117,8 @@ impl std::str::FromStr for RequestId {
     type Err = InvalidRequestIdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b'-').collect();
-        if digits.len() != 32 || !digits.is_ascii() {
-            return Err(InvalidRequestIdError);
-        }
-        let parse_byte = |pair: &[u8]| {
-            let pair_text = std::str::from_utf8(pair).map_err(|_| InvalidRequestIdError)?;
-            u8::from_str_radix(pair_text, 16).map_err(|_| InvalidRequestIdError)
-        };
-        let bytes: Vec<u8> = digits.chunks_exact(2).map(parse_byte).collect::<Result<_, _>>()?;
-        Self::from_bytes(&bytes)
+        let id = Uuid::try_parse(text).map_err(|_| InvalidRequestIdError)?;
+        Self::from_bytes(id.as_bytes())
     }
 }
 

@@ -40,24 +40,12 @@ pub fn find_similar_name<'a>(given: &str, names: impl Iterator<Item = &'a str>) 
         .map(|(_, name)| name)
 }
 
-/// The Levenshtein distance over bytes; names are ASCII.
 fn edit_distance(left: &str, right: &str) -> usize {
-    let left = left.as_bytes();
-    let right = right.as_bytes();
-    // The distance between two long texts is of no use, and the limit keeps the table small.
+    // The distance between two long texts is of no use, and takes quadratic time.
     if left.len() > 200 || right.len() > 200 {
         return usize::MAX;
     }
-    let mut previous_row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in right.iter().enumerate() {
-            let replaced = previous_row[j] + usize::from(a != b);
-            row.push(replaced.min(previous_row[j + 1] + 1).min(row[j] + 1));
-        }
-        previous_row = row;
-    }
-    previous_row[right.len()]
+    strsim::levenshtein(left, right)
 }
 
 #[cfg(test)]

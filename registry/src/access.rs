@@ -9,6 +9,7 @@ mod secret;
 pub use rotation::{AuthorityRotation, RotationChange, RotationPhase};
 pub use secret::{InvalidTokenError, TokenSecret};
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use proto::{
     id::{NodeId, TokenId},
     limits::{GRANTS_PER_TOKEN, TOKEN_NAME_BYTES, TOKENS},
@@ -205,7 +206,7 @@ impl fmt::Debug for TokenHash {
 
 impl From<TokenHash> for String {
     fn from(hash: TokenHash) -> Self {
-        hash.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        HEXLOWER.encode(&hash.0)
     }
 }
 
@@ -213,15 +214,9 @@ impl TryFrom<String> for TokenHash {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let mut bytes = [0; 32];
-        if text.len() != 64 || !text.is_ascii() {
-            return Err("a hash has 64 hexadecimal digits");
-        }
-        for (index, byte) in bytes.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16)
-                .map_err(|_| "a hash has hexadecimal digits")?;
-        }
-        Ok(Self(bytes))
+        let invalid = "a hash has 64 hexadecimal digits";
+        let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).map_err(|_| invalid)?;
+        bytes.try_into().map(Self).map_err(|_| invalid)
     }
 }
 

@@ -1,5 +1,8 @@
 //! Finds out how much memory this process may use: the lowest limit of its control group (cgroup) and
 //! of the groups above it, or else the memory of the machine.
+//!
+//! The crate `sysinfo` finds no limit at all if one of these groups lacks the memory controller, so a
+//! node would plan with more memory than a parent group allows.
 
 use std::{
     fs,
@@ -95,6 +98,13 @@ mod tests {
         assert_eq!(limit("2048\n", "4096\n"), Some(2_048));
         assert_eq!(limit("max\n", "max\n"), Some(16_384));
         assert_eq!(limit("max\n", "99999\n"), Some(16_384));
+    }
+
+    #[test]
+    fn limit_of_the_parent_counts_if_the_group_lacks_the_memory_controller() {
+        let group = ("/proc/self/cgroup", "0::/batch/job\n");
+        let parent = ("/sys/fs/cgroup/batch/memory.max", "2048\n");
+        assert_eq!(limit_with(&[MACHINE, VERSION_2, group, parent]), Some(2_048));
     }
 
     #[test]

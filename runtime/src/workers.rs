@@ -3,6 +3,7 @@
 
 use futures::future::{BoxFuture, select};
 use parking_lot::Mutex;
+use proto::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
 use tokio::{
@@ -261,7 +262,7 @@ fn fail_on_demand(task: Task) -> Task {
 }
 
 async fn restart_until_stop(start: Box<dyn Fn() -> Task + Send>, stop: watch::Receiver<bool>) {
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     loop {
         let started_at = Instant::now();
         let result = start().await;
@@ -269,11 +270,10 @@ async fn restart_until_stop(start: Box<dyn Fn() -> Task + Send>, stop: watch::Re
             return set_state(WorkerState::Done);
         }
         if started_at.elapsed() > MAX_BACKOFF {
-            backoff = MIN_BACKOFF;
+            backoff.reset();
         }
         record_end(result, WorkerState::Backoff);
-        sleep(backoff).await;
-        backoff = MAX_BACKOFF.min(2 * backoff);
+        sleep(backoff.next_pause()).await;
         CURRENT.with(|worker| worker.lock().restart_count += 1);
         set_state(WorkerState::Running);
     }

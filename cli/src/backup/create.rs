@@ -13,8 +13,7 @@ use client::{
 };
 use futures::{StreamExt as _, stream};
 use net::object_location::{ObjectLocation, ObjectStoreError};
-use proto::codec::DecodeError;
-use proto::format::ClusterFormat;
+use proto::{backoff::Backoff, codec::DecodeError, format::ClusterFormat};
 use registry::{Catalog, Registry, command::format_of_backup};
 use shards::backup::{
     manifest::{
@@ -212,7 +211,7 @@ impl BackupRun<'_> {
 
     /// Reads one part, and repeats failed attempts.
     async fn read_part(&self, shard: u32, residency: u32) -> anyhow::Result<BackupPart> {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = Backoff::without_limit(FIRST_PAUSE);
         for attempt in 1.. {
             let part_error = match self.read_part_once(shard, residency).await {
                 Ok(part) => return Ok(part),
@@ -225,8 +224,7 @@ impl BackupRun<'_> {
             if is_permanent || attempt == MAX_ATTEMPTS {
                 bail!("shard {shard} could not be backed up: {part_error}");
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(backoff.next_pause()).await;
         }
         bail!("shard {shard} was not tried")
     }

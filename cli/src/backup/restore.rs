@@ -14,7 +14,7 @@ use client::{
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use node::config::{ClusterConfig, ConfigDuration, LinkTransport, RegionSection};
-use proto::{codec::DecodeError, record::RecordView};
+use proto::{backoff::Backoff, codec::DecodeError, record::RecordView};
 use registry::{Registry, state::View};
 use shards::backup::{
     manifest::BackupPart,
@@ -260,14 +260,13 @@ async fn retry<A, F: Future<Output = Result<A, ClientError>>>(
     call: impl Fn() -> F,
 ) -> Result<A, ClientError> {
     let started = Instant::now();
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
     loop {
         match call().await {
             Err(error) if error.is_retryable() && started.elapsed() < timeout => {}
             response => return response,
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_PAUSE);
+        tokio::time::sleep(backoff.next_pause()).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{arguments::AccessArguments, context::CommandContext, view::builds};
 use crate::output::format_table;
+use byte_unit::{Byte, UnitType};
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, duration};
 use gateway::cluster::json;
@@ -202,22 +203,20 @@ fn group_row(group: &GroupStatus) -> [String; 5] {
 
 /// Formats a number of bytes with a binary unit.
 pub fn format_bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut scaled = count as f64;
-    let mut unit = 0;
-    while scaled >= 1_024.0 && unit + 1 < UNITS.len() {
-        scaled /= 1_024.0;
-        unit += 1;
-    }
-    match unit {
-        0 => format!("{count} B"),
-        _ => format!("{scaled:.1} {}", UNITS[unit]),
-    }
+    format!("{:.1}", Byte::from_u64(count).get_appropriate_unit(UnitType::Binary))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_have_one_decimal_unless_they_are_in_bytes() {
+        assert_eq!(
+            [0, 1_023, 1_024, 1_536, 5 << 30].map(format_bytes),
+            ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "5.0 GiB"]
+        );
+    }
 
     #[test]
     fn status_shows_under_replicated_shards_and_warnings() {

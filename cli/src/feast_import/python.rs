@@ -1,5 +1,8 @@
 //! Parses the small part of Python that computed features can express: one function that consists
 //! of assignments and a `return`. Everything else is an error, so no code is ever skipped.
+//!
+//! No library fits: `rustpython-parser` is unmaintained, and Ruff's parser has no stable interface and
+//! would add more than 30 crates to the build.
 
 /// Bounds the recursion of the parser, and of everything that walks its trees.
 const MAX_DEPTH: usize = 64;

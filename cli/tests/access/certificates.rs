@@ -5,6 +5,7 @@ use super::secured_test_nodes::{
     SecuredNodeOptions, SecuredTestNodes, connect_as_peer, get_over_tls, get_without_tls,
     has_certificate_for, is_private, read_gateway_certificate,
 };
+use data_encoding::HEXLOWER;
 use peer::security::{CertificateAuthority, CertificateRequest, NodeCredentials};
 use proto::id::NodeId;
 use rcgen::{KeyPair, PublicKeyData as _};
@@ -65,10 +66,9 @@ fn sign_credentials_at(
         CertificateAuthority::from_key_pem(&nodes.read_secret(authority_node, "authority.key"))
             .unwrap();
     let key = KeyPair::from_pem(&nodes.read_secret(node, "node.key")).unwrap();
-    let digits = key.der_bytes().iter().map(|byte| format!("{byte:02x}"));
     let request = CertificateRequest {
         node: read_node_id(nodes, node),
-        public_key: digits.collect(),
+        public_key: HEXLOWER.encode(key.der_bytes()),
         names: vec!["localhost".into(), "127.0.0.1".into()],
     };
     let cluster = read_credentials(nodes, authority_node).cluster;

@@ -13,7 +13,7 @@ use super::{
 use crate::security::{PeerProof, PeerSecurity};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use proto::id::NodeId;
+use proto::{backoff::Backoff, id::NodeId};
 use std::{
     collections::BTreeMap,
     io,
@@ -139,7 +139,7 @@ async fn maintain(
     pending_calls: Arc<PendingCalls>,
     was_refused: Arc<AtomicBool>,
 ) {
-    let mut pause = MIN_RETRY_PAUSE;
+    let mut backoff = Backoff::new(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE);
     while !frames.is_closed() || !frames.is_empty() {
         // Created for each connection: the node may have joined its cluster since the last one.
         let hello = shared.local_node.hello(node, class);
@@ -154,7 +154,7 @@ async fn maintain(
                 }
                 tracing::debug!(%address, ?class, %error, "the connection to a node broke");
                 if was_open {
-                    pause = MIN_RETRY_PAUSE;
+                    backoff.reset();
                     shared.handler.connection_changed(node, class, ConnectionEvent::Lost);
                 } else if let Some(next) = shared.addresses.lock().next_address(node, &address) {
                     next.clone_into(&mut shared_address.lock());
@@ -174,8 +174,7 @@ async fn maintain(
                 reject(&frame, &pending_calls);
             }
         };
-        let _ = timeout(pause, reject_all).await;
-        pause = (pause * 2).min(MAX_RETRY_PAUSE);
+        let _ = timeout(backoff.next_pause(), reject_all).await;
     }
 }
 

@@ -39,6 +39,7 @@ use compaction::Compaction;
 use files::{FileOwner, FileSwap, Operation, SkipReason};
 use net::object_location::ObjectLocation;
 use proto::{
+    backoff::Backoff,
     environment::Clock,
     id::{Revision, RowSetId, ViewId},
 };
@@ -64,7 +65,7 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let period = history.config.grace_period() / 4;
     let mut next_round = Instant::now() + period.min(MAX_FIRST_WAIT);
     let mut next_copy = Instant::now();
-    let mut copy_pause = CHECK_INTERVAL;
+    let mut copy_backoff = Backoff::new(CHECK_INTERVAL, period);
     let mut recorded_revision = Revision(0);
     loop {
         sleep(next_round.saturating_duration_since(Instant::now()).min(CHECK_INTERVAL)).await;
@@ -76,8 +77,7 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
         let is_restoring = history.shards.catalog().registry().restore_progress.is_some();
         if history.lacks_earlier_history() && !is_restoring && Instant::now() >= next_copy {
             copy::copy_tables(&history, Instant::now() + period).await?;
-            next_copy = Instant::now() + copy_pause;
-            copy_pause = period.min(2 * copy_pause);
+            next_copy = Instant::now() + copy_backoff.next_pause();
         }
         if Instant::now() >= next_round {
             maintain_tables(&history, &mut recorded_revision).await?;

@@ -18,6 +18,7 @@ use history::table::view_path;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
+    backoff::Backoff,
     erasure::KeyDigest,
     event_stream::StreamPartition,
     id::{NodeId, RegionId, RowSetId, ShardId},
@@ -202,10 +203,9 @@ impl AdminHandler {
 
     async fn wait_until_unreadable(&self, region: RegionId, request: &ReportErasures) {
         let key_count = request.entries.digests.len() as u64;
-        let mut pause = FIRST_POLL_PAUSE;
+        let mut backoff = Backoff::new(FIRST_POLL_PAUSE, MAX_POLL_PAUSE);
         while self.fetch_erasure_report(region, request).await.unreadable < key_count {
-            sleep(pause).await;
-            pause = (2 * pause).min(MAX_POLL_PAUSE);
+            sleep(backoff.next_pause()).await;
         }
     }
 

@@ -1,12 +1,13 @@
 //! Numbers, sizes and durations as people write them: `500M`, `800GiB`, `500ms`.
 
+use byte_unit::Byte;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{Error, Visitor},
 };
 use std::{fmt, str::FromStr, time::Duration};
 
-/// A number of bytes: `4096`, `64MiB`, `2GB`.
+/// A number of bytes: `4096`, `64MiB`, `1.5GiB`, `2GB`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "RawText", into = "String")]
 pub struct ByteSize(pub u64);
@@ -52,10 +53,10 @@ pub struct ParseUnitError {
     expected: &'static str,
 }
 
-fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+fn parse_count(text: &str) -> Option<u64> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let factor = units.iter().find(|(name, _)| *name == unit.trim())?.1;
+    let factor = COUNT_UNITS.iter().find(|(name, _)| *name == unit.trim())?.1;
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
@@ -73,9 +74,11 @@ impl FromStr for ByteSize {
     type Err = ParseUnitError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let expected = "a size such as 4096, 64MiB, 800GiB or 2TB";
-        parse(text.trim(), &SIZE_UNITS)
-            .map(Self)
-            .ok_or_else(|| ParseUnitError { given: text.into(), expected })
+        // Otherwise `64mb` would be a number of bits.
+        let ignores_case = true;
+        Byte::parse_str(text, ignores_case)
+            .map(|size| Self(size.as_u64()))
+            .map_err(|_| ParseUnitError { given: text.into(), expected })
     }
 }
 
@@ -83,7 +86,7 @@ impl FromStr for ItemCount {
     type Err = ParseUnitError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let expected = "a whole number such as 200, 50k, 500M or 2G";
-        parse(text.trim(), &COUNT_UNITS)
+        parse_count(text.trim())
             .map(Self)
             .ok_or_else(|| ParseUnitError { given: text.into(), expected })
     }
@@ -181,6 +184,14 @@ mod tests {
     }
 
     #[test]
+    fn size_may_have_a_fraction_and_a_unit_in_any_case() {
+        let sizes = [("1.5GiB", "1536MiB"), ("0.5 TB", "500GB"), ("64mb", "64MB"), ("2Gi", "2GiB")];
+        for (text, printed) in sizes {
+            assert_eq!(text.parse::<ByteSize>().unwrap().to_string(), printed);
+        }
+    }
+
+    #[test]
     fn size_may_be_a_plain_number() {
         for (text, bytes) in [("0", 0), ("4096", 4_096), ("\"4096\"", 4_096)] {
             assert_eq!(serde_json::from_str::<ByteSize>(text).unwrap(), ByteSize(bytes));
@@ -193,7 +204,7 @@ mod tests {
 
     #[test]
     fn text_without_number_or_known_unit_is_refused_with_examples() {
-        for text in ["", "GiB", "5 parsecs", "-1s", "0.5us", "1.5GiB"] {
+        for text in ["", "GiB", "5 parsecs", "-1s", "0.5us", "1,5GiB", "20000000TiB"] {
             assert!(text.parse::<ByteSize>().is_err(), "{text:?} was accepted");
             assert!(text.parse::<ConfigDuration>().is_err(), "{text:?} was accepted");
             assert!(text.parse::<ItemCount>().is_err(), "{text:?} was accepted");

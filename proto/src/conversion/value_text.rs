@@ -10,6 +10,7 @@ use base64::{
     alphabet::STANDARD,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
+use data_encoding::HEXLOWER_PERMISSIVE;
 use jiff::{
     SignedDuration,
     civil::DateTime,
@@ -35,18 +36,10 @@ pub(super) fn to_bool(text: &str) -> Result<bool, ConversionError> {
 /// Decodes base64, or hexadecimal digits after `\x`, as PostgreSQL writes them.
 pub(super) fn to_bytes(text: &str) -> Result<Vec<u8>, ConversionError> {
     let bytes = match text.strip_prefix(r"\x") {
-        Some(digits) => decode_hex(digits),
+        Some(digits) => HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok(),
         None => BASE64.decode(text).ok(),
     };
     bytes.ok_or(ConversionError::NotBase64)
-}
-
-fn decode_hex(digits: &str) -> Option<Vec<u8>> {
-    let (pairs, []) = digits.as_bytes().as_chunks::<2>() else {
-        return None;
-    };
-    let to_value = |digit: u8| u8::try_from(char::from(digit).to_digit(16)?).ok();
-    pairs.iter().map(|&[high, low]| Some(to_value(high)? << 4 | to_value(low)?)).collect()
 }
 
 /// Decodes base64, with or without padding.

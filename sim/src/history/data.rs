@@ -2,6 +2,7 @@
 //!
 //! A value is stored as the bytes of its cell, which are exact for every type, including NaN.
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use proto::{id::ViewId, key::EntityKey};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use smallvec::SmallVec;
@@ -42,7 +43,7 @@ impl HexBytes {
 
 impl fmt::Display for HexBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.0, f)
     }
 }
 
@@ -61,14 +62,9 @@ impl Serialize for HexBytes {
 impl<'a> Deserialize<'a> for HexBytes {
     fn deserialize<D: Deserializer<'a>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
-        let digits = text.as_bytes();
-        let hex_digit = |digit: u8| char::from(digit).to_digit(16);
-        let parse_pair =
-            |pair: &[u8]| Some((hex_digit(pair[0])? << 4 | hex_digit(*pair.get(1)?)?) as u8);
-        let bytes: Option<SmallVec<[u8; 16]>> = digits.chunks(2).map(parse_pair).collect();
-        match bytes {
-            Some(bytes) => Ok(Self(bytes)),
-            None => Err(D::Error::custom(format_args!("{text:?} is not hexadecimal bytes"))),
+        match HEXLOWER_PERMISSIVE.decode(text.as_bytes()) {
+            Ok(bytes) => Ok(Self(bytes.into())),
+            Err(_) => Err(D::Error::custom(format_args!("{text:?} is not hexadecimal bytes"))),
         }
     }
 }

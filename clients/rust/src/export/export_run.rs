@@ -15,7 +15,7 @@ use crate::{
 use arrow_schema::Field;
 use bytes::Bytes;
 use net::object_location::{ObjectLocation, ObjectStoreError};
-use proto::reason::ErrorReason;
+use proto::{backoff::Backoff, reason::ErrorReason};
 use std::{
     collections::BTreeSet,
     sync::Arc,
@@ -225,7 +225,7 @@ impl ExportRun<'_> {
         part: u32,
         is_complete: bool,
     ) -> Result<(Option<CompletedShard>, u32), ExportError> {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = Backoff::without_limit(FIRST_PAUSE);
         for attempt in 1.. {
             match self.export_shard_once(part, is_complete).await {
                 Ok(done) => return Ok(done),
@@ -240,8 +240,7 @@ impl ExportRun<'_> {
                 Err(ShardExportError::Incomplete) if attempt == MAX_ATTEMPTS => break,
                 Err(ShardExportError::Client(_) | ShardExportError::Incomplete) => {}
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(backoff.next_pause()).await;
         }
         Err(ExportError::Incomplete { part })
     }

@@ -6,6 +6,7 @@
 use super::{column_binding::PartitionColumn, source::FileFormat};
 use crate::export::export_folder::COMPLETED_SHARD_PREFIX;
 use net::object_location::{self, ObjectLocation, ObjectStoreError};
+use percent_encoding::percent_decode_str;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -246,15 +247,7 @@ fn parse_partition(name: &str) -> Vec<PartitionColumn> {
 
 /// Replaces `%3A` by `:`, and so on.
 fn decode_percent(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, after)) = rest.split_first() {
-        let code = after.get(..2).filter(|_| byte == b'%');
-        let code = code.and_then(|code| u8::from_str_radix(str::from_utf8(code).ok()?, 16).ok());
-        bytes.push(code.unwrap_or(byte));
-        rest = if code.is_some() { &after[2..] } else { after };
-    }
-    String::from_utf8(bytes).unwrap_or_else(|_| text.to_owned())
+    percent_decode_str(text).decode_utf8().unwrap_or(text.into()).into_owned()
 }
 
 impl InputFile {

@@ -11,6 +11,7 @@ use crate::{
     value_text,
 };
 use proto::{
+    lenient_json::replace_non_finite,
     limits::FEATURES_PER_VIEW,
     reason::ErrorReason,
     types::{FeatureType, ScalarType},
@@ -288,26 +289,10 @@ fn invalid_line_error(line: &str, error: &serde_json::Error) -> RowError {
 
 /// Puts quotes around NaN and the infinities, which Python and DuckDB write although JSON has none.
 fn quote_non_finite_numbers(line: &str) -> String {
-    let mut quoted = String::new();
-    let mut rest = line;
-    let mut is_in_text = false;
-    let mut is_escaped = false;
-    while let Some(letter) = rest.chars().next() {
-        let mut numbers = ["NaN", "Infinity", "-Infinity"].into_iter();
-        if let Some(number) = numbers.find(|number| !is_in_text && rest.starts_with(number)) {
-            match number {
-                "NaN" => quoted.push_str(BARE_NAN),
-                _ => quoted.extend(["\"", number, "\""]),
-            }
-            rest = &rest[number.len()..];
-            continue;
-        }
-        is_in_text ^= letter == '"' && !is_escaped;
-        is_escaped = letter == '\\' && !is_escaped;
-        quoted.push(letter);
-        rest = &rest[letter.len_utf8()..];
-    }
-    quoted
+    replace_non_finite(line, |word| match word {
+        "NaN" => BARE_NAN.to_owned(),
+        _ => format!("\"{word}\""),
+    })
 }
 
 /// The text of a JSON string, or `None` for other values.

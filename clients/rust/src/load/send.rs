@@ -6,7 +6,7 @@ use crate::{
     gateway_error::GatewayError,
     request_id,
 };
-use proto::{plural::counted, reason::ErrorReason, request::RequestId};
+use proto::{backoff::Backoff, plural::counted, reason::ErrorReason, request::RequestId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -131,7 +131,7 @@ pub async fn send_and_report(
     mut report: impl FnMut(&GatewayError),
 ) -> Result<v1::WriteResponse, ClientError> {
     let started = Instant::now();
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     loop {
         let outcome = gateways.write_packed(request.clone(), limits.call_timeout).await;
         let retry_after = match outcome {
@@ -158,8 +158,8 @@ pub async fn send_and_report(
         };
         // The server's hint is a lower bound. The backoff still grows, so that a client that is
         // always refused retries less often.
-        sleep(retry_after.map_or(backoff, |hint| hint.max(backoff)).min(MAX_BACKOFF)).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        let hint = retry_after.unwrap_or_default().min(MAX_BACKOFF);
+        sleep(backoff.next_pause().max(hint)).await;
     }
 }
 

@@ -436,6 +436,7 @@ impl ShardFetch {
         } else {
             (REFUSED_PAUSE_MICROS, MAX_REFUSED_PAUSE_MICROS)
         };
+        // A `Backoff` does not fit, because the kind of pause can change with each round.
         let doublings = self.rounds.saturating_sub(1).min(16);
         let pause = first.saturating_mul(1 << doublings).min(max);
         let is_needed = (self.is_in_token || self.awaits_replacement) && self.fallback.is_none();

@@ -10,7 +10,7 @@
 //! tried only while no attempt may have reached a primary. Once the part may have been written in a
 //! region, it is attempted only there.
 
-use proto::reason::ErrorReason;
+use proto::{backoff::Backoff, reason::ErrorReason};
 use replication::write::WriteOutcome;
 use std::time::Duration;
 
@@ -41,11 +41,13 @@ pub struct RemainingTime {
 }
 
 /// The state of a part over its attempts.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct WriteAttempts {
     /// Whether an earlier attempt may have written the part.
     may_be_written: bool,
-    backoff: Duration,
+    backoff: Backoff,
+    /// The next pause. It is not used up by a retry in the next region, which starts at once.
+    pause: Duration,
     region_count: usize,
     region_index: usize,
 }
@@ -53,7 +55,9 @@ pub struct WriteAttempts {
 impl WriteAttempts {
     /// Creates the state of a part that this many regions may accept.
     pub fn new(region_count: usize) -> Self {
-        Self { may_be_written: false, backoff: INITIAL_BACKOFF, region_count, region_index: 0 }
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
+        let pause = backoff.next_pause();
+        Self { may_be_written: false, backoff, pause, region_count, region_index: 0 }
     }
 
     /// The index of the region for the next attempt, in the list of regions that may accept the
@@ -95,7 +99,7 @@ impl WriteAttempts {
                 !is_transient(error.reason)
             }
         };
-        let after = self.backoff;
+        let after = self.pause;
         if !is_final && remaining.total > after {
             if lacks_primary && !self.may_be_written && remaining.primary_wait <= after {
                 self.region_index = (self.region_index + 1) % self.region_count;
@@ -104,7 +108,7 @@ impl WriteAttempts {
                     return RetryDecision::Retry { after };
                 }
             }
-            self.backoff = (after * 2).min(MAX_BACKOFF);
+            self.pause = self.backoff.next_pause();
             return RetryDecision::Retry { after };
         }
         // The refusal applies to the last attempt only. An earlier one may still succeed.

@@ -3,9 +3,10 @@
 
 use super::{
     CertificateAuthority, FIRST_TOKEN,
-    node_identity::{AUTHORITY, CertificateRequest, NodeCredentials, SecretStore, encode_hex},
+    node_identity::{AUTHORITY, CertificateRequest, NodeCredentials, SecretStore},
     random_bits,
 };
+use data_encoding::HEXLOWER;
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, TokenId};
 use registry::access::{
@@ -88,7 +89,7 @@ impl AuthorityKeys {
             // The authority signs its certificate anew each time. All nodes get the registry's copy.
             authority: access.trusted_authorities().collect(),
             certificate: issued.certificate + &access.rotation.cross_certificates.concat(),
-            other_gossip: others.first().map(|other| encode_hex(&other.gossip_key())),
+            other_gossip: others.first().map(|other| HEXLOWER.encode(&other.gossip_key())),
             rotation_step: access.rotation.step,
             ..issued
         })

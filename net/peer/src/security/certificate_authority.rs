@@ -6,9 +6,10 @@
 //! registry.
 
 use super::{
-    node_identity::{CertificateRequest, NodeCredentials, encode_hex, public_key_bytes},
+    node_identity::{CertificateRequest, NodeCredentials, public_key_bytes},
     peer_tls::parse_certificate,
 };
+use data_encoding::HEXLOWER;
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::ClusterId;
 use rcgen::{
@@ -128,7 +129,7 @@ impl CertificateAuthority {
             names: request.names.clone(),
             not_after_millis: signed.not_after_millis,
             signed_at_millis: at_millis,
-            gossip: encode_hex(&self.gossip_key()),
+            gossip: HEXLOWER.encode(&self.gossip_key()),
             other_gossip: None,
             rotation_step: 0,
         })
@@ -146,7 +147,7 @@ impl CertificateAuthority {
     /// authorities never have the same name.
     fn params(&self) -> CertificateParams {
         let digest = ring::digest::digest(&ring::digest::SHA256, self.key.public_key_raw());
-        let digits = encode_hex(&digest.as_ref()[..8]);
+        let digits = HEXLOWER.encode(&digest.as_ref()[..8]);
         let mut name = DistinguishedName::new();
         name.push(DnType::OrganizationName, "Atoll");
         name.push(DnType::CommonName, format!("authority {digits}"));

@@ -1,6 +1,7 @@
 //! The identity of a node in a secure cluster: its key pair and the credentials that the authority
 //! issued.
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, NodeId};
 use rcgen::{KeyPair, PublicKeyData as _};
@@ -133,7 +134,7 @@ impl NodeKey {
 
     /// The public key, as hexadecimal digits.
     pub fn public_key_hex(&self) -> String {
-        encode_hex(self.0.der_bytes())
+        HEXLOWER.encode(self.0.der_bytes())
     }
 }
 
@@ -141,7 +142,7 @@ impl NodeKey {
 #[cfg(test)]
 pub(crate) fn generate_key_pair() -> Result<(String, String), CredentialsError> {
     let key = KeyPair::generate().map_err(credentials_error("create a key"))?;
-    Ok((key.serialize_pem(), encode_hex(key.der_bytes())))
+    Ok((key.serialize_pem(), HEXLOWER.encode(key.der_bytes())))
 }
 
 impl NodeCredentials {
@@ -168,10 +169,6 @@ pub struct CertificateRequest {
     pub names: Vec<String>,
 }
 
-pub(super) fn encode_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Decodes a public key from hexadecimal digits. Returns `None` if it is not an uncompressed P-256
 /// point.
 pub fn public_key_bytes(digits: &str) -> Option<Vec<u8>> {
@@ -179,10 +176,7 @@ pub fn public_key_bytes(digits: &str) -> Option<Vec<u8>> {
 }
 
 pub(super) fn decode_hex(digits: &str) -> Option<Vec<u8>> {
-    let is_valid = digits.len().is_multiple_of(2) && digits.is_ascii();
-    let indexes = (0..digits.len()).step_by(2);
-    let byte = |index: usize| u8::from_str_radix(&digits[index..index + 2], 16).ok();
-    is_valid.then(|| indexes.map(byte).collect()).flatten()
+    HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok()
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! Converts between JSON objects and Arrow rows, for checkpoints and other small tables. Times are
 //! microseconds since 1970.
+//!
+//! The crate `arrow-json` refuses the tables' time zone `UTC` unless Arrow is built with a second
+//! database of time zones, and it writes NaN as null.
 
 use arrow_array::{
     Array, ArrayRef, BooleanArray, Int32Array, Int64Array, ListArray, MapArray, RecordBatch,

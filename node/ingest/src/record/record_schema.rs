@@ -6,12 +6,12 @@ use crate::record::{
     field_shape::FieldShape,
     field_value::FieldValue,
     framing::read_message_indexes,
-    lenient_json::{parse_with_non_finite, remove_comments},
+    lenient_json::parse_with_non_finite,
     protobuf::ProtobufSchema,
     schema_registry::{RegisteredSchema, SchemaKind},
 };
 use anyhow::{Context as _, bail};
-use proto::panic_guard::catch_decoder_panic;
+use proto::{lenient_json::remove_comments, panic_guard::catch_decoder_panic};
 use serde_json::Value as Json;
 use std::fmt;
 

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use datapath::routing::region_view::RegionView;
 use parking_lot::Mutex;
 use proto::{
+    backoff::Backoff,
     id::{Epoch, Incarnation, Position, RowSetId, ShardId},
     key::KeyHash,
     record::RecordView,
@@ -192,7 +193,8 @@ impl Eraser {
     async fn remove(&self, rows: &ShardRows, records: Vec<Bytes>) -> anyhow::Result<()> {
         let records: Arc<[Bytes]> = records.into();
         let mut is_appended = false;
-        for attempt in 0..MAX_REMOVAL_ATTEMPTS {
+        let mut backoff = Backoff::without_limit(FIRST_COMMIT_PAUSE);
+        for _ in 0..MAX_REMOVAL_ATTEMPTS {
             if !is_appended {
                 let (reply, result) = oneshot::channel();
                 let records = Arc::clone(&records);
@@ -201,7 +203,7 @@ impl Eraser {
                 self.log_thread.send(event).await.ok().context("the node is stopping")?;
                 is_appended = result.await?.is_ok();
             }
-            sleep(FIRST_COMMIT_PAUSE * (1 << attempt)).await;
+            sleep(backoff.next_pause()).await;
             let reader = rows.clone();
             let records = Arc::clone(&records);
             if self.blocking.run(move || reader.are_removed(&records)).await? {

@@ -4,10 +4,9 @@ use crate::record::{
     connect::{SemanticType, find_semantic_type},
     field_shape::FieldShape,
     field_value::FieldValue,
-    lenient_json::remove_comments,
 };
 use anyhow::{Context as _, bail};
-use proto::time::TimeUnit;
+use proto::{lenient_json::remove_comments, time::TimeUnit};
 use serde_json::Value as Json;
 use std::{borrow::Cow, collections::BTreeMap};
 
