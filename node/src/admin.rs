@@ -1,59 +1,29 @@
 //! Reports the state of the cluster and carries out operators' commands. `calls` has the handler of each call.
 
-pub mod activity;
-mod authority;
+pub mod access;
 mod backups;
 mod calls;
 mod cluster_backend;
 pub mod conversions;
-pub mod debug_bundle;
-pub mod drift;
-pub mod erased_events;
+pub mod definitions;
+pub mod diagnostics;
 pub mod erasures;
-mod failure_impact;
-mod failure_tolerance;
-mod feature_statistics;
-mod flush_limit;
-pub mod freshness;
 pub mod history;
-pub mod history_sharing;
-mod lag;
-pub mod lag_collector;
-mod models;
-mod node_actions;
+pub mod lag;
+pub mod monitoring;
 mod node_operations;
-mod nodes;
-pub mod object_store;
-pub mod recover;
-mod recover_group;
-pub mod region_health;
-mod region_operations;
-mod regions;
-pub mod registry_handler;
-mod replacement_checks;
+pub mod recovery;
+pub mod regions;
 pub mod replacements;
-mod replica_moves;
-pub mod replica_positions;
-pub mod row_explainer;
-mod shard_counts;
-mod shard_status;
-mod sources;
-mod stream_builds;
-mod stream_loads;
-mod stream_losses;
+pub mod status;
+mod streams;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
-pub mod tokens;
-pub mod traffic;
 mod training_plan;
 mod upgrade;
-mod view_restore;
-pub mod view_stats;
-mod warnings;
-pub mod workers;
 
 use crate::{
-    admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
+    admin::diagnostics::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
     controllers::region_operations::RegionOperationDriver,
     endpoints::{catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
     membership::{
@@ -63,32 +33,34 @@ use crate::{
     monitoring::{Monitor, node_load::NodeLoad},
     node::Node,
 };
+use access::tokens::TokenHandler;
 use datapath::{lookup::LookupCounts, traffic::TrafficLog};
+use definitions::RegistryHandler;
 use gateway::{access::AuditLog, cluster::lag_json};
 use ingest::SourceOperator;
 #[cfg(test)]
 pub(crate) use lag::OutboxBacklog;
+use lag::collector::LagCollector;
 pub(crate) use lag::{NodeLagReport, ReportedLinkState};
-use lag_collector::LagCollector;
 use proto::id::{NodeId, ShardId};
 use raft::{
     group::RaftGroupStatus,
     placement::{Placement, RegisteredNode},
 };
-use registry_handler::RegistryHandler;
-use replica_positions::{PositionCollector, PositionReport};
-use shard_counts::ShardCounts;
 use shards::{
     backup::restore::RestoreWriter, erasure::Eraser,
     maintenance::consistency_check::ConsistencyChecker, scans::BackupReader,
+};
+use status::{
+    replica_positions::{PositionCollector, PositionReport},
+    shard_counts::ShardCounts,
+    warnings::{GroupHealth, WarningInputs},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
-use tokens::TokenHandler;
-use warnings::{GroupHealth, WarningInputs};
 use wire::v1;
 
 /// How long a report waits for a node. A person waits for it, so a node that takes longer is shown as such.
@@ -128,11 +100,11 @@ pub struct AdminHandler {
     /// Collects the files of `atoll debug` for this process.
     pub debug_bundle: DebugBundle,
     pub position_collector: PositionCollector,
-    pub sharing_limits: history_sharing::RequestLimits,
-    pub flush_limit: flush_limit::FlushLimit,
-    pub load_checks: stream_loads::LoadChecks,
+    pub sharing_limits: history::sharing::RequestLimits,
+    pub flush_limit: history::flush_limit::FlushLimit,
+    pub load_checks: streams::loads::LoadChecks,
     pub conversions: conversions::ConversionState,
-    pub replacement_checks: replacement_checks::ReplacementChecks,
+    pub replacement_checks: replacements::checks::ReplacementChecks,
     /// This node's part of the statistics of features.
     pub monitor: Arc<Monitor>,
     pub load: Arc<NodeLoad>,
@@ -223,7 +195,10 @@ impl AdminHandler {
         if shards.all(|config| config.joining.is_empty()) {
             return Vec::new();
         }
-        replica_moves::list_replica_moves(placement, &self.collect_positions(placement).await)
+        status::replica_moves::list_replica_moves(
+            placement,
+            &self.collect_positions(placement).await,
+        )
     }
 
     /// Names a restore that has not finished, and the views whose new windows are not filled yet.
@@ -313,7 +288,7 @@ impl AdminHandler {
         };
         let own_node = self.node.region.node_id();
         let statuses = self.node.shard_status_table.read();
-        warnings::warnings(&WarningInputs {
+        status::warnings::warnings(&WarningInputs {
             region: &self.node.region.name(),
             placement,
             is_single_server: self.node.components.is_single_server,

@@ -18,7 +18,7 @@ mod worker;
 pub use files::{RETAINED_DAYS, SummaryFiles};
 pub use worker::run;
 
-use crate::admin::drift::Served;
+use crate::admin::monitoring::drift::Served;
 use datapath::lookup::samples::{HOUR_MICROS, LookupSamples};
 use parking_lot::Mutex;
 use peer::{Call, Postcard, TrafficClass};

@@ -1,7 +1,7 @@
 //! The handler of each call of `proto/atoll/v1/admin.proto`.
 
 use super::{
-    AdminHandler, dry_run_suffix, failure_impact::ImpactInputs, node_name, registry_handler,
+    AdminHandler, definitions, dry_run_suffix, node_name, status::failure_impact::ImpactInputs,
 };
 use crate::endpoints::audit_log;
 use datapath::error::ApiError;
@@ -225,7 +225,7 @@ impl AdminCallHandler<v1::SetQuotaRequest> for AdminHandler {
         request: v1::SetQuotaRequest,
     ) -> Result<v1::SetQuotaResponse> {
         let response =
-            registry_handler::set_quota(&self.node.global, &context.caller, &context.note, request)
+            definitions::set_quota(&self.node.global, &context.caller, &context.note, request)
                 .await?;
         // The caller's next request through this gateway sees the new quota.
         self.catalog_feed.wait_for_revision(Revision(response.revision)).await;
@@ -240,7 +240,7 @@ impl AdminCallHandler<v1::ListQuotasRequest> for AdminHandler {
         _: v1::ListQuotasRequest,
     ) -> Result<v1::ListQuotasResponse> {
         let stored = sum_projects(self.liveness.usages().values().map(|usage| &usage.projects));
-        Ok(registry_handler::list_quotas(&self.node.global.catalog(), &stored))
+        Ok(definitions::list_quotas(&self.node.global.catalog(), &stored))
     }
 }
 

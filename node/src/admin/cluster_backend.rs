@@ -1,8 +1,10 @@
 //! Answers the gateway's queries about the cluster, which it serves over gRPC and HTTP.
 
 use super::{
-    AdminHandler, failure_tolerance, members_with_replicas, nodes_with_store,
-    replica_positions::LogValidity, shard_counts::ShardCounts, shard_status,
+    AdminHandler, members_with_replicas, nodes_with_store,
+    status::{
+        failure_tolerance, replica_positions::LogValidity, shard_counts::ShardCounts, shard_status,
+    },
 };
 use datapath::{
     deadline::Deadline,

@@ -3,7 +3,9 @@
 //! One node of each region collects that: the primaries know whether the rows are removed, each node knows its own
 //! files, and the leader knows the maintenance of the history.
 
-use super::{AdminHandler, AdminPeerHandler, erased_events::is_chunk};
+pub mod erased_events;
+
+use super::{AdminHandler, AdminPeerHandler};
 use anyhow::Context;
 use async_trait::async_trait;
 use datapath::{
@@ -12,6 +14,7 @@ use datapath::{
     lookup::replicas::MAX_READ_REPLICA_STALENESS,
     write::erase::{ErasedKeys, ListEntries},
 };
+use erased_events::is_chunk;
 use futures::future::{join_all, try_join_all};
 use gateway::cluster::SettledErasure;
 use history::table::view_path;

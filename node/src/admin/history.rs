@@ -1,5 +1,9 @@
 //! Reports and flushes the history of all regions, and adds backfills to it.
 
+pub mod flush_limit;
+pub mod object_store;
+pub mod sharing;
+
 use super::{AdminHandler, nodes_with_store, training_plan::list_archiving_regions};
 use crate::{membership::gossip::usage::check_storage_quotas, node::Node};
 use anyhow::{Context as _, anyhow};

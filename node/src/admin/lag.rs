@@ -4,6 +4,7 @@
 //! A staleness is unknown if a shard is not readable on any node, or if a live node that holds
 //! shards did not report. The state of a shard's streams comes from the report of its primary.
 
+pub mod collector;
 mod node_report;
 
 pub(crate) use node_report::{NodeLagReport, OutboxBacklog, ReportedLinkState};

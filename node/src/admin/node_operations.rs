@@ -1,14 +1,14 @@
-//! Runs operators' commands for nodes: [`super::node_actions`] plans them, and this module proposes
+//! Runs operators' commands for nodes: [`node_actions`] plans them, and this module proposes
 //! them to the region's Raft group. The placement controller then carries out the steps. It runs on
 //! the leader of that group, so this node may stop in the meantime.
 
-use super::{
-    AdminHandler,
-    node_actions::{self, NodeAction, NodeActionPlan, RegionSnapshot},
-};
+mod node_actions;
+
+use super::AdminHandler;
 use crate::membership::enrollment::has_authority_key;
 use datapath::error::ApiError;
 use metadata::registry_client::idempotency_key;
+use node_actions::{NodeAction, NodeActionPlan, RegionSnapshot};
 use proto::{
     id::{NodeId, Revision},
     reason::{ErrorReason, RequestError},

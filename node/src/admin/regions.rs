@@ -1,6 +1,9 @@
 //! Describes the cluster's regions from the registry, from the placement of this region, and from
 //! the member lists that other regions share.
 
+pub mod health;
+mod operations;
+
 use super::{AdminHandler, node_name};
 use proto::id::NodeId;
 use raft::{

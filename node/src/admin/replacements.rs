@@ -1,6 +1,9 @@
 //! Replaces the rows of a view, and undoes that. The registry decides each step; this file checks what it cannot know:
 //! whether all regions have the new rows, and how many there are.
 
+pub mod checks;
+mod view_restore;
+
 use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
 use async_trait::async_trait;
 use datapath::{error::ApiError, switches::record_last_switch};

@@ -4,7 +4,7 @@
 //! A node first marks itself as leaving, and then asks the others. So of two nodes that try at the same
 //! time, at least one sees the mark of the other. A node that may not leave takes its mark back.
 
-use crate::{admin::replica_positions::PositionCollector, node::Node};
+use crate::{admin::status::replica_positions::PositionCollector, node::Node};
 use async_trait::async_trait;
 use futures::future::{join, join_all};
 use metadata::group::MetadataGroup;

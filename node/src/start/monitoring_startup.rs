@@ -3,8 +3,10 @@
 use crate::{
     admin::{
         AdminHandler, AdminPeerHandler,
-        activity::{ReportActivity, ReportLoad},
-        drift::ReadMeasuredDrift,
+        monitoring::{
+            activity::{ReportActivity, ReportLoad},
+            drift::ReadMeasuredDrift,
+        },
     },
     monitoring::{self, AddSummaries, ReadSummaries, span_export::SpanExporter},
     start_error::StartError,

@@ -1,7 +1,7 @@
 //! Trials: training sets with definitions that were never applied.
 
 use super::stream::find_stream;
-use crate::admin::registry_handler::responses::{parse_files, refusals_to_error};
+use crate::admin::definitions::responses::{parse_files, refusals_to_error};
 use datapath::error::ApiError;
 use proto::{id::FeatureId, name::Name, reason::ErrorReason};
 use registry::{Catalog, OmittedObjects, catalog::CatalogView};

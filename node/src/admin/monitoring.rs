@@ -1,0 +1,9 @@
+//! Reports what the region stores and serves: traffic, statistics of features, freshness, and the drift of models.
+
+pub mod activity;
+pub mod drift;
+mod feature_statistics;
+pub mod freshness;
+mod models;
+pub mod traffic;
+pub mod view_stats;

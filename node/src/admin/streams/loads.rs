@@ -1,0 +1,547 @@
+//! Begins and completes the loads of streams. The events of a load are sent as writes, and count
+//! only after this file has found exactly those events in the history.
+
+use crate::{
+    admin::AdminHandler,
+    controllers::stream_build::flush::{flush_stream, is_only_node, wait_for_clock},
+    node::Node,
+};
+use datapath::error::ApiError;
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, Shared},
+};
+use gateway::{access::Permission, admin::AdminContext};
+use history::{EventCounts, PartSummary, PeriodCounts, StreamReader, ViewCounter};
+use parking_lot::Mutex;
+use proto::{
+    conversion::value_text::format_micros,
+    event_stream::{LoadId, LoadPart},
+    plural::counted,
+    reason::ErrorReason,
+    time::EventTime,
+};
+use registry::{
+    Catalog, RegistryRequest,
+    aggregation::EventsStart,
+    catalog::CatalogView,
+    stream::{
+        Stream, StreamChange,
+        load::{BEFORE_SINCE, INHERITED_LOAD, Load, LoadRequest, Period},
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, timeout};
+use wire::v1;
+
+/// How long one call waits for the check of a load. Callers repeat it.
+const CHECK_WAIT: Duration = Duration::from_secs(5);
+/// Each check has one file of the history in memory.
+const MAX_CHECKS: usize = 4;
+/// A check that no call has asked for during this time makes room for others.
+const CHECK_LEASE: Duration = Duration::from_mins(1);
+/// The registry stores them with the load.
+const MAX_ABANDONED_PARTS: usize = 10_000;
+
+/// A load that may be recorded in the registry.
+#[derive(Clone)]
+struct CheckedLoad {
+    load: LoadRequest,
+    /// `None` if their files cannot be read.
+    hidden_events: Option<u64>,
+}
+
+type SharedCheck = Shared<BoxFuture<'static, Result<CheckedLoad, ApiError>>>;
+
+/// The checks that have begun on this node. A check advances while a call waits for it, so a
+/// repeated call continues where the last one has stopped.
+#[derive(Default)]
+pub struct LoadChecks(Mutex<Vec<UnfinishedCheck>>);
+
+struct UnfinishedCheck {
+    request: v1::CompleteLoadRequest,
+    check: SharedCheck,
+    asked_at: Instant,
+}
+
+impl LoadChecks {
+    fn find(&self, request: &v1::CompleteLoadRequest) -> Option<SharedCheck> {
+        let mut checks = self.0.lock();
+        checks.retain(|unfinished| unfinished.asked_at.elapsed() < CHECK_LEASE);
+        let unfinished = checks.iter_mut().find(|unfinished| unfinished.request == *request)?;
+        unfinished.asked_at = Instant::now();
+        Some(unfinished.check.clone())
+    }
+
+    fn add(&self, check: LoadCheck) -> Result<SharedCheck, ApiError> {
+        let mut checks = self.0.lock();
+        if checks.len() >= MAX_CHECKS {
+            let message = "the load is waiting for the checks of other loads; repeat the call";
+            return Err(ApiError::new(ErrorReason::Deadline, message));
+        }
+        let request = check.request.clone();
+        let check = check.run().boxed().shared();
+        checks.push(UnfinishedCheck { request, check: check.clone(), asked_at: Instant::now() });
+        Ok(check)
+    }
+
+    fn remove(&self, request: &v1::CompleteLoadRequest) {
+        self.0.lock().retain(|unfinished| unfinished.request != *request);
+    }
+}
+
+impl AdminHandler {
+    pub(crate) fn begin_load(
+        &self,
+        context: &AdminContext,
+        request: &v1::BeginLoadRequest,
+    ) -> Result<v1::BeginLoadResponse, ApiError> {
+        let stream = self.find_stream_to_load(context, &request.project, &request.stream)?;
+        self.check_can_load(&stream, request.period.as_ref())?;
+        let id = (self.node.components.entropy.bits() as u64) >> 1;
+        let definition = &stream.definition;
+        let target = match definition.owner_id() {
+            Some(_) => format!("{}#{id}", definition.label()),
+            None => format!("{}#{id}", definition.name),
+        };
+        Ok(v1::BeginLoadResponse { target })
+    }
+
+    pub(crate) async fn complete_load(
+        &self,
+        context: &AdminContext,
+        request: &v1::CompleteLoadRequest,
+    ) -> Result<v1::CompleteLoadResponse, ApiError> {
+        let stream = self.find_stream_to_load(context, &request.project, &request.target)?;
+        let part = request.target.split_once('#').and_then(|(_, id)| LoadPart::parse(id));
+        let id = part
+            .filter(|part| ![BEFORE_SINCE, INHERITED_LOAD].contains(&part.load))
+            .ok_or_else(|| invalid("target", "give the `target` that BeginLoad returned"))?
+            .load;
+        if let Some(load) = state_of(&stream).loads.iter().find(|load| load.request.id == id) {
+            self.load_checks.remove(request);
+            if load.undone_at.is_some() {
+                return Err(invalid("target", "this load was undone; begin a new one"));
+            }
+            return Ok(to_response(&load.request, load.completed_at.0, None));
+        }
+        let check = match self.load_checks.find(request) {
+            Some(check) => check,
+            None => {
+                self.check_can_load(&stream, request.period.as_ref())?;
+                let written_before = self.close_load(&stream).await?;
+                self.load_checks.add(LoadCheck {
+                    node: Arc::clone(&self.node),
+                    stream: Arc::clone(&stream),
+                    request: request.clone(),
+                    id,
+                    written_before,
+                })?
+            }
+        };
+        let Ok(result) = timeout(CHECK_WAIT, check).await else {
+            let message = "the load's events are still being archived and counted; repeat the call";
+            return Err(ApiError::new(ErrorReason::Deadline, message));
+        };
+        self.load_checks.remove(request);
+        let CheckedLoad { load, hidden_events } = result?;
+        let change = StreamChange::CompleteLoad(load.clone());
+        let command = RegistryRequest::ChangeStream { stream: stream.definition.id, change };
+        let revision = self.node.global.change(&context.caller.author(), None, command).await?;
+        self.catalog_feed.wait_for_revision(revision).await;
+        Ok(to_response(&load, revision.0, hidden_events))
+    }
+
+    /// Chooses [`LoadRequest::written_before`], and waits until all regions have the events that
+    /// were written before then. A task that was given up cannot add to those events afterwards.
+    async fn close_load(&self, stream: &CatalogView) -> Result<EventTime, ApiError> {
+        let node = &self.node;
+        let offset_millis = node.global.catalog().max_offset().as_millis() as u64;
+        let end_millis = node.clock().now().wall_millis() + offset_millis + 1;
+        let lag_millis = if is_only_node(node) { 0 } else { offset_millis };
+        wait_for_clock(node, end_millis + lag_millis).await;
+        // Each barrier is committed after the writes that were in progress in its shard.
+        let incarnations = node.regional.latest().incarnations();
+        self.restore_writer.write_barriers(stream, incarnations).await?;
+        if stream.regions.len() > 1 {
+            self.wait_until_all_regions_are_complete(stream).await?;
+        }
+        Ok(EventTime::saturating(end_millis * 1_000))
+    }
+
+    fn find_stream_to_load(
+        &self,
+        context: &AdminContext,
+        project: &str,
+        reference: &str,
+    ) -> Result<Arc<CatalogView>, ApiError> {
+        context.caller.require_in_project(Permission::Write, project)?;
+        let catalog = self.catalog_feed.current();
+        let name = reference.split_once('#').map_or(reference, |(name, _)| name);
+        let found = catalog.project(project).and_then(|project| project.view_to_change(name));
+        let kind =
+            if found.as_ref().is_ok_and(|view| view.is_stream()) { "stream" } else { "view" };
+        context.note.write(format!("{kind} {project}/{reference}"));
+        let view = found?;
+        view.check_is_not_fed_by_stream()?;
+        if view.definition.is_unconverted() {
+            let message = format!(
+                "view {name} cannot be loaded until the upgrade from release 0.2.0 has converted \
+                 it; run `atoll upgrade finalize`, or see `atoll upgrade status`"
+            );
+            return Err(invalid("view", message));
+        }
+        let private = view.definition.private_stream_id().and_then(|id| catalog.current_view(id));
+        let stream = private.unwrap_or(view);
+        if !stream.is_stream() {
+            let message = format!(
+                "view {name} has no events, and thus no periods to load; write or replace its rows \
+                 instead"
+            );
+            return Err(invalid("stream", message));
+        }
+        Ok(Arc::clone(stream))
+    }
+
+    fn check_can_load(
+        &self,
+        stream: &CatalogView,
+        period: Option<&v1::EventPeriod>,
+    ) -> Result<(), ApiError> {
+        let catalog = self.node.global.catalog();
+        let registry = catalog.registry();
+        let object = stream.definition.object_name();
+        let own = self.node.region.id();
+        if !stream.regions.contains(&own) {
+            let message = format!("this region does not hold {object}; call one that does");
+            return Err(ApiError::new(ErrorReason::NotHeldHere, message));
+        }
+        if let Some(progress) = &registry.restore_progress {
+            return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
+        }
+        let state = registry.regions[&own].state;
+        if !state.accepts_writes() {
+            let message =
+                format!("this region is {}, and takes no writes; call another one", state.name());
+            return Err(ApiError::new(ErrorReason::NotReady, message));
+        }
+        let has_default_store = self.node.components.history_store.is_some();
+        let mut regions = stream.regions.iter().map(|id| &registry.regions[id].settings);
+        if !has_default_store && let Some(region) = regions.find(|region| region.objects.is_none())
+        {
+            let mut message = format!(
+                "{object} cannot be loaded, because region {} has no object store to keep its \
+                 events in; give it one with `atoll region set-object-store`",
+                region.name
+            );
+            if stream.definition.owner_id().is_none() {
+                return Err(invalid("stream", message));
+            }
+            message += ", or send the events with `atoll write` to a view without `events.since`";
+            return Err(invalid("view", message));
+        }
+        if state_of(stream).is_importing() {
+            let message = format!(
+                "{object} cannot be loaded while its history from release 0.2.0 is being \
+                 converted; try again when `atoll upgrade status` no longer lists the view"
+            );
+            return Err(ApiError::new(ErrorReason::NotReady, message));
+        }
+        let now_millis = self.node.clock().now().wall_millis();
+        if let Some(period) = period {
+            stream.definition.check_load_period(to_period(period), now_millis)?;
+        } else if let Some(since) = state_of(stream).events.since
+            && since.event_time().micros() / 1_000 > now_millis
+        {
+            let message = format!(
+                "{object} needs all events before {}; wait until you have them, or name an earlier \
+                 period",
+                String::from(since)
+            );
+            return Err(invalid("period", message));
+        }
+        Ok(())
+    }
+}
+
+/// Compares a load with the history.
+struct LoadCheck {
+    node: Arc<Node>,
+    stream: Arc<CatalogView>,
+    request: v1::CompleteLoadRequest,
+    id: LoadId,
+    written_before: EventTime,
+}
+
+impl LoadCheck {
+    async fn run(self) -> Result<CheckedLoad, ApiError> {
+        let Self { node, stream, request, id, written_before } = self;
+        let catalog = node.global.catalog();
+        let stream = catalog.view(stream.row_set).unwrap_or(&stream);
+        let history = node.history.current();
+        let history =
+            history.ok_or_else(|| invalid("stream", crate::admin::history::NO_OBJECT_STORE))?;
+        flush_stream(&node, &history, stream, &catalog)
+            .await
+            .map_err(|error| ApiError::new(ErrorReason::Deadline, format!("{error:#}")))?;
+        let reader = StreamReader::open(&history, stream, &catalog).await.map_err(unreadable)?;
+        let parts = reader.summarize_load(id, written_before).await.map_err(unreadable)?;
+        let LoadContents { period: span, event_count, abandoned_parts } =
+            check_parts(&request, parts)?;
+        let state = state_of(stream);
+        let since = state.events.since.filter(|_| request.period.is_none());
+        let period = since.map_or(Ok(span), |since| extend_to_since(span, since))?;
+        stream.definition.check_load_period(period, node.clock().now().wall_millis())?;
+        let load = LoadRequest {
+            id,
+            period,
+            known_after_micros: request.known_after_us,
+            event_count,
+            region: node.region.id(),
+            written_before,
+            abandoned_parts,
+        };
+        let counter = Arc::new(if request.allow_smaller {
+            ViewCounter::default()
+        } else {
+            ViewCounter::new(&history, stream, &catalog).await.map_err(unreadable)?
+        });
+        let hidden = match reader.count_period(state, catalog.revision(), period, &counter).await {
+            Ok(hidden) => hidden,
+            // A load must be able to repair a period whose files are damaged.
+            Err(_) if request.allow_smaller && request.period.is_some() => {
+                return Ok(CheckedLoad { load, hidden_events: None });
+            }
+            Err(error) => {
+                let message = format!(
+                    "the events that the load would hide cannot be counted: {error:#}; to replace \
+                     them anyway, name the period and add --allow-smaller (allow_smaller)"
+                );
+                return Err(invalid("allow_smaller", message));
+            }
+        };
+        if request.period.is_none() {
+            check_hides_only_its_predecessor(period, span, &hidden.by_load, &state.loads)?;
+        }
+        let hidden_events = hidden.by_load.values().sum();
+        if !request.allow_smaller {
+            check_size(&load, hidden_events)?;
+        }
+        if hidden.by_view.values().any(|count| *count > 0) {
+            let loaded = reader.count_load(&load, &counter).await.map_err(unreadable)?;
+            check_views_keep_events(&load, &hidden, &loaded, &catalog)?;
+        }
+        Ok(CheckedLoad { load, hidden_events: Some(hidden_events) })
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct LoadContents {
+    period: Period,
+    event_count: u64,
+    abandoned_parts: BTreeSet<u64>,
+}
+
+/// Checks that the history contains exactly the listed events, and that they lie in the period.
+fn check_parts(
+    request: &v1::CompleteLoadRequest,
+    mut archived: BTreeMap<u64, PartSummary>,
+) -> Result<LoadContents, ApiError> {
+    let mut listed = BTreeSet::new();
+    let mut summaries = Vec::new();
+    for &v1::LoadedPart { part, events } in &request.parts {
+        if !listed.insert(part) {
+            return Err(invalid("parts", format!("part {part} is listed twice; list it once")));
+        }
+        let summary = archived.remove(&part);
+        let found = summary.map_or(0, |summary| summary.event_count);
+        if found != events {
+            let message = format!(
+                "part {part} of the load should have {}, but the history contains {found}, so some \
+                 were lost or sent twice; nothing has changed, so run the load again",
+                counted(events, "event")
+            );
+            return Err(invalid("parts", message));
+        }
+        summaries.extend(summary);
+    }
+    if archived.len() > MAX_ABANDONED_PARTS {
+        let message = format!(
+            "more than {MAX_ABANDONED_PARTS} parts were written but are not listed; run the load again"
+        );
+        return Err(invalid("parts", message));
+    }
+    let first = summaries.iter().map(|summary| summary.first).min();
+    let last = summaries.iter().map(|summary| summary.last).max();
+    let span = first
+        .zip(last)
+        // A view without keys keeps no times of its deleted events.
+        .filter(|(first, last)| first <= last)
+        .map(|(start, last)| Period { start, end: last.plus(Duration::from_micros(1)) });
+    let Some(period) = request.period.as_ref().map(to_period).or(span) else {
+        let message = "the load has no events; check its input, or name the period to empty";
+        return Err(invalid("period", message));
+    };
+    if let Some(time) = first.into_iter().chain(last).find(|time| !period.contains(*time)) {
+        let message = format!(
+            "the load has an event at {}, outside its period {period}, which does not include its \
+             end; leave such events out, or give a longer period",
+            format_micros(time.micros().cast_signed())
+        );
+        return Err(invalid("period", message));
+    }
+    let event_count = summaries.iter().map(|summary| summary.event_count).sum();
+    Ok(LoadContents { period, event_count, abandoned_parts: archived.into_keys().collect() })
+}
+
+/// Turns the span of a load's events into its default period, for a view with `events.since`.
+fn extend_to_since(span: Period, since: EventsStart) -> Result<Period, ApiError> {
+    if span.end <= since.event_time() {
+        return Ok(Period { end: since.event_time(), ..span });
+    }
+    let message = format!(
+        "the load has events that are not older than the view's `events.since`, {}; leave them \
+         out, or name a period to replace the later events too",
+        String::from(since)
+    );
+    Err(invalid("period", message))
+}
+
+/// Without this check, one stray event time in a file could hide months of other events.
+fn check_hides_only_its_predecessor(
+    period: Period,
+    span: Period,
+    hidden: &EventCounts,
+    loads: &[Load],
+) -> Result<(), ApiError> {
+    // Release 0.2.0 kept only the selected events, so a repeat of its load may begin earlier.
+    // The start of that load is known only in milliseconds.
+    let span = Period { start: EventTime::saturating(span.start.micros() / 1_000 * 1_000), ..span };
+
+    let is_repeated = |earlier: &LoadRequest| {
+        earlier.period == period
+            || (earlier.id == INHERITED_LOAD && span.contains(earlier.period.start))
+    };
+    let predecessor = loads
+        .iter()
+        .rfind(|load| load.undone_at.is_none() && is_repeated(&load.request))
+        .and_then(|load| hidden.get(&Some(load.request.id)));
+    let others = hidden.values().sum::<u64>() - predecessor.copied().unwrap_or(0);
+    if others == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "the load would hide {} that Atoll already has; if it should replace them, name its \
+         period; the shortest period with all its events is \"{}/{}\"",
+        counted(others, "event"),
+        format_micros(span.start.micros().cast_signed()),
+        format_micros(span.end.micros().cast_signed())
+    );
+    Err(invalid("period", message))
+}
+
+/// A job whose input was missing or cut off must not empty a period.
+fn check_size(load: &LoadRequest, hidden_events: u64) -> Result<(), ApiError> {
+    if load.event_count > 0 && 2 * load.event_count >= hidden_events {
+        return Ok(());
+    }
+    let message = format!(
+        "the load has {}, and would hide the {hidden_events} that Atoll has {}; check its \
+         input, or accept that with --allow-smaller (allow_smaller)",
+        counted(load.event_count, "event"),
+        load.period
+    );
+    Err(invalid("allow_smaller", message))
+}
+
+/// A load of the usual size can still empty a view, for example if a failed join has left its keys null.
+fn check_views_keep_events(
+    load: &LoadRequest,
+    hidden: &PeriodCounts,
+    loaded: &PeriodCounts,
+    catalog: &Catalog,
+) -> Result<(), ApiError> {
+    for (id, &before) in &hidden.by_view {
+        let after = loaded.by_view.get(id).copied().unwrap_or(0);
+        if 2 * after < before {
+            let message = format!(
+                "view {} would count only {after} of the load's {}, in place of the {before} that \
+                 it counts {}; check that the join keys and the aggregated fields are not null, and \
+                 that the values match each `where`, or accept that with --allow-smaller \
+                 (allow_smaller)",
+                catalog.registry().views[id].label(),
+                counted(load.event_count, "event"),
+                load.period
+            );
+            return Err(invalid("allow_smaller", message));
+        }
+    }
+    Ok(())
+}
+
+fn state_of(stream: &CatalogView) -> &Stream {
+    stream.definition.stream.as_ref().expect("only streams are loaded")
+}
+
+fn to_period(period: &v1::EventPeriod) -> Period {
+    let to_time = |micros: i64| EventTime::saturating(micros.max(0).cast_unsigned());
+    Period { start: to_time(period.start_us), end: to_time(period.end_us) }
+}
+
+fn to_response(
+    load: &LoadRequest,
+    revision: u64,
+    hidden_events: Option<u64>,
+) -> v1::CompleteLoadResponse {
+    let period = Some(v1::EventPeriod {
+        start_us: load.period.start.micros().cast_signed(),
+        end_us: load.period.end.micros().cast_signed(),
+    });
+    v1::CompleteLoadResponse { revision, period, events: load.event_count, hidden_events }
+}
+
+fn invalid(field: &str, message: impl Into<String>) -> ApiError {
+    ApiError::for_field(ErrorReason::InvalidRequest, field, message)
+}
+
+fn unreadable(error: anyhow::Error) -> ApiError {
+    ApiError::new(ErrorReason::NotReady, format!("the load could not be checked: {error:#}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The history has three events of part 1 at the times 10 to 19, and one of part 2 at 50.
+    fn check(events: u64, end_us: Option<i64>) -> Result<LoadContents, ApiError> {
+        let summary = |event_count, first, last| PartSummary {
+            event_count,
+            first: EventTime::saturating(first),
+            last: EventTime::saturating(last),
+        };
+        let request = v1::CompleteLoadRequest {
+            parts: vec![v1::LoadedPart { part: 1, events }],
+            period: end_us.map(|end_us| v1::EventPeriod { start_us: 0, end_us }),
+            ..Default::default()
+        };
+        check_parts(&request, [(1, summary(3, 10, 19)), (2, summary(1, 50, 50))].into())
+    }
+
+    #[test]
+    fn load_consists_of_its_listed_parts() {
+        let period = to_period(&v1::EventPeriod { start_us: 10, end_us: 20 });
+        let expected = LoadContents { period, event_count: 3, abandoned_parts: [2].into() };
+        assert_eq!(check(3, None).unwrap(), expected);
+    }
+
+    #[test]
+    fn load_with_another_count_or_an_event_outside_its_period_is_refused() {
+        assert!(check(2, None).unwrap_err().message.contains("the history contains 3"));
+        assert!(check(3, Some(19)).unwrap_err().message.contains("outside its period"));
+        check(3, Some(20)).unwrap();
+    }
+}
