@@ -8,15 +8,18 @@ mod secret;
 pub mod stateful_set;
 
 use crate::{
+    admin::{access::tokens::TokenHandler, history::object_store::ObjectStoreHandler},
     components::Components,
     config::NodeConfig,
     data_dir::{DataDir, FileVisibility, write_durably},
+    membership::gossip::liveness::Liveness,
+    node::Node,
     start_error::{StartError, io},
 };
 use api::ApiServer;
 use proto::id::NodeId;
 use stateful_set::StatefulSet;
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
@@ -71,4 +74,12 @@ async fn find_zone(
             }
         }
     }
+}
+
+/// What the leader needs to keep the region in step with Kubernetes.
+pub struct RegionAdmin {
+    pub node: Arc<Node>,
+    pub liveness: Liveness,
+    pub tokens: Arc<TokenHandler>,
+    pub object_store: Arc<ObjectStoreHandler>,
 }

@@ -9,7 +9,12 @@ mod region;
 mod replication;
 mod workers;
 
-use crate::admin::AdminHandler;
+use crate::{
+    admin::{
+        lag::collector::LagCollector, members::Members, monitoring::freshness::FreshnessChecker,
+    },
+    node::Node,
+};
 pub use caches::CacheMetrics;
 pub use monitoring::MonitoringMetrics;
 use peer::security::PeerSecurity;
@@ -22,8 +27,8 @@ use prometheus_client::{
 use proto::environment::Clock;
 use rustix::process::{Resource, getrlimit};
 use shards::{
-    background_pace::BackgroundPace, shard::ShardStatusTable,
-    snapshot_transfer::SnapshotProgressMap,
+    background_pace::BackgroundPace, maintenance::consistency_check::ConsistencyChecker,
+    shard::ShardStatusTable, snapshot_transfer::SnapshotProgressMap,
 };
 use std::{fmt, fs, sync::Arc};
 use store::Store;
@@ -44,14 +49,25 @@ pub fn new_registry(
 }
 
 /// Adds the metrics of the region: metadata groups, shards, and replication between regions.
-pub fn register_region_metrics(registry: &mut Registry, admin: Arc<AdminHandler>) {
-    let replication = replication::ReplicationMetrics(Arc::clone(&admin));
-    registry.register_collector(Box::new(history::HistoryMetrics(admin.node.history.clone())));
-    registry.register_collector(Box::new(erasure::ErasureMetrics(Arc::clone(&admin.node))));
-    registry.register_collector(Box::new(freshness::FreshnessMetrics(Arc::clone(&admin))));
-    registry.register_collector(Box::new(workers::WorkerMetrics(Arc::clone(&admin))));
-    registry.register_collector(Box::new(region::RegionMetrics(admin)));
-    registry.register_collector(Box::new(replication));
+pub fn register_region_metrics(
+    registry: &mut Registry,
+    node: &Arc<Node>,
+    members: Members,
+    freshness: Arc<FreshnessChecker>,
+    lag_collector: LagCollector,
+    consistency_checker: ConsistencyChecker,
+) {
+    registry.register_collector(Box::new(history::HistoryMetrics(node.history.clone())));
+    registry.register_collector(Box::new(erasure::ErasureMetrics(Arc::clone(node))));
+    registry.register_collector(Box::new(freshness::FreshnessMetrics(freshness)));
+    registry.register_collector(Box::new(workers::WorkerMetrics(Arc::clone(node))));
+    registry
+        .register_collector(Box::new(region::RegionMetrics { node: Arc::clone(node), members }));
+    registry.register_collector(Box::new(replication::ReplicationMetrics {
+        node: Arc::clone(node),
+        lag_collector,
+        consistency_checker,
+    }));
 }
 
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use metadata::{
 };
 use peer::{Dispatcher, LocalNode, Mesh};
 use proto::{environment::Clock, id::ClusterId};
-use raft::placement::Placement;
+use raft::{group::RaftGroupStatus, placement::Placement};
 use runtime::workers::WorkerTable;
 use shards::{
     local_reads::LocalShardReader,
@@ -81,6 +81,18 @@ impl Node {
 
     pub fn clock(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.components.clock)
+    }
+
+    /// The metadata groups that this node knows, by name.
+    pub fn groups(&self) -> [(String, RaftGroupStatus); 2] {
+        let region = format!("region {}", self.region.name());
+        [("global".into(), self.global.group().status()), (region, self.regional.status())]
+    }
+
+    /// The revisions of the metadata groups, in the order of [`Self::groups`].
+    pub fn revisions(&self) -> [u64; 2] {
+        let global = self.global.catalog().revision().0;
+        [global, self.region.placement().revision.0]
     }
 
     /// Creates a reader for all rows of a view, on whichever nodes of the region they are.

@@ -1,5 +1,6 @@
 //! Starts a node. `run` has all steps in their order.
 
+mod admin_startup;
 mod bound_listeners;
 mod gateway_startup;
 mod history_startup;
@@ -223,7 +224,7 @@ async fn run(
         gateway_startup::start(&node, liveness, survey, client_listeners, &*storage, &workers)?;
     probes.follow(readiness.clone());
     if let Some(set) = &stateful_set {
-        set.start_workers(&admin, &storage, &workers);
+        set.start_workers(&Arc::new(admin), &storage, &workers);
     }
 
     Ok(RunningNode {

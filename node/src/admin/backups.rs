@@ -1,10 +1,14 @@
 //! Handles the admin calls for backups and restores.
 
-use super::{AdminHandler, REPORT_TIMEOUT};
+use super::{REPORT_TIMEOUT, monitoring::view_stats::ViewStatsHandler};
+use crate::{endpoints::catalog_feed::CatalogFeed, node::Node};
 use bytes::Bytes;
 use datapath::error::ApiError;
 use futures::{StreamExt as _, stream};
-use gateway::{access::Caller, admin::Responses};
+use gateway::{
+    access::Caller,
+    admin::{AdminCallHandler, AdminContext, AdminStreamHandler, Responses},
+};
 use metadata::registry_client::idempotency_key;
 use proto::{
     duration::format_in_words,
@@ -18,11 +22,93 @@ use registry::{
     Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource, state::ALL_REGIONS,
     stream::build::BuildChange,
 };
-use shards::scans::BackupPartReader;
-use std::{collections::BTreeSet, time::Duration};
+use shards::{
+    backup::restore::RestoreWriter,
+    scans::{BackupPartReader, BackupReader},
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wire::v1;
 
-impl AdminHandler {
+/// Reads the cluster for a backup, and writes a backup into a new cluster.
+pub struct BackupHandler {
+    pub node: Arc<Node>,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub backup_reader: BackupReader,
+    pub restore_writer: RestoreWriter,
+    pub view_stats: Arc<ViewStatsHandler>,
+}
+
+impl AdminCallHandler<v1::RecordBackupRequest> for BackupHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RecordBackupRequest,
+    ) -> Result<v1::RecordBackupResponse, ApiError> {
+        context.note.write(if request.is_verified {
+            "record a verified backup"
+        } else {
+            "record a complete backup"
+        });
+        self.record_backup(&context.caller.author(), &request).await?;
+        Ok(v1::RecordBackupResponse {})
+    }
+}
+
+impl AdminCallHandler<v1::BackUpRegistryRequest> for BackupHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BackUpRegistryRequest,
+    ) -> Result<v1::BackUpRegistryResponse, ApiError> {
+        context.note.write("back up all definitions");
+        self.backup_definitions(request.age_us)
+    }
+}
+
+impl AdminStreamHandler<v1::BackUpPartRequest> for BackupHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BackUpPartRequest,
+    ) -> Result<Responses<v1::BackUpPage>, ApiError> {
+        context.note.write(format!("shard {}, residency {}", request.shard, request.residency));
+        self.backup_part(request).await
+    }
+}
+
+impl AdminCallHandler<v1::BeginRestoreRequest> for BackupHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BeginRestoreRequest,
+    ) -> Result<v1::RestoreState, ApiError> {
+        context.note.write(format!("restore from backup {}", request.backup));
+        self.restore(&context.caller, request).await
+    }
+}
+
+impl AdminCallHandler<v1::RestoreRowsRequest> for BackupHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::RestoreRowsRequest,
+    ) -> Result<v1::RestoreRowsResponse, ApiError> {
+        let rows = self.restore_writer.write_records(&request.backup, &request.records).await?;
+        Ok(v1::RestoreRowsResponse { rows })
+    }
+}
+
+impl AdminCallHandler<v1::ReportRestoreProgressRequest> for BackupHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ReportRestoreProgressRequest,
+    ) -> Result<v1::RestoreState, ApiError> {
+        self.record_restored_part(&context.caller, request).await
+    }
+}
+
+impl BackupHandler {
     pub(super) fn backup_definitions(
         &self,
         age_micros: u64,
@@ -208,7 +294,8 @@ impl AdminHandler {
                 continue;
             }
             for rule in registry.erasure_rules_needing_build(view) {
-                let shards = self.count_shards(rule.list.row_set(), REPORT_TIMEOUT).await?;
+                let shards =
+                    self.view_stats.count_shards(rule.list.row_set(), REPORT_TIMEOUT).await?;
                 if shards.values().any(|(_, count)| count.rows > 0) {
                     let request = RegistryRequest::ChangeBuild {
                         view: view.id,

@@ -1,11 +1,14 @@
 //! The calls between nodes with which `controllers::conversion` checks each step of a conversion.
 
-use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
-use crate::{controllers::stream_build::flush::flush_stream, membership::confirmed_revision};
+use super::{REPORT_TIMEOUT, status::replica_positions::PositionCollector};
+use crate::{
+    controllers::stream_build::flush::flush_stream, endpoints::catalog_feed::CatalogFeed,
+    membership::confirmed_revision, node::Node,
+};
 use anyhow::{Context as _, anyhow, ensure};
 use async_trait::async_trait;
 use futures::future::{join, join_all};
-use ingest::WrittenPartition;
+use ingest::{SourceOperator, WrittenPartition};
 use parking_lot::Mutex;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{NodeId, RegionId, Revision, SourceId, ViewId};
@@ -82,42 +85,53 @@ impl Call for ReportConversionProblems {
     type Encoding = Postcard;
 }
 
+/// Checks the steps of conversions.
+pub struct ConversionHandler {
+    pub node: Arc<Node>,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub position_collector: PositionCollector,
+    pub source_operator: Arc<SourceOperator>,
+    /// In milliseconds since 1970.
+    pub started_at_millis: u64,
+    pub conversions: ConversionState,
+}
+
 #[async_trait]
-impl Handler<ConfirmRevision> for AdminPeerHandler {
+impl Handler<ConfirmRevision> for ConversionHandler {
     async fn call(
         &self,
         _: NodeId,
         call: ConfirmRevision,
     ) -> Result<Confirmation, PeerHandlerError> {
-        let result = self.admin()?.confirm_revision(call.0).await;
+        let result = self.confirm_revision(call.0).await;
         result.map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
 
 #[async_trait]
-impl Handler<FlushOldTable> for AdminPeerHandler {
+impl Handler<FlushOldTable> for ConversionHandler {
     async fn call(
         &self,
         _: NodeId,
         call: FlushOldTable,
     ) -> Result<WrittenRecords, PeerHandlerError> {
-        let result = self.admin()?.flush_old_table(call.0).await;
+        let result = self.flush_old_table(call.0).await;
         result.map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
 
 #[async_trait]
-impl Handler<ReportConversionProblems> for AdminPeerHandler {
+impl Handler<ReportConversionProblems> for ConversionHandler {
     async fn call(
         &self,
         _: NodeId,
         _: ReportConversionProblems,
     ) -> Result<BTreeMap<ViewId, String>, PeerHandlerError> {
-        Ok(self.admin()?.copy_conversion_problems())
+        Ok(self.copy_conversion_problems())
     }
 }
 
-impl AdminHandler {
+impl ConversionHandler {
     /// The regions that have nodes whose writes can still reach the others.
     pub(crate) fn list_running_regions(&self) -> Vec<Arc<Region>> {
         let catalog = self.node.global.catalog();

@@ -1,13 +1,17 @@
 //! Handles registry calls: reads are answered from the newest committed registry, and changes are
 //! proposed to the global group.
 
+mod calls;
 mod objects;
 mod proposals;
 pub mod responses;
 mod streams;
 
-use super::AdminHandler;
-use crate::{components::Components, endpoints::catalog_feed::CatalogFeed};
+use super::monitoring::view_stats::ViewStatsHandler;
+use crate::{
+    components::Components, endpoints::catalog_feed::CatalogFeed,
+    membership::gossip::liveness::Liveness,
+};
 use async_trait::async_trait;
 use datapath::error::ApiError;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -29,10 +33,7 @@ use registry::{
     quota::Quota, search::RegistryItem,
 };
 use shards::shard::storage_quota::ProjectUsageMap;
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, OnceLock, Weak},
-};
+use std::{collections::BTreeSet, sync::Arc};
 use wire::v1;
 
 /// The limit on history entries in one response.
@@ -44,8 +45,10 @@ pub struct RegistryHandler {
     catalog_feed: Arc<CatalogFeed>,
     /// Finds the schemas of Kafka topics.
     connector: SourceConnector,
-    /// Counts rows for plans. It owns this handler.
-    admin: OnceLock<Weak<AdminHandler>>,
+    /// Counts rows for plans.
+    view_stats: Arc<ViewStatsHandler>,
+    /// Tells how much each project stores.
+    liveness: Liveness,
     /// Whether a region without an object store keeps a history anyway, as a single server does.
     has_default_store: bool,
 }
@@ -57,14 +60,12 @@ impl RegistryHandler {
         global: Arc<RegistryClient>,
         catalog_feed: Arc<CatalogFeed>,
         connector: SourceConnector,
+        view_stats: Arc<ViewStatsHandler>,
+        liveness: Liveness,
         components: &Components,
     ) -> Self {
         let has_default_store = components.history_store.is_some();
-        Self { global, catalog_feed, connector, admin: OnceLock::new(), has_default_store }
-    }
-
-    pub fn set_admin(&self, admin: &Arc<AdminHandler>) {
-        self.admin.get_or_init(|| Arc::downgrade(admin));
+        Self { global, catalog_feed, connector, view_stats, liveness, has_default_store }
     }
 
     /// Says for each view whose TTL the definitions would shorten how many rows that hides.
@@ -75,16 +76,15 @@ impl RegistryHandler {
     ) -> Vec<String> {
         let catalog = self.catalog();
         let (plan, next) = catalog.registry().draft(definitions, omitted);
-        let Some(admin) = self.admin.get().and_then(Weak::upgrade).filter(|_| plan.is_possible())
-        else {
+        if !plan.is_possible() {
             return Vec::new();
-        };
+        }
         let mut warnings = Vec::new();
         for after in next.views.values() {
             if let Some(view) = catalog.current_view(after.id)
                 && after.settings.ttl < view.definition.settings.ttl
             {
-                warnings.push(admin.describe_shorter_ttl(view, after));
+                warnings.push(self.view_stats.describe_shorter_ttl(view, after));
             }
         }
         futures::future::join_all(warnings).await

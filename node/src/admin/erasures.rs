@@ -4,8 +4,10 @@
 //! files, and the leader knows the maintenance of the history.
 
 pub mod erased_events;
+mod retention;
 
-use super::{AdminHandler, AdminPeerHandler};
+use super::status::replica_positions::PositionCollector;
+use crate::node::Node;
 use anyhow::Context;
 use async_trait::async_trait;
 use datapath::{
@@ -16,7 +18,11 @@ use datapath::{
 };
 use erased_events::is_chunk;
 use futures::future::{join_all, try_join_all};
-use gateway::cluster::SettledErasure;
+use gateway::{
+    access::Permission,
+    admin::{AdminCallHandler, AdminContext},
+    cluster::SettledErasure,
+};
 use history::table::view_path;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
@@ -31,7 +37,10 @@ use proto::{
 };
 use registry::{Catalog, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
-use shards::{erasure::ListedErasure, local_reads::LocalShardReader};
+use shards::{
+    erasure::{Eraser, ListedErasure},
+    local_reads::LocalShardReader,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -126,37 +135,44 @@ impl Call for CheckErasedFiles {
     type Encoding = Postcard;
 }
 
+/// Reports the progress of erasures, to clients and to other nodes.
+pub struct ErasureHandler {
+    pub node: Arc<Node>,
+    pub eraser: Arc<Eraser>,
+    pub position_collector: PositionCollector,
+}
+
 #[async_trait]
-impl Handler<ReportErasures> for AdminPeerHandler {
+impl Handler<ReportErasures> for ErasureHandler {
     async fn call(
         &self,
         _: NodeId,
         request: ReportErasures,
     ) -> Result<ErasureReport, PeerHandlerError> {
-        Ok(self.admin()?.report_own_erasures(&request).await)
+        Ok(self.report_own_erasures(&request).await)
     }
 }
 
 #[async_trait]
-impl Handler<FindListEntries> for AdminPeerHandler {
+impl Handler<FindListEntries> for ErasureHandler {
     async fn call(
         &self,
         _: NodeId,
         request: FindListEntries,
     ) -> Result<Vec<ListedKey>, PeerHandlerError> {
-        let found = self.admin()?.find_local_entries(request).await;
+        let found = self.find_local_entries(request).await;
         found.map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
 
 #[async_trait]
-impl Handler<CheckErasedFiles> for AdminPeerHandler {
+impl Handler<CheckErasedFiles> for ErasureHandler {
     async fn call(
         &self,
         _: NodeId,
         request: CheckErasedFiles,
     ) -> Result<Vec<FileCheck>, PeerHandlerError> {
-        let checks = self.admin()?.check_local_files(request).await;
+        let checks = self.check_local_files(request).await;
         checks.map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
@@ -172,7 +188,18 @@ impl ListedKey {
     }
 }
 
-impl AdminHandler {
+impl AdminCallHandler<v1::ErasureStatusRequest> for ErasureHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ErasureStatusRequest,
+    ) -> Result<v1::ErasureStatusResponse, ApiError> {
+        context.caller.require_in_project(Permission::Administer, &request.project)?;
+        self.report_erasures(request).await
+    }
+}
+
+impl ErasureHandler {
     /// Waits until the regions that have these entries have removed their rows, and until this region has archived them.
     pub(super) async fn wait_for_erasure(
         &self,

@@ -1,21 +1,25 @@
 //! Reports and flushes the history of all regions, and adds backfills to it.
 
-pub mod flush_limit;
+mod flush_limit;
 pub mod object_store;
 pub mod sharing;
 
-use super::{AdminHandler, nodes_with_store, training_plan::list_archiving_regions};
-use crate::{membership::gossip::usage::check_storage_quotas, node::Node};
+use super::{lag::LagHandler, members::nodes_with_store, training_plan::list_archiving_regions};
+use crate::{
+    membership::gossip::{liveness::Liveness, usage::check_storage_quotas},
+    node::Node,
+};
 use anyhow::{Context as _, anyhow};
 use async_trait::async_trait;
 use datapath::{
     error::ApiError,
     write::{backfill::BackfillBatch, rows::RoutedRow},
 };
+use flush_limit::FlushLimit;
 use futures::future::{join_all, try_join_all};
 use gateway::{
     access::{Caller, Permission},
-    admin::AdminContext,
+    admin::{AdminCallHandler, AdminContext},
 };
 use history::{
     BackfillError, History, WORKER_PREFIX,
@@ -497,7 +501,40 @@ impl Node {
     }
 }
 
-impl AdminHandler {
+/// Reports and flushes the history, and adds backfills to it.
+pub struct HistoryHandler {
+    pub node: Arc<Node>,
+    pub liveness: Liveness,
+    pub lag: Arc<LagHandler>,
+    pub flush_limit: FlushLimit,
+}
+
+impl AdminCallHandler<v1::HistoryStatusRequest> for HistoryHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::HistoryStatusRequest,
+    ) -> Result<v1::HistoryStatusResponse, ApiError> {
+        self.report_history(context, &request.project, None, Vec::new()).await
+    }
+}
+
+impl AdminCallHandler<v1::FlushHistoryRequest> for HistoryHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::FlushHistoryRequest,
+    ) -> Result<v1::HistoryStatusResponse, ApiError> {
+        if !request.project.is_empty() {
+            context.caller.require_in_project(Permission::Read, &request.project)?;
+        }
+        let through_micros =
+            request.through_us.map_or(u64::MAX, |micros| micros.try_into().unwrap_or(0));
+        self.report_history(context, &request.project, Some(through_micros), request.tables).await
+    }
+}
+
+impl HistoryHandler {
     /// Reports on all regions. With a time, they are flushed through it first.
     pub(super) async fn report_history(
         &self,
@@ -532,7 +569,8 @@ impl AdminHandler {
         let find_senders = async {
             let mut senders = Vec::new();
             if regions.len() > 1 {
-                senders = self.collect_lag(nodes_with_store(&placement), &placement).await.origins;
+                senders =
+                    self.lag.collect_lag(nodes_with_store(&placement), &placement).await.origins;
                 senders.retain(|sender| sender.origin != self.node.region.name());
             }
             senders
@@ -588,29 +626,6 @@ impl AdminHandler {
         })
     }
 
-    /// The line of `atoll status` about the history.
-    pub(super) fn describe_history(&self) -> String {
-        match self.node.history.current().as_ref().map(|history| &history.root) {
-            None => format!("there is no history for training sets: {NO_OBJECT_STORE}"),
-            Some(Ok(root)) => format!("the history is in {}", root.url()),
-            Some(Err(problem)) => format!("the history cannot be written: {problem}"),
-        }
-    }
-
-    pub(super) fn describe_late_history(&self) -> Vec<String> {
-        let Some(history) = self.node.history.current() else {
-            return Vec::new();
-        };
-        let mut warnings = Vec::new();
-        if history.is_behind() {
-            let lag = format_in_words(history.lag());
-            warnings.push(format!("the history is {lag} behind; see `atoll history status`"));
-        }
-        warnings.extend(describe_missing_changes(&history).map(|problem| problem.text));
-        warnings.extend(history.store_move().map(|unfinished| unfinished.describe()));
-        warnings
-    }
-
     /// Returns the number of rows whose keys were erased.
     pub(super) async fn add_to_history(&self, batch: BackfillBatch) -> Result<u64, ApiError> {
         let Some(history) = self.node.history.current() else {
@@ -658,6 +673,29 @@ impl AdminHandler {
             ApiError::new(reason, error.to_string())
         })
     }
+}
+
+/// The line of `atoll status` about the history.
+pub(super) fn describe_history(node: &Node) -> String {
+    match node.history.current().as_ref().map(|history| &history.root) {
+        None => format!("there is no history for training sets: {NO_OBJECT_STORE}"),
+        Some(Ok(root)) => format!("the history is in {}", root.url()),
+        Some(Err(problem)) => format!("the history cannot be written: {problem}"),
+    }
+}
+
+pub(super) fn describe_late_history(node: &Node) -> Vec<String> {
+    let Some(history) = node.history.current() else {
+        return Vec::new();
+    };
+    let mut warnings = Vec::new();
+    if history.is_behind() {
+        let lag = format_in_words(history.lag());
+        warnings.push(format!("the history is {lag} behind; see `atoll history status`"));
+    }
+    warnings.extend(describe_missing_changes(&history).map(|problem| problem.text));
+    warnings.extend(history.store_move().map(|unfinished| unfinished.describe()));
+    warnings
 }
 
 /// Says what the tables lack although they are not behind.

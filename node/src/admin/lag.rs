@@ -1,15 +1,27 @@
 //! Computes the region's `LagResponse` from the reports of its nodes: how stale reads can be
-//! relative to each region, and the state of the replication streams between regions. Pure.
+//! relative to each region, and the state of the replication streams between regions.
+//! [`LagHandler`] collects the reports, and [`LagInputs`] turns them into the response.
 //!
 //! A staleness is unknown if a shard is not readable on any node, or if a live node that holds
 //! shards did not report. The state of a shard's streams comes from the report of its primary.
 
 pub mod collector;
 mod node_report;
+pub mod staleness;
 
 pub(crate) use node_report::{NodeLagReport, OutboxBacklog, ReportedLinkState};
 
-use super::members_with_replicas;
+use super::{
+    REPORT_TIMEOUT,
+    members::{Members, members_with_replicas, nodes_with_store},
+};
+use crate::node::Node;
+use collector::LagCollector;
+use datapath::error::ApiError;
+use gateway::{
+    admin::{AdminCallHandler, AdminContext},
+    cluster::lag_json,
+};
 use proto::id::{NodeId, RegionId, ResidencyId, ShardId};
 use raft::placement::{Placement, RegisteredNode};
 use registry::Registry;
@@ -22,6 +34,75 @@ use wire::v1;
 
 /// The maximum number of block reasons listed for one origin.
 const MAX_BLOCK_REASONS: usize = 16;
+
+/// Measures the replication lag of the region, and waits until all regions have caught up.
+pub struct LagHandler {
+    pub node: Arc<Node>,
+    pub members: Members,
+    pub lag_collector: LagCollector,
+}
+
+impl AdminCallHandler<v1::LagRequest> for LagHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::LagRequest,
+    ) -> Result<v1::LagResponse, ApiError> {
+        Ok(self.report_lag().await)
+    }
+}
+
+impl LagHandler {
+    pub(super) async fn report_lag(&self) -> v1::LagResponse {
+        let placement = self.node.region.placement();
+        let nodes = members_with_replicas(&placement).map(|member| member.node).collect();
+        self.collect_lag(nodes, &placement).await
+    }
+
+    /// Asks nodes for the lag of their shards.
+    pub(super) async fn collect_lag(
+        &self,
+        nodes: Vec<NodeId>,
+        placement: &Placement,
+    ) -> v1::LagResponse {
+        self.collect_lag_within(nodes, placement, REPORT_TIMEOUT).await
+    }
+
+    pub(super) async fn collect_lag_within(
+        &self,
+        nodes: Vec<NodeId>,
+        placement: &Placement,
+        timeout: Duration,
+    ) -> v1::LagResponse {
+        let (reports, collection_time) = self.lag_collector.collect(nodes, timeout).await;
+        let catalog = self.node.global.catalog();
+        let inputs = LagInputs {
+            registry: catalog.registry(),
+            own_region_id: self.node.region.id(),
+            placement,
+            alive: &self.members.alive_members(placement),
+            reports: &reports,
+            collection_time,
+        };
+        inputs.response()
+    }
+
+    /// Describes why replication streams between regions make no progress. If there are other
+    /// regions, this asks all live nodes that store rows.
+    pub(super) async fn describe_blocked_streams(
+        &self,
+        placement: &Placement,
+        alive: &BTreeSet<NodeId>,
+    ) -> Vec<String> {
+        let catalog = self.node.global.catalog();
+        if writing_regions(catalog.registry(), self.node.region.id()).next().is_none() {
+            return Vec::new();
+        }
+        let mut nodes = nodes_with_store(placement);
+        nodes.retain(|node| alive.contains(node));
+        lag_json::describe_blocked_streams(&self.collect_lag(nodes, placement).await)
+    }
+}
 
 /// The inputs of the response.
 pub(super) struct LagInputs<'a> {

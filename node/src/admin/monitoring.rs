@@ -2,8 +2,8 @@
 
 pub mod activity;
 pub mod drift;
-mod feature_statistics;
+pub mod feature_statistics;
 pub mod freshness;
-mod models;
+pub mod models;
 pub mod traffic;
 pub mod view_stats;

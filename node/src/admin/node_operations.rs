@@ -4,9 +4,10 @@
 
 mod node_actions;
 
-use super::AdminHandler;
-use crate::membership::enrollment::has_authority_key;
+use super::{dry_run_suffix, members::Members};
+use crate::{membership::enrollment::has_authority_key, node::Node};
 use datapath::error::ApiError;
+use gateway::admin::{AdminCallHandler, AdminContext};
 use metadata::registry_client::idempotency_key;
 use node_actions::{NodeAction, NodeActionPlan, RegionSnapshot};
 use proto::{
@@ -15,7 +16,7 @@ use proto::{
     state_machine::IdempotencyKey,
 };
 use raft::placement::{PlacementCommand, PlacementOutcome};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use wire::v1;
 
@@ -38,7 +39,40 @@ impl From<bool> for ExecutionMode {
     }
 }
 
-impl AdminHandler {
+/// Drains and removes nodes.
+pub struct NodeOperationHandler {
+    pub node: Arc<Node>,
+    pub members: Members,
+}
+
+impl AdminCallHandler<v1::DrainNodeRequest> for NodeOperationHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::DrainNodeRequest,
+    ) -> Result<v1::NodeOperation, ApiError> {
+        let action = if request.cancel { "cancel drain" } else { "drain" };
+        context.note.write(format!(
+            "node {}: {action}{}",
+            request.node,
+            dry_run_suffix(request.dry_run)
+        ));
+        self.drain_node(request).await
+    }
+}
+
+impl AdminCallHandler<v1::RemoveNodeRequest> for NodeOperationHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RemoveNodeRequest,
+    ) -> Result<v1::NodeOperation, ApiError> {
+        context.note.write(format!("node {}{}", request.node, dry_run_suffix(request.dry_run)));
+        self.remove_node(request).await
+    }
+}
+
+impl NodeOperationHandler {
     pub(super) async fn drain_node(
         &self,
         request: v1::DrainNodeRequest,
@@ -100,7 +134,7 @@ impl AdminHandler {
             placement: &placement,
             voters: self.node.regional.voters().into_keys().collect(),
             global_voters: self.node.global.group().voters().into_keys().collect(),
-            alive: self.alive_members(&placement),
+            alive: self.members.alive_members(&placement),
         };
         let found = region.find_node(node);
         // The checks below would refuse a repeated request because of its own change. A removed

@@ -4,17 +4,72 @@
 pub mod health;
 mod operations;
 
-use super::{AdminHandler, node_name};
+use super::{lag::LagHandler, members::Members, node_name};
+use crate::{
+    controllers::region_operations::RegionOperationDriver, membership::gossip::liveness::Liveness,
+    node::Node,
+};
+use datapath::error::ApiError;
+use gateway::admin::{AdminCallHandler, AdminContext};
 use proto::id::NodeId;
 use raft::{
     group::RaftGroupStatus,
     placement::{Placement, RegisteredNode},
 };
 use registry::region::{Region, RegionState};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 use wire::v1;
 
-impl AdminHandler {
+/// Lists, adds, drains and removes regions.
+pub struct RegionHandler {
+    pub node: Arc<Node>,
+    pub members: Members,
+    pub liveness: Liveness,
+    pub lag: Arc<LagHandler>,
+    pub region_operation_driver: RegionOperationDriver,
+}
+
+impl AdminCallHandler<v1::ListRegionsRequest> for RegionHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::ListRegionsRequest,
+    ) -> Result<v1::ListRegionsResponse, ApiError> {
+        Ok(self.regions_with_progress().await)
+    }
+}
+
+impl AdminCallHandler<v1::AddRegionRequest> for RegionHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::AddRegionRequest,
+    ) -> Result<v1::RegionOperation, ApiError> {
+        self.add_region(&context.caller, &context.note, request).await
+    }
+}
+
+impl AdminCallHandler<v1::OperateRegionRequest> for RegionHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::OperateRegionRequest,
+    ) -> Result<v1::RegionOperation, ApiError> {
+        self.operate_region(&context.caller, &context.note, request).await
+    }
+}
+
+impl AdminCallHandler<v1::RegionHealthRequest> for RegionHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::RegionHealthRequest,
+    ) -> Result<v1::RegionHealthResponse, ApiError> {
+        Ok(self.region_health().await)
+    }
+}
+
+impl RegionHandler {
     pub(super) fn all_regions(&self) -> v1::ListRegionsResponse {
         let catalog = self.node.global.catalog();
         let regions = catalog.registry().regions.values();

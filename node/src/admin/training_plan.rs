@@ -6,8 +6,12 @@ mod steps;
 mod stream;
 mod trial;
 
-use super::AdminHandler;
+use crate::{endpoints::catalog_feed::CatalogFeed, node::Node};
 use datapath::error::ApiError;
+use gateway::{
+    access::Permission,
+    admin::{AdminCallHandler, AdminContext},
+};
 use history::table::{column_name, owner_columns, view_path};
 use proto::{conversion::value_json, reason::ErrorReason};
 use registry::{
@@ -18,10 +22,27 @@ use registry::{
     generation::{Generations, Switch},
     region::Region,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 use wire::{TRAINING_PLAN_VERSION, v1};
 
-impl AdminHandler {
+/// Plans training sets.
+pub struct TrainingPlanner {
+    pub node: Arc<Node>,
+    pub catalog_feed: Arc<CatalogFeed>,
+}
+
+impl AdminCallHandler<v1::DescribeTrainingSetRequest> for TrainingPlanner {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::DescribeTrainingSetRequest,
+    ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
+        context.caller.require_in_project(Permission::See, &request.project)?;
+        self.describe_training_set(&request)
+    }
+}
+
+impl TrainingPlanner {
     pub(super) fn describe_training_set(
         &self,
         request: &v1::DescribeTrainingSetRequest,

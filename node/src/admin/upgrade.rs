@@ -1,9 +1,13 @@
 //! `atoll upgrade`: raises the cluster format once all nodes read the new one, and reports the
 //! conversions that follow.
 
-use super::AdminHandler;
+use super::conversions::ConversionHandler;
+use crate::{endpoints::catalog_feed::CatalogFeed, membership::survey::Survey, node::Node};
 use datapath::error::ApiError;
-use gateway::access::Caller;
+use gateway::{
+    access::Caller,
+    admin::{AdminCallHandler, AdminContext},
+};
 use metadata::registry_client::idempotency_key;
 use proto::{
     format::{ClusterFormat, FormatRange},
@@ -14,12 +18,41 @@ use registry::{
     region::{Region, RegionState},
     stream::conversion::ConversionPhase,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 use wire::v1;
 
 const NEWEST: ClusterFormat = FormatRange::SUPPORTED.newest;
 
-impl AdminHandler {
+/// Reports and finalizes an upgrade.
+pub struct UpgradeHandler {
+    pub node: Arc<Node>,
+    pub survey: Survey,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub conversion: Arc<ConversionHandler>,
+}
+
+impl AdminCallHandler<v1::DescribeUpgradeRequest> for UpgradeHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        _: v1::DescribeUpgradeRequest,
+    ) -> Result<v1::UpgradeStatus, ApiError> {
+        Ok(self.describe_upgrade(&context.caller).await)
+    }
+}
+
+impl AdminCallHandler<v1::FinalizeUpgradeRequest> for UpgradeHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::FinalizeUpgradeRequest,
+    ) -> Result<v1::UpgradeStatus, ApiError> {
+        context.note.write("use the newest cluster format");
+        self.finalize_upgrade(&context.caller, &request).await
+    }
+}
+
+impl UpgradeHandler {
     fn cluster_format(&self) -> ClusterFormat {
         self.node.global.catalog().registry().format
     }
@@ -50,7 +83,7 @@ impl AdminHandler {
     async fn list_conversions(&self) -> Vec<v1::ViewConversion> {
         let mut problems = BTreeMap::new();
         if self.has_running_conversions() {
-            problems = self.collect_conversion_problems().await;
+            problems = self.conversion.collect_conversion_problems().await;
         }
         let catalog = self.catalog_feed.current();
         let registry = catalog.registry();

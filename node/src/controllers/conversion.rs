@@ -11,7 +11,7 @@
 
 use super::stream_build::flush::{flush_stream, wait_for_clock};
 use crate::{
-    admin::{AdminHandler, conversions::CONFIRM_TIMEOUT},
+    admin::conversions::{CONFIRM_TIMEOUT, ConversionHandler},
     node::Node,
 };
 use anyhow::{Context as _, ensure};
@@ -64,13 +64,13 @@ enum Task {
 
 /// What the jobs of one node share.
 struct Converter {
-    admin: Arc<AdminHandler>,
+    admin: Arc<ConversionHandler>,
     cutovers: Semaphore,
     imports: Semaphore,
 }
 
 /// Starts and stops this node's jobs for as long as the node runs.
-pub async fn run(admin: Arc<AdminHandler>) -> anyhow::Result<()> {
+pub async fn run(admin: Arc<ConversionHandler>) -> anyhow::Result<()> {
     let mut catalogs = admin.catalog_feed.subscribe();
     let converter = Converter {
         admin: Arc::clone(&admin),

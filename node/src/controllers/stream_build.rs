@@ -8,7 +8,7 @@ mod erasures;
 pub mod flush;
 mod steps;
 
-use crate::{admin::AdminHandler, node::Node};
+use crate::node::Node;
 use history::BuildBlockedError;
 use proto::{
     event_stream::StreamPartition,
@@ -18,7 +18,7 @@ use raft::placement::Placement;
 use registry::{Catalog, catalog::CatalogView, stream::build::BuildChange};
 use runtime::{Jobs, wait_for_next_period, workers::record_error};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use steps::StreamBuilder;
+pub use steps::StreamBuilder;
 use tokio::time::{Instant, sleep};
 
 /// How soon a new leader or primary is noticed. Changes of the registry are noticed at once.
@@ -52,14 +52,13 @@ enum Task {
 }
 
 /// Starts and stops this node's jobs for as long as the node runs.
-pub async fn run(admin: Arc<AdminHandler>) -> anyhow::Result<()> {
-    let mut catalogs = admin.catalog_feed.subscribe();
-    let builder = Arc::new(StreamBuilder::new(Arc::clone(&admin)));
+pub async fn run(builder: Arc<StreamBuilder>) -> anyhow::Result<()> {
+    let mut catalogs = builder.catalog_feed.subscribe();
     let mut jobs = Jobs::default();
     loop {
         let catalog = Arc::clone(&catalogs.borrow_and_update());
-        let mut wanted = list_jobs(&admin.node, &catalog);
-        wanted.extend(list_erasure_jobs(&admin.node, &catalog));
+        let mut wanted = list_jobs(&builder.node, &catalog);
+        wanted.extend(list_erasure_jobs(&builder.node, &catalog));
         jobs.update(wanted, |job| repeat(Arc::clone(&builder), *job));
         builder.forget_removed_streams(&catalog);
         tokio::select! {

@@ -3,8 +3,11 @@
 //! A token that the Secret has is never replaced, also if it was revoked. To get a new one, an
 //! administrator deletes its key.
 
-use super::api::{ApiServer, ApiServerError};
-use crate::{admin::AdminHandler, storage::NodeStorage};
+use super::{
+    RegionAdmin,
+    api::{ApiServer, ApiServerError},
+};
+use crate::storage::NodeStorage;
 use anyhow::{Context as _, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use gateway::access::{AuditNote, Caller};
@@ -55,7 +58,7 @@ impl SecretKeeper {
         api: &ApiServer,
         secret: &Secret,
         needs_join_token: bool,
-        admin: &AdminHandler,
+        admin: &RegionAdmin,
         storage: &dyn NodeStorage,
     ) -> anyhow::Result<()> {
         let catalog = admin.node.global.catalog();
@@ -103,7 +106,7 @@ impl SecretKeeper {
     }
 }
 
-async fn create_token(key: &str, admin: &AdminHandler) -> anyhow::Result<String> {
+async fn create_token(key: &str, admin: &RegionAdmin) -> anyhow::Result<String> {
     let region = admin.node.region.name();
     let mut request =
         v1::CreateTokenRequest { name: format!("{key} of region {region}"), ..Default::default() };
@@ -123,7 +126,7 @@ async fn create_token(key: &str, admin: &AdminHandler) -> anyhow::Result<String>
 }
 
 /// The token with which the cluster was created, if this node has it and it is not revoked.
-fn find_first_token(admin: &AdminHandler, storage: &dyn NodeStorage) -> Option<String> {
+fn find_first_token(admin: &RegionAdmin, storage: &dyn NodeStorage) -> Option<String> {
     let token = TokenSecret::parse(storage.secret(FIRST_TOKEN).ok()??.trim()).ok()?;
     admin
         .node

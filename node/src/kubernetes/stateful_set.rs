@@ -4,12 +4,11 @@
 //! leader then removes it, and only then deletes its volume.
 
 use super::{
-    RETRY_INTERVAL,
+    RETRY_INTERVAL, RegionAdmin,
     api::{ApiServer, ApiServerError},
     secret::{JOIN_TOKEN, Secret, SecretKeeper},
 };
 use crate::{
-    admin::AdminHandler,
     config::{ClusterConfig, NodeConfig, ObjectStoreSection, StatefulSetSection},
     membership::{
         cluster_init::{InitOptions, InitRequest, check_can_init, probe},
@@ -123,7 +122,7 @@ impl StatefulSet {
 
     pub fn start_workers(
         &self,
-        admin: &Arc<AdminHandler>,
+        admin: &Arc<RegionAdmin>,
         storage: &Arc<dyn NodeStorage>,
         workers: &Workers,
     ) {
@@ -141,7 +140,7 @@ impl StatefulSet {
         );
     }
 
-    async fn run_on_leader(self, admin: Arc<AdminHandler>, storage: Weak<dyn NodeStorage>) {
+    async fn run_on_leader(self, admin: Arc<RegionAdmin>, storage: Weak<dyn NodeStorage>) {
         let mut keeper = SecretKeeper::default();
         let settings = &self.settings;
         loop {
@@ -167,7 +166,7 @@ impl StatefulSet {
 
     /// Gives the region the object store that the chart's values name. They are read from the API server, because with a
     /// mounted file, a leader that still had the old values would cancel the move.
-    async fn follow_object_store(self, admin: Arc<AdminHandler>) -> anyhow::Result<()> {
+    async fn follow_object_store(self, admin: Arc<RegionAdmin>) -> anyhow::Result<()> {
         loop {
             admin.node.regional.wait_until_leader().await;
             let set = self.api.get(&self.api_path()).await?;
@@ -183,6 +182,7 @@ impl StatefulSet {
                     ..Default::default()
                 };
                 admin
+                    .object_store
                     .set_object_store("kubernetes", request)
                     .await
                     .context("the chart's region.objectStore is not in effect")?;
@@ -198,8 +198,8 @@ impl StatefulSet {
         )
     }
 
-    async fn remove_surplus_nodes(&self, admin: &AdminHandler) -> anyhow::Result<()> {
-        let AdminHandler { node, liveness, .. } = admin;
+    async fn remove_surplus_nodes(&self, admin: &RegionAdmin) -> anyhow::Result<()> {
+        let RegionAdmin { node, liveness, .. } = admin;
         for member in node.regional.latest().nodes.values() {
             if member.is_stateless()
                 || !departures::is_dispensable(node, liveness, member)

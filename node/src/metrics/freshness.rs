@@ -1,6 +1,6 @@
 //! Metrics of the views with a `freshness`.
 
-use crate::admin::AdminHandler;
+use crate::admin::monitoring::freshness::FreshnessChecker;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -9,7 +9,7 @@ use prometheus_client::{
 use std::{fmt, sync::Arc};
 use wire::v1::ViewFreshness;
 
-pub struct FreshnessMetrics(pub Arc<AdminHandler>);
+pub struct FreshnessMetrics(pub Arc<FreshnessChecker>);
 
 impl fmt::Debug for FreshnessMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,6 +1,7 @@
 //! Metrics of models and data: drift, missing values, failed checks, and dropped traces.
 
-use crate::admin::AdminHandler;
+use crate::{monitoring::Monitor, node::Node};
+use datapath::lookup::LookupCounts;
 use gateway::Observers;
 use prometheus_client::{
     collector::Collector,
@@ -18,7 +19,9 @@ use std::{
 const MIN_LOOKUPS: u64 = 200;
 
 pub struct MonitoringMetrics {
-    pub admin: Arc<AdminHandler>,
+    pub node: Arc<Node>,
+    pub monitor: Arc<Monitor>,
+    pub lookup_counts: Arc<LookupCounts>,
     pub observers: Observers,
 }
 
@@ -30,7 +33,7 @@ impl fmt::Debug for MonitoringMetrics {
 
 impl Collector for MonitoringMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let catalog = self.admin.node.global.catalog();
+        let catalog = self.node.global.catalog();
         self.encode_drift(&catalog, &mut encoder)?;
         self.encode_missing_values(&catalog, &mut encoder)?;
         self.encode_violations(&catalog, &mut encoder)?;
@@ -48,7 +51,7 @@ impl Collector for MonitoringMetrics {
 impl MonitoringMetrics {
     fn encode_drift(&self, catalog: &Catalog, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let registry = catalog.registry();
-        let findings = self.admin.monitor.findings.lock();
+        let findings = self.monitor.findings.lock();
         let mut judged = Vec::new();
         for (service, models) in &findings.models {
             let Some(service) = registry.services.get(service) else { continue };
@@ -92,11 +95,10 @@ impl MonitoringMetrics {
         let help = "The share of a view's values that were null, expired or not found in a service's \
                     lookups of the last hour, if this gateway has answered at least 200";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        let now_millis = self.admin.node.clock().now().wall_millis();
+        let now_millis = self.node.clock().now().wall_millis();
         for project in catalog.projects() {
             for service in project.services.keys().map(Name::as_str) {
-                let views =
-                    self.admin.lookup_counts.served_last_hour(project.id, service, now_millis);
+                let views = self.lookup_counts.served_last_hour(project.id, service, now_millis);
                 for (view, served) in views {
                     if served.lookups >= MIN_LOOKUPS && served.values > 0 {
                         let labels = [
@@ -153,7 +155,7 @@ impl MonitoringMetrics {
                     keys, although events arrive. One node of a region reports it";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         let registry = catalog.registry();
-        for (view, count) in &*self.admin.monitor.unmatched_filters.lock() {
+        for (view, count) in &*self.monitor.unmatched_filters.lock() {
             let Some(view) = registry.views.get(view) else { continue };
             let labels =
                 [("project", registry.projects[&view.project].as_str()), ("view", &view.label())];
@@ -172,7 +174,7 @@ impl MonitoringMetrics {
                     One node of a region reports it";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         let registry = catalog.registry();
-        for (view, features) in &self.admin.monitor.findings.lock().failing_features {
+        for (view, features) in &self.monitor.findings.lock().failing_features {
             let Some(view) = registry.views.get(view) else { continue };
             let labels =
                 [("project", registry.projects[&view.project].as_str()), ("view", &view.label())];

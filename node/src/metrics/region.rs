@@ -1,7 +1,7 @@
 //! Metrics of the region, as this node sees it: metadata groups, clock offsets, other regions, shard
 //! roles, and what projects store.
 
-use crate::admin::AdminHandler;
+use crate::{admin::members::Members, node::Node};
 use datapath::routing::other_regions::CrossRegionCallKind;
 use prometheus_client::{
     collector::Collector,
@@ -23,8 +23,10 @@ const ROLES: [(ReplicaRole, &str); 6] = [
     (ReplicaRole::Stopped, "stopped"),
 ];
 
-/// Encodes the metrics from the state that the admin handler has.
-pub struct RegionMetrics(pub Arc<AdminHandler>);
+pub struct RegionMetrics {
+    pub node: Arc<Node>,
+    pub members: Members,
+}
 
 impl fmt::Debug for RegionMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -41,7 +43,7 @@ impl Collector for RegionMetrics {
         let help = "Shard replicas on this node, by role";
         let mut family =
             encoder.encode_descriptor("atoll_shard_role", help, None, MetricType::Gauge)?;
-        let statuses = self.0.node.shard_status_table.read();
+        let statuses = self.node.shard_status_table.read();
         for (role, name) in ROLES {
             let count = statuses.values().filter(|status| status.role == role).count();
             let count = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
@@ -50,11 +52,11 @@ impl Collector for RegionMetrics {
         let help = "Messages between the replicas of a shard that a replica on this node ignored, by reason";
         let name = "atoll_shard_messages_ignored";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (reason, messages) in self.0.node.shard_status_table.ignored_messages() {
+        for (reason, messages) in self.node.shard_status_table.ignored_messages() {
             let count = ConstCounter::new(messages);
             count.encode(family.encode_family(&[("reason", reason.label())])?)?;
         }
-        let counts = self.0.shard_counts();
+        let counts = self.members.shard_counts();
         for (name, help, count) in [
             (
                 "atoll_in_sync_replicas",
@@ -81,16 +83,16 @@ impl Collector for RegionMetrics {
 
 impl RegionMetrics {
     fn encode_projects(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let catalog = self.0.node.global.catalog();
-        let placement = self.0.node.region.placement();
-        let me = self.0.node.region.node_id();
+        let catalog = self.node.global.catalog();
+        let placement = self.node.region.placement();
+        let me = self.node.region.node_id();
         let by_replica = [("primary", true), ("other", false)].map(|(replica, is_primary)| {
             let shards = placement
                 .shards
                 .iter()
                 .filter(|(_, config)| (config.primary.node == me) == is_primary)
                 .map(|(shard, _)| *shard);
-            (replica, measure_projects(&self.0.node.store, &catalog, shards))
+            (replica, measure_projects(&self.node.store, &catalog, shards))
         });
         let mut encode = |name, help, amount: fn(StorageUsage) -> u64| {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -121,14 +123,14 @@ impl RegionMetrics {
             "Seconds by which the clock of another node of the region is ahead of this node's";
         let name = "atoll_clock_offset_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        let placement = self.0.node.region.placement();
-        for (node, ahead) in self.0.node.clock_offsets.offsets_seconds() {
+        let placement = self.node.region.placement();
+        for (node, ahead) in self.node.clock_offsets.offsets_seconds() {
             if let Some(member) = placement.nodes.get(&node) {
                 let ahead = ConstGauge::new(ahead);
                 ahead.encode(family.encode_family(&[("peer", member.name.as_str())])?)?;
             }
         }
-        let clock = self.0.node.clock_offsets.clock();
+        let clock = self.node.clock_offsets.clock();
         let help = "1 while this node's clock is wrong, otherwise 0. A node with a wrong clock does not \
              timestamp writes";
         let is_wrong = matches!(clock.state(), ClockState::Wrong { .. });
@@ -148,8 +150,8 @@ impl RegionMetrics {
         let help = "Round trip time from this node to another region, while that region answers";
         let name = "atoll_region_round_trip_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        let catalog = self.0.node.global.catalog();
-        let others = &self.0.node.other_regions;
+        let catalog = self.node.global.catalog();
+        let others = &self.node.other_regions;
         let regions = || catalog.registry().regions.values();
         for region in regions() {
             if let Some(round_trip) = others.round_trip(region.id) {
@@ -160,7 +162,7 @@ impl RegionMetrics {
         let help = "Calls that failed over to another region because this region could not answer them, by kind";
         let kind = ConstCounter::new(0_u64).metric_type();
         let mut family = encoder.encode_descriptor("atoll_region_calls", help, None, kind)?;
-        for region in regions().filter(|region| region.id != self.0.node.region.id()) {
+        for region in regions().filter(|region| region.id != self.node.region.id()) {
             for (call_kind, label) in
                 [(CrossRegionCallKind::Lookup, "lookup"), (CrossRegionCallKind::Write, "write")]
             {
@@ -173,7 +175,7 @@ impl RegionMetrics {
     }
 
     fn encode_groups(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let groups = self.0.groups();
+        let groups = self.node.groups();
         let help = "1 if this node leads the Raft group and can reach a majority of its voters, otherwise 0";
         let mut family =
             encoder.encode_descriptor("atoll_raft_is_leader", help, None, MetricType::Gauge)?;
@@ -193,7 +195,7 @@ impl RegionMetrics {
              group, and the shard placement's revision for the regional group";
         let mut family =
             encoder.encode_descriptor("atoll_raft_revision", help, None, MetricType::Gauge)?;
-        for ((name, _), revision) in groups.iter().zip(self.0.revisions()) {
+        for ((name, _), revision) in groups.iter().zip(self.node.revisions()) {
             let revision = ConstGauge::new(i64::try_from(revision).unwrap_or(i64::MAX));
             revision.encode(family.encode_family(&[("group", name.as_str())])?)?;
         }

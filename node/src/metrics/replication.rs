@@ -1,7 +1,10 @@
 //! Metrics of the replication between regions: the staleness of this node's shards with respect to
 //! each region, and the streams of the shards whose primary is here.
 
-use crate::admin::{AdminHandler, NodeLagReport, ReportedLinkState};
+use crate::{
+    admin::lag::{NodeLagReport, ReportedLinkState, collector::LagCollector},
+    node::Node,
+};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -9,11 +12,17 @@ use prometheus_client::{
 };
 use proto::id::RegionId;
 use registry::{Catalog, Registry};
-use shards::region_link::{RecordOutcome, ReplicationCounts};
+use shards::{
+    maintenance::consistency_check::ConsistencyChecker,
+    region_link::{RecordOutcome, ReplicationCounts},
+};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-/// Encodes the metrics from the state that the admin handler has.
-pub struct ReplicationMetrics(pub Arc<AdminHandler>);
+pub struct ReplicationMetrics {
+    pub node: Arc<Node>,
+    pub lag_collector: LagCollector,
+    pub consistency_checker: ConsistencyChecker,
+}
 
 impl fmt::Debug for ReplicationMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -23,15 +32,15 @@ impl fmt::Debug for ReplicationMetrics {
 
 impl Collector for ReplicationMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let catalog = self.0.node.global.catalog();
-        let counts = self.0.node.shard_status_table.replication_counters().read();
+        let catalog = self.node.global.catalog();
+        let counts = self.node.shard_status_table.replication_counters().read();
         encode(
-            &self.0.lag_collector.local_report(),
-            &self.0.lag_collector.blocked_streams(),
+            &self.lag_collector.local_report(),
+            &self.lag_collector.blocked_streams(),
             &counts,
-            self.0.consistency_checker.divergent_row_count(),
+            self.consistency_checker.divergent_row_count(),
             &catalog,
-            self.0.node.region.id(),
+            self.node.region.id(),
             encoder,
         )
     }
@@ -175,7 +184,7 @@ fn gauge(value: u64) -> ConstGauge<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::OutboxBacklog;
+    use crate::admin::lag::OutboxBacklog;
     use prometheus_client::{encoding::text, registry::Registry as Metrics};
     use proto::id::{ResidencyId, RowSetId, ShardId};
     use std::time::Duration;

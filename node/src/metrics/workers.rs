@@ -1,6 +1,6 @@
 //! Metrics of the work that runs in the background, where a failure reaches no caller.
 
-use crate::admin::AdminHandler;
+use crate::node::Node;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric as _},
@@ -9,7 +9,7 @@ use prometheus_client::{
 use runtime::workers::WorkerState;
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
-pub struct WorkerMetrics(pub Arc<AdminHandler>);
+pub struct WorkerMetrics(pub Arc<Node>);
 
 /// The state of all workers that have one name.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl Collector for WorkerMetrics {
 impl WorkerMetrics {
     fn encode_workers(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut workers = BTreeMap::<String, WorkerTotals>::new();
-        for worker in self.0.node.workers.statuses() {
+        for worker in self.0.workers.statuses() {
             let totals = workers.entry(worker.name).or_default();
             totals.errors += worker.error_count;
             totals.has_failed |= worker.state == WorkerState::Failed;
@@ -58,7 +58,7 @@ impl WorkerMetrics {
     }
 
     fn encode_backups(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let node = &self.0.node;
+        let node = &self.0;
         let backups = node.global.catalog().registry().last_backups;
         let help = "Time since the cluster's last complete backup and its last verified backup began, by \
              state. Absent until the first backup";
@@ -78,7 +78,7 @@ impl WorkerMetrics {
     }
 
     fn encode_builds(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let catalog = self.0.node.global.catalog();
+        let catalog = self.0.global.catalog();
         let help = "The age of an aggregate view's running build";
         let mut family = encoder.encode_descriptor(
             "atoll_window_build_age_seconds",
@@ -86,7 +86,7 @@ impl WorkerMetrics {
             None,
             MetricType::Gauge,
         )?;
-        let now_millis = self.0.node.clock().now().wall_millis();
+        let now_millis = self.0.clock().now().wall_millis();
         for (id, generations) in &catalog.registry().generations {
             let view = catalog.registry().views.get(id);
             let Some((view, (_, build))) = view.zip(generations.running_build()) else { continue };

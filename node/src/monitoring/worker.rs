@@ -5,7 +5,13 @@ use super::{
     AddSummaries, BLOCK_COLUMNS, Columns, Monitor, Subject, check_report::CheckReport, compress,
     to_hour,
 };
-use crate::admin::AdminHandler;
+use crate::{
+    admin::{
+        members::Members,
+        monitoring::{feature_statistics::StatisticsHandler, view_stats::ViewStatsHandler},
+    },
+    node::Node,
+};
 use anyhow::Context as _;
 use datapath::error::ApiError;
 use gateway::scan::visit_values;
@@ -30,7 +36,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const MIN_VIEWS_PER_ROUND: usize = 20;
 
 struct Worker {
-    admin: Arc<AdminHandler>,
+    node: Arc<Node>,
+    members: Members,
+    monitor: Arc<Monitor>,
+    view_stats: Arc<ViewStatsHandler>,
+    statistics: Arc<StatisticsHandler>,
     last_samples: BTreeMap<ViewId, ViewSample>,
     /// The last day on which old files were merged and deleted.
     cleaned_day: u64,
@@ -44,8 +54,23 @@ struct ViewSample {
 }
 
 /// Works until `stop` completes, and then saves what is still in memory.
-pub async fn run(admin: Arc<AdminHandler>, stop: impl Future<Output = ()>) {
-    let mut worker = Worker { admin, last_samples: BTreeMap::new(), cleaned_day: 0 };
+pub async fn run(
+    node: Arc<Node>,
+    members: Members,
+    monitor: Arc<Monitor>,
+    view_stats: Arc<ViewStatsHandler>,
+    statistics: Arc<StatisticsHandler>,
+    stop: impl Future<Output = ()>,
+) {
+    let mut worker = Worker {
+        node,
+        members,
+        monitor,
+        view_stats,
+        statistics,
+        last_samples: BTreeMap::new(),
+        cleaned_day: 0,
+    };
     tokio::select! {
         () = worker.work() => {}
         () = stop => {}
@@ -64,13 +89,13 @@ enum Destination {
 
 impl Worker {
     async fn work(&mut self) {
-        let interval = self.admin.node.settings.statistics.interval.0;
+        let interval = self.node.settings.statistics.interval.0;
         loop {
             let next_round = Instant::now() + interval;
             loop {
                 tokio::select! {
                     () = sleep_until(next_round) => break,
-                    () = self.admin.monitor.samples.wait_until_half_full() => {}
+                    () = self.monitor.samples.wait_until_half_full() => {}
                 }
                 self.run_blocking(Monitor::measure_samples).await;
             }
@@ -87,30 +112,30 @@ impl Worker {
         &self,
         work: impl FnOnce(&Monitor) -> T + Send + 'static,
     ) -> T {
-        let monitor = Arc::clone(&self.admin.monitor);
-        self.admin.node.components.blocking.run(move || work(&monitor)).await
+        let monitor = Arc::clone(&self.monitor);
+        self.node.components.blocking.run(move || work(&monitor)).await
     }
 
     /// Spreads views and services over the live nodes that store rows.
     fn find_owner(&self, id: u32) -> Option<NodeId> {
-        let nodes = self.admin.live_nodes_with_store();
+        let nodes = self.members.live_nodes_with_store();
         nodes.get((id as usize).checked_rem(nodes.len())?).copied()
     }
 
     fn is_owner(&self, id: u32) -> bool {
-        self.find_owner(id) == Some(self.admin.node.region.node_id())
+        self.find_owner(id) == Some(self.node.region.node_id())
     }
 
     /// Saves the summaries in memory, or sends them to their owners.
     async fn hand_over(&self, destination: Destination) {
         self.run_blocking(Monitor::measure_samples).await;
-        let node = &self.admin.node;
+        let node = &self.node;
         let me = node.region.node_id();
-        let has_store = self.admin.live_nodes_with_store().contains(&me);
+        let has_store = self.members.live_nodes_with_store().contains(&me);
         // Nodes of release 0.2.0 do not know the call.
         let can_send = node.global.catalog().registry().has_monitoring();
         let keeps_all = !can_send || has_store && destination == Destination::Nearest;
-        let keys: Vec<_> = self.admin.monitor.pending.lock().keys().copied().collect();
+        let keys: Vec<_> = self.monitor.pending.lock().keys().copied().collect();
         for (subject, hour) in keys {
             let owner = match subject {
                 Subject::Service(id) if !keeps_all => self.find_owner(id.0),
@@ -129,7 +154,7 @@ impl Worker {
     /// Summaries that were not confirmed wait for the next round. If they did arrive, their minute
     /// then has twice its weight, which is better than a gap whenever a node restarts.
     async fn send(&self, owner: NodeId, subject: Subject, hour: u64) {
-        let monitor = &self.admin.monitor;
+        let monitor = &self.monitor;
         let Some(mut columns) = monitor.pending.lock().remove(&(subject, hour)) else { return };
         let request = self
             .run_blocking(move |_| {
@@ -137,14 +162,14 @@ impl Worker {
                 AddSummaries { subject, hour, columns }
             })
             .await;
-        if self.admin.node.mesh.call(owner, &request, SEND_TIMEOUT).await.is_err() {
+        if self.node.mesh.call(owner, &request, SEND_TIMEOUT).await.is_err() {
             monitor.add(request);
         }
     }
 
     /// Samples each view once an hour, and again after a replacement or a change of its definition.
     async fn sample_views(&mut self, interval: Duration) {
-        let node = Arc::clone(&self.admin.node);
+        let node = Arc::clone(&self.node);
         let catalog = node.global.catalog();
         let now_micros = node.clock().now().wall_micros;
         let owned: BTreeMap<_, _> = catalog
@@ -154,8 +179,8 @@ impl Worker {
             .map(|view| (view.definition.id, view))
             .collect();
         self.last_samples.retain(|id, _| owned.contains_key(id));
-        self.admin.monitor.findings.lock().failing_features.retain(|id, _| owned.contains_key(id));
-        self.admin.monitor.unmatched_filters.lock().retain(|id, _| owned.contains_key(id));
+        self.monitor.findings.lock().failing_features.retain(|id, _| owned.contains_key(id));
+        self.monitor.unmatched_filters.lock().retain(|id, _| owned.contains_key(id));
 
         let is_current = |last: &ViewSample, view| {
             let is_of_this_hour = to_hour(last.at_micros) == to_hour(now_micros);
@@ -185,14 +210,14 @@ impl Worker {
         catalog: &Arc<Catalog>,
         view: &Arc<CatalogView>,
     ) -> anyhow::Result<bool> {
-        let now = EventTime::saturating(self.admin.node.clock().now().wall_micros);
+        let now = EventTime::saturating(self.node.clock().now().wall_micros);
         // Other alerts report a shard that cannot be read, and the next round tries again.
-        let Ok(records) = self.admin.sample_view(view, now).await else { return Ok(false) };
+        let Ok(records) = self.view_stats.sample_view(view, now).await else { return Ok(false) };
         if view.feed().is_some()
             && let Ok(warnings) =
-                self.admin.warn_of_unmatched_filters(view, &records, catalog, now).await
+                self.view_stats.warn_of_unmatched_filters(view, &records, catalog, now).await
         {
-            self.admin.monitor.unmatched_filters.lock().insert(view.definition.id, warnings.len());
+            self.monitor.unmatched_filters.lock().insert(view.definition.id, warnings.len());
         }
         let catalog = Arc::clone(catalog);
         let view = Arc::clone(view);
@@ -219,25 +244,25 @@ impl Worker {
     }
 
     async fn measure_drift(&self) {
-        let catalog = self.admin.node.global.catalog();
+        let catalog = self.node.global.catalog();
         let services: BTreeSet<ServiceId> =
             catalog.registry().models.values().map(|model| model.service).collect();
         let mut last_days = BTreeMap::new();
         let mut health = BTreeMap::new();
         for service in services.into_iter().filter(|service| self.is_owner(service.0)) {
-            if let Ok((served, models)) = self.admin.measure_drift(&catalog, service).await {
+            if let Ok((served, models)) = self.statistics.measure_drift(&catalog, service).await {
                 last_days.insert(service, served);
                 health.insert(service, models);
             }
         }
-        *self.admin.monitor.last_days.lock() = last_days;
-        self.admin.monitor.findings.lock().models = health;
+        *self.monitor.last_days.lock() = last_days;
+        self.monitor.findings.lock().models = health;
     }
 
     async fn clean_up(&mut self) -> std::io::Result<()> {
-        let today = to_hour(self.admin.node.clock().now().wall_micros) / 24;
+        let today = to_hour(self.node.clock().now().wall_micros) / 24;
         // A clock that is far ahead would delete everything.
-        if today == self.cleaned_day || self.admin.node.clock_offsets.clock().fault().is_some() {
+        if today == self.cleaned_day || self.node.clock_offsets.clock().fault().is_some() {
             return Ok(());
         }
         let old = self.run_blocking(move |monitor| monitor.files.lock().list_old(today)).await?;

@@ -1,46 +1,20 @@
-//! Starts the gateway with its listeners, the administrative calls, and the readers of the region's sources.
+//! Starts the gateway with its listeners, and the readers of the region's sources.
 
-use super::{bound_listeners::ClientListeners, monitoring_startup};
+use super::{
+    admin_startup::{self, SharedParts},
+    bound_listeners::ClientListeners,
+    monitoring_startup,
+};
 use crate::{
-    admin::{
-        AdminHandler, AdminPeerHandler,
-        access::tokens::TokenHandler,
-        conversions::{ConfirmRevision, FlushOldTable, ReportConversionProblems},
-        definitions::RegistryHandler,
-        diagnostics::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
-        erasures::{
-            CheckErasedFiles, FindListEntries, ReportErasures, erased_events::BlankingWriter,
-        },
-        history::{
-            ArchiveLookups, ArchiveReporter, ErasureFinder, ReportArchive, ReportWholeArchive,
-            object_store::ProbeStore, sharing::AccessTable,
-        },
-        lag::collector::LagCollector,
-        monitoring::{
-            freshness::FindNewestEventTimes,
-            traffic::{CountServedValues, ReportTraffic},
-            view_stats::{CountActivity, CountRows, SampleRows},
-        },
-        recovery::lost_shards::ReportProcessRun,
-        regions::health::ReportRegion,
-        replacements::{ReportStaleness, ReportStalenessWithout},
-        status::replica_positions::PositionCollector,
-    },
+    admin::{cluster_backend::ClusterQueries, erasures::erased_events::BlankingWriter},
     config::{FeastCompat, NodeConfig, NodeRole},
-    controllers::{
-        conversion, erasure_recovery, region_operations::RegionOperationDriver, stream_build,
-    },
-    endpoints::{
-        access_guard,
-        catalog_feed::CatalogFeed,
-        readiness::{self, ReadinessSources},
-    },
+    endpoints::readiness::{self, ReadinessSources},
+    kubernetes::RegionAdmin,
     membership::{
         gossip::{liveness::Liveness, usage},
         survey::Survey,
     },
     metrics,
-    monitoring::Monitor,
     node::Node,
     start_error::StartError,
     storage::NodeStorage,
@@ -62,27 +36,21 @@ use datapath::{
 };
 use gateway::{
     ClientTraffic, FeastCompatibility, FeastConfig, Gateway, GatewayConfig, GatewayDependencies,
-    Observers, Readiness, access::AccessGuard,
+    Observers, Readiness,
 };
 use ingest::{
-    IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceConnector, SourceMetrics,
-    SourceOperator, SourceProgressTable, WatermarkPoller, WatermarkReporter,
+    IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceMetrics, WatermarkPoller,
+    WatermarkReporter,
 };
 use replication::PrimaryId;
 use runtime::{BlockingExecutor, workers::Workers};
-use shards::{
-    backup::restore::{RestoreHandler, RestoreWriter},
-    erasure::Eraser,
-    event_stream::{CountWaiter, FollowerEnvironment, StreamFollowers, StreamWriter},
-    maintenance::consistency_check::ConsistencyChecker,
-    scans::BackupReader,
-};
+use shards::event_stream::{CountWaiter, FollowerEnvironment, StreamFollowers, StreamWriter};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use web_console::Scheme;
 
-/// Serves clients until the node stops. Returns whether the node is ready for them, and the handler of
-/// administrative calls.
+/// Serves clients until the node stops. Returns whether the node is ready for them, and what the
+/// workers for Kubernetes need.
 pub(super) fn start(
     node: &Arc<Node>,
     liveness: Liveness,
@@ -90,7 +58,7 @@ pub(super) fn start(
     listeners: ClientListeners,
     storage: &dyn NodeStorage,
     workers: &Workers,
-) -> Result<(watch::Receiver<Readiness>, Arc<AdminHandler>), StartError> {
+) -> Result<(watch::Receiver<Readiness>, RegionAdmin), StartError> {
     let readiness = readiness::watch(
         ReadinessSources {
             region: node.region.clone(),
@@ -105,29 +73,44 @@ pub(super) fn start(
         },
         workers,
     );
-    let (guard, admin) = start_admin(node, liveness.clone(), survey, storage, workers)?;
+    let restore_writer = BlankingWriter::wrap(node, new_write_router(node));
+    let (guard, shared, handlers) =
+        admin_startup::start(node, &liveness, survey, restore_writer, storage, workers)?;
+    let region_admin = RegionAdmin {
+        node: Arc::clone(node),
+        liveness: liveness.clone(),
+        tokens: Arc::clone(&handlers.tokens),
+        object_store: Arc::clone(&handlers.object_store),
+    };
     let hedges = HedgeMetrics::default();
     let remote_row_cache = new_remote_row_cache(node);
     let count_waiter = start_stream_followers(node, workers);
-    let observers = monitoring_startup::start(&admin, guard.call_counts(), workers)?;
+    let observers =
+        monitoring_startup::start(node, &shared, &handlers, guard.call_counts(), workers)?;
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
         observers: observers.clone(),
         lookup_log: Some(Arc::clone(&node.history.lookup_log)),
-        lookup_counts: Arc::clone(&admin.lookup_counts),
-        source_watermarks: start_source_watermarks(node, &admin, workers),
-        traffic: Arc::clone(&admin.traffic),
+        lookup_counts: Arc::clone(&shared.lookup_counts),
+        source_watermarks: start_source_watermarks(node, &shared, workers),
+        traffic: Arc::clone(&shared.traffic),
         region: node.region.name(),
-        catalogs: admin.catalog_feed.subscribe(),
-        metrics: new_metrics(&admin, &observers, &hedges, remote_row_cache.as_ref()),
+        catalogs: shared.catalog_feed.subscribe(),
+        metrics: new_metrics(node, &shared, &observers, &hedges, remote_row_cache.as_ref()),
         replicas: start_lookups(node, hedges, remote_row_cache),
         writer: Arc::new(StreamWriter {
             inner: BlankingWriter::wrap(node, start_writes(node)),
             waiter: count_waiter.clone(),
         }),
         scanner: Arc::new(node.new_scanner()),
-        registry: admin.registry.clone(),
-        cluster: admin.clone(),
-        admin: admin.calls(),
+        registry: handlers.registry.clone(),
+        cluster: Arc::new(ClusterQueries {
+            status: Arc::clone(&handlers.status),
+            lag: Arc::clone(&handlers.lag),
+            regions: Arc::clone(&handlers.regions),
+            history: Arc::clone(&handlers.history),
+            erasures: Arc::clone(&handlers.erasures),
+        }),
+        admin: handlers.into_calls(),
         clock: node.clock(),
         entropy: Arc::clone(&node.components.entropy),
         memory: node.call_memory.clone(),
@@ -137,9 +120,9 @@ pub(super) fn start(
         readiness: readiness.clone(),
         settings: gateway_settings(&node.settings),
     }));
-    admin.debug_bundle.set_gateway(&gateway);
+    shared.debug_bundle.set_gateway(&gateway);
     workers.spawn("load-pace", (liveness, Arc::clone(gateway.admission())), usage::pace_loads);
-    start_sources(node, &gateway, &admin, &observers, count_waiter, workers);
+    start_sources(node, &gateway, &shared, &observers, count_waiter, workers);
 
     let ClientListeners { grpc, http, max_connections, .. } = listeners;
     let services = gateway::grpc::services(&gateway);
@@ -156,181 +139,16 @@ pub(super) fn start(
         "http-server",
         http.serve_http(router, max_connections, workers.wait_for_stop()),
     );
-    Ok((readiness, admin))
-}
-
-/// Starts access control and what the administrative calls use. Each part also answers the same part of other nodes.
-fn start_admin(
-    node: &Arc<Node>,
-    liveness: Liveness,
-    survey: Survey,
-    storage: &dyn NodeStorage,
-    workers: &Workers,
-) -> Result<(AccessGuard, Arc<AdminHandler>), StartError> {
-    let Node { components, global, region, region_directory, mesh, peers, shard_events, .. } =
-        &**node;
-    let (guard, audit_log, guard_revision) = access_guard::start(node, storage, workers)?;
-
-    let checker = ConsistencyChecker::new(
-        node.reader.clone(),
-        region.clone(),
-        region_directory.clone(),
-        Arc::clone(mesh),
-        shard_events.clone(),
-        node.clock(),
-        components.blocking,
-    );
-    checker.clone().start_scrubber(Arc::clone(global), workers);
-
-    let catalog_feed = CatalogFeed::start(global, shard_events.clone(), workers)?;
-    let connector = SourceConnector {
-        region: region.id(),
-        settings: Arc::new(node.settings.clone()),
-        topics: Arc::clone(&components.topics),
-        catalogs: global.catalogs(),
-        clock: node.clock(),
-    };
-    let admin = AdminHandler {
-        eraser: Arc::new(Eraser::new(
-            node.reader.clone(),
-            region.clone(),
-            shard_events.clone(),
-            components.blocking,
-        )),
-        node: Arc::clone(node),
-        liveness,
-        survey,
-        audit_log,
-        lookup_counts: Arc::default(),
-        sharing_limits: Default::default(),
-        flush_limit: Default::default(),
-        load_checks: Default::default(),
-        conversions: Default::default(),
-        replacement_checks: Default::default(),
-        monitor: Arc::new(Monitor::new(Arc::clone(&node.disk))),
-        load: Arc::default(),
-        traffic: Arc::default(),
-        started_at_millis: node.clock().now().wall_millis(),
-        registry: Arc::new(RegistryHandler::new(
-            Arc::clone(global),
-            Arc::clone(&catalog_feed),
-            connector.clone(),
-            components,
-        )),
-        tokens: TokenHandler::new(node.cluster, global, guard_revision),
-        catalog_feed,
-        debug_bundle: DebugBundle::new(&node.memory.fill_in(&node.settings), &components.clock),
-        region_operation_driver: RegionOperationDriver::start(
-            global,
-            region_directory,
-            mesh,
-            peers,
-            shard_events,
-            workers,
-        ),
-        backup_reader: BackupReader::new(
-            Arc::new(node.new_scan_handler()),
-            region.clone(),
-            Arc::clone(global),
-            Arc::clone(mesh),
-            region_directory.clone(),
-        ),
-        restore_writer: RestoreWriter {
-            writer: BlankingWriter::wrap(node, new_write_router(node)),
-            global: Arc::clone(global),
-            region: region.clone(),
-            mesh: Arc::clone(mesh),
-            region_directory: region_directory.clone(),
-            clock: node.clock(),
-            entropy: Arc::clone(&components.entropy),
-        },
-        row_explainer: RowExplainer(checker.clone()),
-        consistency_checker: checker,
-        position_collector: PositionCollector::new(
-            shard_events.clone(),
-            Arc::clone(mesh),
-            node.snapshot_progress.clone(),
-        ),
-        lag_collector: LagCollector::new(
-            region.id(),
-            global.catalogs(),
-            node.shard_status_table.clone(),
-            node.streams.clone(),
-            Arc::clone(mesh),
-            node.clock(),
-        ),
-        source_operator: Arc::new(SourceOperator {
-            global: Arc::clone(global),
-            regional: node.regional.clone(),
-            region: region.clone(),
-            connector,
-            table: SourceProgressTable::default(),
-            mesh: Arc::clone(mesh),
-        }),
-    };
-    peers.register(RestoreHandler(admin.restore_writer.clone()));
-    peers.register(admin.consistency_checker.clone());
-    peers.register(admin.row_explainer.clone());
-    peers.register(admin.position_collector.clone());
-    peers.register(admin.lag_collector.clone());
-    peers.register(Arc::clone(&admin.source_operator));
-    let admin = Arc::new(admin);
-    peers.register::<ReportStaleness>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<ReportStalenessWithout>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<ReportProcessRun>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<CountActivity>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<FindNewestEventTimes>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<CountRows>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<SampleRows>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<ReportRegion>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<ReportTraffic>(AdminPeerHandler(Arc::downgrade(&admin)));
-    peers.register::<CountServedValues>(AdminPeerHandler(Arc::downgrade(&admin)));
-    admin.registry.set_admin(&admin);
-    start_history_readers(&admin, workers);
-    start_erasure(&admin, workers);
-    Ok((guard, admin))
-}
-
-/// Starts to convert and build views, and answers the calls of other nodes about the history.
-fn start_history_readers(admin: &Arc<AdminHandler>, workers: &Workers) {
-    let node = &admin.node;
-    node.peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
-    node.peers.register::<ReportWholeArchive>(ArchiveReporter(Arc::downgrade(node)));
-    node.peers.register::<ArchiveLookups>(ArchiveReporter(Arc::downgrade(node)));
-    node.peers.register(ErasureFinder(Arc::downgrade(node)));
-    node.peers.register::<ProbeStore>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<AccessTable>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<ConfirmRevision>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<FlushOldTable>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<ReportConversionProblems>(AdminPeerHandler(Arc::downgrade(admin)));
-    workers.spawn("view-conversion", Arc::clone(admin), conversion::run);
-    workers.spawn("stream-build", Arc::clone(admin), stream_build::run);
-}
-
-/// Starts the workers that carry out erasures and keep their lists complete, and answers questions about them.
-fn start_erasure(admin: &Arc<AdminHandler>, workers: &Workers) {
-    let node = &admin.node;
-    workers.spawn("eraser", Arc::clone(&admin.eraser), Eraser::run);
-    let state = (Arc::clone(node), admin.backup_reader.clone(), admin.restore_writer.clone());
-    workers.spawn("erasure-upgrade", state, |(node, reader, writer)| {
-        erasure_recovery::inherit(node, reader, writer)
-    });
-    let state = (Arc::clone(node), admin.restore_writer.clone());
-    workers.spawn("erasure-recovery", state, |(node, writer)| {
-        erasure_recovery::restore_lost(node, writer)
-    });
-    node.peers.register::<ReportErasures>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<FindListEntries>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<CheckErasedFiles>(AdminPeerHandler(Arc::downgrade(admin)));
+    Ok((readiness, region_admin))
 }
 
 fn new_metrics(
-    admin: &Arc<AdminHandler>,
+    node: &Arc<Node>,
+    shared: &SharedParts,
     observers: &Observers,
     hedges: &HedgeMetrics,
     remote_row_cache: Option<&RemoteRowCache>,
 ) -> prometheus_client::registry::Registry {
-    let node = &admin.node;
     let process = metrics::ProcessMetrics::new(&*node.components.clock, node.me().security.clone());
     let mut metrics = metrics::new_registry(
         process,
@@ -344,12 +162,21 @@ fn new_metrics(
         keys: Arc::clone(node.reader.key_cache_counts()),
         remote_rows: remote_row_cache.map(RemoteRowCache::counts).cloned().unwrap_or_default(),
     }));
-    metrics::register_region_metrics(&mut metrics, Arc::clone(admin));
+    metrics::register_region_metrics(
+        &mut metrics,
+        node,
+        shared.members.clone(),
+        Arc::clone(&shared.freshness),
+        shared.lag_collector.clone(),
+        shared.consistency_checker.clone(),
+    );
     metrics.register_collector(Box::new(metrics::MonitoringMetrics {
-        admin: Arc::clone(admin),
+        node: Arc::clone(node),
+        monitor: Arc::clone(&shared.monitor),
+        lookup_counts: Arc::clone(&shared.lookup_counts),
         observers: observers.clone(),
     }));
-    metrics.register_collector(Box::new(SourceMetrics(Arc::clone(&admin.source_operator))));
+    metrics.register_collector(Box::new(SourceMetrics(Arc::clone(&shared.source_operator))));
     metrics
 }
 
@@ -482,12 +309,12 @@ fn gateway_settings(settings: &NodeConfig) -> GatewayConfig {
 /// Starts to follow how far the sources of events are written, in all regions.
 fn start_source_watermarks(
     node: &Node,
-    admin: &AdminHandler,
+    shared: &SharedParts,
     workers: &Workers,
 ) -> Arc<SourceWatermarks> {
     let watermarks = Arc::<SourceWatermarks>::default();
     let reporter = WatermarkReporter {
-        progress: admin.source_operator.table.clone(),
+        progress: shared.source_operator.table.clone(),
         watermarks: Arc::clone(&watermarks),
         placements: node.regional.watch(),
         clock: node.clock(),
@@ -510,19 +337,19 @@ fn start_source_watermarks(
 fn start_sources(
     node: &Arc<Node>,
     gateway: &Gateway,
-    admin: &AdminHandler,
+    shared: &SharedParts,
     observers: &Observers,
     waiter: CountWaiter,
     workers: &Workers,
 ) {
-    let operator = &admin.source_operator;
+    let operator = &shared.source_operator;
     let environment = ReaderEnvironment {
         writer: Arc::new(StreamWriter {
             inner: BlankingWriter::wrap(node, Arc::new(new_regional_write_router(node))),
             waiter,
         }),
         admission: Arc::clone(gateway.admission()),
-        traffic: Arc::clone(&admin.traffic),
+        traffic: Arc::clone(&shared.traffic),
         violations: Arc::clone(&observers.violations),
         catalogs: node.global.catalogs(),
         clock: node.clock(),

@@ -1,14 +1,10 @@
 //! Starts feature statistics, the export of spans, and the record of the node's load.
 
+use super::admin_startup::SharedParts;
 use crate::{
-    admin::{
-        AdminHandler, AdminPeerHandler,
-        monitoring::{
-            activity::{ReportActivity, ReportLoad},
-            drift::ReadMeasuredDrift,
-        },
-    },
-    monitoring::{self, AddSummaries, ReadSummaries, span_export::SpanExporter},
+    admin::calls::CallHandlers,
+    monitoring::{self, span_export::SpanExporter},
+    node::Node,
     start_error::StartError,
 };
 use datapath::admission::RejectionMetrics;
@@ -18,23 +14,25 @@ use std::sync::Arc;
 
 /// Returns where the gateway leaves its samples, violations and traces.
 pub(super) fn start(
-    admin: &Arc<AdminHandler>,
+    node: &Arc<Node>,
+    shared: &SharedParts,
+    handlers: &CallHandlers,
     calls: &RejectionMetrics,
     workers: &Workers,
 ) -> Result<Observers, StartError> {
-    let node = &admin.node;
-    node.peers.register::<AddSummaries>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<ReadSummaries>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<ReadMeasuredDrift>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<ReportActivity>(AdminPeerHandler(Arc::downgrade(admin)));
-    node.peers.register::<ReportLoad>(AdminPeerHandler(Arc::downgrade(admin)));
-
     let mut observers = Observers::default();
     if node.settings.statistics.enabled {
-        observers.samples = Some(Arc::clone(&admin.monitor.samples));
+        observers.samples = Some(Arc::clone(&shared.monitor.samples));
         workers.spawn_server(
             "statistics",
-            monitoring::run(Arc::clone(admin), workers.wait_for_stop()),
+            monitoring::run(
+                Arc::clone(node),
+                shared.members.clone(),
+                Arc::clone(&shared.monitor),
+                Arc::clone(&handlers.view_stats),
+                Arc::clone(&handlers.statistics),
+                workers.wait_for_stop(),
+            ),
         );
     }
     if let Some(settings) = &node.settings.tracing {
@@ -45,7 +43,7 @@ pub(super) fn start(
     // A simulated node has no process of its own.
     if node.components.blocking == BlockingExecutor::Threads {
         workers
-            .spawn_consumer("node-load", Arc::clone(&admin.load).run(node.clock(), calls.clone()));
+            .spawn_consumer("node-load", Arc::clone(&shared.load).run(node.clock(), calls.clone()));
     }
     Ok(observers)
 }

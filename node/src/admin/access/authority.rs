@@ -1,18 +1,18 @@
 //! `atoll authority`: shows the certificate authority, and requests its rotation.
 
-use crate::admin::AdminHandler;
+use super::AccessHandler;
 use datapath::error::ApiError;
 use gateway::access::Caller;
 use metadata::registry_client::idempotency_key;
 use proto::reason::ErrorReason;
 use registry::{
-    RegistryRequest,
+    Catalog, RegistryRequest,
     access::{RotationChange, RotationPhase},
 };
 use wire::v1;
 
-impl AdminHandler {
-    pub(crate) async fn describe_authority(&self) -> Result<v1::AuthorityStatus, ApiError> {
+impl AccessHandler {
+    pub(super) async fn describe_authority(&self) -> Result<v1::AuthorityStatus, ApiError> {
         let catalog = self.node.global.catalog();
         let access = &catalog.registry().access;
         if access.authority.is_none() {
@@ -39,7 +39,7 @@ impl AdminHandler {
         })
     }
 
-    pub(crate) async fn rotate_authority(
+    pub(super) async fn rotate_authority(
         &self,
         caller: &Caller,
         request: &v1::RotateAuthorityRequest,
@@ -49,12 +49,12 @@ impl AdminHandler {
         self.node.global.change(&caller.author(), key, request).await?;
         self.describe_authority().await
     }
+}
 
-    /// The warning of `atoll status` during a rotation.
-    pub(crate) fn describe_open_rotation(&self) -> Vec<String> {
-        let is_open =
-            self.node.global.catalog().registry().access.rotation.phase != RotationPhase::Complete;
-        let warning = "the certificate authority is being replaced; `atoll authority show` shows the progress";
-        is_open.then(|| warning.into()).into_iter().collect::<Vec<_>>()
-    }
+/// The warning of `atoll status` during a rotation.
+pub(crate) fn describe_open_rotation(catalog: &Catalog) -> Vec<String> {
+    let is_open = catalog.registry().access.rotation.phase != RotationPhase::Complete;
+    let warning =
+        "the certificate authority is being replaced; `atoll authority show` shows the progress";
+    is_open.then(|| warning.into()).into_iter().collect::<Vec<_>>()
 }

@@ -3,7 +3,10 @@
 
 use crate::endpoints::access_guard::GuardRevision;
 use datapath::error::ApiError;
-use gateway::access::{AuditNote, Caller, Permission};
+use gateway::{
+    access::{AuditNote, Caller, Permission},
+    admin::{AdminCallHandler, AdminContext},
+};
 use metadata::registry_client::{RegistryClient, idempotency_key};
 use peer::security::{JoinToken, random_bits};
 use proto::{
@@ -34,6 +37,36 @@ pub struct TokenHandler {
     global: Arc<RegistryClient>,
     /// Tells which revision of the tokens this node checks callers against.
     guard: GuardRevision,
+}
+
+impl AdminCallHandler<v1::CreateTokenRequest> for TokenHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CreateTokenRequest,
+    ) -> Result<v1::CreateTokenResponse, ApiError> {
+        self.create(&context.caller, &context.note, request).await
+    }
+}
+
+impl AdminCallHandler<v1::RevokeTokenRequest> for TokenHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RevokeTokenRequest,
+    ) -> Result<v1::RevokeTokenResponse, ApiError> {
+        self.revoke(&context.caller, &context.note, request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListTokensRequest> for TokenHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        _: v1::ListTokensRequest,
+    ) -> Result<v1::ListTokensResponse, ApiError> {
+        Ok(v1::ListTokensResponse { tokens: self.list(&context.caller) })
+    }
 }
 
 impl TokenHandler {

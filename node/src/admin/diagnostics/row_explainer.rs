@@ -4,7 +4,7 @@
 mod aggregates;
 mod report;
 
-use crate::admin::AdminHandler;
+use super::DiagnosticsHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use datapath::{
@@ -166,8 +166,8 @@ impl Handler<ReplicaRowRequest> for RowExplainer {
     }
 }
 
-impl AdminHandler {
-    pub(crate) async fn explain_row(
+impl DiagnosticsHandler {
+    pub(super) async fn explain_row(
         &self,
         context: &AdminContext,
         request: v1::ExplainRequest,

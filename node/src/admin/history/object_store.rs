@@ -1,10 +1,7 @@
 //! Checks a request to set the region's object store, and decides what it means. The region's leader then moves the
 //! history, in [`history::store_move`].
 
-use crate::{
-    admin::{AdminHandler, AdminPeerHandler},
-    config::ObjectStoreSection,
-};
+use crate::{config::ObjectStoreSection, membership::gossip::liveness::Liveness, node::Node};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use async_trait::async_trait;
 use datapath::error::ApiError;
@@ -21,7 +18,7 @@ use registry::{
     store_change::{StoreChange, StoreMove},
 };
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use wire::v1;
 
@@ -44,14 +41,20 @@ impl Call for ProbeStore {
     type Encoding = Json;
 }
 
+/// Sets the region's object store, and probes a new one for other nodes.
+pub struct ObjectStoreHandler {
+    pub node: Arc<Node>,
+    pub liveness: Liveness,
+}
+
 #[async_trait]
-impl Handler<ProbeStore> for AdminPeerHandler {
+impl Handler<ProbeStore> for ObjectStoreHandler {
     async fn call(
         &self,
         _: NodeId,
         probe: ProbeStore,
     ) -> Result<Result<(), String>, PeerHandlerError> {
-        let cluster = self.admin()?.node.cluster;
+        let cluster = self.node.cluster;
         let check = async {
             let object = history::open_root(Some(&probe.store), None, cluster)?.join(&probe.path);
             let bytes = object.get().await?.context(
@@ -63,7 +66,7 @@ impl Handler<ProbeStore> for AdminPeerHandler {
     }
 }
 
-impl AdminCallHandler<v1::SetObjectStoreRequest> for AdminHandler {
+impl AdminCallHandler<v1::SetObjectStoreRequest> for ObjectStoreHandler {
     async fn handle(
         &self,
         context: &AdminContext,
@@ -90,7 +93,7 @@ impl Decision {
     }
 }
 
-impl AdminHandler {
+impl ObjectStoreHandler {
     /// Repeating a request changes nothing, and does not touch the stores.
     pub(crate) async fn set_object_store(
         &self,

@@ -5,7 +5,9 @@
 //! The server never parses a table for this: the client reads the log, and chooses the files that its query needs.
 
 use super::NO_OBJECT_STORE;
-use crate::admin::{AdminHandler, AdminPeerHandler, training_plan::list_archiving_regions};
+use crate::{
+    admin::training_plan::list_archiving_regions, endpoints::catalog_feed::CatalogFeed, node::Node,
+};
 use anyhow::{Context as _, anyhow, ensure};
 use async_trait::async_trait;
 use datapath::error::ApiError;
@@ -28,7 +30,7 @@ use proto::{
 };
 use registry::{Catalog, earlier_history::HistoryFolder, region::Region};
 use serde::{Deserialize, Serialize};
-use std::{ops::Range, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
@@ -85,18 +87,25 @@ impl Call for AccessTable {
     type Encoding = Postcard;
 }
 
+/// Lists, signs and reads the files of the history for readers.
+pub struct SharingHandler {
+    pub node: Arc<Node>,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub sharing_limits: RequestLimits,
+}
+
 #[async_trait]
-impl Handler<AccessTable> for AdminPeerHandler {
+impl Handler<AccessTable> for SharingHandler {
     async fn call(
         &self,
         _: NodeId,
         request: AccessTable,
     ) -> Result<Result<Vec<u8>, String>, PeerHandlerError> {
-        Ok(self.admin()?.access_store(&request).await)
+        Ok(self.access_store(&request).await)
     }
 }
 
-impl AdminCallHandler<v1::ShareHistoryTableRequest> for AdminHandler {
+impl AdminCallHandler<v1::ShareHistoryTableRequest> for SharingHandler {
     async fn handle(
         &self,
         context: &AdminContext,
@@ -124,7 +133,7 @@ impl AdminCallHandler<v1::ShareHistoryTableRequest> for AdminHandler {
     }
 }
 
-impl AdminCallHandler<v1::SignHistoryFilesRequest> for AdminHandler {
+impl AdminCallHandler<v1::SignHistoryFilesRequest> for SharingHandler {
     async fn handle(
         &self,
         context: &AdminContext,
@@ -137,7 +146,7 @@ impl AdminCallHandler<v1::SignHistoryFilesRequest> for AdminHandler {
     }
 }
 
-impl AdminCallHandler<v1::ReadHistoryFileRequest> for AdminHandler {
+impl AdminCallHandler<v1::ReadHistoryFileRequest> for SharingHandler {
     async fn handle(
         &self,
         context: &AdminContext,
@@ -151,7 +160,7 @@ impl AdminCallHandler<v1::ReadHistoryFileRequest> for AdminHandler {
     }
 }
 
-impl AdminHandler {
+impl SharingHandler {
     fn authorize_table(
         &self,
         context: &AdminContext,

@@ -1,18 +1,23 @@
 //! Adds up what the console's lists show: the state of all views and services, and the load of nodes.
 
+use super::view_stats::ViewStatsHandler;
 use crate::{
-    admin::{AdminHandler, AdminPeerHandler, node_name},
+    admin::{members::Members, node_name},
     monitoring::{
-        Findings,
-        node_load::{LoadReading, SPAN_SECONDS, STEP_SECONDS},
+        Findings, Monitor,
+        node_load::{LoadReading, NodeLoad, SPAN_SECONDS, STEP_SECONDS},
     },
+    node::Node,
 };
 use async_trait::async_trait;
 use datapath::{
     error::ApiError,
-    lookup::{ServedValues, replicas::node_fetch::LocalReplicas as _},
+    lookup::{LookupCounts, ServedValues, replicas::node_fetch::LocalReplicas as _},
 };
-use gateway::access::{Caller, Permission};
+use gateway::{
+    access::{Caller, Permission},
+    admin::{AdminCallHandler, AdminContext},
+};
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     id::{NodeId, ServiceId, ShardId, ViewId},
@@ -20,7 +25,10 @@ use proto::{
 };
 use registry::{Registry, catalog::CatalogView, state::Service};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use wire::v1;
 
 const DEFAULT_SPAN_SECONDS: u64 = 600;
@@ -65,26 +73,56 @@ impl Call for ReportLoad {
     type Encoding = Postcard;
 }
 
+/// Reports the activity of all views and services, and the load of nodes.
+pub struct ActivityHandler {
+    pub node: Arc<Node>,
+    pub members: Members,
+    pub view_stats: Arc<ViewStatsHandler>,
+    pub lookup_counts: Arc<LookupCounts>,
+    pub monitor: Arc<Monitor>,
+    pub load: Arc<NodeLoad>,
+}
+
 #[async_trait]
-impl Handler<ReportActivity> for AdminPeerHandler {
+impl Handler<ReportActivity> for ActivityHandler {
     async fn call(&self, _: NodeId, _: ReportActivity) -> Result<Activity, PeerHandlerError> {
-        Ok(self.admin()?.count_own_activity())
+        Ok(self.count_own_activity())
     }
 }
 
 #[async_trait]
-impl Handler<ReportLoad> for AdminPeerHandler {
+impl Handler<ReportLoad> for ActivityHandler {
     async fn call(
         &self,
         _: NodeId,
         request: ReportLoad,
     ) -> Result<Vec<LoadReading>, PeerHandlerError> {
-        Ok(self.admin()?.load.read(request.since_seconds, request.step_seconds))
+        Ok(self.load.read(request.since_seconds, request.step_seconds))
     }
 }
 
-impl AdminHandler {
-    pub(crate) async fn list_activity(
+impl AdminCallHandler<v1::ListActivityRequest> for ActivityHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListActivityRequest,
+    ) -> Result<v1::ListActivityResponse, ApiError> {
+        self.list_activity(&context.caller, &request.project).await
+    }
+}
+
+impl AdminCallHandler<v1::NodeLoadRequest> for ActivityHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::NodeLoadRequest,
+    ) -> Result<v1::NodeLoadResponse, ApiError> {
+        self.report_load(request).await
+    }
+}
+
+impl ActivityHandler {
+    pub(super) async fn list_activity(
         &self,
         caller: &Caller,
         project: &str,
@@ -96,7 +134,8 @@ impl AdminHandler {
             catalog.project(project)?;
         }
         let mut total = Activity::default();
-        let reports = self.ask_live_nodes(&ReportActivity, || self.count_own_activity()).await;
+        let reports =
+            self.members.ask_live_nodes(&ReportActivity, || self.count_own_activity()).await;
         reports.into_values().for_each(|report| total.add(report));
         let is_complete =
             self.node.regional.latest().shards.keys().all(|shard| total.shards.contains(shard));
@@ -137,7 +176,7 @@ impl AdminHandler {
             let counts = activity.views.entry(id).or_default();
             counts.lookups = self.lookup_counts.last_hour(id, now_millis);
             for shard in &activity.shards {
-                let count = self.count_local_shard(*shard, view.row_set, view.overlay());
+                let count = self.view_stats.count_local_shard(*shard, view.row_set, view.overlay());
                 counts.rows += count.rows;
                 counts.newest_event_micros =
                     counts.newest_event_micros.max(count.newest_event_micros);
@@ -159,7 +198,7 @@ impl AdminHandler {
         activity
     }
 
-    pub(crate) async fn report_load(
+    pub(super) async fn report_load(
         &self,
         request: v1::NodeLoadRequest,
     ) -> Result<v1::NodeLoadResponse, ApiError> {
@@ -174,8 +213,10 @@ impl AdminHandler {
         let step_seconds = if seconds <= DEFAULT_SPAN_SECONDS { STEP_SECONDS } else { 60 };
         let since_seconds = (self.node.clock().now().wall_millis() / 1_000).saturating_sub(seconds);
         let request = ReportLoad { since_seconds, step_seconds };
-        let reports =
-            self.ask_live_nodes(&request, || self.load.read(since_seconds, step_seconds)).await;
+        let reports = self
+            .members
+            .ask_live_nodes(&request, || self.load.read(since_seconds, step_seconds))
+            .await;
         let placement = self.node.region.placement();
         let nodes = reports.into_iter().map(|(node, readings)| v1::NodeLoadHistory {
             node: node_name(node, &placement),

@@ -4,13 +4,10 @@
 //! round anyway, for the alerts, and keeps the result. The console therefore asks the owner.
 
 use super::{
-    feature_statistics::describe_summary,
+    feature_statistics::{StatisticsHandler, describe_summary},
     models::{describe_model, find_model},
 };
-use crate::{
-    admin::{AdminHandler, AdminPeerHandler},
-    monitoring::{Columns, ModelHealth},
-};
+use crate::monitoring::{Columns, ModelHealth};
 use async_trait::async_trait;
 use datapath::error::ApiError;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
@@ -66,18 +63,18 @@ enum Detail {
 }
 
 #[async_trait]
-impl Handler<ReadMeasuredDrift> for AdminPeerHandler {
+impl Handler<ReadMeasuredDrift> for StatisticsHandler {
     async fn call(
         &self,
         _: NodeId,
         request: ReadMeasuredDrift,
     ) -> Result<Option<Vec<u8>>, PeerHandlerError> {
-        Ok(self.admin()?.read_measured_drift(&request).await)
+        Ok(self.read_measured_drift(&request).await)
     }
 }
 
-impl AdminHandler {
-    pub(crate) async fn drift(
+impl StatisticsHandler {
+    pub(super) async fn drift(
         &self,
         request: &v1::DriftRequest,
     ) -> Result<v1::DriftResponse, ApiError> {
@@ -152,7 +149,7 @@ impl AdminHandler {
             registered_at_millis: model.registered_at_millis,
         };
         let local = self.read_measured_drift(&request).await;
-        let answers = self.ask_live_nodes(&request, || local).await;
+        let answers = self.members.ask_live_nodes(&request, || local).await;
         v1::DriftResponse::decode(&*answers.into_values().flatten().next()?).ok()
     }
 

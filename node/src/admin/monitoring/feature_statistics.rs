@@ -1,14 +1,20 @@
 //! Collects the hourly summaries of a view or a service from all nodes of the region.
 
 use crate::{
-    admin::{AdminHandler, AdminPeerHandler, node_name},
+    admin::{members::Members, node_name},
+    endpoints::catalog_feed::CatalogFeed,
     monitoring::{
-        AddSummaries, BLOCK_COLUMNS, ColumnSelection, Columns, Periods, RETAINED_DAYS,
+        AddSummaries, BLOCK_COLUMNS, ColumnSelection, Columns, Monitor, Periods, RETAINED_DAYS,
         ReadSummaries, Subject, to_hour,
     },
+    node::Node,
 };
 use async_trait::async_trait;
 use datapath::{error::ApiError, lookup::samples::HOUR_MICROS};
+use gateway::{
+    access::Permission,
+    admin::{AdminCallHandler, AdminContext},
+};
 use peer::{Handler, PeerHandlerError};
 use proto::{
     id::{NodeId, ServiceId},
@@ -31,26 +37,55 @@ struct DescribedColumn {
     stored_name: String,
 }
 
+/// Reports the statistics of features, and the drift that follows from them.
+pub struct StatisticsHandler {
+    pub node: Arc<Node>,
+    pub members: Members,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub monitor: Arc<Monitor>,
+}
+
 #[async_trait]
-impl Handler<AddSummaries> for AdminPeerHandler {
+impl Handler<AddSummaries> for StatisticsHandler {
     async fn call(&self, _: NodeId, request: AddSummaries) -> Result<(), PeerHandlerError> {
-        let admin = self.admin()?;
-        let monitor = Arc::clone(&admin.monitor);
-        admin.node.components.blocking.run(move || monitor.add(request)).await;
+        let monitor = Arc::clone(&self.monitor);
+        self.node.components.blocking.run(move || monitor.add(request)).await;
         Ok(())
     }
 }
 
 #[async_trait]
-impl Handler<ReadSummaries> for AdminPeerHandler {
+impl Handler<ReadSummaries> for StatisticsHandler {
     async fn call(&self, _: NodeId, request: ReadSummaries) -> Result<Periods, PeerHandlerError> {
-        let periods = self.admin()?.read_local_summaries(request).await;
+        let periods = self.read_local_summaries(request).await;
         periods.map_err(|error| PeerHandlerError(error.message))
     }
 }
 
-impl AdminHandler {
-    pub(crate) async fn feature_statistics(
+impl AdminCallHandler<v1::FeatureStatisticsRequest> for StatisticsHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::FeatureStatisticsRequest,
+    ) -> Result<v1::FeatureStatisticsResponse, ApiError> {
+        context.caller.require_in_project(Permission::Read, &request.project)?;
+        self.feature_statistics(&request).await
+    }
+}
+
+impl AdminCallHandler<v1::DriftRequest> for StatisticsHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::DriftRequest,
+    ) -> Result<v1::DriftResponse, ApiError> {
+        context.caller.require_in_project(Permission::Read, &request.project)?;
+        self.drift(&request).await
+    }
+}
+
+impl StatisticsHandler {
+    pub(super) async fn feature_statistics(
         &self,
         request: &v1::FeatureStatisticsRequest,
     ) -> Result<v1::FeatureStatisticsResponse, ApiError> {
@@ -158,7 +193,7 @@ impl AdminHandler {
         let first_hour = last_hour.saturating_sub(hours.into());
         let request = ReadSummaries { subject, first_hour, last_hour, selection };
         let local = self.read_local_summaries(request.clone()).await?;
-        let reports = self.ask_live_nodes(&request, || local).await;
+        let reports = self.members.ask_live_nodes(&request, || local).await;
         let placement = self.node.region.placement();
         let silent = placement.nodes.keys().filter(|node| !reports.contains_key(node));
         let unreachable_nodes = silent.map(|node| node_name(*node, &placement)).collect();

@@ -1,13 +1,19 @@
 //! Compares the newest event time of each view with its `freshness`.
 
-use crate::admin::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
+use crate::{
+    admin::{REPORT_TIMEOUT, members::Members},
+    node::Node,
+};
 use async_trait::async_trait;
 use datapath::lookup::replicas::node_fetch::LocalReplicas as _;
 use futures::future::join_all;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{NodeId, RowSetId, ShardId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use wire::v1;
 
 #[derive(Serialize, Deserialize)]
@@ -29,18 +35,24 @@ impl Call for FindNewestEventTimes {
     type Encoding = Postcard;
 }
 
+/// Finds the views whose newest event is too old, for `atoll status` and the metrics.
+pub struct FreshnessChecker {
+    pub node: Arc<Node>,
+    pub members: Members,
+}
+
 #[async_trait]
-impl Handler<FindNewestEventTimes> for AdminPeerHandler {
+impl Handler<FindNewestEventTimes> for FreshnessChecker {
     async fn call(
         &self,
         _: NodeId,
         _: FindNewestEventTimes,
     ) -> Result<NewestEventTimes, PeerHandlerError> {
-        Ok(self.admin()?.find_newest_event_times())
+        Ok(self.find_newest_event_times())
     }
 }
 
-impl AdminHandler {
+impl FreshnessChecker {
     /// By the shards of all nodes of the region.
     pub(crate) async fn check_freshness(&self) -> Vec<v1::ViewFreshness> {
         let local = self.find_newest_event_times();
@@ -48,6 +60,7 @@ impl AdminHandler {
             return Vec::new();
         }
         let others = self
+            .members
             .live_nodes_with_store()
             .into_iter()
             .filter(|node| *node != self.node.region.node_id());

@@ -2,9 +2,14 @@
 
 mod manifest;
 
-use crate::admin::AdminHandler;
+use crate::{
+    admin::training_plan::TrainingPlanner, endpoints::catalog_feed::CatalogFeed, node::Node,
+};
 use datapath::error::ApiError;
-use gateway::admin::AdminContext;
+use gateway::{
+    access::Permission,
+    admin::{AdminCallHandler, AdminContext},
+};
 use metadata::registry_client::idempotency_key;
 use proto::{
     plural::counted, reason::ErrorReason, state_machine::IdempotencyKey, suggestion::suggest_names,
@@ -27,8 +32,73 @@ const MAX_CAUSES: usize = 16;
 /// The number of differences between a manifest and a service that a refusal names.
 const QUOTED_DIFFERENCES: usize = 4;
 
-impl AdminHandler {
-    pub(crate) async fn register_model(
+/// Answers the calls about registered models.
+pub struct ModelHandler {
+    pub node: Arc<Node>,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub training: Arc<TrainingPlanner>,
+}
+
+impl AdminCallHandler<v1::RegisterModelRequest> for ModelHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RegisterModelRequest,
+    ) -> Result<v1::RegisteredModel, ApiError> {
+        context.caller.require_in_project(Permission::Write, &request.project)?;
+        self.register_model(context, request).await
+    }
+}
+
+impl AdminCallHandler<v1::CheckManifestRequest> for ModelHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CheckManifestRequest,
+    ) -> Result<v1::CheckManifestResponse, ApiError> {
+        context.caller.require_in_project(Permission::See, &request.project)?;
+        let plan = request.plan.unwrap_or_default();
+        self.check_manifest(&request.project, &request.service, &plan)?;
+        Ok(v1::CheckManifestResponse {})
+    }
+}
+
+impl AdminCallHandler<v1::UnregisterModelRequest> for ModelHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::UnregisterModelRequest,
+    ) -> Result<v1::UnregisterModelResponse, ApiError> {
+        context.caller.require_in_project(Permission::Write, &request.project)?;
+        self.unregister_model(context, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListModelsRequest> for ModelHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListModelsRequest,
+    ) -> Result<v1::ListModelsResponse, ApiError> {
+        context.caller.require_in_project(Permission::See, &request.project)?;
+        self.list_models(&request)
+    }
+}
+
+impl AdminCallHandler<v1::RecordSkewReportRequest> for ModelHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RecordSkewReportRequest,
+    ) -> Result<v1::RecordSkewReportResponse, ApiError> {
+        context.caller.require_in_project(Permission::Write, &request.project)?;
+        self.record_skew_report(context, request).await?;
+        Ok(v1::RecordSkewReportResponse {})
+    }
+}
+
+impl ModelHandler {
+    pub(super) async fn register_model(
         &self,
         context: &AdminContext,
         request: v1::RegisterModelRequest,
@@ -59,7 +129,7 @@ impl AdminHandler {
     }
 
     /// Fails unless a service returns the columns of the training set that had the plan `trained`.
-    pub(crate) fn check_manifest(
+    pub(super) fn check_manifest(
         &self,
         project: &str,
         service: &str,
@@ -79,7 +149,7 @@ impl AdminHandler {
             plan_version: TRAINING_PLAN_VERSION,
             ..Default::default()
         };
-        let served = self.describe_training_set(&request)?;
+        let served = self.training.describe_training_set(&request)?;
         let mut differences = manifest::list_differences(trained, &served)?;
         if differences.is_empty() {
             return Ok(());
@@ -97,7 +167,7 @@ impl AdminHandler {
         Err(invalid("manifest", message))
     }
 
-    pub(crate) async fn unregister_model(
+    pub(super) async fn unregister_model(
         &self,
         context: &AdminContext,
         request: &v1::UnregisterModelRequest,
@@ -113,7 +183,7 @@ impl AdminHandler {
         Ok(v1::UnregisterModelResponse {})
     }
 
-    pub(crate) fn list_models(
+    pub(super) fn list_models(
         &self,
         request: &v1::ListModelsRequest,
     ) -> Result<v1::ListModelsResponse, ApiError> {
@@ -127,7 +197,7 @@ impl AdminHandler {
         })
     }
 
-    pub(crate) async fn record_skew_report(
+    pub(super) async fn record_skew_report(
         &self,
         context: &AdminContext,
         request: v1::RecordSkewReportRequest,

@@ -1,20 +1,26 @@
 //! Adds up what the region's nodes have served: lookups and writes over time, and the defaults of a service.
 
-use crate::admin::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT, node_name};
+use crate::{
+    admin::{members::Members, node_name},
+    node::Node,
+};
 use async_trait::async_trait;
 use datapath::{
     error::ApiError,
-    lookup::ServedValues,
-    traffic::{LatencyHistogram, Resolution, TrafficSteps},
+    lookup::{LookupCounts, ServedValues},
+    traffic::{LatencyHistogram, Resolution, TrafficLog, TrafficSteps},
 };
-use futures::future::join_all;
+use gateway::{
+    access::Permission,
+    admin::{AdminCallHandler, AdminContext},
+};
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     id::{NodeId, ProjectId},
     reason::ErrorReason,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 use wire::v1;
 
 #[derive(Serialize, Deserialize)]
@@ -49,30 +55,61 @@ impl Call for CountServedValues {
     type Encoding = Postcard;
 }
 
+/// Reports the lookups and writes that the region has served.
+pub struct TrafficHandler {
+    pub node: Arc<Node>,
+    pub members: Members,
+    pub traffic: Arc<TrafficLog>,
+    pub lookup_counts: Arc<LookupCounts>,
+    /// In milliseconds since 1970.
+    pub started_at_millis: u64,
+}
+
 #[async_trait]
-impl Handler<ReportTraffic> for AdminPeerHandler {
+impl Handler<ReportTraffic> for TrafficHandler {
     async fn call(
         &self,
         _: NodeId,
         request: ReportTraffic,
     ) -> Result<TrafficReport, PeerHandlerError> {
-        Ok(self.admin()?.report_local_traffic(&request))
+        Ok(self.report_local_traffic(&request))
     }
 }
 
 #[async_trait]
-impl Handler<CountServedValues> for AdminPeerHandler {
+impl Handler<CountServedValues> for TrafficHandler {
     async fn call(
         &self,
         _: NodeId,
         request: CountServedValues,
     ) -> Result<BTreeMap<String, ServedValues>, PeerHandlerError> {
-        Ok(self.admin()?.count_local_values(&request))
+        Ok(self.count_local_values(&request))
     }
 }
 
-impl AdminHandler {
-    pub(crate) async fn report_traffic(
+impl AdminCallHandler<v1::TrafficRequest> for TrafficHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::TrafficRequest,
+    ) -> Result<v1::TrafficResponse, ApiError> {
+        self.report_traffic(request).await
+    }
+}
+
+impl AdminCallHandler<v1::ServiceStatsRequest> for TrafficHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ServiceStatsRequest,
+    ) -> Result<v1::ServiceStatsResponse, ApiError> {
+        context.caller.require_in_project(Permission::See, &request.project)?;
+        self.service_stats(request).await
+    }
+}
+
+impl TrafficHandler {
+    pub(super) async fn report_traffic(
         &self,
         request: v1::TrafficRequest,
     ) -> Result<v1::TrafficResponse, ApiError> {
@@ -87,7 +124,8 @@ impl AdminHandler {
         let end = resolution.start_of_step(self.node.clock().now().wall_millis() / 1_000);
         let since_seconds = resolution.start_of_step(end.saturating_sub(seconds));
         let request = ReportTraffic { resolution, since_seconds };
-        let reports = self.ask_live_nodes(&request, || self.report_local_traffic(&request)).await;
+        let reports =
+            self.members.ask_live_nodes(&request, || self.report_local_traffic(&request)).await;
 
         let mut total = TrafficSteps::new();
         let mut oldest_start = end;
@@ -122,7 +160,7 @@ impl AdminHandler {
         })
     }
 
-    pub(crate) async fn service_stats(
+    pub(super) async fn service_stats(
         &self,
         request: v1::ServiceStatsRequest,
     ) -> Result<v1::ServiceStatsResponse, ApiError> {
@@ -130,7 +168,8 @@ impl AdminHandler {
         let project = catalog.project(&request.project)?;
         project.service(&request.service)?;
         let request = CountServedValues { project: project.id, service: request.service };
-        let reports = self.ask_live_nodes(&request, || self.count_local_values(&request)).await;
+        let reports =
+            self.members.ask_live_nodes(&request, || self.count_local_values(&request)).await;
         let mut views = BTreeMap::<String, ServedValues>::new();
         for (view, served) in reports.into_values().flatten() {
             let total = views.entry(view).or_default();
@@ -149,25 +188,6 @@ impl AdminHandler {
             lookups: views.values().map(|served| served.lookups).max().unwrap_or(0),
             views: views.into_iter().map(describe).collect(),
         })
-    }
-
-    /// Asks all nodes of the region that are alive. Those that do not answer in time are left out.
-    pub(super) async fn ask_live_nodes<C: Call + Sync>(
-        &self,
-        request: &C,
-        answer_locally: impl FnOnce() -> C::Response,
-    ) -> BTreeMap<NodeId, C::Response> {
-        let own = self.node.region.node_id();
-        let mut calls = Vec::new();
-        for node in
-            self.alive_members(&self.node.regional.latest()).into_iter().filter(|node| *node != own)
-        {
-            calls.push(async move {
-                Some((node, self.node.mesh.call(node, request, REPORT_TIMEOUT).await.ok()?))
-            });
-        }
-        let responses = join_all(calls).await;
-        responses.into_iter().flatten().chain([(own, answer_locally())]).collect()
     }
 
     fn report_local_traffic(&self, request: &ReportTraffic) -> TrafficReport {

@@ -3,11 +3,22 @@
 mod filters;
 mod histogram;
 
-use crate::admin::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
+use crate::{
+    admin::{REPORT_TIMEOUT, members::Members},
+    endpoints::catalog_feed::CatalogFeed,
+    node::Node,
+};
 use async_trait::async_trait;
-use datapath::{error::ApiError, lookup::replicas::node_fetch::LocalReplicas as _};
+use datapath::{
+    error::ApiError,
+    lookup::{LookupCounts, replicas::node_fetch::LocalReplicas as _},
+};
 use futures::future::{join_all, try_join_all};
-use gateway::scan::to_json_columns;
+use gateway::{
+    access::Permission,
+    admin::{AdminCallHandler, AdminContext},
+    scan::to_json_columns,
+};
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     codec::bytes_field,
@@ -99,45 +110,63 @@ impl Call for CountActivity {
     type Encoding = Postcard;
 }
 
+/// Counts and samples the rows of views on all nodes of the region.
+pub struct ViewStatsHandler {
+    pub node: Arc<Node>,
+    pub members: Members,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub lookup_counts: Arc<LookupCounts>,
+}
+
 #[async_trait]
-impl Handler<CountActivity> for AdminPeerHandler {
+impl Handler<CountActivity> for ViewStatsHandler {
     async fn call(
         &self,
         _: NodeId,
         request: CountActivity,
     ) -> Result<ViewActivity, PeerHandlerError> {
-        Ok(self.admin()?.count_local_activity(request.0))
+        Ok(self.count_local_activity(request.0))
     }
 }
 
 #[async_trait]
-impl Handler<CountRows> for AdminPeerHandler {
+impl Handler<CountRows> for ViewStatsHandler {
     async fn call(
         &self,
         _: NodeId,
         request: CountRows,
     ) -> Result<Vec<(ShardId, ShardCount)>, PeerHandlerError> {
-        Ok(self.admin()?.count_local_rows(request.0))
+        Ok(self.count_local_rows(request.0))
     }
 }
 
 #[async_trait]
-impl Handler<SampleRows> for AdminPeerHandler {
+impl Handler<SampleRows> for ViewStatsHandler {
     async fn call(
         &self,
         _: NodeId,
         request: SampleRows,
     ) -> Result<SampledRecords, PeerHandlerError> {
-        self.admin()?
-            .sample_local_rows(request)
+        self.sample_local_rows(request)
             .await
             .map(SampledRecords)
             .map_err(|error| PeerHandlerError(error.to_string()))
     }
 }
 
-impl AdminHandler {
-    pub(crate) async fn view_stats(
+impl AdminCallHandler<v1::ViewStatsRequest> for ViewStatsHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ViewStatsRequest,
+    ) -> Result<v1::ViewStatsResponse, ApiError> {
+        context.caller.require_in_project(Permission::Read, &request.project)?;
+        self.view_stats(&request).await
+    }
+}
+
+impl ViewStatsHandler {
+    pub(super) async fn view_stats(
         &self,
         request: &v1::ViewStatsRequest,
     ) -> Result<v1::ViewStatsResponse, ApiError> {
@@ -254,7 +283,7 @@ impl AdminHandler {
             }
             (node, self.node.mesh.call(node, &CountRows(view), timeout).await.unwrap_or_default())
         };
-        let responses = join_all(self.live_nodes_with_store().into_iter().map(ask)).await;
+        let responses = join_all(self.members.live_nodes_with_store().into_iter().map(ask)).await;
         let placement = self.node.regional.latest();
         let mut shards = BTreeMap::new();
         for (node, counts) in responses {
@@ -279,8 +308,10 @@ impl AdminHandler {
 
     /// Of each shard, the replica counts that has run longest, and so has seen most.
     async fn count_activity(&self, view: ViewId) -> ViewActivity {
-        let reports =
-            self.ask_live_nodes(&CountActivity(view), || self.count_local_activity(view)).await;
+        let reports = self
+            .members
+            .ask_live_nodes(&CountActivity(view), || self.count_local_activity(view))
+            .await;
         let mut total = ViewActivity::default();
         for activity in reports.into_values() {
             total.last_write_millis = total.last_write_millis.max(activity.last_write_millis);
@@ -419,7 +450,7 @@ impl AdminHandler {
     }
 }
 
-impl AdminHandler {
+impl ViewStatsHandler {
     /// The warning of a plan in which a view gets the shorter TTL of `after`.
     pub(crate) async fn describe_shorter_ttl(&self, view: &CatalogView, after: &View) -> String {
         let hidden = self.count_hidden_rows(view, after).await.unwrap_or_else(|error| {

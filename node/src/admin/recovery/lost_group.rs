@@ -1,7 +1,7 @@
 //! Implements `atoll recover --group`: a Raft group that has lost its majority for good continues
 //! from the survivor with the longest log. An operator must accept the loss first.
 
-use crate::admin::AdminHandler;
+use super::RecoveryHandler;
 use datapath::error::ApiError;
 use metadata::{
     group::{MetadataGroup, RebuildPlan},
@@ -17,10 +17,10 @@ use wire::v1;
 
 type NodeMap = BTreeMap<NodeId, Arc<RegisteredNode>>;
 
-impl AdminHandler {
+impl RecoveryHandler {
     /// Plans the rebuild, and carries it out if the request confirms the loss. A repeated request
     /// finds a group with a majority, and changes nothing.
-    pub(crate) async fn recover_group(
+    pub(super) async fn recover_group(
         &self,
         request: &v1::RecoverRequest,
     ) -> Result<v1::RecoverResponse, ApiError> {

@@ -2,8 +2,11 @@
 //! longest remaining log, in a new incarnation. An operator must accept the data loss first. The
 //! choice of the log is pure.
 
+use super::RecoveryHandler;
 use crate::admin::{
-    AdminHandler, AdminPeerHandler, REPORT_TIMEOUT, node_name, nodes_with_store,
+    REPORT_TIMEOUT,
+    members::nodes_with_store,
+    node_name,
     status::replica_positions::{LogValidity, ReplicaPosition, ReplicaPositions},
 };
 use anyhow::bail;
@@ -52,9 +55,9 @@ impl Call for ReportProcessRun {
 }
 
 #[async_trait]
-impl Handler<ReportProcessRun> for AdminPeerHandler {
+impl Handler<ReportProcessRun> for RecoveryHandler {
     async fn call(&self, _: NodeId, _: ReportProcessRun) -> Result<ProcessRunId, PeerHandlerError> {
-        Ok(self.admin()?.node.me().process_run)
+        Ok(self.node.me().process_run)
     }
 }
 
@@ -202,7 +205,7 @@ fn find_recovered_shards(
     placement.shards.keys().filter_map(describe).collect()
 }
 
-impl AdminHandler {
+impl RecoveryHandler {
     /// Plans the recovery, and carries it out if the request confirms the data loss with the
     /// cluster's name. A repeated request recovers no shard again, and reports those that an
     /// earlier attempt has recovered.
@@ -216,7 +219,8 @@ impl AdminHandler {
         let key = idempotency_key(&request.request_id, request)?;
         let running = self.wait_for_starting_nodes().await;
         let placement = self.node.region.placement();
-        let reports = self.collect_positions(&placement).await.into_iter();
+        let reports =
+            self.position_collector.collect(nodes_with_store(&placement)).await.into_iter();
         let positions = reports.map(|(node, report)| (node, report.replicas)).collect();
         let mut shards =
             key.map_or_else(Vec::new, |key| find_recovered_shards(&placement, &positions, key));

@@ -1,7 +1,8 @@
 //! Tells an operator what accepting a data loss means for streams. Events and totals are in
 //! different shards, so the build after a loss can drop events that lookups have already counted.
 
-use crate::admin::AdminHandler;
+use super::RecoveryHandler;
+use crate::admin::regions::RegionHandler;
 use datapath::error::ApiError;
 use gateway::access::Caller;
 use proto::{
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 /// 1970. `None` if that is unknown.
 pub(crate) type SafeTimes = BTreeMap<ViewId, Option<u64>>;
 
-impl AdminHandler {
+impl RegionHandler {
     /// Events are safe from the loss of a region if they have arrived in this one.
     pub(crate) async fn find_arrived_events(&self, lost: &Region, catalog: &Catalog) -> SafeTimes {
         let streams: Vec<_> =
@@ -26,7 +27,8 @@ impl AdminHandler {
         let own = self.node.region.id();
         let now_micros = self.node.clock().now().wall_micros;
         let placement = self.node.regional.latest();
-        let lags = self.collect_lag(self.live_nodes_with_store(), &placement).await.origins;
+        let lags =
+            self.lag.collect_lag(self.members.live_nodes_with_store(), &placement).await.origins;
         let arrived_through = lags
             .iter()
             .find(|lag| lost.id != own && lag.origin == lost.settings.name.as_str())
@@ -54,7 +56,9 @@ impl AdminHandler {
         }
         Ok(())
     }
+}
 
+impl RecoveryHandler {
     /// Events are safe from the loss of this region's shards if they are archived. The archiver
     /// begins its gaps at the same times.
     pub(super) fn describe_shard_loss(&self, shards: impl Iterator<Item = ShardId>) -> Vec<String> {

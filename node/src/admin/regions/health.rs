@@ -1,9 +1,7 @@
 //! Asks each region which of its nodes run, and how far it is behind the others.
 
-use crate::{
-    admin::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT},
-    node::Node,
-};
+use super::RegionHandler;
+use crate::{admin::REPORT_TIMEOUT, node::Node};
 use async_trait::async_trait;
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
@@ -39,14 +37,14 @@ impl Call for ReportRegion {
 }
 
 #[async_trait]
-impl Handler<ReportRegion> for AdminPeerHandler {
+impl Handler<ReportRegion> for RegionHandler {
     async fn call(&self, _: NodeId, _: ReportRegion) -> Result<RegionReport, PeerHandlerError> {
-        Ok(self.admin()?.report_own_region().await)
+        Ok(self.report_own_region().await)
     }
 }
 
-impl AdminHandler {
-    pub(crate) async fn region_health(&self) -> v1::RegionHealthResponse {
+impl RegionHandler {
+    pub(super) async fn region_health(&self) -> v1::RegionHealthResponse {
         let catalog = self.node.global.catalog();
         let regions =
             catalog.registry().regions.values().filter(|region| region.state.holds_data());
@@ -106,11 +104,18 @@ impl AdminHandler {
 
     async fn report_own_region(&self) -> RegionReport {
         let placement = self.node.region.placement();
-        let lag =
-            self.collect_lag_within(self.live_nodes_with_store(), &placement, LOCAL_TIMEOUT).await;
+        let lag = self
+            .lag
+            .collect_lag_within(self.members.live_nodes_with_store(), &placement, LOCAL_TIMEOUT)
+            .await;
         let others = lag.origins.into_iter().filter(|origin_lag| origin_lag.origin != lag.region);
         RegionReport {
-            nodes: self.nodes(&placement).into_iter().map(|node| (node.id, node.state)).collect(),
+            nodes: self
+                .members
+                .nodes(&placement)
+                .into_iter()
+                .map(|node| (node.id, node.state))
+                .collect(),
             behind: others.map(|origin_lag| (origin_lag.origin, origin_lag.staleness_us)).collect(),
         }
     }

@@ -2,9 +2,10 @@
 //! proposes them to the global Raft group. The region operation driver then carries out the steps.
 //! It runs on the leader of that group, so this node may stop in the meantime.
 
+use super::RegionHandler;
 use crate::{
     admin::{
-        AdminHandler, dry_run_suffix,
+        dry_run_suffix,
         recovery::stream_losses::{SafeTimes, describe_loss},
     },
     config::{RegionConfigFile, RegionSection},
@@ -110,8 +111,8 @@ fn describe_started_operation(
     }
 }
 
-impl AdminHandler {
-    pub(crate) async fn operate_region(
+impl RegionHandler {
+    pub(super) async fn operate_region(
         &self,
         caller: &Caller,
         note: &AuditNote,
@@ -176,7 +177,7 @@ impl AdminHandler {
         Ok(response)
     }
 
-    pub(crate) async fn add_region(
+    pub(super) async fn add_region(
         &self,
         caller: &Caller,
         note: &AuditNote,

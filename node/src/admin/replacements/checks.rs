@@ -3,7 +3,8 @@
 //! Reading a large view takes longer than one call may. The node then remembers how far it has got,
 //! and the caller's next `CompleteReplacement` continues from there.
 
-use crate::{admin::AdminHandler, monitoring::check_report::CheckReport};
+use super::ReplacementHandler;
+use crate::monitoring::check_report::CheckReport;
 use datapath::{
     error::ApiError,
     scan::{RecordStream, ViewScanner as _},
@@ -46,7 +47,7 @@ impl ReplacementChecks {
     }
 }
 
-impl AdminHandler {
+impl ReplacementHandler {
     /// Fails with `CHECK_FAILED` if a row fails a check, and with `DEADLINE` if rows are left to read.
     pub(super) async fn check_replacement(
         &self,

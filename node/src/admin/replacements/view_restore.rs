@@ -1,9 +1,7 @@
 //! Fills a replacement with the rows that a view had at a time, or in a backup. The caller begins and completes it.
 
-use crate::{
-    admin::{AdminHandler, history::NO_OBJECT_STORE},
-    node::Node,
-};
+use super::ReplacementHandler;
+use crate::{admin::history::NO_OBJECT_STORE, node::Node};
 use datapath::error::ApiError;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use gateway::{
@@ -35,8 +33,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-impl AdminHandler {
-    pub(crate) async fn restore_view_rows(
+impl ReplacementHandler {
+    pub(super) async fn restore_view_rows(
         &self,
         context: &AdminContext,
         request: v1::RestoreViewRowsRequest,
@@ -59,7 +57,7 @@ impl AdminHandler {
         self.restore_writer.write_to_replacement(&view, &rows).await
     }
 
-    pub(crate) fn restore_view_from_history(
+    pub(super) fn restore_view_from_history(
         &self,
         context: &AdminContext,
         request: &v1::RestoreViewFromHistoryRequest,

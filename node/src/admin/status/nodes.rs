@@ -2,7 +2,7 @@
 //! gossip.
 
 use crate::{
-    admin::AdminHandler,
+    admin::members::Members,
     membership::gossip::node_info::{NodeInfo, roles},
 };
 use proto::id::ReplicaId;
@@ -10,7 +10,7 @@ use raft::placement::{Placement, RegisteredNode, ShardConfig};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wire::v1;
 
-impl AdminHandler {
+impl Members {
     pub(crate) fn nodes(&self, placement: &Placement) -> Vec<v1::NodeStatus> {
         let alive = self.alive_members(placement);
         let voters = self.node.regional.status().voters;

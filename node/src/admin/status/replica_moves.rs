@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use wire::v1;
 
 /// Lists all joining replicas by shard. `reports` has the log positions that each node reported.
-pub(crate) fn list_replica_moves(
+pub(super) fn list_replica_moves(
     placement: &Placement,
     reports: &BTreeMap<NodeId, PositionReport>,
 ) -> Vec<v1::ReplicaMove> {

@@ -1,7 +1,7 @@
 //! Collects the log positions of the replicas on the region's nodes, and the progress of the
 //! snapshots that each node sends.
 
-use crate::admin::{REPORT_TIMEOUT, nodes_with_store};
+use crate::admin::{REPORT_TIMEOUT, members::nodes_with_store};
 use async_trait::async_trait;
 use datapath::routing::region_view::read_replicas;
 use futures::future::join_all;

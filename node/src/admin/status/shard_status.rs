@@ -8,7 +8,7 @@ use raft::placement::{Placement, ShardConfig};
 use std::collections::BTreeMap;
 use wire::v1;
 
-pub(crate) fn status(
+pub(super) fn status(
     shard: ShardId,
     config: &ShardConfig,
     placement: &Placement,

@@ -1,10 +1,13 @@
 //! Reports what this gateway serves for the views of streams, and how far their builds are.
 
-use crate::admin::AdminHandler;
+use crate::{
+    admin::definitions::RegistryHandler, endpoints::catalog_feed::CatalogFeed, node::Node,
+};
 use aggregate::limits::LIST_STRING_BYTES;
 use datapath::error::ApiError;
 use gateway::{
     access::{Caller, Permission},
+    admin::{AdminCallHandler, AdminContext},
     registry::RegistryBackend as _,
 };
 use proto::{
@@ -19,11 +22,28 @@ use registry::{
     region::RegionState,
     stream::build::Build,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 use wire::v1;
 
-impl AdminHandler {
-    pub(crate) async fn list_builds(
+/// Reports the builds of views.
+pub struct BuildHandler {
+    pub node: Arc<Node>,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub registry: Arc<RegistryHandler>,
+}
+
+impl AdminCallHandler<v1::ListBuildsRequest> for BuildHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListBuildsRequest,
+    ) -> Result<v1::ListBuildsResponse, ApiError> {
+        self.list_builds(&context.caller, &request).await
+    }
+}
+
+impl BuildHandler {
+    pub(super) async fn list_builds(
         &self,
         caller: &Caller,
         request: &v1::ListBuildsRequest,

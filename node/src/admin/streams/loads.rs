@@ -2,8 +2,9 @@
 //! only after this file has found exactly those events in the history.
 
 use crate::{
-    admin::AdminHandler,
+    admin::lag::LagHandler,
     controllers::stream_build::flush::{flush_stream, is_only_node, wait_for_clock},
+    endpoints::catalog_feed::CatalogFeed,
     node::Node,
 };
 use datapath::error::ApiError;
@@ -11,7 +12,10 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, Shared},
 };
-use gateway::{access::Permission, admin::AdminContext};
+use gateway::{
+    access::Permission,
+    admin::{AdminCallHandler, AdminContext},
+};
 use history::{EventCounts, PartSummary, PeriodCounts, StreamReader, ViewCounter};
 use parking_lot::Mutex;
 use proto::{
@@ -30,6 +34,7 @@ use registry::{
         load::{BEFORE_SINCE, INHERITED_LOAD, Load, LoadRequest, Period},
     },
 };
+use shards::backup::restore::RestoreWriter;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -94,8 +99,37 @@ impl LoadChecks {
     }
 }
 
-impl AdminHandler {
-    pub(crate) fn begin_load(
+/// Begins and completes loads.
+pub struct LoadHandler {
+    pub node: Arc<Node>,
+    pub catalog_feed: Arc<CatalogFeed>,
+    pub lag: Arc<LagHandler>,
+    pub restore_writer: RestoreWriter,
+    pub load_checks: LoadChecks,
+}
+
+impl AdminCallHandler<v1::BeginLoadRequest> for LoadHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BeginLoadRequest,
+    ) -> Result<v1::BeginLoadResponse, ApiError> {
+        self.begin_load(context, &request)
+    }
+}
+
+impl AdminCallHandler<v1::CompleteLoadRequest> for LoadHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CompleteLoadRequest,
+    ) -> Result<v1::CompleteLoadResponse, ApiError> {
+        self.complete_load(context, &request).await
+    }
+}
+
+impl LoadHandler {
+    pub(super) fn begin_load(
         &self,
         context: &AdminContext,
         request: &v1::BeginLoadRequest,
@@ -111,7 +145,7 @@ impl AdminHandler {
         Ok(v1::BeginLoadResponse { target })
     }
 
-    pub(crate) async fn complete_load(
+    pub(super) async fn complete_load(
         &self,
         context: &AdminContext,
         request: &v1::CompleteLoadRequest,
@@ -168,7 +202,7 @@ impl AdminHandler {
         let incarnations = node.regional.latest().incarnations();
         self.restore_writer.write_barriers(stream, incarnations).await?;
         if stream.regions.len() > 1 {
-            self.wait_until_all_regions_are_complete(stream).await?;
+            self.lag.wait_until_all_regions_are_complete(stream).await?;
         }
         Ok(EventTime::saturating(end_millis * 1_000))
     }

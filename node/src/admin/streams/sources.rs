@@ -1,17 +1,58 @@
 //! Decides which sources a caller of `atoll ingest …` may see and operate. The work itself is done by
 //! [`ingest::SourceOperator`].
 
-use crate::admin::AdminHandler;
+use crate::node::Node;
 use datapath::error::ApiError;
-use gateway::access::{Caller, Permission};
+use gateway::{
+    access::{Caller, Permission},
+    admin::{AdminCallHandler, AdminContext},
+};
+use ingest::SourceOperator;
 use proto::{reason::ErrorReason, suggestion};
 use registry::{Catalog, source::Source};
 use std::sync::Arc;
 use wire::v1;
 
-impl AdminHandler {
+/// Answers the calls about sources.
+pub struct SourceHandler {
+    pub node: Arc<Node>,
+    pub source_operator: Arc<SourceOperator>,
+}
+
+impl AdminCallHandler<v1::ListSourcesRequest> for SourceHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListSourcesRequest,
+    ) -> Result<v1::ListSourcesResponse, ApiError> {
+        self.list_sources(&context.caller, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::OperateSourceRequest> for SourceHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::OperateSourceRequest,
+    ) -> Result<v1::SourceStatus, ApiError> {
+        context.note.write(format!("{} source {}", request.operation, request.source));
+        self.operate_source(&context.caller, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::PeekSourceRequest> for SourceHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::PeekSourceRequest,
+    ) -> Result<v1::PeekSourceResponse, ApiError> {
+        self.peek_source(&context.caller, &request).await
+    }
+}
+
+impl SourceHandler {
     /// Lists the sources of the projects that the caller may see.
-    pub(crate) async fn list_sources(
+    pub(super) async fn list_sources(
         &self,
         caller: &Caller,
         request: &v1::ListSourcesRequest,
@@ -28,7 +69,7 @@ impl AdminHandler {
         })
     }
 
-    pub(crate) async fn operate_source(
+    pub(super) async fn operate_source(
         &self,
         caller: &Caller,
         request: &v1::OperateSourceRequest,
@@ -45,7 +86,7 @@ impl AdminHandler {
         Ok(redact(status, caller))
     }
 
-    pub(crate) async fn peek_source(
+    pub(super) async fn peek_source(
         &self,
         caller: &Caller,
         request: &v1::PeekSourceRequest,

@@ -5,7 +5,7 @@ use super::{
     flush::{flush_stream, is_only_node},
     list_own_slices,
 };
-use crate::admin::AdminHandler;
+use crate::{admin::lag::LagHandler, endpoints::catalog_feed::CatalogFeed, node::Node};
 use anyhow::{Context as _, ensure};
 use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
 use history::{
@@ -27,7 +27,7 @@ use registry::{
     stream::{Recovery, StreamChange, build::BuildChange},
 };
 use runtime::workers::record_error;
-use shards::event_stream::PartitionOffsets;
+use shards::{backup::restore::RestoreWriter, event_stream::PartitionOffsets};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -59,8 +59,11 @@ struct Cut {
 type LastCut = Arc<tokio::sync::Mutex<Option<Cut>>>;
 
 /// What the jobs of one node share.
-pub(super) struct StreamBuilder {
-    admin: Arc<AdminHandler>,
+pub struct StreamBuilder {
+    pub(super) node: Arc<Node>,
+    pub(super) catalog_feed: Arc<CatalogFeed>,
+    restore_writer: RestoreWriter,
+    lag: Arc<LagHandler>,
     cuts: Mutex<BTreeMap<ViewId, LastCut>>,
     scans: Semaphore,
 }
@@ -73,19 +76,31 @@ struct Attempt<'a> {
 }
 
 impl StreamBuilder {
-    pub fn new(admin: Arc<AdminHandler>) -> Self {
-        Self { admin, cuts: Mutex::default(), scans: Semaphore::new(MAX_SCANS) }
+    pub fn new(
+        node: Arc<Node>,
+        catalog_feed: Arc<CatalogFeed>,
+        restore_writer: RestoreWriter,
+        lag: Arc<LagHandler>,
+    ) -> Self {
+        Self {
+            node,
+            catalog_feed,
+            restore_writer,
+            lag,
+            cuts: Mutex::default(),
+            scans: Semaphore::new(MAX_SCANS),
+        }
     }
 
     pub fn catalog(&self) -> Arc<Catalog> {
-        self.admin.catalog_feed.current()
+        self.catalog_feed.current()
     }
 
     pub fn forget_removed_streams(&self, catalog: &Catalog) {
         self.cuts.lock().retain(|stream, _| catalog.current_view(*stream).is_some());
     }
 
-    pub async fn attempt(&self, job: Job) -> anyhow::Result<()> {
+    pub(super) async fn attempt(&self, job: Job) -> anyhow::Result<()> {
         let catalog = self.catalog();
         let Some(stream) = catalog.current_view(job.stream) else { return Ok(()) };
         let attempt = Attempt { catalog: &catalog, stream, incarnations: job.incarnations };
@@ -93,7 +108,7 @@ impl StreamBuilder {
             Task::Recover { losses, disrupted_at } => {
                 let archived_offsets = self.archive_remaining_events(&attempt).await?;
                 let recovery = Recovery { losses, disrupted_at, archived_offsets };
-                let region = self.admin.node.region.id();
+                let region = self.node.region.id();
                 let change = StreamChange::RecordRecovery { region, recovery };
                 self.check_no_loss(&attempt)?;
                 self.propose(RegistryRequest::ChangeStream { stream: job.stream, change }).await
@@ -108,7 +123,7 @@ impl StreamBuilder {
             }
             Task::Erase { generation } => {
                 let Some(view) = catalog.view(generation) else { return Ok(()) };
-                let pause = erasures::check(self, &self.admin.node, view, &catalog).await?;
+                let pause = erasures::check(self, &self.node, view, &catalog).await?;
                 sleep(pause).await;
                 Ok(())
             }
@@ -121,7 +136,7 @@ impl StreamBuilder {
         view: &Arc<CatalogView>,
         origin: RegionId,
     ) -> anyhow::Result<()> {
-        let node = &self.admin.node;
+        let node = &self.node;
         let build = &view.feed().expect("only views of streams are built").build;
         let own = list_own_slices(node, attempt.stream, attempt.catalog, &node.regional.latest());
         let slices = &own & &build.pending_slices[&origin];
@@ -147,7 +162,7 @@ impl StreamBuilder {
         attempt: &Attempt<'_>,
         share: &BuildShare,
     ) -> anyhow::Result<BTreeMap<SourceId, KafkaOffsets>> {
-        let node = &self.admin.node;
+        let node = &self.node;
         let region = node.region.id();
         let registry = attempt.catalog.registry();
         let feed = share.view.feed().expect("only views of streams are built");
@@ -208,10 +223,10 @@ impl StreamBuilder {
             return Ok(());
         }
         if !self.has_bug(InjectedBug::BuildWithoutBarrier) {
-            self.admin.restore_writer.write_barriers(stream, incarnations).await?;
+            self.restore_writer.write_barriers(stream, incarnations).await?;
         }
         if !self.has_bug(InjectedBug::BuildWithoutFlush) {
-            flush_stream(&self.admin.node, history, stream, catalog).await?;
+            flush_stream(&self.node, history, stream, catalog).await?;
         }
         *last = Some(Cut { revision: catalog.definitions_revision(), incarnations, store_epoch });
         Ok(())
@@ -236,7 +251,7 @@ impl StreamBuilder {
             let rows = events.next().await?.unwrap_or_default();
             for rows in rows.chunks(ROWS_PER_WRITE) {
                 self.write_rows(&view, rows, kind).await?;
-                self.admin.node.shard_status_table.background_pace().rest(started).await;
+                self.node.shard_status_table.background_pace().rest(started).await;
                 started = Instant::now();
             }
             let slices: BTreeSet<u8> =
@@ -276,7 +291,7 @@ impl StreamBuilder {
         kind: BatchKind,
     ) -> anyhow::Result<()> {
         let started = Instant::now();
-        while let Err(error) = self.admin.restore_writer.write_cells(view, rows, kind).await {
+        while let Err(error) = self.restore_writer.write_cells(view, rows, kind).await {
             ensure!(error.reason.is_temporary() && started.elapsed() < WRITE_PATIENCE, error);
             sleep(WRITE_PAUSE).await;
         }
@@ -290,8 +305,8 @@ impl StreamBuilder {
         attempt: &Attempt<'_>,
         share: BuildShare,
     ) -> anyhow::Result<()> {
-        let node = &self.admin.node;
-        self.admin.restore_writer.write_barriers(attempt.stream, attempt.incarnations).await?;
+        let node = &self.node;
+        self.restore_writer.write_barriers(attempt.stream, attempt.incarnations).await?;
         let offsets_at_cut = self.read_offsets_at_cut(attempt, &share).await?;
         let BuildShare { view, origin, slices } = share;
         let lacks_before_millis = node.clock().now().wall_millis();
@@ -308,7 +323,7 @@ impl StreamBuilder {
 
     async fn switch(&self, attempt: &Attempt<'_>, view: &CatalogView) -> anyhow::Result<()> {
         let ready_at_millis = view.feed().map_or(0, |feed| feed.build.ready_at_millis);
-        if self.admin.node.clock().now().wall_millis() < ready_at_millis {
+        if self.node.clock().now().wall_millis() < ready_at_millis {
             let message = format!(
                 "a region has no object store, so the build counts only its new events, and ends \
                  at {} when the windows are full; to finish sooner, run `atoll region \
@@ -319,10 +334,10 @@ impl StreamBuilder {
         }
         // The only replica has all rows, however stale it may seem.
         let complete_at_millis =
-            if is_only_node(&self.admin.node) || self.has_bug(InjectedBug::SwitchBeforeArrival) {
+            if is_only_node(&self.node) || self.has_bug(InjectedBug::SwitchBeforeArrival) {
                 0
             } else {
-                self.admin.wait_until_ready_to_switch(view).await?
+                self.lag.wait_until_ready_to_switch(view).await?
             };
         self.check_no_loss(attempt)?;
         self.change_build(view, BuildChange::Complete { complete_at_millis }).await
@@ -334,16 +349,16 @@ impl StreamBuilder {
         attempt: &Attempt<'_>,
     ) -> anyhow::Result<Option<BTreeMap<SourceId, KafkaOffsets>>> {
         let &Attempt { catalog, stream, incarnations } = attempt;
-        let node = &self.admin.node;
+        let node = &self.node;
         let region = node.region.id();
         let state = stream.definition.stream.as_ref().expect("the job belongs to a stream");
         let may_follow_restore =
             state.complete_archives.is_empty() && !state.recoveries.contains_key(&region);
         if may_follow_restore && stream.regions.len() > 1 {
             // The backup's chunks and offsets may have been written in another region.
-            self.admin.wait_until_all_regions_are_complete(stream).await?;
+            self.lag.wait_until_all_regions_are_complete(stream).await?;
         }
-        self.admin.restore_writer.write_barriers(stream, incarnations).await?;
+        self.restore_writer.write_barriers(stream, incarnations).await?;
         let history =
             node.history.current().filter(|_| !self.has_bug(InjectedBug::NoBuildAfterLoss));
         let Some(history) = history else { return Ok(None) };
@@ -366,7 +381,7 @@ impl StreamBuilder {
     }
 
     fn check_no_loss(&self, attempt: &Attempt<'_>) -> anyhow::Result<()> {
-        let incarnations = self.admin.node.regional.latest().incarnations();
+        let incarnations = self.node.regional.latest().incarnations();
         ensure!(incarnations == attempt.incarnations, "a shard has lost data in the meantime");
         Ok(())
     }
@@ -382,11 +397,11 @@ impl StreamBuilder {
     }
 
     async fn propose(&self, request: RegistryRequest) -> anyhow::Result<()> {
-        self.admin.node.global.change("atoll", None, request).await?;
+        self.node.global.change("atoll", None, request).await?;
         Ok(())
     }
 
     fn has_bug(&self, bug: InjectedBug) -> bool {
-        self.admin.node.components.injected_bug.has(bug)
+        self.node.components.injected_bug.has(bug)
     }
 }

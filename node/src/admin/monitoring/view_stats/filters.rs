@@ -1,6 +1,6 @@
 //! Finds the filters of an aggregate view that match no event, such as `buy` where events say `BUY`.
 
-use crate::admin::AdminHandler;
+use super::ViewStatsHandler;
 use aggregate::AggregateFunction;
 use bytes::Bytes;
 use datapath::error::ApiError;
@@ -30,7 +30,7 @@ struct FilteredFeatures<'a> {
     has_values: bool,
 }
 
-impl AdminHandler {
+impl ViewStatsHandler {
     /// Returns a warning for each filter whose features are empty in all of the sampled `records`,
     /// although the view's stream has got events within their longest window.
     pub(crate) async fn warn_of_unmatched_filters(
