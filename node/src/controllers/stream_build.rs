@@ -11,6 +11,7 @@ mod steps;
 use crate::node::Node;
 use history::BuildBlockedError;
 use proto::{
+    backoff::Backoff,
     event_stream::StreamPartition,
     id::{RegionId, Revision, RowSetId, ViewId},
 };
@@ -23,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 /// How soon a new leader or primary is noticed. Changes of the registry are noticed at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed attempt doubles from the first value to the second.
+/// The pause after a success is the first value, and each failure doubles it up to the second.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 /// Clients stop waiting when a build reports a problem, so a failover must not count as one.
@@ -171,7 +172,7 @@ fn list_own_slices(
 
 /// Repeats a job until it is dropped. Even after a success, the node may have got further slices.
 async fn repeat(builder: Arc<StreamBuilder>, job: Job) {
-    let mut pause = MIN_PAUSE;
+    let mut backoff = Backoff::new(MIN_PAUSE * 2, MAX_PAUSE);
     let mut failing_since: Option<Instant> = None;
     let mut failures = 0;
     let mut has_reported_block = false;
@@ -195,13 +196,13 @@ async fn repeat(builder: Arc<StreamBuilder>, job: Job) {
                     Err(error) => record_error(error),
                 }
             }
-            pause = MAX_PAUSE.min(2 * pause);
+            sleep(backoff.next_pause()).await;
         } else {
             failing_since = None;
             failures = 0;
-            pause = MIN_PAUSE;
+            backoff.reset();
+            sleep(MIN_PAUSE).await;
         }
-        sleep(pause).await;
     }
 }
 
