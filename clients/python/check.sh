@@ -2,6 +2,7 @@
 # Checks the Python client: formatting, types, and tests against a real server. Needs Python 3.10 or later with
 # venv, and a package index. ATOLL_BINARY names the server; default: atoll on the PATH. ATOLL_DEV_DIR overrides the
 # folder of the virtual environment, target/dev. ATOLL_PACKAGE is the path from clients/ to another package that uses it.
+# ATOLL_FOLDER is a folder of other tests, which are checked in the environment of the client.
 #
 #   check.sh [lint | test [ARGUMENT...]]        default: both
 #   check.sh test-without-spark [ARGUMENT...]   needs neither Java nor the large downloads of Spark and the model libraries
@@ -10,7 +11,7 @@ command="${1:-both}"
 case "$command" in
 both | lint | test) extras=test,check ;;
 test-without-spark) extras=test ;;
-*) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
+*) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
 esac
 client="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 package="${ATOLL_PACKAGE:-python}"
@@ -20,12 +21,12 @@ mkdir -p "$folder"
 venv="$(cd "$folder" && pwd)/client-$(basename "$package")"
 
 # A change of the dependencies makes a new environment.
-wanted="$(git hash-object "$here/pyproject.toml" "$client/pyproject.toml")"
-if [[ "$(cat "$venv/installed" 2>/dev/null)" != "$wanted" ]]; then
+wanted="$(sed -n '/^\[project\]/,/^\[tool\./p' "$here/pyproject.toml" "$client/pyproject.toml" | git hash-object --stdin)"
+if [[ "$(cat "$venv/dependencies" 2>/dev/null)" != "$wanted" ]]; then
     command -v python3 >/dev/null || { echo "python3 is missing: install Python 3.10 or later" >&2; exit 1; }
     rm -rf "$venv"
     python3 -m venv "$venv"
-    echo "$wanted" >"$venv/installed"
+    echo "$wanted" >"$venv/dependencies"
 fi
 if [[ ! -e "$venv/installed-$extras" ]]; then
     requirements=("$here[$extras]")
@@ -35,16 +36,17 @@ if [[ ! -e "$venv/installed-$extras" ]]; then
     touch "$venv/installed-$extras"
 fi
 
-cd "$here"
+cd "${ATOLL_FOLDER:-$here}"
 # The sources precede the installed packages, which may be older. Nothing is written to the tree.
 export PYTHONPATH="$here/src:$client/src" PYTHONPYCACHEPREFIX="$venv/bytecode" RUFF_NO_CACHE=true
 unset PYTHONDONTWRITEBYTECODE
 if [[ "$command" =~ ^(both|lint)$ ]]; then
     "$venv/bin/ruff" format --check .
     "$venv/bin/ruff" check .
-    "$venv/bin/pyright" --pythonpath "$venv/bin/python"
+    # Tests need no type annotations, and some packages consist only of tests.
+    [[ ! -d src ]] || "$venv/bin/pyright" --pythonpath "$venv/bin/python"
 fi
-options=(-q -rfEs -p no:cacheprovider --durations=5)
+options=(-q -rfEs -p no:cacheprovider --durations=5 --override-ini=tmp_path_retention_policy=failed)
 case "$command" in
 both | test) "$venv/bin/pytest" "${options[@]}" "${@:2}" ;;
 test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_{spark,models,span_export}.py "${@:2}" ;;

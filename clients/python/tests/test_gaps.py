@@ -13,14 +13,14 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 from test_training_sql import REGION, SECOND, START, new_read, run_on_duckdb, to_plan
 
-from atoll._coverage import Reason
-from atoll._duckdb_engine import DuckDbEngine, open_database
-from atoll._examples import Examples
-from atoll._history import FOLD_REASON, read_gaps
-from atoll._history_access import HistoryTable
-from atoll._sources import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
-from atoll._training import Engine, note_gaps, prepare_queries
-from atoll._training_sql import Known
+from atoll._history.access import HistoryTable
+from atoll._history.tables import FOLD_REASON, read_gaps
+from atoll._plan.coverage import Reason
+from atoll._queries.sources import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
+from atoll._queries.training_sql import Known
+from atoll._training.duckdb_engine import DuckDbEngine, open_database
+from atoll._training.examples import Examples
+from atoll._training.job import Engine, note_gaps, prepare_queries
 
 WINNER_KNOWN = START + 10 * SECOND
 BASELINE = "the log was gone before it was archived"
@@ -64,9 +64,7 @@ def test_gap_lasts_until_the_winner_has_arrived(
     row = {"view_id": read.view.id, "origin": 2, "start_time": 0, "end_time": WINNER_KNOWN}
     gaps = write_table("gaps", [row | {"reason": reason}])
 
-    (gap,) = read_gaps(
-        gaps, read.view, [], list(read.columns.values()), partial(history.find_last_arrival, read)
-    )
+    (gap,) = read_gaps(gaps, read.view, [], partial(history.find_last_arrival, read))
 
     # The history lacks the older value, so an example that does not see the winner gets the default.
     examples = pa.table({"user_id": [7], "at": [gap.end + 1]})
@@ -112,7 +110,7 @@ def check_corrections_of_folded_rows(folder: Path, new_engine: Callable[[pa.Tabl
     read = replace(read, columns={0: read.columns[0]})
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
 
-    gaps = read_gaps([HistoryTable(DeltaTable(folder / "gaps"))], read.view, [], [read.columns[0]])
+    gaps = read_gaps([HistoryTable(DeltaTable(folder / "gaps"))], read.view, [])
     read = note_gaps(replace(read, dialect=engine.dialect), gaps)
     result: Any = engine.compute(
         prepare_queries(engine, read, ViewHistory([HistoryTable(DeltaTable(folder / "changes"))]))
@@ -126,7 +124,7 @@ def check_corrections_of_folded_rows(folder: Path, new_engine: Callable[[pa.Tabl
 def test_coverage_reports_corrections_that_need_folded_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
-    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: is_local)
+    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
     with open_database() as database:
         check_corrections_of_folded_rows(
             tmp_path, lambda examples, plan: DuckDbEngine(database, Examples(examples, plan, "at:us"))
@@ -159,7 +157,7 @@ def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) 
         folder / "gaps", pa.Table.from_pylist([gap | {"reason": BASELINE, "tombstone_watermark": 0}], schema)
     )
     gaps = [HistoryTable(DeltaTable(folder / "gaps"))]
-    read = note_gaps(replace(read, columns={0: read.columns[0]}), read_gaps(gaps, read.view, [], []))
+    read = note_gaps(replace(read, columns={0: read.columns[0]}), read_gaps(gaps, read.view, []))
     write_deltalake(folder / "changes", pa.Table.from_pylist(changes, new_changes_schema(read)))
     examples = [{"user_id": user_id, "at": at} for at in (end - 2 * SECOND, end + 1) for user_id in range(5)]
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
@@ -175,7 +173,7 @@ def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) 
 def test_baseline_ends_the_lost_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
-    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: is_local)
+    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
     with open_database() as database:
         check_baseline(
             tmp_path, lambda examples, plan: DuckDbEngine(database, Examples(examples, plan, "at:us"))

@@ -3,7 +3,11 @@
 //! One node of each region collects that: the primaries know whether the rows are removed, each node knows its own
 //! files, and the leader knows the maintenance of the history.
 
-use super::{AdminHandler, AdminPeerHandler, erased_events::is_chunk};
+pub mod erased_events;
+mod retention;
+
+use super::status::replica_positions::PositionCollector;
+use crate::node::Node;
 use anyhow::Context;
 use async_trait::async_trait;
 use datapath::{
@@ -12,12 +16,18 @@ use datapath::{
     lookup::replicas::MAX_READ_REPLICA_STALENESS,
     write::erase::{ErasedKeys, ListEntries},
 };
+use erased_events::is_chunk;
 use futures::future::{join_all, try_join_all};
-use gateway::cluster::SettledErasure;
+use gateway::{
+    access::Permission,
+    admin::{AdminCallHandler, AdminContext},
+    cluster::SettledErasure,
+};
 use history::table::view_path;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
+    backoff::Backoff,
     erasure::KeyDigest,
     event_stream::StreamPartition,
     id::{NodeId, RegionId, RowSetId, ShardId},
@@ -27,7 +37,10 @@ use proto::{
 };
 use registry::{Catalog, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
-use shards::{erasure::ListedErasure, local_reads::LocalShardReader};
+use shards::{
+    erasure::{Eraser, ListedErasure},
+    local_reads::LocalShardReader,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -122,37 +135,44 @@ impl Call for CheckErasedFiles {
     type Encoding = Postcard;
 }
 
+/// Reports the progress of erasures, to clients and to other nodes.
+pub struct ErasureHandler {
+    pub node: Arc<Node>,
+    pub eraser: Arc<Eraser>,
+    pub position_collector: PositionCollector,
+}
+
 #[async_trait]
-impl Handler<ReportErasures> for AdminPeerHandler {
+impl Handler<ReportErasures> for ErasureHandler {
     async fn call(
         &self,
         _: NodeId,
         request: ReportErasures,
     ) -> Result<ErasureReport, PeerHandlerError> {
-        Ok(self.admin()?.report_own_erasures(&request).await)
+        Ok(self.report_own_erasures(&request).await)
     }
 }
 
 #[async_trait]
-impl Handler<FindListEntries> for AdminPeerHandler {
+impl Handler<FindListEntries> for ErasureHandler {
     async fn call(
         &self,
         _: NodeId,
         request: FindListEntries,
     ) -> Result<Vec<ListedKey>, PeerHandlerError> {
-        let found = self.admin()?.find_local_entries(request).await;
+        let found = self.find_local_entries(request).await;
         found.map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
 
 #[async_trait]
-impl Handler<CheckErasedFiles> for AdminPeerHandler {
+impl Handler<CheckErasedFiles> for ErasureHandler {
     async fn call(
         &self,
         _: NodeId,
         request: CheckErasedFiles,
     ) -> Result<Vec<FileCheck>, PeerHandlerError> {
-        let checks = self.admin()?.check_local_files(request).await;
+        let checks = self.check_local_files(request).await;
         checks.map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
@@ -168,7 +188,18 @@ impl ListedKey {
     }
 }
 
-impl AdminHandler {
+impl AdminCallHandler<v1::ErasureStatusRequest> for ErasureHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ErasureStatusRequest,
+    ) -> Result<v1::ErasureStatusResponse, ApiError> {
+        context.caller.require_in_project(Permission::Administer, &request.project)?;
+        self.report_erasures(request).await
+    }
+}
+
+impl ErasureHandler {
     /// Waits until the regions that have these entries have removed their rows, and until this region has archived them.
     pub(super) async fn wait_for_erasure(
         &self,
@@ -202,10 +233,9 @@ impl AdminHandler {
 
     async fn wait_until_unreadable(&self, region: RegionId, request: &ReportErasures) {
         let key_count = request.entries.digests.len() as u64;
-        let mut pause = FIRST_POLL_PAUSE;
+        let mut backoff = Backoff::new(FIRST_POLL_PAUSE, MAX_POLL_PAUSE);
         while self.fetch_erasure_report(region, request).await.unreadable < key_count {
-            sleep(pause).await;
-            pause = (2 * pause).min(MAX_POLL_PAUSE);
+            sleep(backoff.next_pause()).await;
         }
     }
 

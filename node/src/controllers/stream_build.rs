@@ -8,31 +8,23 @@ mod erasures;
 pub mod flush;
 mod steps;
 
-use crate::{admin::AdminHandler, node::Node};
-use futures::{
-    FutureExt as _, StreamExt as _,
-    future::{AbortHandle, abortable},
-    stream::FuturesUnordered,
-};
+use crate::node::Node;
 use history::BuildBlockedError;
 use proto::{
+    backoff::Backoff,
     event_stream::StreamPartition,
     id::{RegionId, Revision, RowSetId, ViewId},
 };
 use raft::placement::Placement;
 use registry::{Catalog, catalog::CatalogView, stream::build::BuildChange};
-use runtime::{wait_for_next_period, workers::record_error};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
-use steps::StreamBuilder;
+use runtime::{Jobs, wait_for_next_period, workers::record_error};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+pub use steps::StreamBuilder;
 use tokio::time::{Instant, sleep};
 
 /// How soon a new leader or primary is noticed. Changes of the registry are noticed at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed attempt doubles from the first value to the second.
+/// The pause after a success is the first value, and each failure doubles it up to the second.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 /// Clients stop waiting when a build reports a problem, so a failover must not count as one.
@@ -61,32 +53,19 @@ enum Task {
 }
 
 /// Starts and stops this node's jobs for as long as the node runs.
-pub async fn run(admin: Arc<AdminHandler>) -> anyhow::Result<()> {
-    let mut catalogs = admin.catalog_feed.subscribe();
-    let builder = StreamBuilder::new(Arc::clone(&admin));
-    let mut handles = BTreeMap::<Job, AbortHandle>::new();
-    let mut running = FuturesUnordered::new();
+pub async fn run(builder: Arc<StreamBuilder>) -> anyhow::Result<()> {
+    let mut catalogs = builder.catalog_feed.subscribe();
+    let mut jobs = Jobs::default();
     loop {
         let catalog = Arc::clone(&catalogs.borrow_and_update());
-        let mut obsolete = std::mem::take(&mut handles);
-        let mut jobs = list_jobs(&admin.node, &catalog);
-        jobs.extend(list_erasure_jobs(&admin.node, &catalog));
-        for job in jobs {
-            if let Some(handle) = obsolete.remove(&job) {
-                handles.insert(job, handle);
-            } else {
-                let (future, handle) = abortable(repeat(&builder, job).boxed());
-                running.push(future);
-                handles.insert(job, handle);
-            }
-        }
-        obsolete.values().for_each(AbortHandle::abort);
+        let mut wanted = list_jobs(&builder.node, &catalog);
+        wanted.extend(list_erasure_jobs(&builder.node, &catalog));
+        jobs.update(wanted, |job| repeat(Arc::clone(&builder), *job));
         builder.forget_removed_streams(&catalog);
         tokio::select! {
             biased;
             changed = catalogs.changed() => changed?,
             () = wait_for_next_period(CHECK_INTERVAL) => {}
-            Some(_) = running.next() => {}
         }
     }
 }
@@ -192,8 +171,8 @@ fn list_own_slices(
 }
 
 /// Repeats a job until it is dropped. Even after a success, the node may have got further slices.
-async fn repeat(builder: &StreamBuilder, job: Job) {
-    let mut pause = MIN_PAUSE;
+async fn repeat(builder: Arc<StreamBuilder>, job: Job) {
+    let mut backoff = Backoff::new(MIN_PAUSE * 2, MAX_PAUSE);
     let mut failing_since: Option<Instant> = None;
     let mut failures = 0;
     let mut has_reported_block = false;
@@ -217,13 +196,13 @@ async fn repeat(builder: &StreamBuilder, job: Job) {
                     Err(error) => record_error(error),
                 }
             }
-            pause = MAX_PAUSE.min(2 * pause);
+            sleep(backoff.next_pause()).await;
         } else {
             failing_since = None;
             failures = 0;
-            pause = MIN_PAUSE;
+            backoff.reset();
+            sleep(MIN_PAUSE).await;
         }
-        sleep(pause).await;
     }
 }
 
