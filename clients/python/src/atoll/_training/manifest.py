@@ -59,7 +59,7 @@ class Manifest:
                 loads = [load for load in view.stream.loads if load.id in suppliers]
                 view.stream.CopyFrom(messages.TrainingStream(name=view.stream.name, loads=loads))
         for column in plan.columns:
-            for name in ("table_column", "stored_type", "combine", "aggregates"):
+            for name in ("table_column", "stored_type"):
                 column.ClearField(name)
         return {
             "manifest_version": MANIFEST_VERSION,
