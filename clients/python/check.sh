@@ -4,14 +4,15 @@
 # folder of the virtual environment, target/dev. ATOLL_PACKAGE is the path from clients/ to another package that uses it.
 # ATOLL_FOLDER is a folder of other tests, which are checked in the environment of the client.
 #
-#   check.sh [lint | test [ARGUMENT...]]        default: both
-#   check.sh test-without-spark [ARGUMENT...]   needs neither Java nor the large downloads of Spark and the model libraries
+#   check.sh [lint | test [ARGUMENT...]]   default: both
+#   check.sh test-quick                    the client's tests except the slow ones; needs neither Java nor large downloads
+#   check.sh test-all | test-full          then runs the slow tests too, or the slow and the long ones
 set -euo pipefail
 command="${1:-both}"
 case "$command" in
-both | lint | test) extras=test,check ;;
-test-without-spark) extras=test ;;
-*) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
+both | lint | test | test-all | test-full) extras=test,check ;;
+test-quick) extras=test ;;
+*) sed -n '2,9s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
 esac
 client="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 package="${ATOLL_PACKAGE:-python}"
@@ -20,6 +21,9 @@ folder="${ATOLL_DEV_DIR:-$client/../../target/dev}"
 mkdir -p "$folder"
 venv="$(cd "$folder" && pwd)/client-$(basename "$package")"
 
+# Several suites share this environment, and they can start at the same time.
+exec {lock}>"$venv.lock"
+flock "$lock"
 # A change of the dependencies makes a new environment.
 wanted="$(sed -n '/^\[project\]/,/^\[tool\./p' "$here/pyproject.toml" "$client/pyproject.toml" | git hash-object --stdin)"
 if [[ "$(cat "$venv/dependencies" 2>/dev/null)" != "$wanted" ]]; then
@@ -35,6 +39,7 @@ if [[ ! -e "$venv/installed-$extras" ]]; then
     "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile "${requirements[@]}"
     touch "$venv/installed-$extras"
 fi
+exec {lock}>&-
 
 cd "${ATOLL_FOLDER:-$here}"
 # The sources precede the installed packages, which may be older. Nothing is written to the tree.
@@ -46,8 +51,17 @@ if [[ "$command" =~ ^(both|lint)$ ]]; then
     # Tests need no type annotations, and some packages consist only of tests.
     [[ ! -d src ]] || "$venv/bin/pyright" --pythonpath "$venv/bin/python"
 fi
-options=(-q -rfEs -p no:cacheprovider --durations=5 --override-ini=tmp_path_retention_policy=failed)
+
+pytest=("$venv/bin/pytest" -q -rfEs -p no:cacheprovider --durations=5 --override-ini=tmp_path_retention_policy=failed)
+# The quick tests run many processes at once, which must not starve the clusters of the Rust tests beside them.
+quick=(nice -n 5 "${pytest[@]}" -m "not slow and not long" --ignore=tests/test_{spark,models,span_export}.py)
+status=0
 case "$command" in
-both | test) "$venv/bin/pytest" "${options[@]}" "${@:2}" ;;
-test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_{spark,models,span_export}.py "${@:2}" ;;
+both | test) "${pytest[@]}" "${@:2}" || status=$? ;;
+test-quick | test-all | test-full) "${quick[@]}" "${@:2}" || status=$? ;;
 esac
+case "$command" in
+test-all) "${pytest[@]}" -m "slow and not long" || status=$? ;;
+test-full) "${pytest[@]}" -m "slow or long" || status=$? ;;
+esac
+exit "$status"

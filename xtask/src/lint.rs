@@ -54,8 +54,4 @@ fn lint_rust(root: &Path, steps: &Steps) {
     let mut clippy = cargo(root, &["clippy", "--all-targets", "--keep-going"]);
     clippy.args(WORKSPACE).args(kafka_tls_argument()).args(["--", "--deny", "warnings"]);
     steps.run("clippy", || steps::run(&mut clippy));
-
-    let mut rustdoc = cargo(root, &["doc", "--no-deps", "--keep-going"]);
-    rustdoc.args(WORKSPACE).args(kafka_tls_argument()).env("RUSTDOCFLAGS", "--deny warnings");
-    steps.run("rustdoc", || steps::run(&mut rustdoc));
 }

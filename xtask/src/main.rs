@@ -4,11 +4,14 @@ mod cargo;
 mod crate_edges;
 mod docs;
 mod lint;
+mod selection;
 mod shared_build;
 mod steps;
+mod suites;
 mod test;
 mod test_lists;
 
+use selection::Selection;
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
@@ -20,7 +23,10 @@ usage: cargo xtask <command>
 
   test            run the unit tests, the first seeds of each simulation, one test with real processes
                   for each subject, and the tests of the Python client
-  test --all      also run the other tests with real processes, servers, clients and a browser, as CI does
+  test --all      also run the other tests with real processes, servers, clients and a browser
+  test --since REVISION
+                  run the quick level, and add each suite of --all whose folder differs from a Git
+                  revision, as CI does; a change of the API's schema adds all suites
   test --full     also run the long tests
   test [--all | --full] NAME...
                   run only the Rust tests of that level whose names contain a NAME
@@ -34,14 +40,12 @@ fn main() -> ExitCode {
     let root = workspace_root();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let are_names = |words: &[&str]| !words.iter().any(|word| word.starts_with('-'));
+    let test = |level, names| test::run(&root, Selection::Level(level), names);
     let result = match arguments.as_slice() {
-        ["test", names @ ..] if are_names(names) => test::run(&root, TestLevel::Quick, names),
-        ["test", "--all", names @ ..] if are_names(names) => {
-            test::run(&root, TestLevel::All, names)
-        }
-        ["test", "--full", names @ ..] if are_names(names) => {
-            test::run(&root, TestLevel::Full, names)
-        }
+        ["test", names @ ..] if are_names(names) => test(TestLevel::Quick, names),
+        ["test", "--all", names @ ..] if are_names(names) => test(TestLevel::All, names),
+        ["test", "--full", names @ ..] if are_names(names) => test(TestLevel::Full, names),
+        ["test", "--since", revision] => test::run(&root, Selection::ChangedSince(revision), &[]),
         ["lint"] => lint::run(&root),
         ["docs"] => docs::run(&root),
         ["docs", "--serve"] => docs::serve(&root),

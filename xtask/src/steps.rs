@@ -3,16 +3,22 @@
 use crate::cargo::remove_package_variables;
 use anyhow::{Context as _, Result, ensure};
 use std::{
-    io::{Read as _, Seek as _},
+    fs,
     num::NonZero,
     path::Path,
     process::{Command, Stdio},
-    sync::{Mutex, MutexGuard},
+    sync::{
+        Mutex, MutexGuard,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
-/// A command that runs beside other work. Its output is shown when it has ended.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+
+/// A command that runs beside other work. Its newest line of output shows its progress, and all of its
+/// output is shown when it has ended.
 pub struct BackgroundStep {
     pub name: String,
     pub command: Command,
@@ -127,16 +133,38 @@ pub fn read_output(command: &mut Command) -> Result<String> {
 
 fn run_with_delayed_output(name: &str, mut command: Command) -> Result<()> {
     // A pipe would never end if a failed test left a server running.
-    let mut log = tempfile::tempfile()?;
-    let result =
-        run(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?));
-    let mut output = Vec::new();
-    log.rewind()?;
-    log.read_to_end(&mut output)?;
+    let log = tempfile::NamedTempFile::new()?;
+    let file = log.as_file();
+    command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?);
+    let read_log = || fs::read(&log).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let (running, ended) = mpsc::channel::<()>();
+    let result = thread::scope(|threads| {
+        threads.spawn(move || {
+            let mut shown = String::new();
+            while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let output = read_log().unwrap_or_default();
+                if let Some(line) = find_last_complete_line(&output)
+                    && line != shown
+                {
+                    println!("{name}: {line}");
+                    line.clone_into(&mut shown);
+                }
+            }
+        });
+        let result = run(&mut command);
+        drop(running);
+        result
+    });
+    let output = read_log()?;
     if !output.is_empty() {
-        println!("--- output of {name}\n{}", String::from_utf8_lossy(&output).trim_end());
+        println!("--- output of {name}\n{}", output.trim_end());
     }
     result
+}
+
+fn find_last_complete_line(output: &str) -> Option<&str> {
+    let (complete, _) = output.rsplit_once('\n')?;
+    complete.trim_end().lines().next_back()
 }
 
 /// What to install for the first of these tools that the machine lacks.
@@ -181,6 +209,12 @@ pub const PYTHON: Tool = Tool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn progress_is_the_last_line_that_is_complete_and_not_empty() {
+        assert_eq!(find_last_complete_line("... [ 10%]\n... [ 20%]\n\n.."), Some("... [ 20%]"));
+        assert_eq!(find_last_complete_line(".."), None);
+    }
 
     #[test]
     fn failed_or_skipped_background_step_is_reported_and_stops_no_other() {

@@ -1,12 +1,13 @@
 //! `test`: fetches what the tests need, and runs those of the server, the clients, the console and the chart.
 
 use crate::{
-    cargo::{WORKSPACE, cargo, kafka_tls_argument},
+    cargo::{WORKSPACE, kafka_tls_argument},
     docs::REWRITE_VARIABLE,
+    selection::Selection,
     steps::{
-        self, APT_OR_GO, BackgroundStep, CHROMIUM, GO, JAVA, JDK, MAVEN, MICROMAMBA, NPM, PYTHON,
-        Steps, Tool, program,
+        self, APT_OR_GO, BackgroundStep, GO, JAVA, MAVEN, MICROMAMBA, NPM, Steps, Tool, program,
     },
+    suites,
     test_lists::{self, TestLevel},
 };
 use anyhow::{Context as _, Result, ensure};
@@ -14,6 +15,9 @@ use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 /// `test_harness::ports` has ports for this number of tests at a time.
 const MAX_PARALLEL_TESTS: usize = 12;
+
+/// The crates whose tests start real processes. The quick level runs only a few of these tests.
+const PROCESS_TEST_FOLDERS: [&str; 2] = ["chaos", "cli"];
 
 /// A real server that tests use: its name, the command that installs it once, and what that needs.
 type Server = (&'static str, &'static [&'static str], &'static [Tool]);
@@ -34,8 +38,10 @@ const SERVERS_OF_LONG_TESTS: [Server; 5] = [
     ("release 0.3.0", &["deploy/dev/previous-release.sh", "install", "0.3.0"], &[]),
 ];
 
-/// Runs the tests of a level. If there are `names`, only the Rust tests that contain one of them run.
-pub fn run(root: &Path, level: TestLevel, names: &[&str]) -> Result<()> {
+/// Runs the selected tests. If there are `names`, only the Rust tests that contain one of them run.
+pub fn run(root: &Path, selection: Selection<'_>, names: &[&str]) -> Result<()> {
+    let level = selection.highest_level();
+    let rust_level = selection.level_of(root, &PROCESS_TEST_FOLDERS);
     // Cargo puts all programs of a profile into one folder.
     let atoll = std::env::current_exe().context("find this program")?.with_file_name("atoll");
     let steps = Steps::default();
@@ -44,13 +50,14 @@ pub fn run(root: &Path, level: TestLevel, names: &[&str]) -> Result<()> {
         return steps.finish();
     };
     let test_rust = || {
-        steps.run("Rust", || run_rust_tests(root, level, names, &atoll, &steps));
+        let tests = nextest(root, level, &["run", "--filterset", &rust_level.to_filterset()]);
+        steps.run("Rust", || run_rust_tests(tests, names, &atoll, &steps));
     };
     if !names.is_empty() {
         test_rust();
         return steps.finish();
     }
-    let suites = list_other_suites(root, level, &atoll);
+    let (suites, omitted_suites) = suites::select(root, selection, &atoll);
     if level == TestLevel::Full {
         // The fault scenarios observe how a cluster reacts to a slow node, so nothing else may slow it down.
         test_rust();
@@ -59,7 +66,7 @@ pub fn run(root: &Path, level: TestLevel, names: &[&str]) -> Result<()> {
         steps.run_beside(suites, test_rust);
     }
     let result = steps.finish();
-    print_omissions(level, &test_levels);
+    print_omissions(rust_level, &test_levels, &omitted_suites);
     result
 }
 
@@ -101,17 +108,10 @@ fn build_and_classify_tests(root: &Path, level: TestLevel) -> Result<Vec<TestLev
     Ok(tests.iter().map(|(program, test)| TestLevel::of_test(program, test)).collect())
 }
 
-fn run_rust_tests(
-    root: &Path,
-    level: TestLevel,
-    names: &[&str],
-    atoll: &Path,
-    steps: &Steps,
-) -> Result<()> {
+fn run_rust_tests(mut tests: Command, names: &[&str], atoll: &Path, steps: &Steps) -> Result<()> {
     // `test_harness::skip` lists the tests that lacked a prerequisite in this file.
     let skipped_file = tempfile::NamedTempFile::new()?;
     let parallel_tests = steps::count_cores().min(MAX_PARALLEL_TESTS);
-    let mut tests = nextest(root, level, &["run", "--filterset", &level.to_filterset()]);
     tests
         .arg(format!("--test-threads={parallel_tests}"))
         .args(names)
@@ -129,48 +129,17 @@ fn run_rust_tests(
     result
 }
 
-/// The tests that nextest does not run, the longest first.
-fn list_other_suites(root: &Path, level: TestLevel, atoll: &Path) -> Vec<BackgroundStep> {
-    let suite = |folder: &str, arguments: &[&str], tools| {
-        let mut command = program(root, &format!("{folder}/check.sh"), arguments);
-        command.env("ATOLL_BINARY", atoll);
-        BackgroundStep { name: folder.to_owned(), command, tools }
-    };
-    let (python_arguments, arguments): (&[&str], &[&str]) = match level {
-        TestLevel::Quick => {
-            return vec![suite("clients/python", &["test-without-spark"], &[PYTHON])];
-        }
-        TestLevel::All => (&["test"], &["test"]),
-        // An empty selection includes the tests that are marked as long.
-        TestLevel::Full => (&["test", "-m", ""], &["test", "--full"]),
-    };
-    let mut doctests = cargo(root, &["test", "--doc", "--quiet"]);
-    doctests.args(WORKSPACE).args(kafka_tls_argument());
-    let mut suites = vec![
-        suite("clients/python", python_arguments, &[PYTHON]),
-        suite("console", arguments, &[PYTHON, NPM, CHROMIUM]),
-        suite("clients/feast-atoll", &["test"], &[PYTHON]),
-        suite("site", &["test"], &[NPM, CHROMIUM]),
-        suite("clients/java", &["test"], &[JDK, MAVEN, PYTHON]),
-        suite("clients/go", &["test"], &[GO]),
-        suite("deploy/helm", arguments, &[PYTHON, MICROMAMBA]),
-        BackgroundStep { name: "Rust doctests".to_owned(), command: doctests, tools: &[] },
-    ];
-    if level == TestLevel::Full {
-        suites.push(suite("benches", &[], &[PYTHON, MICROMAMBA]));
-    }
-    suites
-}
-
-fn print_omissions(level: TestLevel, test_levels: &[TestLevel]) {
+fn print_omissions(level: TestLevel, test_levels: &[TestLevel], suites: &[&str]) {
     let count = |wanted| test_levels.iter().filter(|level| **level == wanted).count();
     println!("\nThis run left out:");
     if level < TestLevel::All {
         println!(
-            "- {} tests with real processes, Kafka and object stores, the doctests, and the tests of Spark,\n  \
-             model libraries, Feast, the Go and Java clients, the console, the site and the Helm chart: cargo xtask test --all",
+            "- {} Rust tests with real processes, Kafka and object stores: cargo xtask test --all",
             count(TestLevel::All)
         );
+    }
+    if !suites.is_empty() {
+        println!("- some or all tests of {}: cargo xtask test --all", suites.join(", "));
     }
     if level < TestLevel::Full {
         println!(

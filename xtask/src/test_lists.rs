@@ -6,7 +6,7 @@
 pub enum TestLevel {
     /// What a newcomer runs. It needs no other server.
     Quick,
-    /// What CI runs for each change.
+    /// What CI runs for the suites that have changed.
     All,
     Full,
 }

@@ -15,10 +15,33 @@ import atoll
 
 DEFINITIONS = Path(__file__).parent / "definitions"
 
+# These files start first, so that a run does not end with one busy worker.
+LONGEST_FILES = [
+    "test_documentation.py",
+    "test_erasure.py",
+    "test_logged_features.py",
+    "test_restored_history.py",
+    "test_stream_history.py",
+    "test_object_store_change.py",
+    "test_regions.py",
+    "test_operations.py",
+    "test_drift.py",
+    "test_history_faults.py",
+    "test_point_in_time.py",
+    "test_stream_faults.py",
+    "test_spark.py",
+]
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    ranks = {name: rank for rank, name in enumerate(LONGEST_FILES)}
+    items.sort(key=lambda item: ranks.get(item.path.name, len(ranks)))
+
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """The tests mostly wait for servers, so a core can serve two workers. A single file needs no worker."""
-    workers = min(2 * (os.cpu_count() or 1), MAX_WORKERS)
+    """The quick tests mostly wait, so a core can serve two workers. A single file needs no worker."""
+    workers_per_core = 2 if "not slow" in config.option.markexpr else 1
+    workers = min(workers_per_core * (os.cpu_count() or 1), MAX_WORKERS)
     if any(Path(argument).is_dir() for argument in config.args):
         return workers
     files = {argument.partition("::")[0] for argument in config.args}

@@ -254,6 +254,7 @@ def try_ways_back(region: Region, tmp_path: Path, before: datetime) -> None:
     assert all(train(client, all_views, KEPT, now()))
 
 
+@pytest.mark.slow
 def test_no_way_leads_back_and_no_file_keeps_the_key(tmp_path: Path) -> None:
     with start_cluster(tmp_path / "cluster", ["eu", "us", "ap"]) as [eu, us, ap]:
         before = spread_data(eu, tmp_path)

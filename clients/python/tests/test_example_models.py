@@ -73,6 +73,7 @@ def check_lookup_equals_training_set(client: atoll.Client, service: str, rows: p
         assert name == "orders:count_24h" or np.nan_to_num(values).any(), f"{name} has no values"
 
 
+@pytest.mark.slow
 def test_ranker_serves_the_features_that_it_was_trained_on() -> None:
     items = [str(code) for code in range(22000, 23500, 3)]
     with run_example("ranker", customers=150) as (client, url):
@@ -84,6 +85,7 @@ def test_ranker_serves_the_features_that_it_was_trained_on() -> None:
         assert post(f"{url}/rank", customer_id=REGULAR_CUSTOMER, items=[]) == []
 
 
+@pytest.mark.slow
 def test_fraud_model_serves_the_features_that_it_was_trained_on() -> None:
     with run_example("fraud", customers=1000) as (client, url):
         customers = range(REGULAR_CUSTOMER, REGULAR_CUSTOMER + 500)

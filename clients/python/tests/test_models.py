@@ -19,7 +19,10 @@ from xgboost import XGBRegressor
 import atoll
 
 # Some libraries point out that they were trained with column names and now get none, or the reverse.
-pytestmark = pytest.mark.filterwarnings("ignore:some features do not cover", "ignore:X .* feature names")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:some features do not cover", "ignore:X .* feature names"),
+]
 
 MODELS: dict[str, Any] = {
     "lightgbm": lambda: LGBMRegressor(n_estimators=20, min_child_samples=2, verbose=-1, n_jobs=1),

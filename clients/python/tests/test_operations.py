@@ -12,13 +12,13 @@ import pytest
 from operations.cluster import LISTENERS, Cluster, Setup
 from operations.experiment import Rule
 from operations.sequences import generate, run, run_all
-from server import FIRST_PORT, find_binary
+from server import FIRST_PORT, SEARCHED_PORTS, find_binary
 from test_shop_events import Broker, broker  # noqa: F401
 
 import atoll
 
-# These ports follow those of the other tests, which leave theirs blocked for a minute.
-OWN_PORT = FIRST_PORT + 100
+# These ports follow those that `find_port` hands out.
+OWN_PORT = FIRST_PORT + SEARCHED_PORTS
 PORT_COUNT = 40
 
 # Each of these covers faults that Atoll once had.
@@ -42,11 +42,16 @@ def check(sequences: Iterable[list[str]], setup: Setup, jobs: int) -> None:
     assert outcomes and not failures, "\n".join(failures)
 
 
-def test_sequences_agree_on_one_region() -> None:
-    sequences = [steps.split("; ") for steps in REGRESSIONS]
-    check([*sequences, *(generate(seed, 15, with_kafka=False) for seed in range(2))], Setup(OWN_PORT), jobs=4)
+def test_sequences_with_earlier_faults_agree_on_one_region() -> None:
+    check([steps.split("; ") for steps in REGRESSIONS], Setup(OWN_PORT), jobs=2)
 
 
+@pytest.mark.slow
+def test_random_sequences_agree_on_one_region() -> None:
+    check([generate(seed, 15, with_kafka=False) for seed in range(2)], Setup(OWN_PORT), jobs=2)
+
+
+@pytest.mark.slow
 def test_sequence_agrees_on_two_regions() -> None:
     steps = "create total; race total 1; export total; reload total; backup; write total 1 now v; recover"
     check([list(steps.split("; "))], Setup(OWN_PORT, region_count=2), jobs=1)
@@ -82,6 +87,7 @@ def test_missing_refusal_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     assert find_broken_rule("create plain; undo plain") == Rule.REFUSAL
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("step", "rule"), [("erase 1", Rule.ERASURE), ("flush", Rule.TRAINING)])
 def test_restore_without_the_old_history_is_noticed(
     monkeypatch: pytest.MonkeyPatch, step: str, rule: Rule

@@ -185,6 +185,7 @@ def let_work(regions: list[Region], steps: int) -> None:
     wait_for("more writes", lambda: all(it.steps >= goal for it, goal in zip(regions, goals)))
 
 
+@pytest.mark.slow
 def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[Region]) -> None:
     eu, us, ap = regions
     log_all(eu.client)

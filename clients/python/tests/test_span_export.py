@@ -20,6 +20,8 @@ from server import find_port, read_metrics, run_server, wait_for
 
 import atoll
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = Path(__file__).parents[3] / "deploy" / "dev" / "collector.sh"
 LOOKUP: dict[str, Any] = {"features": ["profile:level"], "rows": {"user_id": [1, 2]}, "timeout": 60}
 

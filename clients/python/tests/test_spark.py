@@ -42,12 +42,15 @@ from atoll._plan.expression_sql import write_query
 from atoll._training.spark_engine import SparkEngine
 
 # Spark leaves its sockets to the garbage collector, and warns of pandas 3.
-pytestmark = pytest.mark.filterwarnings(
-    "ignore::ResourceWarning",
-    "ignore::pytest.PytestUnraisableExceptionWarning",
-    "ignore:::pyspark",
-    "ignore:some features do not cover",
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings(
+        "ignore::ResourceWarning",
+        "ignore::pytest.PytestUnraisableExceptionWarning",
+        "ignore:::pyspark",
+        "ignore:some features do not cover",
+    ),
+]
 
 
 @pytest.fixture(scope="module")

@@ -135,12 +135,16 @@ def test_build_does_not_replace_restored_totals_from_an_older_history(tmp_path: 
         assert look_up(region.client, "hits") == [4]
 
 
-def test_load_repairs_a_period_whose_files_are_missing(tmp_path: Path) -> None:
+# A build that has lost its files counts as stuck only after a minute.
+@pytest.mark.parametrize("is_built", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_load_repairs_a_period_whose_files_are_missing(tmp_path: Path, is_built: bool) -> None:
     period = (OLD - timedelta(minutes=1), OLD + timedelta(minutes=1))
     with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
         client = region.client
         define(client, FIELDS)
         client.load("activity", new_events(), event_time="ts", period=period)
+        if is_built:
+            client.wait_for_builds("activity")
         for file in list(tmp_path.glob("**/streams/**/*.parquet")):
             file.unlink()
         with pytest.raises(atoll.InvalidArgument, match="cannot be counted"):
