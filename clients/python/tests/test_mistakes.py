@@ -101,7 +101,7 @@ MISTAKES: dict[str, tuple[type[atoll.Error], str, Action]] = {
     "wrong duration": (
         atoll.InvalidArgument,
         "5s",
-        lambda c: c.lookup("ranking_v1", shared=USER, max_staleness="5 sec"),
+        lambda c: c.lookup("ranking_v1", shared=USER, max_staleness="5 days"),
     ),
     "wrong on_stale": (
         atoll.InvalidArgument,
