@@ -1,0 +1,14 @@
+#!/usr/bin/env bash
+# Opens the data of all earlier releases with the program in ATOLL_BINARY; default: atoll on the PATH. Needs Python, Java
+# and Maven.
+#
+#   check.sh [lint | test [ARGUMENT...]]     default: both. `test -m long` runs the tests that build earlier releases.
+set -euo pipefail
+here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
+
+if [[ "${1:-test}" == test ]]; then
+    "$here/../../../deploy/dev/kafka.sh" install >&2
+fi
+
+# Without a program, the tests must fail instead of being skipped.
+CI=true ATOLL_FOLDER="$here" exec "$here/../../../clients/python/check.sh" "$@"
