@@ -6,12 +6,12 @@ import time
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 
+import atoll
 import pyarrow as pa
 from deltalake import DeltaTable
-from nodes import PROJECT
 from server import wait_for
 
-import atoll
+from nodes import PROJECT
 
 DAY = timedelta(days=1)
 CALL_SECONDS = 120

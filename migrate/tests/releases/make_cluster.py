@@ -16,10 +16,11 @@ from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
+from server import wait_for
+
 from answers import DAY, accepted, look_up, look_up_customers, mark_time, now, today, train, wait_until_equal
 from nodes import PROJECT, Broker, Cluster, find_release, pack
 from orders import CUSTOMERS, Orders
-from server import wait_for
 
 RELEASE = find_release()
 HAS_STREAMS = RELEASE != "0.2.0"

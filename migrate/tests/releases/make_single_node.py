@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
+
 from answers import DAY, accepted, look_up, mark_time, now, read_first_logged_prices, to_json, today, train
 from nodes import PROJECT, Node, find_release, pack, unpack
 

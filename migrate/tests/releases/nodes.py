@@ -9,11 +9,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
+import atoll
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from server import LISTENERS, find_binary, find_port, wait_for
-
-import atoll
 
 HERE = Path(__file__).parent
 DEV_SCRIPTS = HERE.parents[2] / "deploy/dev"

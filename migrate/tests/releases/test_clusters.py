@@ -5,8 +5,11 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from pathlib import Path
 
+import atoll
 import pyarrow as pa
 import pytest
+from server import wait_for
+
 from answers import (
     CALL_SECONDS,
     DAY,
@@ -21,9 +24,6 @@ from answers import (
 )
 from nodes import PROJECT, Broker, Cluster, interrupt_upgrade, unpack
 from orders import CUSTOMERS, Orders
-from server import wait_for
-
-import atoll
 
 ARCHIVES = ["0.2.0/regions", "0.2.0/no-store", "0.3.0/regions", "0.3.0/no-store"]
 CASES = [(archive, way) for archive in ARCHIVES for way in ["stopped", "crashed", "backup"]]

@@ -4,8 +4,9 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
-from nodes import DEV_SCRIPTS, Broker, Cluster, unpack
 from server import find_binary, wait_for
+
+from nodes import DEV_SCRIPTS, Broker, Cluster, unpack
 from test_clusters import Opened
 
 pytestmark = pytest.mark.long

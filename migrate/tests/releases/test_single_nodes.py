@@ -3,7 +3,9 @@
 import json
 from datetime import datetime, timezone
 
+import atoll
 import pytest
+
 from answers import (
     CALL_SECONDS,
     DAY,
@@ -16,8 +18,6 @@ from answers import (
     train_now,
 )
 from nodes import Node, interrupt_upgrade, unpack
-
-import atoll
 
 ARCHIVES = ["0.2.0/sample", "0.3.0/sample", "0.3.0/upgraded"]
 CASES = [(archive, way) for archive in ARCHIVES for way in ["stopped", "crashed", "backup"]]
