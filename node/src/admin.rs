@@ -7,7 +7,6 @@ pub mod access;
 pub mod backups;
 pub mod calls;
 pub mod cluster_backend;
-pub mod conversions;
 pub mod definitions;
 pub mod diagnostics;
 pub mod erasures;

@@ -1,7 +1,6 @@
 //! The tasks that act on the metadata: they report the state of this node to the Raft groups, pass
 //! decisions to its shards, and do the work of the groups' leaders.
 
-pub mod conversion;
 pub mod erasure_recovery;
 pub mod placement_driver;
 pub mod region_activation;

@@ -5,8 +5,7 @@
 //! unchanged; gateways merge tokens by maximum.
 //!
 //! A token also names the revision of the registry at which a view last switched to other rows. It
-//! is encoded as the position in a stream of a shard that cannot exist, so gateways of release 0.2.0
-//! accept such a token, and pass the revision on.
+//! is encoded as the position in a stream of a shard that cannot exist.
 //!
 //! ```text
 //! version 2 | cluster, the low 4 bytes of its id | largest timestamp 8 | groups + 1, or 0: too many streams

@@ -44,7 +44,7 @@ impl Service {
         hidden.map(RequestFeature::label)
     }
 
-    /// Names a part of the service that release 0.2.0 does not know, such as "computed features".
+    /// Names a part of the service beyond stored features and plain request features, such as "computed features".
     pub fn extension(&self) -> Option<&'static str> {
         let features = self.references.iter();
         find_extension(features, &self.input_references, &self.request, &self.computed)

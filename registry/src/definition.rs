@@ -314,7 +314,7 @@ pub struct ServiceDefinition {
     pub tags: Option<Vec<String>>,
 }
 
-/// Names a part of a service that release 0.2.0 does not know, if there is one.
+/// Names a part of a service beyond stored features and plain request features, if there is one.
 pub(super) fn find_extension<'a>(
     features: impl Iterator<Item = &'a FeatureReference>,
     inputs: &[FeatureReference],

@@ -49,16 +49,6 @@ impl FieldCondition {
         }
     }
 
-    /// The values of a condition in the only form that release 0.2.0 can parse.
-    pub fn plain_values(&self) -> Option<&[ComparedValue]> {
-        let Self::Equals(values) = self else { return None };
-        let is_float = |value: &ComparedValue| match value {
-            ComparedValue::Number(number) => !number.is_i64(),
-            ComparedValue::Bool(_) | ComparedValue::Text(_) => false,
-        };
-        values.list().filter(|values| !values.iter().any(is_float))
-    }
-
     /// The text for plans. Stored proposals contain it, so it must not change.
     pub fn describe(&self, field: &str) -> String {
         let parts = self.comparisons().into_iter().map(|(comparison, values)| {

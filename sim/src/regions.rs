@@ -372,7 +372,8 @@ fn add_nodes(
         let host = node_name(index);
         let storage = Arc::new(machine.clone());
         let mut node_components = build_components(scenario.seed, &host, &clocks[index], storage);
-        if scenario.stream_operation.is_some() {
+        let stream_operation = scenario.stream_operation;
+        if stream_operation.is_some() {
             node_components.definition_hold = Some(definition_holds[index].subscribe());
         } else {
             node_components.network = inspector.network(&host);

@@ -88,8 +88,8 @@ mod tests {
 
     #[test]
     fn forbidden_edges_are_found_in_the_output_of_cargo() {
-        let tree = "proto v0.2.0 (/a/proto)\nbytes v1.0.0\nstore v0.2.0 (/a/store)\n\n\
-                    store v0.2.0 (/a/store)\nproto v0.2.0 (/a/proto)\ntokio v1.0.0\n";
+        let tree = "proto v1.0.0 (/a/proto)\nbytes v1.0.0\nstore v1.0.0 (/a/store)\n\n\
+                    store v1.0.0 (/a/store)\nproto v1.0.0 (/a/proto)\ntokio v1.0.0\n";
         assert_eq!(
             find_forbidden_edges(tree),
             ["proto may not use store", "store may not use tokio"]

@@ -17,8 +17,7 @@ use proto::{backoff::Backoff, codec::DecodeError};
 use registry::{Catalog, Registry};
 use shards::backup::{
     manifest::{
-        BackupCluster, BackupManifest, BackupPart, BackupStreamPosition, FINISHED_PARTS, FORMAT,
-        MANIFEST, NEWEST_FORMAT,
+        BackupCluster, BackupManifest, BackupPart, BackupStreamPosition, FINISHED_PARTS, MANIFEST, NEWEST_FORMAT,
     },
     objects::{self, RowObjectBuilder},
 };

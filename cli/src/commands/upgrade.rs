@@ -28,7 +28,7 @@ enum UpgradeCommand {
     /// Finish an upgrade by switching the cluster to the newest data format.
     ///
     /// After this step, you can no longer roll a node back to the previous release. The command
-    /// waits up to 15 minutes until the aggregate views of release 0.2.0 are converted.
+    /// waits up to 15 minutes until all aggregate views have imported their earlier events.
     Finalize,
 }
 
@@ -73,12 +73,7 @@ async fn wait_for_conversions(
 fn describe(status: &UpgradeStatus) -> String {
     let mut lines = vec![describe_format(status)];
     if !status.conversions.is_empty() {
-        let heading = if status.format < status.newest_format {
-            "finalizing converts these views, which then archive all events, whatever their filters:"
-        } else {
-            "these views are still being converted, while their lookups and writes continue:"
-        };
-        lines.push(heading.to_owned());
+        lines.push("these views are still being converted:".to_owned());
         lines.extend(status.conversions.iter().map(describe_conversion));
     }
     lines.join("\n")

@@ -483,8 +483,7 @@ pub async fn set_quota(
         bytes: requested.bytes_per_second,
         stored_rows: requested.stored_rows,
         stored_bytes: requested.stored_bytes,
-        counts_history: requested.stored_bytes.is_some()
-            && global.catalog().registry().has_erasure_lists(),
+        counts_history: requested.stored_bytes.is_some(),
     };
     note.write(format!("project {project}: {quota}"));
     let request = RegistryRequest::SetQuota { project, quota };

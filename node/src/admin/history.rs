@@ -128,20 +128,6 @@ impl Call for ReportArchive {
     type Encoding = Postcard;
 }
 
-/// What release 0.2.0 has instead of [`ReportArchive`].
-#[derive(Serialize, Deserialize)]
-pub struct ReportWholeArchive {
-    flush_through_millis: Option<u64>,
-}
-
-impl Call for ReportWholeArchive {
-    const NUMBER: u8 = 27;
-    const CLASS: TrafficClass = TrafficClass::Metadata;
-    /// The first three fields of [`ArchiveReport`].
-    type Response = (String, u64, String);
-    type Encoding = Postcard;
-}
-
 /// Asks a gateway to archive the lookups that it has logged so far.
 #[derive(Serialize, Deserialize)]
 pub struct ArchiveLookups;
@@ -198,23 +184,6 @@ impl Handler<ReportArchive> for ArchiveReporter {
             Some(node) => node.report_archive(&request).await,
             None => ArchiveReport::with_problem("the node that was asked is stopping"),
         })
-    }
-}
-
-#[async_trait]
-impl Handler<ReportWholeArchive> for ArchiveReporter {
-    async fn call(
-        &self,
-        caller: NodeId,
-        ReportWholeArchive { flush_through_millis }: ReportWholeArchive,
-    ) -> Result<(String, u64, String), PeerHandlerError> {
-        let report = Handler::<ReportArchive>::call(
-            self,
-            caller,
-            ReportArchive { flush_through_millis, tables: Vec::new() },
-        )
-        .await?;
-        Ok((report.url, report.complete_through_millis, report.problem.text))
     }
 }
 
@@ -364,9 +333,7 @@ impl Node {
     ) -> anyhow::Result<bool> {
         let placement = self.regional.latest();
         let me = self.region.node_id();
-        // Nodes of release 0.2.0 do not know the call.
-        let can_ask = self.global.catalog().registry().has_monitoring();
-        let others = placement.nodes.values().filter(|member| can_ask && member.node != me);
+        let others = placement.nodes.values().filter(|member| member.node != me);
         let ask = async |member: &Arc<RegisteredNode>| {
             // A gateway that does not answer must not hold up every reader. If it is down, the
             // lookups in its memory are lost anyway.
@@ -482,19 +449,7 @@ impl Node {
             );
         }
         let wait = timeout + request.flush_through_millis.map_or(Duration::ZERO, |_| FLUSH_WAIT);
-        let report = if self.global.catalog().registry().has_erasure_lists() {
-            self.call_region(region.id, request, wait).await
-        } else {
-            let request = ReportWholeArchive { flush_through_millis: request.flush_through_millis };
-            let report = self.call_region(region.id, &request, wait).await;
-            report.map(|(url, complete_through_millis, problem)| ArchiveReport {
-                url,
-                complete_through_millis,
-                problem: Problem::of_any_project(problem),
-                is_copying: false,
-                has_kept_all_writes: true,
-            })
-        };
+        let report = self.call_region(region.id, request, wait).await;
         report.unwrap_or_else(|| {
             unreachable("no node of the region answers; see `atoll region list`")
         })

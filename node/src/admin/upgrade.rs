@@ -1,7 +1,6 @@
 //! `atoll upgrade`: raises the cluster format once all nodes read the new one, and reports the
 //! conversions that follow.
 
-use super::conversions::ConversionHandler;
 use crate::{endpoints::catalog_feed::CatalogFeed, membership::survey::Survey, node::Node};
 use datapath::error::ApiError;
 use gateway::{
@@ -9,6 +8,10 @@ use gateway::{
     admin::{AdminCallHandler, AdminContext},
 };
 use metadata::registry_client::idempotency_key;
+use migrate::{
+    events::Importer,
+    registry::conversion::{ConversionPhase, conversion_phase},
+};
 use proto::{
     format::{ClusterFormat, FormatRange},
     reason::ErrorReason,
@@ -16,19 +19,19 @@ use proto::{
 use registry::{
     RegistryRequest,
     region::{Region, RegionState},
-    stream::conversion::ConversionPhase,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 use wire::v1;
 
 const NEWEST: ClusterFormat = FormatRange::SUPPORTED.newest;
+/// A failing import reports its error again within this time.
+const RECENT_ERROR_SECONDS: f64 = 60.0;
 
 /// Reports and finalizes an upgrade.
 pub struct UpgradeHandler {
     pub node: Arc<Node>,
     pub survey: Survey,
     pub catalog_feed: Arc<CatalogFeed>,
-    pub conversion: Arc<ConversionHandler>,
 }
 
 impl AdminCallHandler<v1::DescribeUpgradeRequest> for UpgradeHandler {
@@ -73,27 +76,28 @@ impl UpgradeHandler {
         }
     }
 
-    fn has_running_conversions(&self) -> bool {
-        let catalog = self.node.global.catalog();
-        let registry = catalog.registry();
-        registry.has_private_streams()
-            && registry.views.values().any(|view| registry.conversion_phase(view).is_some())
+    fn is_importing(&self) -> bool {
+        self.node.global.catalog().current_views().any(|view| view.is_importing())
+    }
+
+    /// Whether the imports in this region keep failing.
+    async fn has_failing_import(&self) -> bool {
+        self.node.list_workers().await.workers.iter().any(|worker| {
+            worker.name == Importer::WORKER
+                && worker.last_error_age_seconds.is_some_and(|age| age < RECENT_ERROR_SECONDS)
+        })
     }
 
     async fn list_conversions(&self) -> Vec<v1::ViewConversion> {
-        let mut problems = BTreeMap::new();
-        if self.has_running_conversions() {
-            problems = self.conversion.collect_conversion_problems().await;
-        }
+        let is_failing = self.is_importing() && self.has_failing_import().await;
         let catalog = self.catalog_feed.current();
         let registry = catalog.registry();
         let mut conversions = Vec::new();
         for view in registry.views.values() {
-            let mut problem = problems.remove(&view.id).unwrap_or_default();
-            let state = match registry.conversion_phase(view) {
+            let mut problem = String::new();
+            let state = match conversion_phase(registry, view) {
                 None => continue,
-                Some(ConversionPhase::Unconverted) => "waiting",
-                Some(ConversionPhase::Closing { .. }) => "switching",
+                Some(ConversionPhase::Unconverted | ConversionPhase::Closing) => "waiting",
                 Some(ConversionPhase::Importing { origins }) => {
                     let mut regions = origins.iter().map(|origin| &registry.regions[origin]);
                     if let Some(absent) = regions.find(|region| has_nobody_to_import(region)) {
@@ -101,6 +105,8 @@ impl UpgradeHandler {
                             "region {} is not running; start it, or decommission it",
                             absent.settings.name
                         );
+                    } else if is_failing {
+                        problem = "an import keeps failing; `atoll status --workers` says why".into();
                     }
                     "copying"
                 }
@@ -139,15 +145,19 @@ impl UpgradeHandler {
 
     /// The warning of `atoll status` while the cluster or a view uses the format of an earlier release.
     pub(super) fn describe_open_upgrade(&self) -> Vec<String> {
-        if self.has_running_conversions() {
-            let warning = "aggregate views of release 0.2.0 are being converted, and take no loads \
-                 or new windows meanwhile; see `atoll upgrade status`";
-            return vec![warning.to_owned()];
+        let mut warnings = Vec::new();
+        if self.is_importing() {
+            let warning = "aggregate views are importing their events from before the upgrade; \
+                their Kafka sources, loads, builds and training sets wait; see `atoll upgrade status`";
+            warnings.push(warning.to_owned());
         }
-        let warning = "the upgrade is not final: nodes can still return to the previous release, and \
-             operations that need the new format are refused; when all nodes run this release, \
-             run `atoll upgrade finalize`";
-        (self.cluster_format() < NEWEST).then(|| warning.into()).into_iter().collect::<Vec<_>>()
+        if self.cluster_format() < NEWEST {
+            let warning = "the upgrade is not final: nodes can still return to the previous release, \
+                and operations that need the new format are refused; when all nodes run this \
+                release, run `atoll upgrade finalize`";
+            warnings.push(warning.to_owned());
+        }
+        warnings
     }
 }
 

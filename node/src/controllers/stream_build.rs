@@ -5,7 +5,7 @@
 //! any moment, and two nodes can run it at once. `docs/explanation/event-streams.md` has the design.
 
 mod erasures;
-pub mod flush;
+pub mod clocks;
 mod steps;
 
 use crate::node::Node;

@@ -8,7 +8,7 @@ use crate::{
 };
 use metadata::group::MetadataGroup;
 use peer::{LocalNode, Mesh, security::describe_second_process};
-use proto::{format::ClusterFormat, id::StoreId};
+use proto::{id::StoreId};
 use raft::placement::{
     Placement, PlacementCommand, PlacementOutcome,
     command::PlacementError,

@@ -132,9 +132,7 @@ impl Worker {
         let node = &self.node;
         let me = node.region.node_id();
         let has_store = self.members.live_nodes_with_store().contains(&me);
-        // Nodes of release 0.2.0 do not know the call.
-        let can_send = node.global.catalog().registry().has_monitoring();
-        let keeps_all = !can_send || has_store && destination == Destination::Nearest;
+        let keeps_all = has_store && destination == Destination::Nearest;
         let keys: Vec<_> = self.monitor.pending.lock().keys().copied().collect();
         for (subject, hour) in keys {
             let owner = match subject {

@@ -5,22 +5,18 @@ use crate::{
         access::{AccessHandler, tokens::TokenHandler},
         backups::BackupHandler,
         calls::CallHandlers,
-        conversions::{
-            ConfirmRevision, ConversionHandler, FlushOldTable, ReportConversionProblems,
-        },
         definitions::RegistryHandler,
         diagnostics::{DiagnosticsHandler, debug_bundle::DebugBundle, row_explainer::RowExplainer},
         erasures::{CheckErasedFiles, ErasureHandler, FindListEntries, ReportErasures},
         history::{
             ArchiveLookups, ArchiveReporter, ErasureFinder, HistoryHandler, ReportArchive,
-            ReportWholeArchive,
             object_store::{ObjectStoreHandler, ProbeStore},
             sharing::{AccessTable, SharingHandler},
         },
         lag::{
             LagHandler,
             collector::LagCollector,
-            staleness::{ReportStaleness, ReportStalenessWithout},
+            staleness::{ReportStalenessWithout},
         },
         members::Members,
         monitoring::{
@@ -42,7 +38,7 @@ use crate::{
         upgrade::UpgradeHandler,
     },
     controllers::{
-        conversion, erasure_recovery,
+        erasure_recovery,
         region_operations::RegionOperationDriver,
         stream_build::{self, StreamBuilder},
     },
@@ -58,6 +54,7 @@ use gateway::access::AccessGuard;
 use ingest::{SourceConnector, SourceOperator, SourceProgressTable};
 use peer::Dispatcher;
 use runtime::workers::Workers;
+use migrate::{erasures::ErasureInheritor, events::Importer};
 use shards::{
     backup::restore::{RestoreHandler, RestoreWriter},
     erasure::Eraser,
@@ -169,19 +166,10 @@ pub(super) fn start(
         catalog_feed: Arc::clone(catalog_feed),
         registry: Arc::clone(&registry),
     });
-    let conversion = Arc::new(ConversionHandler {
-        node: Arc::clone(node),
-        catalog_feed: Arc::clone(catalog_feed),
-        position_collector: position_collector.clone(),
-        source_operator: Arc::clone(source_operator),
-        started_at_millis,
-        conversions: Default::default(),
-    });
     let upgrade = Arc::new(UpgradeHandler {
         node: Arc::clone(node),
         survey: survey.clone(),
         catalog_feed: Arc::clone(catalog_feed),
-        conversion: Arc::clone(&conversion),
     });
 
     let handlers = CallHandlers {
@@ -299,7 +287,7 @@ pub(super) fn start(
         upgrade,
     };
     answer_other_nodes(peers, &handlers);
-    start_history_readers(node, conversion, workers);
+    answer_about_history(node);
     let builder = StreamBuilder::new(
         Arc::clone(node),
         Arc::clone(catalog_feed),
@@ -382,7 +370,6 @@ fn answer_other_nodes(peers: &Dispatcher, handlers: &CallHandlers) {
     peers.register::<CheckErasedFiles>(Arc::clone(&handlers.erasures));
     peers.register::<ProbeStore>(Arc::clone(&handlers.object_store));
     peers.register::<AccessTable>(Arc::clone(&handlers.sharing));
-    peers.register::<ReportStaleness>(Arc::clone(&handlers.lag));
     peers.register::<ReportStalenessWithout>(Arc::clone(&handlers.lag));
     peers.register::<ReportActivity>(Arc::clone(&handlers.activity));
     peers.register::<ReportLoad>(Arc::clone(&handlers.activity));
@@ -398,16 +385,11 @@ fn answer_other_nodes(peers: &Dispatcher, handlers: &CallHandlers) {
     peers.register::<ReportRegion>(Arc::clone(&handlers.regions));
 }
 
-/// Starts to convert views, and answers the calls of other nodes about the history.
-fn start_history_readers(node: &Arc<Node>, handler: Arc<ConversionHandler>, workers: &Workers) {
+/// Answers the calls of other nodes about the history.
+fn answer_about_history(node: &Arc<Node>) {
     node.peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
-    node.peers.register::<ReportWholeArchive>(ArchiveReporter(Arc::downgrade(node)));
     node.peers.register::<ArchiveLookups>(ArchiveReporter(Arc::downgrade(node)));
     node.peers.register(ErasureFinder(Arc::downgrade(node)));
-    node.peers.register::<ConfirmRevision>(Arc::clone(&handler));
-    node.peers.register::<FlushOldTable>(Arc::clone(&handler));
-    node.peers.register::<ReportConversionProblems>(Arc::clone(&handler));
-    workers.spawn("view-conversion", handler, conversion::run);
 }
 
 /// Starts the workers that carry out erasures and keep their lists complete.
@@ -419,11 +401,21 @@ fn start_erasure(
     workers: &Workers,
 ) {
     workers.spawn("eraser", eraser, Eraser::run);
-    let state = (Arc::clone(node), reader, writer.clone());
-    workers.spawn("erasure-upgrade", state, |(node, reader, writer)| {
-        erasure_recovery::inherit(node, reader, writer)
-    });
+    start_migration(node, reader, writer.clone(), workers);
     workers.spawn("erasure-recovery", (Arc::clone(node), writer), |(node, writer)| {
         erasure_recovery::restore_lost(node, writer)
     });
+}
+
+/// Starts the workers that finish the migration of old data. Without any, they only wait.
+fn start_migration(node: &Node, reader: BackupReader, writer: RestoreWriter, workers: &Workers) {
+    let inheritor = ErasureInheritor { regional: node.regional.clone(), reader, writer };
+    workers.spawn("erasure-upgrade", inheritor, ErasureInheritor::run);
+    let importer = Importer {
+        region: node.region.id(),
+        global: Arc::clone(&node.global),
+        regional: node.regional.clone(),
+        history: Arc::clone(&node.history),
+    };
+    workers.spawn(Importer::WORKER, importer, Importer::run);
 }

@@ -148,7 +148,7 @@ impl Stream {
 
 impl View {
     /// Refuses a period that is empty, ends in the future, or begins before this stream's `history`.
-    /// A private stream accepts events of any age, because scripts of release 0.2.0 rely on that.
+    /// A private stream accepts events of any age, because its `history` is not the user's choice.
     pub fn check_load_period(&self, period: Period, now_millis: u64) -> Result<(), RequestError> {
         let now = EventTime::saturating((now_millis + 1) * 1_000);
         let problem = if period.start > period.end {

@@ -179,10 +179,6 @@ impl ObjectStoreHandler {
         accept_loss: bool,
     ) -> anyhow::Result<Decision> {
         let catalog = self.node.global.catalog();
-        ensure!(
-            catalog.registry().has_erasure_lists(),
-            "the object store cannot change during an upgrade; run `atoll upgrade finalize` first"
-        );
         let name = &region.settings.name;
         let url = store.url.clone();
         ensure!(

@@ -7,7 +7,6 @@ use datapath::error::ApiError;
 use futures::future::join_all;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    format::ClusterFormat,
     id::{NodeId, RegionId},
     reason::ErrorReason,
 };
@@ -25,29 +24,7 @@ const MAX_CONTACTS: usize = 3;
 /// More than the staleness of a healthy secondary. Without that pause before a switch, only primaries could answer.
 const SECONDARY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Asks for the largest staleness in the callee's region, against any region. `None` means unknown.
-#[derive(Serialize, Deserialize)]
-pub struct ReportStaleness;
-
-impl Call for ReportStaleness {
-    const NUMBER: u8 = 53;
-    const CLASS: TrafficClass = TrafficClass::Metadata;
-    type Response = Option<Duration>;
-    type Encoding = Postcard;
-}
-
-#[async_trait]
-impl Handler<ReportStaleness> for LagHandler {
-    async fn call(
-        &self,
-        _: NodeId,
-        _: ReportStaleness,
-    ) -> Result<Option<Duration>, PeerHandlerError> {
-        Ok(self.measure_staleness(&[]).await)
-    }
-}
-
-/// Like [`ReportStaleness`], but leaves out some regions. Release 0.2.0 does not know this call.
+/// Asks for the largest staleness in the callee's region, against all regions except these. `None` means unknown.
 #[derive(Serialize, Deserialize)]
 pub struct ReportStalenessWithout(Vec<String>);
 
@@ -129,15 +106,8 @@ impl LagHandler {
         }
         let members = self.node.region_directory.members_of(region)?;
         for node in members.members.keys().take(MAX_CONTACTS) {
-            let mesh = &self.node.mesh;
-            let response = if self.node.global.catalog().registry().format
-                >= ClusterFormat::ERASURE_LISTS
-            {
-                mesh.call(*node, &ReportStalenessWithout(ignored.to_vec()), RESPONSE_TIMEOUT).await
-            } else {
-                mesh.call(*node, &ReportStaleness, RESPONSE_TIMEOUT).await
-            };
-            if let Ok(staleness) = response {
+            let request = ReportStalenessWithout(ignored.to_vec());
+            if let Ok(staleness) = self.node.mesh.call(*node, &request, RESPONSE_TIMEOUT).await {
                 return staleness;
             }
         }

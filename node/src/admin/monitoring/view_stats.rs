@@ -456,18 +456,12 @@ impl ViewStatsHandler {
         let hidden = self.count_hidden_rows(view, after).await.unwrap_or_else(|error| {
             format!("rows that cannot be counted here ({})", error.message)
         });
-        let way_back = if self.node.global.catalog().registry().has_erasure_lists() {
-            format!(
-                "they stay stored for {} (purge_after), and a longer ttl brings them back until then",
-                after.settings.purge_after
-            )
-        } else {
-            "until `atoll upgrade finalize`, older rows are DELETED at once".to_owned()
-        };
         format!(
-            "a ttl of {} would hide {hidden} in view {}; {way_back}",
+            "a ttl of {} would hide {hidden} in view {}; they stay stored for {} (purge_after), and a \
+             longer ttl brings them back until then",
             after.settings.ttl,
-            after.label()
+            after.label(),
+            after.settings.purge_after
         )
     }
 

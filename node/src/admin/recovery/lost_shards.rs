@@ -43,7 +43,7 @@ const VOTER_TIMEOUT: Duration = Duration::from_secs(3);
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
-/// Asks a node which run of its process is answering. Nodes of release 0.2.0 do not know the call.
+/// Asks a node which run of its process is answering.
 #[derive(Serialize, Deserialize)]
 pub struct ReportProcessRun;
 

@@ -3,7 +3,7 @@
 
 use crate::{
     admin::lag::LagHandler,
-    controllers::stream_build::flush::{flush_stream, is_only_node, wait_for_clock},
+    controllers::stream_build::clocks::{is_only_node, wait_for_clock},
     endpoints::catalog_feed::CatalogFeed,
     node::Node,
 };
@@ -300,7 +300,7 @@ impl LoadCheck {
         let history = node.history.current();
         let history =
             history.ok_or_else(|| invalid("stream", crate::admin::history::NO_OBJECT_STORE))?;
-        flush_stream(&node, &history, stream, &catalog)
+        history.flush_stream(stream, &catalog)
             .await
             .map_err(|error| ApiError::new(ErrorReason::Deadline, format!("{error:#}")))?;
         let reader = StreamReader::open(&history, stream, &catalog).await.map_err(unreadable)?;

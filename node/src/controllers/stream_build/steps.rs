@@ -2,7 +2,7 @@
 
 use super::{
     Job, Task, erasures,
-    flush::{flush_stream, is_only_node},
+    clocks::is_only_node,
     list_own_slices,
 };
 use crate::{admin::lag::LagHandler, endpoints::catalog_feed::CatalogFeed, node::Node};
@@ -226,7 +226,7 @@ impl StreamBuilder {
             self.restore_writer.write_barriers(stream, incarnations).await?;
         }
         if !self.has_bug(InjectedBug::BuildWithoutFlush) {
-            flush_stream(&self.node, history, stream, catalog).await?;
+            history.flush_stream(stream, catalog).await?;
         }
         *last = Some(Cut { revision: catalog.definitions_revision(), incarnations, store_epoch });
         Ok(())
@@ -363,7 +363,7 @@ impl StreamBuilder {
             node.history.current().filter(|_| !self.has_bug(InjectedBug::NoBuildAfterLoss));
         let Some(history) = history else { return Ok(None) };
         let mut reader = StreamReader::open(&history, stream, catalog).await?;
-        flush_stream(node, &history, stream, catalog).await?;
+        history.flush_stream(stream, catalog).await?;
         history::record_lost_import(&history, stream, catalog).await?;
         if state.topics.is_empty() || self.has_bug(InjectedBug::ArchivedOffsetsIgnored) {
             return Ok(Some(BTreeMap::new()));

@@ -8,7 +8,7 @@ use super::Loss;
 use crate::{conflicts::REGIONS, regions::MultiRegionCoverage};
 use anyhow::{Result, bail, ensure};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap},
     ops::{Range, RangeInclusive},
 };
 

@@ -1,7 +1,7 @@
 //! What the operator does to the stream while its events flow.
 
 use super::{
-    CALL_TIMEOUT, STREAM, StreamClients, StreamOperation, build_key_column, call, connect,
+    CALL_TIMEOUT, STREAM, StreamClients, build_key_column, call, connect,
     ledger::{Change, ERASED_USER, Sender},
 };
 use crate::{
