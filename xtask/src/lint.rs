@@ -9,7 +9,7 @@ use anyhow::Result;
 use std::path::Path;
 
 /// The name of each linter, its shell command, and what it needs.
-const OTHER_LINTERS: [(&str, &str, &[Tool]); 12] = [
+const OTHER_LINTERS: [(&str, &str, &[Tool]); 13] = [
     ("typos", "deploy/dev/tool.sh typos", &[]),
     // The tests of the console follow the links of its templates.
     (
@@ -31,6 +31,7 @@ const OTHER_LINTERS: [(&str, &str, &[Tool]); 12] = [
         &[APT_OR_GO],
     ),
     ("console", "console/check.sh lint", &[PYTHON]),
+    ("migrate/tests/releases", "migrate/tests/releases/check.sh lint", &[PYTHON]),
     ("deploy/helm", "deploy/helm/check.sh lint", &[PYTHON]),
     ("site", "site/check.sh build", &[NPM]),
 ];

@@ -3,7 +3,9 @@
 use crate::{
     cargo::{WORKSPACE, cargo, kafka_tls_argument},
     selection::Selection,
-    steps::{BackgroundStep, CHROMIUM, GO, JDK, MAVEN, MICROMAMBA, NPM, PYTHON, Tool, program},
+    steps::{
+        BackgroundStep, CHROMIUM, GO, JAVA, JDK, MAVEN, MICROMAMBA, NPM, PYTHON, Tool, program,
+    },
     test_lists::TestLevel,
 };
 use std::path::Path;
@@ -39,6 +41,11 @@ const SUITES: &[Suite] = &[
         ..Suite::new(&["clients/python", "examples"], &[PYTHON])
     },
     Suite { full: TEST_FULL, ..Suite::new(&["console"], &[PYTHON, NPM, CHROMIUM]) },
+    // An empty selection includes the tests that are marked as long.
+    Suite {
+        full: Some(&["test", "-m", ""]),
+        ..Suite::new(&["migrate/tests/releases", "migrate"], &[PYTHON, JAVA, MAVEN])
+    },
     Suite::new(&["clients/feast-atoll"], &[PYTHON]),
     Suite::new(&["site"], &[NPM, CHROMIUM]),
     Suite::new(&["clients/java"], &[JDK, MAVEN, PYTHON]),

@@ -30,11 +30,10 @@ const SERVERS: [Server; 6] = [
     ("an OpenTelemetry Collector", &["deploy/dev/collector.sh", "install"], &[GO]),
     ("promtool", &["deploy/observability/check.sh", "install"], &[APT_OR_GO]),
 ];
-const SERVERS_OF_LONG_TESTS: [Server; 5] = [
+const SERVERS_OF_LONG_TESTS: [Server; 4] = [
     ("Valkey, Kvrocks and fio", &["deploy/dev/peers.sh"], &[MICROMAMBA]),
     ("SeaweedFS", &["deploy/dev/object-store.sh", "install", "seaweedfs"], &[MICROMAMBA]),
     ("Keycloak", &["deploy/dev/keycloak.sh", "install"], &[JAVA, MAVEN]),
-    ("release 0.2.0", &["deploy/dev/previous-release.sh", "install", "0.2.0"], &[]),
     ("release 0.3.0", &["deploy/dev/previous-release.sh", "install", "0.3.0"], &[]),
 ];
 

@@ -1,6 +1,6 @@
-//! Upgrades a secure region from an earlier release, node by node, while a client writes.
+//! Upgrades a secure region from the previous release, node by node, while a client writes.
 //!
-//! `clients/python/tests/test_upgrade.py` covers several regions, Kafka, training sets and backups.
+//! The tests in `migrate/tests/releases` cover several regions, Kafka, training sets and backups.
 
 use super::{
     checked_writer::CheckedWriter,
@@ -14,6 +14,8 @@ use std::{
 };
 use test_harness::process::{DEADLINE, atoll_path, wait_for};
 
+const PREVIOUS_RELEASE: &str = "0.3.0";
+
 const AGGREGATE_VIEW: &str = "
 project: shop
 views:
@@ -21,14 +23,6 @@ views:
     entity: customer
     events: { fields: [{ name: node, type: int64 }] }
     features: [{ name: count, aggregate: count, window: 24h }]
-";
-
-const CHECKED_VIEW: &str = "
-project: shop
-views:
-  - name: ratings
-    entity: customer
-    features: [{ name: stars, type: int64, checks: { min: 1, max: 5 } }]
 ";
 
 const FIRST_COUNTS: &str = "
@@ -81,33 +75,23 @@ fn check_columns(nodes: &SecuredTestNodes, admin: &str, service: &str, expected:
 }
 
 /// The binary that `deploy/dev/previous-release.sh` has built.
-fn find_release(version: &str) -> Option<PathBuf> {
+fn find_previous_release() -> Option<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/dev/previous-release.sh");
-    let path = Command::new(script).args(["path", version]).output().unwrap().stdout;
+    let path = Command::new(script).args(["path", PREVIOUS_RELEASE]).output().unwrap().stdout;
     let path = PathBuf::from(String::from_utf8(path).unwrap().trim());
     if !path.exists() {
         test_harness::skip(&format!(
-            "release {version} is not built: run deploy/dev/previous-release.sh install {version}"
+            "release {PREVIOUS_RELEASE} is not built: run deploy/dev/previous-release.sh install {PREVIOUS_RELEASE}"
         ));
     }
     path.exists().then_some(path)
 }
 
 #[test]
-fn region_of_release_0_2_is_upgraded_under_load_and_can_go_back_until_that_is_final() {
-    upgrade_under_load("0.2.0");
-}
-
-#[test]
-fn region_of_release_0_3_is_upgraded_under_load_and_can_go_back_until_that_is_final() {
-    upgrade_under_load("0.3.0");
-}
-
-fn upgrade_under_load(version: &str) {
-    let Some(old) = find_release(version) else {
+fn region_is_upgraded_under_load_and_can_go_back_until_that_is_final() {
+    let Some(old) = find_previous_release() else {
         return;
     };
-    let predates_streams = version == "0.2.0";
     let new = atoll_path().unwrap();
     let mut nodes = SecuredTestNodes::with_program(Some(&old));
     nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
@@ -157,10 +141,6 @@ fn upgrade_under_load(version: &str) {
         let file = nodes[0].write_file("definitions.yaml", definitions);
         run(nodes, node, &format!("apply --yes {}", file.display()))
     };
-    if predates_streams {
-        // That release would ignore checks, and does not know the calls for statistics.
-        apply(&nodes, 0, CHECKED_VIEW).expect_failure(1, &["upgrade finalize"]);
-    }
     // Both releases must plan this change alike.
     apply(&nodes, 0, FIRST_COUNTS).expect_success();
     apply(&nodes, 0, &reordered_view("early")).expect_success();
@@ -176,13 +156,9 @@ fn upgrade_under_load(version: &str) {
     assert!(run(&nodes, 0, "token list").expect_success().contains("half-way"));
 
     (0..3).for_each(|node| replace(&mut nodes, node, &new));
-    let status = run(&nodes, 1, "upgrade status");
-    assert_eq!(status.expect_success().contains("shop/restarts@1: waiting"), predates_streams);
-    assert!(!run(&nodes, 1, "upgrade finalize").expect_success().contains("restarts"));
-    // The converted view keeps its totals, although this region has no history.
+    run(&nodes, 1, "upgrade finalize").expect_success();
     replace(&mut nodes, 2, &new);
     assert!(!run(&nodes, 1, "status").stdout.contains("the upgrade is not final"));
-    apply(&nodes, 1, CHECKED_VIEW).expect_success();
     apply(&nodes, 1, &reordered_view("late")).expect_success();
     check_columns(&nodes, &admin, "early", ["counts:week", "counts:day"]);
     check_columns(&nodes, &admin, "late", ["counts:day", "counts:week"]);

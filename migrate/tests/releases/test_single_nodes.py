@@ -73,6 +73,14 @@ def check_new_event_counts_once(client):
     assert look_up_customers(client, "orders:spend", [2]) == [before + 1000.0]
 
 
+def check_restore_of_a_view(client, folder, answers):
+    client.write("profile", {"customer_id": 1, "points": -1})
+    client.restore("profile", backup=folder / "backup")
+    [lookup] = [lookup for lookup in answers["lookups"] if lookup["name"] == "profile"]
+    found = look_up(client, lookup)
+    assert found["profile:points"] == lookup["expected"]["profile:points"]
+
+
 @pytest.mark.parametrize(("archive", "way"), CASES)
 def test_single_node_opens(archive, way, folder):
     answers = unpack(archive, folder)
@@ -104,3 +112,5 @@ def test_single_node_opens(archive, way, folder):
         if has_history:
             check_new_window(client, folder / "features.yaml", datetime.fromisoformat(answers["made"]))
         check_new_event_counts_once(client)
+        if way == "stopped":
+            check_restore_of_a_view(client, folder, answers)
