@@ -30,10 +30,10 @@ final class TestServer implements AutoCloseable {
     /** A node has one port for each of these. */
     static final List<String> LISTENERS = List.of("grpc", "http", "peer", "link", "gossip");
 
-    /** The tests of the Feast plugin can run at the same time, and take the first free ports from 27400 on. */
-    private static final int FIRST_PORT = 27450;
+    /** The tests of Go and Feast can run at the same time, and use the ports below and above these. */
+    private static final int FIRST_PORT = 27300;
 
-    private static final int END_PORT = 27500;
+    private static final int END_PORT = 27400;
 
     final int port;
     private final Path folder;
