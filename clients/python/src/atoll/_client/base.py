@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
 
 import grpc
@@ -22,12 +22,14 @@ from .._rpc.calls import Call, Caller, Method, Operation, Result
 from .._rpc.connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from .._rpc.core import Core
 from .._rpc.token import TokenSource
-from .._training.job import Flush
 from .._training.planning import describe_view
 from .._writes.operations import Writes
 from .._writes.stream import WriteStream
 from .._writes.writer import WriterSet
 from ..errors import Error
+
+if TYPE_CHECKING:
+    from .._training.job import Flush
 
 
 class ClientBase:

@@ -16,10 +16,7 @@ from .._history.access import Access, StorageOptions
 from .._history.status import read_history_status
 from .._history.tables import list_paths
 from .._monitoring import models
-from .._monitoring.logged_features import read_logged_features
-from .._monitoring.lookup_log import MARGIN_MICROS, LookupLog
 from .._monitoring.models import RegisteredModel
-from .._monitoring.skew import SkewCheck
 from .._monitoring.skew_report import SkewReport
 from .._training.planning import describe_training_set
 from ..errors import Error
@@ -73,6 +70,9 @@ class MonitoringMethods(ClientBase):
             The console shows the counts of the latest report on the service's page, if your access token has
             the role writer.
         """
+        # Model servers never need this module, so `import atoll` leaves it out.
+        from .._monitoring.skew import SkewCheck
+
         status = self._run(read_history_status(self._core, timeout))
         period = _to_period(since, status.now_us, self._core.zone)
         earlier = period if baseline is None else round(parse_seconds(baseline, "baseline") * 1e6)
@@ -132,6 +132,10 @@ class MonitoringMethods(ClientBase):
             served = client.logged_features("feed_v2", since="1d").to_pandas()
             examples = served.merge(clicks, on=["request_id", "article_id"], how="left")
         """
+        # Model servers never need these modules, so `import atoll` leaves them out.
+        from .._monitoring.logged_features import read_logged_features
+        from .._monitoring.lookup_log import MARGIN_MICROS, LookupLog
+
         status = self._run(read_history_status(self._core, timeout))
         start = max(status.now_us - _to_period(since, status.now_us, self._core.zone), 0)
         plan = self._run(describe_training_set(self._core, service, None, timeout))

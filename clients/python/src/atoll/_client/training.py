@@ -11,7 +11,6 @@ from .._history.access import Access, StorageOptions
 from .._history.status import flush_history, read_history_status, wait_for_arrivals
 from .._history.tables import list_paths, select_store
 from .._queries.training_sql import Known
-from .._training.job import TrainingJob
 from .._training.manifest import Manifest
 from .._training.planning import describe_training_set, describe_trial
 from .._training.training_set import TrainingSet
@@ -124,6 +123,9 @@ class TrainingMethods(ClientBase):
             rows, because lookups never return them. It sees a load of a stream only if lookups included that
             load by then.
         """
+        # Model servers never need this module, so `import atoll` leaves it out.
+        from .._training.job import TrainingJob
+
         pinned = None if manifest is None else Manifest.from_dict(manifest)
         if pinned is not None:
             if (
