@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from server import run_server, wait_for
+from server import wait_for
 from shop import Shop, now
 from test_training_set import JANUARY, PROFILE, define, write_randomly
 
@@ -21,13 +20,6 @@ from atoll._monitoring.in_flight import can_explain_window
 from atoll._plan.evidence import StepEvidence
 
 
-@pytest.fixture(scope="module")
-def own_address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A server whose files the tests may damage."""
-    with run_server(tmp_path_factory.mktemp("server")) as address:
-        yield address
-
-
 def log_all(client: atoll.Client) -> None:
     define(client)
     [service] = client.definitions().content["services"]
@@ -35,9 +27,9 @@ def log_all(client: atoll.Client) -> None:
     client.apply({"services": [service | {"log": "100%"}]})
 
 
-def test_stored_null_without_its_default_is_explained_by_the_definitions(own_address: str) -> None:
+def test_stored_null_without_its_default_is_explained_by_the_definitions(address: str) -> None:
     feature = {"name": "age", "type": "int64", "default": 2, "default_for_null": True}
-    with atoll.Client(own_address, project="null_default") as client:
+    with atoll.Client(address, project="null_default") as client:
         client.apply(
             {
                 "entities": [{"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}],
@@ -57,8 +49,21 @@ def test_stored_null_without_its_default_is_explained_by_the_definitions(own_add
         assert causes == {"in_flight", "definitions"}
 
 
-def test_lookups_during_random_writes_have_no_unexplained_difference(own_address: str) -> None:
-    with atoll.Client(own_address, project="busy") as client:
+def test_report_of_a_single_node_does_not_wait_for_other_clocks(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("atoll._monitoring.skew.MARGIN_MICROS", 3_600_000_000)
+    with atoll.Client(address, project="one_clock") as client:
+        log_all(client)
+        client.write("pair", {"user_id": 1, "code": "a", "clicks": 7})
+        client.lookup("ranking", shared={"user_id": 1, "code": "a"}, timeout=30)
+        report = client.skew_report("ranking", timeout=60)
+    assert report.to_pandas()["values"]["pair:clicks"] == 1
+    assert report.differences.num_rows == 0
+
+
+def test_lookups_during_random_writes_have_no_unexplained_difference(address: str) -> None:
+    with atoll.Client(address, project="busy") as client:
         log_all(client)
         writer = threading.Thread(target=write_randomly, args=(client, 4, 100))
         writer.start()
@@ -85,11 +90,11 @@ def test_lookups_during_random_writes_have_no_unexplained_difference(own_address
 
 
 def test_wrong_history_and_drift_fail_the_command(
-    own_address: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    address: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with atoll.Client(own_address, project="wrong") as client:
+    with atoll.Client(address, project="wrong") as client:
         log_all(client)
-        command = ["skew", "ranking", "--project", "wrong", "--gateway", own_address]
+        command = ["skew", "ranking", "--project", "wrong", "--gateway", address]
         assert main(command) == 2
         assert "check that the service turns on lookup logging" in capsys.readouterr().err
 
@@ -128,8 +133,8 @@ def rewrite(file: Path, rows: pa.Table) -> None:
     file.write_bytes(data[:footer] + bytes(file.stat().st_size - len(data)) + data[footer:])
 
 
-def test_busy_key_excuses_only_what_its_events_in_flight_can_change(own_address: str, tmp_path: Path) -> None:
-    store = Shop(own_address, tmp_path)
+def test_busy_key_excuses_only_what_its_events_in_flight_can_change(address: str, tmp_path: Path) -> None:
+    store = Shop(address, tmp_path)
     with store:
         store.define("""
 views:
@@ -183,8 +188,8 @@ def test_divisor_that_may_have_been_zero_excuses_any_ratio_only_if_it_can_cancel
     assert [ratio for ratio in served if can_explain_window(ratio, steps, evidence)] == explained
 
 
-def test_event_in_flight_explains_every_aggregate_function(own_address: str, tmp_path: Path) -> None:
-    store = Shop(own_address, tmp_path)
+def test_event_in_flight_explains_every_aggregate_function(address: str, tmp_path: Path) -> None:
+    store = Shop(address, tmp_path)
     with store:
         store.define("""
 views:
@@ -213,8 +218,8 @@ services: [{ name: model, features: ["sales:*"], log: 100% }]""")
             assert store.skew_report("model").differences["cause"].to_pylist() == [cause] * 5
 
 
-def test_extreme_in_flight_excuses_nothing_below_the_settled_one(own_address: str, tmp_path: Path) -> None:
-    store = Shop(own_address, tmp_path)
+def test_extreme_in_flight_excuses_nothing_below_the_settled_one(address: str, tmp_path: Path) -> None:
+    store = Shop(address, tmp_path)
     with store:
         store.define("""
 views:

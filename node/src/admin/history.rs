@@ -1,7 +1,10 @@
 //! Reports and flushes the history of all regions, and adds backfills to it.
 
 use super::{AdminHandler, nodes_with_store, training_plan::list_archiving_regions};
-use crate::{membership::gossip::usage::check_storage_quotas, node::Node};
+use crate::{
+    controllers::stream_build::flush::is_only_node,
+    membership::gossip::usage::check_storage_quotas, node::Node,
+};
 use anyhow::{Context as _, anyhow};
 use async_trait::async_trait;
 use datapath::{
@@ -405,9 +408,9 @@ impl Node {
         let catalog = self.global.catalog();
         let started = Instant::now();
         let mut roots = vec![own.clone()];
-        let through_millis =
-            self.clock().now().wall_millis() + catalog.max_offset().as_millis() as u64;
-        sleep(catalog.max_offset()).await;
+        let lead = if is_only_node(self) { Duration::from_millis(1) } else { catalog.max_offset() };
+        let through_millis = self.clock().now().wall_millis() + lead.as_millis() as u64;
+        sleep(lead).await;
         let request = ReportArchive {
             flush_through_millis: Some(through_millis),
             tables: list_paths_to_read(view, &catalog),
@@ -581,6 +584,7 @@ impl AdminHandler {
             regions,
             tables,
             cluster_id: self.node.cluster.to_string(),
+            has_one_clock: is_only_node(&self.node),
         })
     }
 

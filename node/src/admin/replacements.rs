@@ -2,6 +2,7 @@
 //! whether all regions have the new rows, and how many there are.
 
 use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
+use crate::controllers::stream_build::flush::is_only_node;
 use async_trait::async_trait;
 use datapath::{error::ApiError, switches::record_last_switch};
 use futures::future::join_all;
@@ -335,6 +336,10 @@ impl AdminHandler {
         &self,
         view: &CatalogView,
     ) -> Result<u64, ApiError> {
+        // The only replica has all rows, however stale it may seem.
+        if is_only_node(&self.node) {
+            return Ok(0);
+        }
         self.wait_until_all_regions_are_complete(view).await?;
         let max_offset = self.node.global.catalog().max_offset();
         let complete_at_millis =

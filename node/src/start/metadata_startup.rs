@@ -292,9 +292,12 @@ impl MetadataStartup<'_> {
                     created_by: self.me.node,
                 };
                 match self.propose_change(global, "create the region's group", request).await {
-                    Ok(has_changed) => is_new |= has_changed,
+                    Ok(true) => {
+                        is_new = true;
+                        continue;
+                    }
                     // If another node was first, its group appears in the registry shortly.
-                    Err(MetadataError::Refused { .. }) => {}
+                    Ok(false) | Err(MetadataError::Refused { .. }) => {}
                     Err(error) => {
                         tracing::info!(%error, "the region's group could not be created; retrying");
                     }

@@ -324,7 +324,7 @@ class ViewRows(_message.Message):
     def __init__(self, view: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., features: _Optional[_Iterable[_Union[Column, _Mapping]]] = ..., event_times_us: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class WriteRequest(_message.Message):
-    __slots__ = ("project", "request_id", "writes", "ack", "token", "value_region", "backfill", "past_events")
+    __slots__ = ("project", "request_id", "writes", "ack", "token", "value_region", "backfill")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     WRITES_FIELD_NUMBER: _ClassVar[int]
@@ -332,7 +332,6 @@ class WriteRequest(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     VALUE_REGION_FIELD_NUMBER: _ClassVar[int]
     BACKFILL_FIELD_NUMBER: _ClassVar[int]
-    PAST_EVENTS_FIELD_NUMBER: _ClassVar[int]
     project: str
     request_id: bytes
     writes: _containers.RepeatedCompositeFieldContainer[ViewRows]
@@ -340,18 +339,7 @@ class WriteRequest(_message.Message):
     token: bytes
     value_region: str
     backfill: Backfill
-    past_events: PastEvents
-    def __init__(self, project: _Optional[str] = ..., request_id: _Optional[bytes] = ..., writes: _Optional[_Iterable[_Union[ViewRows, _Mapping]]] = ..., ack: _Optional[_Union[Ack, str]] = ..., token: _Optional[bytes] = ..., value_region: _Optional[str] = ..., backfill: _Optional[_Union[Backfill, _Mapping]] = ..., past_events: _Optional[_Union[PastEvents, _Mapping]] = ...) -> None: ...
-
-class PastEvents(_message.Message):
-    __slots__ = ("fingerprint", "incarnations", "offsets")
-    FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
-    INCARNATIONS_FIELD_NUMBER: _ClassVar[int]
-    OFFSETS_FIELD_NUMBER: _ClassVar[int]
-    fingerprint: int
-    incarnations: int
-    offsets: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, fingerprint: _Optional[int] = ..., incarnations: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., request_id: _Optional[bytes] = ..., writes: _Optional[_Iterable[_Union[ViewRows, _Mapping]]] = ..., ack: _Optional[_Union[Ack, str]] = ..., token: _Optional[bytes] = ..., value_region: _Optional[str] = ..., backfill: _Optional[_Union[Backfill, _Mapping]] = ...) -> None: ...
 
 class Backfill(_message.Message):
     __slots__ = ("known_after_us", "sequence", "backfill_time_us", "replace", "deleted_rows")
@@ -1804,18 +1792,20 @@ class ReadHistoryFileResponse(_message.Message):
     def __init__(self, content: _Optional[bytes] = ...) -> None: ...
 
 class HistoryStatusResponse(_message.Message):
-    __slots__ = ("region", "now_us", "regions", "tables", "cluster_id")
+    __slots__ = ("region", "now_us", "regions", "tables", "cluster_id", "has_one_clock")
     REGION_FIELD_NUMBER: _ClassVar[int]
     NOW_US_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     TABLES_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    HAS_ONE_CLOCK_FIELD_NUMBER: _ClassVar[int]
     region: str
     now_us: int
     regions: _containers.RepeatedCompositeFieldContainer[HistoryRegion]
     tables: _containers.RepeatedCompositeFieldContainer[HistoryTable]
     cluster_id: str
-    def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ..., cluster_id: _Optional[str] = ...) -> None: ...
+    has_one_clock: bool
+    def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., has_one_clock: _Optional[bool] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
     __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch")
@@ -2113,31 +2103,6 @@ class EventCondition(_message.Message):
     comparison: EventComparison
     def __init__(self, field: _Optional[str] = ..., strings: _Optional[_Iterable[str]] = ..., integers: _Optional[_Iterable[int]] = ..., floats: _Optional[_Iterable[bytes]] = ..., comparison: _Optional[_Union[EventComparison, str]] = ...) -> None: ...
 
-class TrainingAggregate(_message.Message):
-    __slots__ = ("function", "field", "window_us", "hop_us", "filters", "n", "list_fields")
-    class FiltersEntry(_message.Message):
-        __slots__ = ("key", "value")
-        KEY_FIELD_NUMBER: _ClassVar[int]
-        VALUE_FIELD_NUMBER: _ClassVar[int]
-        key: str
-        value: str
-        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
-    FUNCTION_FIELD_NUMBER: _ClassVar[int]
-    FIELD_FIELD_NUMBER: _ClassVar[int]
-    WINDOW_US_FIELD_NUMBER: _ClassVar[int]
-    HOP_US_FIELD_NUMBER: _ClassVar[int]
-    FILTERS_FIELD_NUMBER: _ClassVar[int]
-    N_FIELD_NUMBER: _ClassVar[int]
-    LIST_FIELDS_FIELD_NUMBER: _ClassVar[int]
-    function: str
-    field: str
-    window_us: int
-    hop_us: int
-    filters: _containers.ScalarMap[str, str]
-    n: int
-    list_fields: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, function: _Optional[str] = ..., field: _Optional[str] = ..., window_us: _Optional[int] = ..., hop_us: _Optional[int] = ..., filters: _Optional[_Mapping[str, str]] = ..., n: _Optional[int] = ..., list_fields: _Optional[_Iterable[str]] = ...) -> None: ...
-
 class TrainingSwitch(_message.Message):
     __slots__ = ("generation", "at_us", "revision")
     GENERATION_FIELD_NUMBER: _ClassVar[int]
@@ -2198,26 +2163,6 @@ class CompleteReplacementResponse(_message.Message):
     token: bytes
     def __init__(self, revision: _Optional[int] = ..., rows: _Optional[int] = ..., previous_rows: _Optional[int] = ..., token: _Optional[bytes] = ...) -> None: ...
 
-class BackfillEventsRequest(_message.Message):
-    __slots__ = ("project", "view", "fingerprint", "sent_with", "known_after_us")
-    PROJECT_FIELD_NUMBER: _ClassVar[int]
-    VIEW_FIELD_NUMBER: _ClassVar[int]
-    FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
-    SENT_WITH_FIELD_NUMBER: _ClassVar[int]
-    KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
-    project: str
-    view: str
-    fingerprint: int
-    sent_with: int
-    known_after_us: int
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., fingerprint: _Optional[int] = ..., sent_with: _Optional[int] = ..., known_after_us: _Optional[int] = ...) -> None: ...
-
-class BackfillEventsResponse(_message.Message):
-    __slots__ = ("incarnations",)
-    INCARNATIONS_FIELD_NUMBER: _ClassVar[int]
-    incarnations: int
-    def __init__(self, incarnations: _Optional[int] = ...) -> None: ...
-
 class CancelReplacementRequest(_message.Message):
     __slots__ = ("project", "view")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
@@ -2257,18 +2202,16 @@ class TrainingKey(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ..., feature: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
-    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates", "steps", "other_defaults", "lacks_inherited_events", "is_hidden", "expression_step")
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "default_json", "default_for_null", "categories", "feature", "steps", "other_defaults", "lacks_inherited_events", "is_hidden", "expression_step")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     STORED_TYPE_FIELD_NUMBER: _ClassVar[int]
-    COMBINE_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_JSON_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_FOR_NULL_FIELD_NUMBER: _ClassVar[int]
     CATEGORIES_FIELD_NUMBER: _ClassVar[int]
     FEATURE_FIELD_NUMBER: _ClassVar[int]
-    AGGREGATES_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
     OTHER_DEFAULTS_FIELD_NUMBER: _ClassVar[int]
     LACKS_INHERITED_EVENTS_FIELD_NUMBER: _ClassVar[int]
@@ -2279,18 +2222,16 @@ class TrainingColumn(_message.Message):
     table_column: str
     type: str
     stored_type: str
-    combine: str
     default_json: str
     default_for_null: bool
     categories: _containers.RepeatedScalarFieldContainer[str]
     feature: str
-    aggregates: _containers.RepeatedCompositeFieldContainer[TrainingAggregate]
     steps: _containers.RepeatedCompositeFieldContainer[PlanStep]
     other_defaults: _containers.RepeatedCompositeFieldContainer[TrainingPeriod]
     lacks_inherited_events: bool
     is_hidden: bool
     expression_step: int
-    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., other_defaults: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., lacks_inherited_events: _Optional[bool] = ..., is_hidden: _Optional[bool] = ..., expression_step: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., other_defaults: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., lacks_inherited_events: _Optional[bool] = ..., is_hidden: _Optional[bool] = ..., expression_step: _Optional[int] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ()

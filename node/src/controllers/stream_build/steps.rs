@@ -1,10 +1,6 @@
 //! Makes one attempt at a job of a stream.
 
-use super::{
-    Job, Task, erasures,
-    flush::{flush_stream, is_only_node},
-    list_own_slices,
-};
+use super::{Job, Task, erasures, flush::flush_stream, list_own_slices};
 use crate::admin::AdminHandler;
 use anyhow::{Context as _, ensure};
 use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
@@ -317,13 +313,11 @@ impl StreamBuilder {
             );
             return Err(BuildBlockedError(message).into());
         }
-        // The only replica has all rows, however stale it may seem.
-        let complete_at_millis =
-            if is_only_node(&self.admin.node) || self.has_bug(InjectedBug::SwitchBeforeArrival) {
-                0
-            } else {
-                self.admin.wait_until_ready_to_switch(view).await?
-            };
+        let complete_at_millis = if self.has_bug(InjectedBug::SwitchBeforeArrival) {
+            0
+        } else {
+            self.admin.wait_until_ready_to_switch(view).await?
+        };
         self.check_no_loss(attempt)?;
         self.change_build(view, BuildChange::Complete { complete_at_millis }).await
     }

@@ -78,7 +78,9 @@ class SkewCheck:
         views = [_ViewCheck(self, number) for number in range(len(self.described.views))]
         regions = [region for view in views for region in view.regions]
         # This lets the gateways write their lookups, and has the changes that any of those can have seen.
-        self.flush(regions, self.status.now_us + MARGIN_MICROS)
+        # With one clock, a lookup that has ended by now can have seen only changes that were stored by now.
+        margin = 0 if self.status.has_one_clock else MARGIN_MICROS
+        self.flush(regions, self.status.now_us + margin)
         results = [view.run() for view in views]
         by_name = {feature.name: feature for features, _ in results for feature in features}
         if not any(feature.values for feature in by_name.values()):
