@@ -115,4 +115,21 @@ impl Node {
             self.components.blocking,
         )
     }
+
+    /// Waits until this node's clock shows a time, in milliseconds since 1970.
+    pub async fn wait_for_clock(&self, millis: u64) {
+        loop {
+            let remaining = millis.saturating_sub(self.clock().now().wall_millis());
+            if remaining == 0 {
+                return;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(remaining)).await;
+        }
+    }
+
+    /// Whether the cluster has one node, so that there is no other clock or replica to wait for.
+    pub fn is_only_node(&self) -> bool {
+        self.global.catalog().registry().regions.len() == 1
+            && self.regional.latest().nodes.len() == 1
+    }
 }

@@ -11,7 +11,10 @@ use super::{
     schema,
     source::{EventTimeDefinition, ViewSourceDefinition},
     state::{Feature, View},
-    stream::{build::StreamInput, inherited::{Conversion, EventLoad, RegionBuilds}},
+    stream::{
+        build::StreamInput,
+        inherited::{Conversion, EventLoad, RegionBuilds},
+    },
 };
 use aggregate::{
     Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventError, EventFilter,

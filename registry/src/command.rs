@@ -96,7 +96,9 @@ pub enum RegistryRequest {
         breaking_changes: BreakingChanges,
     },
     /// Adds a region, which begins in the state `Joining`.
-    AddRegion { settings: RegionConfig },
+    AddRegion {
+        settings: RegionConfig,
+    },
     /// Changes the state of a region.
     SetRegionState {
         region: RegionId,
@@ -130,13 +132,23 @@ pub enum RegistryRequest {
         token: AccessToken,
     },
     /// Revokes a token.
-    RevokeToken { id: TokenId },
+    RevokeToken {
+        id: TokenId,
+    },
     /// Records which node used a join token.
-    UseJoinToken { id: TokenId, node: JoinedNode },
+    UseJoinToken {
+        id: TokenId,
+        node: JoinedNode,
+    },
     /// Records that a region has removed a node, so that all regions refuse it. Since version 6.
-    RecordNodeRemoval { node: NodeId },
+    RecordNodeRemoval {
+        node: NodeId,
+    },
     /// Starts an operation on a region for an operator. Since version 4.
-    StartRegionOperation { region: RegionId, change: RegionTransition },
+    StartRegionOperation {
+        region: RegionId,
+        change: RegionTransition,
+    },
     /// Completes an operation on a region after its conditions are met. Since version 4.
     CompleteRegionOperation {
         region: RegionId,
@@ -154,7 +166,9 @@ pub enum RegistryRequest {
     },
     /// Announces that a backup will be restored into this cluster, which never had definitions.
     /// Since version 4.
-    AnnounceRestore { source: RestoreSource },
+    AnnounceRestore {
+        source: RestoreSource,
+    },
     /// Restores the definitions of a backup, in a cluster that never had any. The rows follow.
     /// Since version 4.
     Restore {
@@ -171,20 +185,39 @@ pub enum RegistryRequest {
         loaded_parts: u32,
     },
     /// Takes a step in the replacement of a view's rows. Since version 8.
-    ChangeGeneration { view: ViewId, change: GenerationChange },
+    ChangeGeneration {
+        view: ViewId,
+        change: GenerationChange,
+    },
     /// Stores a proposal, unless an equal one is open. Since version 10.
-    CreateProposal { change: ProposedChange },
+    CreateProposal {
+        change: ProposedChange,
+    },
     /// Approves or rejects a proposal. Since version 10.
-    ReviewProposal { id: Revision, decision: ReviewDecision, reviewer: Person, comment: String },
+    ReviewProposal {
+        id: Revision,
+        decision: ReviewDecision,
+        reviewer: Person,
+        comment: String,
+    },
     /// Says where the files of a project are, or that it is not managed by files. Since version 10.
-    ManageProject { project: Name, files: Option<String> },
+    ManageProject {
+        project: Name,
+        files: Option<String>,
+    },
     /// Lets all nodes write a newer format. The proposer has checked that all of them read it. Since
     /// version 11.
-    RaiseFormat { format: ClusterFormat },
+    RaiseFormat {
+        format: ClusterFormat,
+    },
     /// Takes a step in the rotation of the certificate authority. Since version 11.
-    RotateAuthority { change: RotationChange },
+    RotateAuthority {
+        change: RotationChange,
+    },
     /// Records that a backfill of a view has taken back rows of earlier ones. Since version 12.
-    RecordReplacedBackfill { view: ViewId },
+    RecordReplacedBackfill {
+        view: ViewId,
+    },
     /// Takes one step in the change of a region's object store. Since version 13.
     ChangeStore {
         region: RegionId,
@@ -193,13 +226,25 @@ pub enum RegistryRequest {
         change: StoreChange,
     },
     /// Records a complete backup, for the metrics. Since version 13.
-    RecordBackup { began_at_millis: u64, is_verified: bool },
+    RecordBackup {
+        began_at_millis: u64,
+        is_verified: bool,
+    },
     /// Completes a load or a recovery of a stream. Since version 13.
-    ChangeStream { stream: ViewId, change: StreamChange },
+    ChangeStream {
+        stream: ViewId,
+        change: StreamChange,
+    },
     /// Takes a step in the build of a generation of a stream's view. Since version 13.
-    ChangeBuild { view: ViewId, generation: RowSetId, change: BuildChange },
+    ChangeBuild {
+        view: ViewId,
+        generation: RowSetId,
+        change: BuildChange,
+    },
     /// Registers or unregisters a model, or records a skew report. Since version 13.
-    ChangeModel { change: ModelChange },
+    ChangeModel {
+        change: ModelChange,
+    },
     /// This request and those after it are about old data. Only the crate `migrate` reads them.
     ConvertView(Value),
     #[serde(rename = "record_backfill")]

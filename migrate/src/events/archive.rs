@@ -3,12 +3,12 @@
 
 use super::log::decode_events;
 use aggregate::TopicOffset;
+use anyhow::Context as _;
 use history::{
     changes::{Change, KeyColumns, column::ColumnBuilder},
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
     table::{EVENT_COLUMNS, TableDefinition, old_event_fields},
 };
-use anyhow::Context as _;
 use proto::{
     id::SchemaVersion,
     record::{RecordKind, RecordView},

@@ -10,6 +10,7 @@ mod rows;
 mod tests;
 
 use crate::registry::conversion::was_converted_at_once;
+use anyhow::{Context as _, bail, ensure};
 use history::{
     History, StreamReader,
     data_file::{DataFile, FileTag, has_events_of},
@@ -29,7 +30,6 @@ use history::{
     stream_reader::{find_keeper, open_intact_table, stream_state},
     table::TableDefinition,
 };
-use anyhow::{Context as _, bail, ensure};
 use net::object_location::ObjectLocation;
 use proto::{
     event_stream::KafkaOffsets,

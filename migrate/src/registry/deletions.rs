@@ -19,18 +19,20 @@ impl From<InheritedDeletions> for RegistryRequest {
     }
 }
 
-    /// The regions that have yet to copy a view's tombstones into its list. Each one reads its own
-    /// rows, because its last deletions may not have reached the other regions.
-    pub(crate) fn regions_with_unlisted_deletions(registry: &Registry, view: &View) -> BTreeSet<RegionId> {
-        let list = registry.deletion_list(view).filter(|list| list.is_inheriting);
-        let Some(listed) = list.and_then(|list| list.view.as_ref()) else {
-            return BTreeSet::new();
-        };
-        let mut regions = &registry.residency_regions(view.residency) - &listed.inherited_by;
-        regions.retain(|region| registry.regions[region].state.accepts_writes());
-        regions
-    }
-
+/// The regions that have yet to copy a view's tombstones into its list. Each one reads its own
+/// rows, because its last deletions may not have reached the other regions.
+pub(crate) fn regions_with_unlisted_deletions(
+    registry: &Registry,
+    view: &View,
+) -> BTreeSet<RegionId> {
+    let list = registry.deletion_list(view).filter(|list| list.is_inheriting);
+    let Some(listed) = list.and_then(|list| list.view.as_ref()) else {
+        return BTreeSet::new();
+    };
+    let mut regions = &registry.residency_regions(view.residency) - &listed.inherited_by;
+    regions.retain(|region| registry.regions[region].state.accepts_writes());
+    regions
+}
 
 pub(super) fn record_deletions(
     registry: &mut Registry,

@@ -120,7 +120,8 @@ impl Rules for EarlierRules {
         object: &str,
     ) -> Vec<RequestFeature> {
         let (old, new) = (&present.request, &definition.request);
-        if draft.registry.format >= REPRODUCIBLE_TRAINING || !RequestFeature::all_continue(old, new) {
+        if draft.registry.format >= REPRODUCIBLE_TRAINING || !RequestFeature::all_continue(old, new)
+        {
             return PresentRules.alter_request_features(draft, present, definition, object);
         }
         let [from, to] = [old, new].map(|features| RequestFeature::describe_all(features));
@@ -183,7 +184,10 @@ fn has_same_computations(present: &View, definition: &ViewDefinition) -> bool {
         events.fields.iter().map(|field| (field.name.clone(), field.ty)).collect()
     };
     let has_same_keys = old.topics.is_empty() || old.events.keys == new.keys;
-    if !has_same_keys || old.events.since != new.since || list_fields(&old.events) != list_fields(new) {
+    if !has_same_keys
+        || old.events.since != new.since
+        || list_fields(&old.events) != list_fields(new)
+    {
         return false;
     }
     definition.features.iter().all(|feature| {

@@ -149,7 +149,10 @@ fn upgrade_at_any_point_of_a_log_leaves_no_view_with_an_open_old_table() {
             }
             for view in registry.views.values() {
                 let phase = conversion_phase(&registry, view);
-                assert!(matches!(phase, None | Some(ConversionPhase::Importing { .. })), "{view:?}");
+                assert!(
+                    matches!(phase, None | Some(ConversionPhase::Importing { .. })),
+                    "{view:?}"
+                );
             }
         }
     }

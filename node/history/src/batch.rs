@@ -88,8 +88,15 @@ impl PendingRows {
             let view = catalog
                 .view_or_successor(id)
                 .expect("the changes were collected with this catalog");
-            for file in changes::encode(&changes, id, view, erasures.get(&id), catalog, encode_event_table, &mut name)?
-            {
+            for file in changes::encode(
+                &changes,
+                id,
+                view,
+                erasures.get(&id),
+                catalog,
+                encode_event_table,
+                &mut name,
+            )? {
                 files.push((TableId::View(view.definition.id), view_path(view, catalog), file));
             }
         }

@@ -65,7 +65,8 @@ pub(crate) enum LogRead {
 fn may_be_from_follower(view: &CatalogView, header: &EntryHeader, catalog: &Catalog) -> bool {
     let aggregation = view.definition.aggregation.as_ref();
     let cutover = aggregation.and_then(|view| view.conversion.as_ref()?.cutover_millis);
-    let latest_millis = header.hlc.millis() + CUTOVER_MARGIN_MILLIS + 2 * catalog.max_offset().as_millis() as u64;
+    let latest_millis =
+        header.hlc.millis() + CUTOVER_MARGIN_MILLIS + 2 * catalog.max_offset().as_millis() as u64;
     view.feed().is_some() && cutover.is_none_or(|millis| millis <= latest_millis)
 }
 

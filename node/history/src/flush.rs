@@ -13,7 +13,11 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl History {
     /// Flushes the stream's table, the table of gaps, and the erasure lists that apply to the stream.
-    pub async fn flush_stream(&self, stream: &CatalogView, catalog: &Catalog) -> anyhow::Result<()> {
+    pub async fn flush_stream(
+        &self,
+        stream: &CatalogView,
+        catalog: &Catalog,
+    ) -> anyhow::Result<()> {
         // An archiver whose clock is ahead may have passed the present time already.
         let has_one_clock = self.regional.latest().nodes.len() == 1;
         let offset = if has_one_clock { Duration::ZERO } else { catalog.max_offset() };

@@ -71,10 +71,7 @@ use disk_share::DiskUsage;
 pub use disk_share::NoSpaceError;
 pub use erasure_list::ErasureFile;
 pub use lost_import::record_lost_import;
-pub use maintenance::{
-    copy::copy_transaction_id,
-    erasure::ErasureProgress,
-};
+pub use maintenance::{copy::copy_transaction_id, erasure::ErasureProgress};
 use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
 use proto::{

@@ -18,7 +18,8 @@ pub async fn record_lost_import(
     {
         return Ok(());
     }
-    let closed_at = registry.converted_view_of(&stream.definition).and_then(View::imported_through_millis);
+    let closed_at =
+        registry.converted_view_of(&stream.definition).and_then(View::imported_through_millis);
     let end_millis = closed_at.unwrap_or_else(|| history.now_millis());
     let reason = "the cluster was restored without its earlier history";
     let gap = Gap::until(stream.definition.id, history.region, end_millis, reason);

@@ -9,8 +9,7 @@ use crate::{
     History, RegionRecord,
     data_file::{FileTag, read_selected_columns, times},
     delta::{AddFile, DeltaTable},
-    exists,
-    open_root,
+    exists, open_root,
     reading::{download, earliest_micros, first_known_micros, lacks_copy, latest_micros},
     run_in_background,
     store_move::check_not_moved,
@@ -281,7 +280,10 @@ pub fn find_keeper(view: &View, origin: RegionId, registry: &Registry) -> Region
 /// Whether the windows of a converted view still reach the events from its old table.
 fn needs_imported_events(stream: &CatalogView, catalog: &Catalog, now_millis: u64) -> bool {
     let passed_at = catalog.registry().converted_view_of(&stream.definition).and_then(|view| {
-        Some(view.imported_through_millis()? + view.aggregation.as_ref()?.retention.as_millis() as u64)
+        Some(
+            view.imported_through_millis()?
+                + view.aggregation.as_ref()?.retention.as_millis() as u64,
+        )
     });
     passed_at > Some(now_millis)
 }

@@ -380,9 +380,10 @@ impl Node {
         let catalog = self.global.catalog();
         let started = Instant::now();
         let mut roots = vec![own.clone()];
-        let through_millis =
-            self.clock().now().wall_millis() + catalog.max_offset().as_millis() as u64;
-        sleep(catalog.max_offset()).await;
+        let lead =
+            if self.is_only_node() { Duration::from_millis(1) } else { catalog.max_offset() };
+        let through_millis = self.clock().now().wall_millis() + lead.as_millis() as u64;
+        sleep(lead).await;
         let request = ReportArchive {
             flush_through_millis: Some(through_millis),
             tables: list_paths_to_read(view, &catalog),
@@ -578,6 +579,7 @@ impl HistoryHandler {
             regions,
             tables,
             cluster_id: self.node.cluster.to_string(),
+            has_one_clock: self.node.is_only_node(),
         })
     }
 

@@ -6,7 +6,7 @@ mod steps;
 mod stream;
 mod trial;
 
-use crate::{endpoints::catalog_feed::CatalogFeed, node::Node};
+use crate::endpoints::catalog_feed::CatalogFeed;
 use datapath::error::ApiError;
 use gateway::{
     access::Permission,
@@ -27,7 +27,6 @@ use wire::{TRAINING_PLAN_VERSION, v1};
 
 /// Plans training sets.
 pub struct TrainingPlanner {
-    pub node: Arc<Node>,
     pub catalog_feed: Arc<CatalogFeed>,
 }
 

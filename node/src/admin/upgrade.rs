@@ -106,7 +106,8 @@ impl UpgradeHandler {
                             absent.settings.name
                         );
                     } else if is_failing {
-                        problem = "an import keeps failing; `atoll status --workers` says why".into();
+                        problem =
+                            "an import keeps failing; `atoll status --workers` says why".into();
                     }
                     "copying"
                 }

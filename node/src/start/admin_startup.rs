@@ -13,11 +13,7 @@ use crate::{
             object_store::{ObjectStoreHandler, ProbeStore},
             sharing::{AccessTable, SharingHandler},
         },
-        lag::{
-            LagHandler,
-            collector::LagCollector,
-            staleness::{ReportStalenessWithout},
-        },
+        lag::{LagHandler, collector::LagCollector, staleness::ReportStalenessWithout},
         members::Members,
         monitoring::{
             activity::{ActivityHandler, ReportActivity, ReportLoad},
@@ -52,9 +48,9 @@ use crate::{
 use datapath::{lookup::LookupCounts, traffic::TrafficLog, write::writer::ShardWriter};
 use gateway::access::AccessGuard;
 use ingest::{SourceConnector, SourceOperator, SourceProgressTable};
+use migrate::{erasures::ErasureInheritor, events::Importer};
 use peer::Dispatcher;
 use runtime::workers::Workers;
-use migrate::{erasures::ErasureInheritor, events::Importer};
 use shards::{
     backup::restore::{RestoreHandler, RestoreWriter},
     erasure::Eraser,
@@ -150,10 +146,7 @@ pub(super) fn start(
         liveness.clone(),
         components,
     ));
-    let training = Arc::new(TrainingPlanner {
-        node: Arc::clone(node),
-        catalog_feed: Arc::clone(catalog_feed),
-    });
+    let training = Arc::new(TrainingPlanner { catalog_feed: Arc::clone(catalog_feed) });
     let regions = Arc::new(RegionHandler {
         node: Arc::clone(node),
         members: members.clone(),

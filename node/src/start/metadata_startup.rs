@@ -9,9 +9,7 @@ mod only_voter;
 use crate::{
     components::Components,
     config::{ClusterConfig, NodeConfig, NodeRole},
-    membership::{
-        cluster_init::InitRequest, cluster_join::find_groups_through_seeds,
-    },
+    membership::{cluster_init::InitRequest, cluster_join::find_groups_through_seeds},
     start_error::{MetadataError, io},
     storage::NodeStorage,
 };
@@ -31,7 +29,10 @@ use proto::{
     state_machine::StateMachine,
 };
 use raft::{
-    group::{PeerAddress, RaftGroup, RaftGroupConfig, RaftGroupId, RaftGroupStorage, RaftTiming, state_machine::ApplyCommand},
+    group::{
+        PeerAddress, RaftGroup, RaftGroupConfig, RaftGroupId, RaftGroupStorage, RaftTiming,
+        state_machine::ApplyCommand,
+    },
     placement::{Placement, PlacementCommand, PlacementOutcome},
 };
 use registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest};
@@ -140,7 +141,9 @@ impl MetadataStartup<'_> {
         let timing = load_or_choose_timing(&*self.disk, regions).map_err(|error| {
             MetadataError::Disk(io("store the timing of the global group")(error).to_string())
         })?;
-        let global = self.start_group(RaftGroupId::Global, migrate::registry::apply, timing, startup.workers).await?;
+        let global = self
+            .start_group(RaftGroupId::Global, migrate::registry::apply, timing, startup.workers)
+            .await?;
         startup.groups.set_global(global.member().cloned());
         Ok(global)
     }
@@ -153,8 +156,11 @@ impl MetadataStartup<'_> {
         timing: RaftTiming,
         workers: &Workers,
     ) -> Result<MetadataGroup<S>, MetadataError> {
-        let member =
-            if self.can_vote() { Some(self.start_raft_member(id, apply_command, timing).await?) } else { None };
+        let member = if self.can_vote() {
+            Some(self.start_raft_member(id, apply_command, timing).await?)
+        } else {
+            None
+        };
         let last_report = LastReportFile::open(
             Arc::clone(&self.disk),
             format!("raft/{id}"),
@@ -285,9 +291,12 @@ impl MetadataStartup<'_> {
                     created_by: self.me.node,
                 };
                 match self.propose_change(global, "create the region's group", request).await {
-                    Ok(has_changed) => is_new |= has_changed,
+                    Ok(true) => {
+                        is_new = true;
+                        continue;
+                    }
                     // If another node was first, its group appears in the registry shortly.
-                    Err(MetadataError::Refused { .. }) => {}
+                    Ok(false) | Err(MetadataError::Refused { .. }) => {}
                     Err(error) => {
                         tracing::info!(%error, "the region's group could not be created; retrying");
                     }

@@ -2,10 +2,7 @@
 
 use super::{
     super::{
-        aggregation::Aggregation,
-        definition::ViewDefinition,
-        source::Source,
-        state::View,
+        aggregation::Aggregation, definition::ViewDefinition, source::Source, state::View,
         stream::Stream,
     },
     draft::PlanDraft,

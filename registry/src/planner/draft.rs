@@ -37,7 +37,11 @@ pub struct PlanDraft {
 }
 
 impl PlanDraft {
-    pub(super) fn new(registry: &Registry, rules: &'static dyn Rules, omitted_objects: OmittedObjects) -> Self {
+    pub(super) fn new(
+        registry: &Registry,
+        rules: &'static dyn Rules,
+        omitted_objects: OmittedObjects,
+    ) -> Self {
         let plan = RegistryPlan {
             base_revision: registry.definitions_revision,
             changes: Vec::new(),

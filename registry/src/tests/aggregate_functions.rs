@@ -1,10 +1,7 @@
 //! Sketches, decayed totals, comparisons in filters, and long windows.
 
 use super::{apply, check_refused, empty_registry};
-use crate::{
-    OmittedObjects, Registry, parse_yaml,
-    testing::catalog_in_format,
-};
+use crate::{OmittedObjects, Registry, parse_yaml, testing::catalog_in_format};
 use proto::{
     format::ClusterFormat,
     reason::ErrorReason::{IncompatibleChange, InvalidDefinition},

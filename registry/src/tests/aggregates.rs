@@ -177,7 +177,11 @@ fn sources_and_fields_of_records_can_change_unless_events_would_count_twice() {
             "    events:\n      keys: { article_id: id }",
             "`events.keys` cannot change",
         ),
-        ("    events:", "    events:\n      since: 2030-01-01T00:00:00Z", "`events.since` cannot change"),
+        (
+            "    events:",
+            "    events:\n      since: 2030-01-01T00:00:00Z",
+            "`events.since` cannot change",
+        ),
     ] {
         check_refused(
             &mut registry,

@@ -532,9 +532,13 @@ fn categories_are_only_appended_and_request_features_never_change() {
     let device = "{ name: device, type: string, categories: [a] }";
     let created = apply(registry, &define("x, y", device)).unwrap();
     assert!(created.iter().any(|change| change.contains("no entity")), "{created:?}");
-    for (categories, request) in
-        [("y, x", device), ("x", device), ("x, y", ""), ("x, y", &device.replace("[a]", "[a, b]")), ("x, y", &device.replace("[a]", "[b, a]"))]
-    {
+    for (categories, request) in [
+        ("y, x", device),
+        ("x", device),
+        ("x, y", ""),
+        ("x, y", &device.replace("[a]", "[a, b]")),
+        ("x, y", &device.replace("[a]", "[b, a]")),
+    ] {
         check_refused(
             registry,
             &define(categories, request),

@@ -1,5 +1,11 @@
 //! Turns the rows of a view's old table into rows of its stream's table. It has no IO.
 
+use arrow_array::{
+    Array as _, ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, cast::AsArray as _,
+    new_null_array, types::Int32Type,
+};
+use arrow_select::filter::filter_record_batch;
+use bytes::Bytes;
 use history::{
     data_file::{DataFile, DataFileWriter, FileName, FileTag, read_batches, read_column, times},
     delta::AddFile,
@@ -11,12 +17,6 @@ use history::{
         LOG, LOST_TIME, OFFSET, ORIGIN, PARTITION, REVISION, SOURCE, TOPIC, TableDefinition,
     },
 };
-use arrow_array::{
-    Array as _, ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, cast::AsArray as _,
-    new_null_array, types::Int32Type,
-};
-use arrow_select::filter::filter_record_batch;
-use bytes::Bytes;
 use proto::{
     event_stream::{KafkaOffset, KafkaOffsets, LoadId},
     id::{RegionId, SourceId, SourcePartition},

@@ -5,8 +5,8 @@ use history::{
     HistoryConfig,
     data_file::{FileName, encode_rows},
     delta::{DeltaTable, Metadata},
-    read_rows,
     maintenance::files::FileOwner,
+    read_rows,
 };
 use object_store::memory::InMemory;
 use proto::{

@@ -5,8 +5,7 @@ use crate::{
     batch::{BatchWriter, PendingRows},
     collect::Collector,
     gap::{Baseline, Gap},
-    list_removed_regions,
-    run_in_background,
+    list_removed_regions, run_in_background,
     stream_reader::stream_state,
 };
 use anyhow::Context as _;

@@ -53,6 +53,10 @@ impl LagHandler {
         &self,
         view: &CatalogView,
     ) -> Result<u64, ApiError> {
+        // The only replica has all rows, however stale it may seem.
+        if self.node.is_only_node() {
+            return Ok(0);
+        }
         self.wait_until_all_regions_are_complete(view).await?;
         let max_offset = self.node.global.catalog().max_offset();
         let complete_at_millis =

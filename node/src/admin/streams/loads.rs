@@ -1,12 +1,7 @@
 //! Begins and completes the loads of streams. The events of a load are sent as writes, and count
 //! only after this file has found exactly those events in the history.
 
-use crate::{
-    admin::lag::LagHandler,
-    controllers::stream_build::clocks::{is_only_node, wait_for_clock},
-    endpoints::catalog_feed::CatalogFeed,
-    node::Node,
-};
+use crate::{admin::lag::LagHandler, endpoints::catalog_feed::CatalogFeed, node::Node};
 use datapath::error::ApiError;
 use futures::{
     FutureExt as _,
@@ -191,8 +186,8 @@ impl LoadHandler {
         let node = &self.node;
         let offset_millis = node.global.catalog().max_offset().as_millis() as u64;
         let end_millis = node.clock().now().wall_millis() + offset_millis + 1;
-        let lag_millis = if is_only_node(node) { 0 } else { offset_millis };
-        wait_for_clock(node, end_millis + lag_millis).await;
+        let lag_millis = if node.is_only_node() { 0 } else { offset_millis };
+        node.wait_for_clock(end_millis + lag_millis).await;
         // Each barrier is committed after the writes that were in progress in its shard.
         let incarnations = node.regional.latest().incarnations();
         self.restore_writer.write_barriers(stream, incarnations).await?;
@@ -300,7 +295,8 @@ impl LoadCheck {
         let history = node.history.current();
         let history =
             history.ok_or_else(|| invalid("stream", crate::admin::history::NO_OBJECT_STORE))?;
-        history.flush_stream(stream, &catalog)
+        history
+            .flush_stream(stream, &catalog)
             .await
             .map_err(|error| ApiError::new(ErrorReason::Deadline, format!("{error:#}")))?;
         let reader = StreamReader::open(&history, stream, &catalog).await.map_err(unreadable)?;

@@ -123,8 +123,16 @@ impl RaftTestCluster {
             is_disk_trusted: false,
         };
         let network = self.network(node);
-        let group =
-            RaftGroup::start(RaftGroupId::Global, node, Placement::apply, storage, settings, network).await.unwrap();
+        let group = RaftGroup::start(
+            RaftGroupId::Global,
+            node,
+            Placement::apply,
+            storage,
+            settings,
+            network,
+        )
+        .await
+        .unwrap();
         self.state.lock().members.insert(node, group.clone());
         group
     }
