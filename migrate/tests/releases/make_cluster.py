@@ -8,6 +8,7 @@ README.md says how to run it. FOLDER is a new folder to work in.
 import copy
 import json
 import os
+import shutil
 import sys
 import time
 import warnings
@@ -237,10 +238,13 @@ class Sample:
     def store_last_writes_and_stop(self):
         """Leaves writes that are not archived, and writes that the other region has not received."""
         *in_eu, in_us = self.cluster.nodes
-        self.cluster.history_interval = "1h"
-        for node in self.cluster.nodes:
+        for node in reversed(self.cluster.nodes):
             node.stop()
-            self.cluster.start([node])
+        # A new primary archives at once, so a restore would otherwise get some of the writes below.
+        shutil.copytree("stores", "backed-up-stores")
+        self.cluster.history_interval = "1h"
+        self.cluster.start()
+        for node in self.cluster.nodes:
             node.wait_until_in_sync()
         for region, client in self.clients.items():
             self.orders.write(client, [1, 7])
@@ -298,8 +302,10 @@ def main(kind, folder):
 
     answers |= {"release": RELEASE, "made": now().isoformat(), "nodes": names, "stores": regions_with_store}
     answers |= {"orders": sample.orders.sent, "features": sample.orders.features}
-    parts = [*names, "stores", "tokens", "backup", "kafka/log", "features.json", "backed-up-features.json"]
-    pack(f"{RELEASE}/{kind}", folder, parts + ["orders.parquet"] * sample.has_history, answers)
+    parts = ["stores", "tokens", "backup", "kafka/log", "features.json", "backed-up-features.json"]
+    if sample.has_history:
+        parts += ["backed-up-stores", "orders.parquet"]
+    pack(f"{RELEASE}/{kind}", folder, parts + names, answers)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """The data of a cluster of each earlier release opens whole, and can be worked with as before."""
 
 import json
+import shutil
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -45,7 +46,7 @@ class Opened:
         self.definitions = json.loads(file.read_text())
         sent = [order for order in answers["orders"] if not (is_restored and order.get("is_lost_in_restore"))]
         self.orders = Orders(cluster.broker, sent, answers["features"])
-        # Whether a restore repeats a later deletion depends on what was archived.
+        # The orders of the last customer are deleted after the backup.
         self.customers = CUSTOMERS[:-1] if is_restored else CUSTOMERS
 
     def check_orders(self, title):
@@ -191,6 +192,10 @@ class Opened:
 def open_archive(answers, way, folder, *restore_options):
     is_restored = way == "backup"
     names = ["eu-0", "us-0"] if is_restored else answers["nodes"]
+    if is_restored and "us" in answers["stores"]:
+        # The old cluster was lost soon after the backup, before its last writes and deletions.
+        shutil.rmtree(folder / "stores")
+        (folder / "backed-up-stores").rename(folder / "stores")
     with (
         Broker(folder) as broker,
         Cluster(folder / "new" if is_restored else folder, names, broker) as cluster,
