@@ -1,11 +1,10 @@
 # `where` compares fields with values. As in SQL, a null field fails every comparison, even `!=`.
+fields:
+  - { name: age, type: int64 }
+  - { name: share, type: float32 }
+  - { name: kind, type: string }
+  - { name: paid, type: bool }
 view:
-  events:
-    fields:
-      - { name: age, type: int64 }
-      - { name: share, type: float32 }
-      - { name: kind, type: string }
-      - { name: paid, type: bool }
   features:
     - { name: from_30, aggregate: count, window: 10d, where: { age: { ">=": 30, "<": 60 } } }
     - { name: over_30, aggregate: sum, of: age, window: 10d, where: { age: { ">": 30, "<=": 60 } } }

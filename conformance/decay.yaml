@@ -1,8 +1,7 @@
 # With `half_life`, an event's weight halves in each half-life, until the event leaves the window.
 # Most such values change with each microsecond, so `test_random_aggregates.py` checks their lookups.
+fields: [{ name: cents, type: int64 }, { name: paid, type: bool }, { name: mass, type: float64 }]
 view:
-  events:
-    fields: [{ name: cents, type: int64 }, { name: paid, type: bool }, { name: mass, type: float64 }]
   features:
     - { name: events, aggregate: count, window: 10d, half_life: 1d }
     - { name: priced, aggregate: count, of: cents, window: 10d, half_life: 1d }

@@ -1,7 +1,6 @@
 # `stddev` is the sample standard deviation, as in SQL.
+fields: [{ name: price, type: float64 }, { name: cents, type: int64 }]
 view:
-  events:
-    fields: [{ name: price, type: float64 }, { name: cents, type: int64 }]
   features:
     - { name: prices, aggregate: stddev, of: price, window: 10d }
     - { name: spread, aggregate: stddev, of: cents, window: 10d, default: -1.0 }

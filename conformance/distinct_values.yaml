@@ -1,7 +1,6 @@
 # `count_distinct` is exact up to `n`. `last_distinct` lists each value at the place of its newest event.
+fields: [{ name: card, type: string }, { name: score, type: float64 }, { name: agent, type: string }]
 view:
-  events:
-    fields: [{ name: card, type: string }, { name: score, type: float64 }, { name: agent, type: string }]
   features:
     - { name: cards, aggregate: count_distinct, of: card, n: 10, window: 10d }
     - { name: cards_20d, aggregate: count_distinct, of: card, n: 10, window: 20d }

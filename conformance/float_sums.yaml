@@ -1,7 +1,6 @@
 # A sum of floats has the same bits in every order. docs/explanation/aggregates.md says how it is computed.
+fields: [{ name: amount, type: float64 }, { name: weight, type: float32 }]
 view:
-  events:
-    fields: [{ name: amount, type: float64 }, { name: weight, type: float32 }]
   features:
     - { name: events, aggregate: count, window: 10d }
     - { name: net, aggregate: sum, of: amount, window: 10d }

@@ -1,7 +1,6 @@
 # A list has the newest events first. Lists with the same `where`, `window` and `n` line up.
+fields: [{ name: page, type: string }, { name: score, type: float64 }, { name: click, type: bool }]
 view:
-  events:
-    fields: [{ name: page, type: string }, { name: score, type: float64 }, { name: click, type: bool }]
   features:
     - { name: events, aggregate: count, window: 10d }
     - { name: pages, aggregate: last_n, of: page, n: 3, window: 10d, where: { click: true } }

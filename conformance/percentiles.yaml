@@ -1,8 +1,7 @@
 # A percentile is the value with the rank floor(p * (count - 1)), cut off after 7 binary digits.
 # `test_random_aggregates.py` covers the wider buckets of windows with more than 256 such values.
+fields: [{ name: ms, type: int64 }, { name: change, type: float64 }]
 view:
-  events:
-    fields: [{ name: ms, type: int64 }, { name: change, type: float64 }]
   features:
     - { name: p0, aggregate: percentile, of: ms, p: 0, window: 10d }
     - { name: p50, aggregate: percentile, of: ms, p: 0.5, window: 10d }

@@ -1,7 +1,6 @@
 # The start of a window moves in hops. For 10 days the hop is one day, so the window begins at a midnight.
+fields: [{ name: cents, type: int64 }, { name: kind, type: string }, { name: paid, type: bool }]
 view:
-  events:
-    fields: [{ name: cents, type: int64 }, { name: kind, type: string }, { name: paid, type: bool }]
   features:
     - { name: events, aggregate: count, window: 10d }
     - { name: events_20d, aggregate: count, window: 20d }

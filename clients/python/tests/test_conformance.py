@@ -55,7 +55,12 @@ def run_case(path: Path, address: str, train: Train) -> None:
     midnight = last_midnight()
     with atoll.Client(address, project=f"case_{uuid.uuid4().hex}") as client:
         entity = {"name": "thing", "keys": [{"name": "id", "type": "int64"}]}
-        client.apply({"entities": [entity], "views": [case["view"] | {"name": "case", "entity": "thing"}]})
+        view = case["view"] | {"name": "case", "entity": "thing"}
+        streams = []
+        if "fields" in case:
+            streams.append({"name": "events", "fields": entity["keys"] + case["fields"]})
+            view["stream"] = "events"
+        client.apply({"entities": [entity], "streams": streams, "views": [view]})
         selection: dict[str, Any] = {"features": ["case:*"]}
         if "computed" in case:
             service = {"name": "model", "inputs": ["case:*"], "computed": case["computed"]}
@@ -63,7 +68,7 @@ def run_case(path: Path, address: str, train: Train) -> None:
             selection = {"service": "model"}
         for row in case["input"]:
             send = client.delete if row.pop("delete", False) else client.write
-            send("case", row, event_time=read_time(row.pop("at"), midnight))
+            send(view.get("stream", "case"), row, event_time=read_time(row.pop("at"), midnight))
         ids = [row["id"] for row in case["served"]]
         served = client.lookup(**selection, rows={"id": ids}, timeout=30)
         times = [datetime.now(timezone.utc)] * len(ids)
