@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The earlier releases of Atoll, from which the upgrade tests start. VERSION is 0.2.0 or 0.3.0.
+# The earlier releases of Atoll, from which the upgrade tests start. Each has a folder in migrate/tests/releases.
 #
 #   deploy/dev/previous-release.sh install VERSION    build it once, outside the clone; takes as long as a first build
 #   deploy/dev/previous-release.sh path VERSION       print the path of its binary
@@ -7,11 +7,9 @@ set -euo pipefail
 
 usage() { sed -n '2,5s/^# \{0,1\}//p' "$0" && exit 2; }
 
-case "${2:-}" in
-0.2.0) commit=e3d5b881c4a35bcab38a7ca801d1aba731bc4882 ;;
-0.3.0) commit=ae7e8688e0f4764ce603eaf6f367dbc1f6a76ec0 ;;
-*) usage ;;
-esac
+commit_file="$(dirname "${BASH_SOURCE[0]}")/../../migrate/tests/releases/${2:-}/commit"
+[[ -f "$commit_file" ]] || usage
+commit="$(cat "$commit_file")"
 tools="${ATOLL_TOOLS:-$HOME/.cache/atoll/tools}"
 program="$tools/atoll-${commit:0:12}"
 

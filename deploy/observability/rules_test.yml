@@ -141,7 +141,7 @@ tests:
       - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
       - { series: 'up{cluster="c",instance="b",job="atoll"}', values: '1x480' }
       - { series: 'atoll_build_info{cluster="c",instance="a",job="atoll",version="0.1.0"}', values: '1x480' }
-      - { series: 'atoll_build_info{cluster="c",instance="b",job="atoll",version="0.2.0"}', values: '1x480' }
+      - { series: 'atoll_build_info{cluster="c",instance="b",job="atoll",version="0.3.0"}', values: '1x480' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1h50m

@@ -134,10 +134,6 @@ pub enum InjectedBug {
     ErasureDeletesEvents,
     /// A region archives only its own events, and no copies of those of other regions.
     CopiesNotArchived,
-    /// An import also copies the Kafka records that the view's stream has read again.
-    ImportIgnoresOffsets,
-    /// A view's old table is imported while old requests can still add events to it.
-    ImportBeforeClose,
 }
 
 /// The injected bugs, if any.

@@ -1,5 +1,8 @@
-//! Deletion lists: the [erasure lists](crate::erasure_list) that cover only one view with inline
-//! `events`. They keep builds and replays from bringing back the events of a deleted key.
+//! Deletion lists: the [erasure lists](crate::erasure_list) that cover only one stream. They keep
+//! builds and replays from bringing back the events of a deleted key.
+//!
+//! A stream gets its list once it has a single view, whose entity says what the keys are. A private
+//! stream's list is stored under the id of its owner.
 //!
 //! A list without entries has neither rows nor a table. Like any erasure list, it is never removed,
 //! because the view's tables and its later versions outlive the view.
@@ -10,6 +13,7 @@ use crate::{
     stream::{ErasureRule, Stream},
 };
 use proto::{
+    format::ClusterFormat,
     id::{EntityId, RegionId, RowSetId, ViewId},
     name::Name,
 };
@@ -21,7 +25,7 @@ const FIRST_LIST_ID: u32 = 1 << 30;
 /// Each of these lists costs the view's writes a probe of the index.
 const MAX_EARLIER_VERSIONS: usize = 16;
 
-/// The view that a deletion list covers.
+/// The stream that a deletion list covers, or the owner of that stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListedView {
@@ -37,9 +41,34 @@ const fn list_id(view: ViewId) -> EntityId {
     EntityId(FIRST_LIST_ID | view.0)
 }
 
+fn new_list(view: &View, entity: &Entity, earlier_versions: Vec<ViewId>) -> ErasureList {
+    ErasureList {
+        entity: Arc::new(Entity { id: list_id(view.id), ..entity.clone() }),
+        owner: None,
+        is_inheriting: view.is_unconverted(),
+        view: Some(ListedView {
+            id: view.id,
+            name: view.name.clone(),
+            earlier_versions,
+            inherited_by: BTreeSet::new(),
+        }),
+    }
+}
+
 impl Registry {
-    /// The list of a view with inline `events`, given that view or its private stream.
+    fn entity_of(&self, view: &View) -> Option<&Arc<Entity>> {
+        self.entities.get(&view.entity).or_else(|| Some(&self.removed_views.get(&view.id)?.entity))
+    }
+
+    /// The list of a stream, given that stream or one of its views.
     pub fn deletion_list(&self, view: &View) -> Option<&Arc<ErasureList>> {
+        if view.private_stream_id().is_none()
+            && let Some(stream) = view.stream_id()
+        {
+            let list = self.deletion_list(self.stored_view(stream)?)?;
+            // A view that was added later may have another entity.
+            return self.entity_of(view)?.has_same_digests(&list.entity).then_some(list);
+        }
         let list = self.erasure_lists.get(&list_id(view.owner_id().unwrap_or(view.id)))?;
         // A related cluster may have given the same id to another view.
         (list.entity.project == view.project && list.view.as_ref()?.name == view.name)
@@ -62,8 +91,26 @@ impl Registry {
         self.deletion_lists(view).iter().map(|list| list.row_set()).collect()
     }
 
-    /// Gives each view with inline `events` a list.
+    /// Gives a list to each stream with a single view.
     pub(crate) fn add_deletion_lists(&mut self) {
+        self.add_lists_of_private_streams();
+        if self.format < ClusterFormat::SAFE_DEFAULTS {
+            return;
+        }
+        let mut lists = Vec::new();
+        for stream in self.declared_views().filter(|view| view.stream.is_some()) {
+            let views: Vec<_> = self.views_of_stream(stream.id).collect();
+            if let [view] = views[..]
+                && let Some(entity) = self.entity_of(view).filter(|entity| !entity.keys.is_empty())
+                && self.deletion_list(stream).is_none()
+            {
+                lists.push(new_list(stream, entity, Vec::new()));
+            }
+        }
+        self.erasure_lists.extend(lists.into_iter().map(|list| (list.entity.id, Arc::new(list))));
+    }
+
+    fn add_lists_of_private_streams(&mut self) {
         let defined = self.views.values().map(|view| (view, &self.entities[&view.entity]));
         let removed = self.removed_views.values().map(|removed| (&removed.view, &removed.entity));
         let mut views: Vec<_> = defined
@@ -74,17 +121,7 @@ impl Registry {
             .collect();
         views.sort_by_key(|(view, _)| view.id);
         for (view, entity) in views {
-            let list = ErasureList {
-                entity: Arc::new(Entity { id: list_id(view.id), ..Entity::clone(&entity) }),
-                owner: None,
-                is_inheriting: view.is_unconverted(),
-                view: Some(ListedView {
-                    id: view.id,
-                    name: view.name.clone(),
-                    earlier_versions: self.find_earlier_versions(&view),
-                    inherited_by: BTreeSet::new(),
-                }),
-            };
+            let list = new_list(&view, &entity, self.find_earlier_versions(&view));
             self.erasure_lists.insert(list.entity.id, Arc::new(list));
         }
     }

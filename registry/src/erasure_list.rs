@@ -91,6 +91,13 @@ impl Entity {
     pub fn has_name_and_keys_of(&self, other: &Self) -> bool {
         self.project == other.project && self.name == other.name && self.keys == other.keys
     }
+
+    /// Whether one list can serve both, because they also give each key the same shard.
+    pub(crate) fn has_same_digests(&self, other: &Self) -> bool {
+        self.has_name_and_keys_of(other)
+            && self.shard_by == other.shard_by
+            && self.distribution == other.distribution
+    }
 }
 
 impl Registry {
@@ -101,13 +108,8 @@ impl Registry {
 
     /// Returns `None` for the entity without keys.
     pub fn erasure_list(&self, entity: &Entity) -> Option<&Arc<ErasureList>> {
-        self.erasure_lists.get(&entity.id).or_else(|| {
-            self.entity_lists().find(|list| {
-                list.entity.has_name_and_keys_of(entity)
-                    && list.entity.shard_by == entity.shard_by
-                    && list.entity.distribution == entity.distribution
-            })
-        })
+        let own = self.erasure_lists.get(&entity.id);
+        own.or_else(|| self.entity_lists().find(|list| list.entity.has_same_digests(entity)))
     }
 
     /// Gives each entity a list. Entities with an id below `first_new` may have rows and tombstones already.

@@ -299,8 +299,8 @@ impl Registry {
         self.views.values().filter(move |view| view.stream_id() == Some(stream))
     }
 
-    /// One rule for each entity of the project whose join keys are all fields of the stream.
-    /// A private stream has only the rules for its owner's keys.
+    /// One rule for each entity of the project whose join keys are all fields of the stream, and
+    /// one for its deletion list. A private stream has only the rules for its owner's keys.
     pub fn erasure_rules(&self, stream: &View) -> Vec<ErasureRule> {
         if let Some(state) = &stream.stream
             && let Some(entity) = &state.owner_entity
@@ -334,8 +334,14 @@ impl Registry {
             }
             Some(ErasureRule { list: Arc::clone(list), key_fields, blanked_fields })
         };
-        let lists = self.entity_lists();
-        lists.filter(|list| list.entity.project == stream.project).filter_map(to_rule).collect()
+        let mut lists: Vec<_> =
+            self.entity_lists().filter(|list| list.entity.project == stream.project).collect();
+        if let Some(deletions) = self.deletion_list(stream) {
+            // Equal rules are adjacent, as they are in a private stream.
+            let of_entity = lists.iter().position(|list| list.entity.name == deletions.entity.name);
+            lists.insert(of_entity.unwrap_or(0), deletions);
+        }
+        lists.into_iter().filter_map(to_rule).collect()
     }
 
     /// The erasures that reach a view only through a build, because the view reads a blanked field
@@ -356,11 +362,13 @@ impl Registry {
         variants.push(&defined);
         variants.dedup();
         let own_list = self.erasure_list(entity);
+        let deletion_lists = self.deletion_row_sets(view);
         let mut rules = self.erasure_rules(stream);
         rules.retain(|rule| {
             let list = rule.list.row_set();
-            let removes_rows =
-                own_list.is_some_and(|own| own.row_set() == list || own.owner == Some(list));
+            let removes_rows = own_list
+                .is_some_and(|own| own.row_set() == list || own.owner == Some(list))
+                || deletion_lists.contains(&list);
             !removes_rows
                 && variants.iter().any(|variant| {
                     !view.list_features_reading(&rule.blanked_fields, variant, entity).is_empty()

@@ -88,7 +88,7 @@ zones:
 
 # Further sections of node.toml for all pods, such as { store: { erase_within: 7d } }.
 settings: {}
-# Whether a job checks the settings with the new image before each upgrade. The image of release 0.2.0 cannot do that.
+# Whether a job checks the settings with the new image before each upgrade.
 checkSettings: true
 # Environment of all pods and of backups, such as the credentials of an object store.
 env: []

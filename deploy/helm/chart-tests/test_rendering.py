@@ -20,6 +20,10 @@ def render(*arguments: object) -> dict[str, Any]:
     return {f"{it['kind']}/{it['metadata']['name']}": it for it in objects}
 
 
+def read_settings(workload: Any) -> str:
+    return workload["spec"]["template"]["metadata"]["annotations"]["atoll/settings"]
+
+
 @pytest.mark.parametrize("values", VALUES_FILES, ids=lambda path: path.name)
 def test_chart_passes_lint_renders_the_same_twice_and_has_settings_that_atoll_reads(
     values: Path, tmp_path: Path
@@ -28,9 +32,9 @@ def test_chart_passes_lint_renders_the_same_twice_and_has_settings_that_atoll_re
     assert run(*TEMPLATE, "--values", values) == run(*TEMPLATE, "--values", values)
     objects = render("--values", values)
     assert not {"data", "stringData"} & objects["Secret/atoll"].keys()
-    for name, text in objects["ConfigMap/atoll"]["data"].items():
-        (tmp_path / name).write_text(text)
+    (tmp_path / "cluster.toml").write_text(objects["ConfigMap/atoll"]["data"]["cluster.toml"])
     for workload, name in ("StatefulSet/atoll", "node.toml"), ("Deployment/atoll-gateway", "gateway.toml"):
+        (tmp_path / name).write_text(read_settings(objects[workload]))
         (container,) = objects[workload]["spec"]["template"]["spec"]["containers"]
         variables = {it["name"]: it["value"] for it in container["env"] if "value" in it}
         run(ATOLL, "serve", "--print-config", "--config", tmp_path / name, **variables)
@@ -51,8 +55,8 @@ def test_scaling_restarts_no_pod_and_a_changed_setting_restarts_all() -> None:
 def test_one_value_gives_the_gateways_the_reference_role_and_restarts_no_node() -> None:
     before, after = render(), render("--set", "gateways.reference=true")
     roles = re.compile(r'roles = \["gateway", "reference"\]')
-    assert roles.search(after["ConfigMap/atoll"]["data"]["gateway.toml"])
-    assert not roles.search(before["ConfigMap/atoll"]["data"]["gateway.toml"])
+    assert roles.search(read_settings(after["Deployment/atoll-gateway"]))
+    assert not roles.search(read_settings(before["Deployment/atoll-gateway"]))
     assert before["StatefulSet/atoll"] == after["StatefulSet/atoll"]
 
 
@@ -66,7 +70,7 @@ def test_job_before_an_upgrade_checks_the_settings_of_the_pods(
     objects = render("--set", f"settings.history.{setting}")
     checked = objects["Job/atoll-check-settings"]["spec"]["template"]["metadata"]["annotations"]
     for workload, component in ("StatefulSet/atoll", "node"), ("Deployment/atoll-gateway", "gateway"):
-        settings = objects[workload]["spec"]["template"]["metadata"]["annotations"]["atoll/settings"]
+        settings = read_settings(objects[workload])
         assert checked[f"atoll/{component}-settings"] == settings
         (tmp_path / "node.toml").write_text(settings)
         result = try_run(
@@ -92,7 +96,7 @@ def test_optional_parts_have_the_alerts_and_the_dashboard_of_the_repository() ->
     dashboard = objects["ConfigMap/atoll-dashboard"]["data"]["atoll.json"]
     assert json.loads(dashboard) == json.loads((observability / "dashboard.json").read_text())
     assert "replicas" not in objects["Deployment/atoll-gateway"]["spec"]
-    assert "audit = false" in objects["ConfigMap/atoll"]["data"]["node.toml"]
+    assert "audit = false" in read_settings(objects["StatefulSet/atoll"])
     for name in "Ingress/atoll-grpc", "Ingress/atoll-http", "CronJob/atoll-backup", "ServiceMonitor/atoll":
         assert name in objects and name not in render()
 

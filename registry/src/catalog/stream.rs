@@ -133,3 +133,79 @@ impl Catalog {
         Err(RequestError::for_field(ErrorReason::InvalidRequest, "view", message))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{RegistryCommand, RegistryRequest, parse_yaml, testing::catalog_in_format};
+    use proto::format::ClusterFormat;
+
+    const SHOP: &str = "
+project: shop
+entities:
+  - { name: user, keys: [{ name: user_id, type: int64 }] }
+  - { name: item, keys: [{ name: item_id, type: int64 }] }
+streams: [{ name: sales, fields: [{ name: user_id, type: int64 }, { name: item_id, type: int64 }] }]
+views:
+  - { name: buyer, entity: user, stream: sales, features: [{ name: n, aggregate: count, window: 1d }] }
+";
+    const MORE_VIEWS: &str = "
+  - { name: regular, entity: user, stream: sales, features: [{ name: n, aggregate: count, window: 7d }] }
+  - { name: sold, entity: item, stream: sales, features: [{ name: ids, aggregate: last_n, of: user_id, n: 2, window: 1d }] }
+";
+
+    fn new_catalog(definitions: &str) -> Catalog {
+        catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], definitions)
+    }
+
+    fn find<'a>(catalog: &'a Catalog, name: &str) -> &'a CatalogView {
+        catalog.project("shop").unwrap().view(name).unwrap()
+    }
+
+    #[test]
+    fn only_view_of_a_stream_takes_deletions_once_all_nodes_know_its_list() {
+        let catalog = new_catalog(SHOP);
+        assert_eq!(catalog.check_can_delete(find(&catalog, "buyer")), Ok(()));
+        assert!(catalog.check_can_delete(find(&catalog, "sales")).is_err());
+        let catalog = catalog_in_format(ClusterFormat::EVENT_STREAMS, &["eu"], SHOP);
+        assert!(catalog.check_can_delete(find(&catalog, "buyer")).is_err());
+    }
+
+    #[test]
+    fn later_views_end_the_deletions_of_a_stream_and_obey_its_earlier_ones() {
+        let first = new_catalog(SHOP);
+        let mut registry = first.registry().clone();
+        let request = RegistryRequest::Apply {
+            definitions: parse_yaml("shop.yaml", &format!("{SHOP}{MORE_VIEWS}")).unwrap(),
+            prune: false,
+            expect_revision: None,
+            breaking_changes: Default::default(),
+            keeps_removed_rows: true,
+        };
+        let author = "test".into();
+        registry.apply(RegistryCommand { idempotency_key: None, author, at_millis: 2, request });
+        let catalog = Catalog::from_registry(&registry, &first);
+        assert!(catalog.check_can_delete(find(&catalog, "buyer")).is_err());
+
+        let list = find(&first, "buyer").deletion_lists[0];
+        for (name, loses_rows) in [("buyer", true), ("regular", true), ("sold", false)] {
+            let view = find(&catalog, name);
+            assert_eq!(view.deletion_lists.contains(&list), loses_rows, "{name}");
+            let rules = registry.erasure_rules_needing_build(&view.definition);
+            let needs_build = rules.iter().any(|rule| rule.list.row_set() == list);
+            assert_eq!(needs_build, !loses_rows, "{name}");
+        }
+    }
+
+    #[test]
+    fn events_are_erased_whole_only_if_no_field_would_remain() {
+        let erases_whole_events = |definitions: &str| {
+            let catalog = new_catalog(definitions);
+            catalog.view_with_whole_events(find(&catalog, "sales").definition.id).is_some()
+        };
+        assert!(!erases_whole_events(SHOP));
+        let personal = SHOP.replace("int64 }] }]", "int64, erase_with: user }] }]");
+        assert!(erases_whole_events(&personal));
+        assert!(!erases_whole_events(&format!("{personal}{MORE_VIEWS}")));
+    }
+}

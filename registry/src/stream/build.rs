@@ -38,7 +38,7 @@ const OLDER_GENERATION_MILLIS: u64 = 30_000;
 pub struct StreamInput {
     pub stream: ViewId,
     /// Whether the view declares its `events` itself, and [owns the stream](super::private).
-    pub is_private: bool,
+    pub(crate) is_private: bool,
 
     /// The features before their last correction, for an undo. Empty if there is nothing to undo.
     pub before_correction: Vec<Computation>,

@@ -15,13 +15,13 @@ use std::{mem, sync::Arc};
 
 impl View {
     /// The stream of a view with inline `events`.
-    pub fn private_stream_id(&self) -> Option<ViewId> {
+    pub(crate) fn private_stream_id(&self) -> Option<ViewId> {
         let input = self.aggregation.as_ref()?.input.as_ref()?;
         input.is_private.then_some(input.stream)
     }
 
     /// The view to which this private stream belongs.
-    pub fn owner_id(&self) -> Option<ViewId> {
+    pub(crate) fn owner_id(&self) -> Option<ViewId> {
         self.stream.as_ref()?.owner
     }
 
@@ -45,16 +45,16 @@ impl Registry {
         self.views.values().filter(|view| view.owner_id().is_none())
     }
 
-    pub fn owner_of(&self, stream: &View) -> Option<&Arc<View>> {
+    pub(crate) fn owner_of(&self, stream: &View) -> Option<&Arc<View>> {
         self.stored_view(stream.owner_id()?)
     }
 
-    pub fn private_stream_of(&self, view: &View) -> Option<&Arc<View>> {
+    pub(crate) fn private_stream_of(&self, view: &View) -> Option<&Arc<View>> {
         self.stored_view(view.private_stream_id()?)
     }
 
     /// The `events` of a view as a definition file has them, so without the join keys.
-    pub fn inline_events(&self, view: &View) -> Option<EventsDefinition> {
+    pub(crate) fn inline_events(&self, view: &View) -> Option<EventsDefinition> {
         if view.is_unconverted() {
             return view.events().cloned();
         }

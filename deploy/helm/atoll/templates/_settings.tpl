@@ -1,7 +1,6 @@
 {{/* node.toml for the component "node" or "gateway". It must not depend on the number of replicas, or scaling would restart all pods. */}}
 {{- define "atoll.nodeSettings" -}}
 {{- $component := .component }}
-{{- $isForOldPods := .isForOldPods }}
 {{- with .root }}
 {{- $v := .Values }}
 {{- $name := include "atoll.name" . }}
@@ -17,9 +16,7 @@
   "log" (dict "format" "json" "audit" true)
 }}
 
-{{- if not $isForOldPods }}
-  {{- $_ := set $settings.listen "max_connection_age" "30m" }}
-{{- end }}
+{{- $_ := set $settings.listen "max_connection_age" "30m" }}
 
 {{- if $v.gateways.reference }}
   {{- $_ := set $settings.node "roles" (list "gateway" "reference") }}

@@ -10,11 +10,6 @@ metadata:
 data:
   cluster.toml: |
     {{- include "atoll.clusterSettings" . | nindent 4 }}
-  # Pods have their own copy of these two files. Only those of chart 0.2.0 read them here, until they are replaced.
-  {{- range list "node" "gateway" }}
-  {{ . }}.toml: |
-    {{- include "atoll.nodeSettings" (dict "root" $ "component" . "isForOldPods" true) | nindent 4 }}
-  {{- end }}
 ---
 # The region's leader writes tokens and the authority's certificate into it. So the chart has no secret and no
 # randomness, and an upgrade changes none. It belongs to the volumes, which an uninstall keeps too.

@@ -184,9 +184,9 @@ class Writes:
     def _delete_rows(
         self, schema: ViewSchema, keys: object, event_time_us: int | None, ack: Ack, timeout: float
     ) -> Operation[WriteResult]:
-        if schema.is_stream or schema.fed_by is not None:
+        if schema.is_stream:
             raise InvalidArgument(
-                f"the events of stream {schema.fed_by or schema.name} cannot be deleted by key; use erase to"
+                f"the events of stream {schema.name} cannot be deleted by key; use erase to"
                 " remove a person, or load a period again without the unwanted events",
                 argument="view",
             )

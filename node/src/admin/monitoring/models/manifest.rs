@@ -172,15 +172,11 @@ fn describe_rows(view: &v1::TrainingView) -> Vec<Aspect> {
         ("keys", Meaning::new(describe_set(view.keys.iter().map(describe_key)))),
         ("ttl", Meaning::new(describe_duration(view.ttl_us.unwrap_or(0)))),
     ];
-    if let Some(stream) = view.stream.as_ref().filter(|stream| !is_private(stream, name)) {
+    // A stream with the name of its view adds nothing to that name.
+    if let Some(stream) = view.stream.as_ref().filter(|stream| stream.name != name) {
         aspects.push(("stream", Meaning::new(stream.name.clone())));
     }
     aspects
-}
-
-/// Manifests do not keep `is_private`, but only a private stream can have the name of its view.
-fn is_private(stream: &v1::TrainingStream, view: &str) -> bool {
-    stream.is_private || stream.name == view
 }
 
 fn describe_computation(column: &TrainingColumn) -> Option<Vec<Aspect>> {
