@@ -1936,7 +1936,7 @@ class TrainingView(_message.Message):
     def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ..., stream: _Optional[_Union[TrainingStream, _Mapping]] = ...) -> None: ...
 
 class TrainingStream(_message.Message):
-    __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules", "is_private", "since_us", "inherited_before_us")
+    __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules", "since_us", "inherited_before_us")
     class FieldsAddedAtUsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1950,7 +1950,6 @@ class TrainingStream(_message.Message):
     LOADS_FIELD_NUMBER: _ClassVar[int]
     BUILDS_FIELD_NUMBER: _ClassVar[int]
     ERASURE_RULES_FIELD_NUMBER: _ClassVar[int]
-    IS_PRIVATE_FIELD_NUMBER: _ClassVar[int]
     SINCE_US_FIELD_NUMBER: _ClassVar[int]
     INHERITED_BEFORE_US_FIELD_NUMBER: _ClassVar[int]
     name: str
@@ -1959,10 +1958,9 @@ class TrainingStream(_message.Message):
     loads: _containers.RepeatedCompositeFieldContainer[TrainingLoad]
     builds: _containers.RepeatedCompositeFieldContainer[TrainingBuild]
     erasure_rules: _containers.RepeatedCompositeFieldContainer[TrainingErasureRule]
-    is_private: bool
     since_us: int
     inherited_before_us: int
-    def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ..., is_private: _Optional[bool] = ..., since_us: _Optional[int] = ..., inherited_before_us: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ..., since_us: _Optional[int] = ..., inherited_before_us: _Optional[int] = ...) -> None: ...
 
 class TrainingLoad(_message.Message):
     __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at")

@@ -90,7 +90,6 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
             .collect(),
         loads: stream.loads.iter().map(describe_load).collect(),
         builds: describe_builds(view, stream),
-        is_private: definition.kind_name() == "view",
         since_us: stream.events.since.map_or(0, |since| since.event_time().micros().cast_signed()),
         inherited_before_us: find_end_of_inherited_events(view, catalog).unwrap_or(0),
         erasure_rules,
