@@ -247,3 +247,18 @@ fn restored_view_is_converted_with_its_last_part_and_built_if_the_backup_lacks_e
     assert_eq!(finish_import(&mut registry, EU, true), "changed");
     assert!(is_building(&registry));
 }
+
+#[test]
+fn view_that_release_0_3_0_has_not_converted_takes_no_changes_until_the_upgrade_is_final() {
+    let mut registry = replay_until(|request| matches!(request, RegistryRequest::ConvertView(_)));
+    let check = |registry: &Registry| {
+        let catalog = Catalog::from_registry(registry, &Catalog::default());
+        let project = catalog.project("feed").unwrap();
+        let deletion = catalog.check_can_delete(project.view("e").unwrap());
+        [project.view_to_write("e").map(drop), deletion]
+            .map(|result| result.err().map(|error| error.reason))
+    };
+    assert_eq!(check(&registry), [Some(proto::reason::ErrorReason::NotReady); 2]);
+    upgrade(&mut registry);
+    assert_eq!(check(&registry), [None; 2]);
+}

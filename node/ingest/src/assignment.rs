@@ -72,7 +72,9 @@ impl SourceReadPlan {
     pub fn awaits_recovery(&self, catalog: &Catalog, placement: &Placement) -> bool {
         let registry = catalog.registry();
         self.views.iter().filter_map(|view| catalog.view(view.id)).any(|view| {
-            let Some(stream) = &view.definition.stream else { return false };
+            let Some(stream) = &view.definition.stream else {
+                return view.definition.is_unconverted();
+            };
             let rules = registry.erasure_rules(&view.definition);
             if stream.is_importing() || rules.iter().any(|rule| rule.list.is_inheriting) {
                 return true;

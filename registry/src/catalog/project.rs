@@ -155,7 +155,9 @@ impl CatalogProject {
     /// Like [`Self::view_to_write`], but also finds a view that is being replaced.
     pub fn view_to_load(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
         self.view(reference)?.check_is_not_fed_by_stream()?;
-        Ok(self.write_target(self.view_to_change(reference)?))
+        let view = self.view_to_change(reference)?;
+        view.definition.check_is_converted()?;
+        Ok(self.write_target(view))
     }
 
     /// Like [`Self::view`], for a change of rows. Refuses a name without a version while a service

@@ -113,6 +113,7 @@ impl Catalog {
 
     /// Refuses a deletion in a stream, or in a view whose next generation would undo it.
     pub fn check_can_delete(&self, view: &CatalogView) -> Result<(), RequestError> {
+        view.definition.check_is_converted()?;
         let name = &view.definition.name;
         let problem = if view.is_stream() {
             format!("{name} is a stream, whose events cannot be deleted by key")

@@ -13,6 +13,7 @@ use proto::{
     event_stream::KafkaOffsets,
     id::{RegionId, Revision, SourceId},
     name::Name,
+    reason::{ErrorReason, RequestError},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,6 +102,18 @@ impl View {
     /// such a view only during a restore, among its removed views, or until an upgrade is final.
     pub fn is_unconverted(&self) -> bool {
         self.aggregation.is_some() && self.stream_id().is_none()
+    }
+
+    /// Refuses what needs the view's stream, such as a write or a training set.
+    pub fn check_is_converted(&self) -> Result<(), RequestError> {
+        if !self.is_unconverted() {
+            return Ok(());
+        }
+        let message = format!(
+            "view {} waits for its upgrade; upgrade all nodes, and run `atoll upgrade finalize`",
+            self.label()
+        );
+        Err(RequestError::new(ErrorReason::NotReady, message))
     }
 
     /// For a converted view: the time by which all events of its old table were known.

@@ -27,6 +27,7 @@ pub(super) fn check_is_not_importing(
     view: &CatalogView,
     catalog: &Catalog,
 ) -> Result<(), ApiError> {
+    view.definition.check_is_converted()?;
     if !find_state(view, catalog).is_some_and(Stream::is_importing) {
         return Ok(());
     }
