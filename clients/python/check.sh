@@ -53,8 +53,7 @@ if [[ "$command" =~ ^(both|lint)$ ]]; then
 fi
 
 pytest=("$venv/bin/pytest" -q -rfEs -p no:cacheprovider --durations=5 --override-ini=tmp_path_retention_policy=failed)
-# The quick tests run many processes at once, which must not starve the clusters of the Rust tests beside them.
-quick=(nice -n 5 "${pytest[@]}" -m "not slow and not long" --ignore=tests/test_{spark,models,span_export}.py)
+quick=("${pytest[@]}" -m "not slow and not long" --ignore=tests/test_{spark,models,span_export}.py)
 status=0
 case "$command" in
 both | test) "${pytest[@]}" "${@:2}" || status=$? ;;

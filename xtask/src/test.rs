@@ -57,12 +57,20 @@ pub fn run(root: &Path, selection: Selection<'_>, names: &[&str]) -> Result<()> 
         return steps.finish();
     }
     let (suites, omitted_suites) = suites::select(root, selection, &atoll);
+    // Many clusters at once would starve each other until their calls time out. So a parallel suite
+    // shares the cores only with the quick Rust tests, which start few of them.
+    let (alone, beside): (Vec<_>, Vec<_>) = suites
+        .into_iter()
+        .partition(|step| rust_level > TestLevel::Quick && suites::is_parallel(step));
     if level == TestLevel::Full {
         // The fault scenarios observe how a cluster reacts to a slow node, so nothing else may slow it down.
         test_rust();
-        steps.run_beside(suites, || ());
+        steps.run_beside(beside, || ());
     } else {
-        steps.run_beside(suites, test_rust);
+        steps.run_beside(beside, test_rust);
+    }
+    for step in alone {
+        steps.run_beside(vec![step], || ());
     }
     let result = steps.finish();
     print_omissions(rust_level, &test_levels, &omitted_suites);
