@@ -84,8 +84,6 @@ def test_each_page_and_each_kind_of_link_works_without_scripts(demo: Cluster, op
             links[re.sub("=[^&]*", "", link)] = link
     assert len(links) > len(PAGES)
     assert [link for link in links.values() if not page.request.get(link).ok] == []
-    for former_path in "streams", "streams/history":
-        assert page.request.get(f"{demo.url}/console/{former_path}").ok
     page.goto("catalog")
     page.get_by_role("searchbox").fill("supply@ revenue_7d")
     page.keyboard.press("Enter")

@@ -19,6 +19,7 @@ use crate::registry::{
     regions_with_unlisted_deletions,
 };
 use anyhow::{Context as _, ensure};
+use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use history::RegionHistory;
 use import::{ImportedEvents, import_events};
@@ -35,6 +36,13 @@ use tokio::time::{Instant, sleep};
 /// Each import needs memory and a thread. With two, a long one does not hold up the short ones.
 const MAX_IMPORTS: usize = 2;
 
+/// What an import needs to know about the links between regions.
+#[async_trait]
+pub trait Replication: Send + Sync {
+    /// Waits until each region that serves a view has every write that was acknowledged before this call.
+    async fn wait_until_complete(&self, view: &CatalogView) -> anyhow::Result<()>;
+}
+
 /// Imports old events while this node leads its region. Two nodes can safely do that at once.
 #[derive(Clone)]
 pub struct Importer {
@@ -42,6 +50,7 @@ pub struct Importer {
     pub global: Arc<RegistryClient>,
     pub regional: MetadataGroup<Placement>,
     pub history: Arc<RegionHistory>,
+    pub replication: Arc<dyn Replication>,
 }
 
 impl Importer {
@@ -99,6 +108,8 @@ impl Importer {
              see the worker erasure-upgrade in `atoll status --workers`",
             view.definition.label()
         );
+        // The last deletions of another region may have been listed only there.
+        self.replication.wait_until_complete(view).await?;
         let checkpoints = self.read_checkpoints(view, &catalog);
         let imported = self.copy_events(view, origin, &checkpoints, &catalog).await?;
         let mut last_offsets = imported.last_offsets;
@@ -143,6 +154,8 @@ impl Importer {
         let stream = stream.context("the view was removed")?;
         // This includes the erasure lists, which the import applies.
         history.flush_stream(stream, catalog).await?;
+        // The stream has taken events before its lists knew the keys that were deleted earlier.
+        history.blank_erased_events(stream, catalog).await?;
         history::record_lost_import(&history, stream, catalog).await?;
         import_events(&history, view, stream, origin, checkpoints, catalog).await
     }

@@ -48,12 +48,12 @@ pub async fn upgrade(
     report_waiting: impl Fn(String),
 ) {
     while let Some(format) = find_old_format(global) {
-        report_waiting(format!(
-            "the cluster has format {format} of release 0.2.0, which needs a full stop; stop all \
-             nodes in all regions, and then start all of them with this release"
-        ));
         if let Err(error) = try_upgrade(global, clock, format).await {
             tracing::debug!("the cluster's format is not upgraded yet: {error:#}");
+            report_waiting(format!(
+                "the cluster has format {format} of release 0.2.0, which needs a full stop; stop all \
+                 nodes in all regions, and then start all of them with this release"
+            ));
             sleep(crate::RETRY_PAUSE).await;
         }
     }

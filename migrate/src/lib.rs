@@ -10,7 +10,8 @@
 //! 3. The node serves. In the background, [`erasures`] copies erasures from tombstones into lists,
 //!    and [`events`] imports each view's old table into the table of its stream.
 //!
-//! A restored backup takes the same steps once its rows are loaded. Each step records its result in
+//! The formats 3 and 5 of unreleased builds are treated like format 4. A restored backup takes the same
+//! steps once its rows are loaded. Each step records its result in
 //! one Raft command or Delta commit, so it can be interrupted and repeated.
 //! `tests/releases` has data of each release, with the answers that it must give.
 

@@ -62,7 +62,7 @@ pub enum DataDirError {
     Format { path: PathBuf, reason: StoredFormatError },
     /// A file with an id has other content.
     #[error(
-        "{path} contains {text:?}, which is not an id; restore the file, or start a new node with an empty directory"
+        "{path} contains {text:?}, which is not a valid number; restore the file, or start a new node with an empty directory"
     )]
     Damaged {
         path: PathBuf,

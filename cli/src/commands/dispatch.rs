@@ -108,6 +108,9 @@ pub enum Command {
     Write(WriteArguments),
     /// Delete one row from a view.
     ///
+    /// An aggregate view must be the only view of its stream. It loses all events of the key for good,
+    /// also in training sets, and ignores the key's events of the next five minutes.
+    ///
     /// To remove a person's data from all views and from the history, use `atoll erase` instead.
     Delete(DeleteArguments),
     /// Erase an entity's data from all views and regions (GDPR).

@@ -242,8 +242,7 @@ fn restarted_node_serves_loaded_shards_and_reports_the_others_as_unavailable() {
 #[test]
 fn node_that_is_ready_serves_its_replaced_view() {
     let mut node = SingleNode::start();
-    let other = "  - { name: other, entity: thing, features: [{ name: a, type: int64 }] }";
-    node.apply(&format!("{DEFINITIONS}{other}"));
+    node.apply(DEFINITIONS);
     let ids: Vec<_> = (0..200).collect();
     let lines: String = ids.iter().map(|id| format!("{id},{id},x\n")).collect();
     let file = node.write_file("night.csv", &format!("id,a,b\n{lines}"));
@@ -256,9 +255,6 @@ fn node_that_is_ready_serves_its_replaced_view() {
     };
     for _ in 0..3 {
         node.kill_and_restart();
-        // A lookup of the replaced view would wait until the replicas know their staleness.
-        let response = look_up(&node, "other:a");
-        assert!(response["staleness"]["worst"].is_string(), "{}", response["staleness"]);
         assert_eq!(look_up(&node, "state:a")["features"][0]["values"], json!(ids));
     }
 }

@@ -176,7 +176,7 @@ fn key_that_is_deleted_from_the_only_view_stays_out_of_loads_and_later_views() {
     node.apply(&format!("{DEFINITIONS}{}", view.replace("spending", "later")));
     run(&node, "view builds later --wait").expect_success();
     assert_eq!(read_totals("later"), [0, 1]);
-    run(&node, "delete --view spending id=2").expect_failure(1, &["a single view"]);
+    run(&node, "delete --view spending id=2").expect_failure(1, &["with other views"]);
 }
 
 #[test]

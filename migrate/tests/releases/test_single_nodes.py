@@ -73,6 +73,12 @@ def check_new_event_counts_once(client):
     assert look_up_customers(client, "orders:spend", [2]) == [before + 1000.0]
 
 
+def check_deleted_key_has_no_events(client):
+    lookup = {"select": {"features": ["orders:spend"]}, "rows": {"customer_id": [4]}}
+    assert look_up_customers(client, "orders:spend", [4]) == [0.0]
+    assert train_now(client, lookup, allow_gaps=True) == {"orders:spend": [0.0]}
+
+
 def check_restore_of_a_view(client, folder, answers):
     client.write("profile", {"customer_id": 1, "points": -1})
     client.restore("profile", backup=folder / "backup")
@@ -92,6 +98,13 @@ def test_single_node_opens(archive, way, folder):
             interrupt_upgrade([node], node.start)
         node.start()
         node.wait_until_ready()
+        if way == "stopped":
+            # The old replacement of `prices` is served only by replicas that know their staleness.
+            first = client.lookup(features=["profile:points"], rows={"customer_id": [1]})
+            assert None not in first.staleness.values()
+            # This late event of a deleted key may arrive before the migration has listed the deletion.
+            order = {"customer_id": 4, "value": 50.0, "channel": "app"}
+            client.write("orders", order, event_time=datetime.fromisoformat(answers["made"]) - DAY)
         has_history = not is_restored or restore(node, folder, answers)
         node.finish_upgrade()
         client.wait_for_builds(timeout=CALL_SECONDS, progress=False)
@@ -113,4 +126,5 @@ def test_single_node_opens(archive, way, folder):
             check_new_window(client, folder / "features.yaml", datetime.fromisoformat(answers["made"]))
         check_new_event_counts_once(client)
         if way == "stopped":
+            check_deleted_key_has_no_events(client)
             check_restore_of_a_view(client, folder, answers)

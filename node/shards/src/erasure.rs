@@ -59,12 +59,20 @@ pub(crate) fn find_erasure(
     };
     let mut own: Option<Erasure> = None;
     for list in view.lists_of_keys() {
-        own = own.max(find_in(list, key)?);
+        own = choose_stronger(own, find_in(list, key)?);
     }
     match view.list_of_owners() {
-        Some(owner) => Ok(own.max(find_in(owner, view.entity.shard_key(key).as_bytes())?)),
+        Some(owner) => {
+            Ok(choose_stronger(own, find_in(owner, view.entity.shard_key(key).as_bytes())?))
+        }
         None => Ok(own),
     }
+}
+
+/// A migration lists an old erasure twice, for the entity and for each aggregate view. Only the view's
+/// entry removes the tombstone. It must win, or the result would depend on which entry arrives first.
+fn choose_stronger(one: Option<Erasure>, other: Option<Erasure>) -> Option<Erasure> {
+    one.into_iter().chain(other).max_by_key(|erasure| (erasure.through, !erasure.is_inherited))
 }
 
 /// Finds an erasure that only a tombstone knows so far, while the entity's list is inheriting.

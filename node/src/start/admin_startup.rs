@@ -288,7 +288,8 @@ pub(super) fn start(
         Arc::clone(&handlers.lag),
     );
     workers.spawn("stream-build", Arc::new(builder), stream_build::run);
-    start_erasure(node, eraser, backup_reader, restore_writer, workers);
+    start_erasure(node, eraser, restore_writer.clone(), workers);
+    start_migration(node, backup_reader, restore_writer, Arc::clone(&handlers.lag), workers);
     Ok((guard, shared, handlers))
 }
 
@@ -386,22 +387,21 @@ fn answer_about_history(node: &Arc<Node>) {
 }
 
 /// Starts the workers that carry out erasures and keep their lists complete.
-fn start_erasure(
-    node: &Arc<Node>,
-    eraser: Arc<Eraser>,
-    reader: BackupReader,
-    writer: RestoreWriter,
-    workers: &Workers,
-) {
+fn start_erasure(node: &Arc<Node>, eraser: Arc<Eraser>, writer: RestoreWriter, workers: &Workers) {
     workers.spawn("eraser", eraser, Eraser::run);
-    start_migration(node, reader, writer.clone(), workers);
     workers.spawn("erasure-recovery", (Arc::clone(node), writer), |(node, writer)| {
         erasure_recovery::restore_lost(node, writer)
     });
 }
 
 /// Starts the workers that finish the migration of old data. Without any, they only wait.
-fn start_migration(node: &Node, reader: BackupReader, writer: RestoreWriter, workers: &Workers) {
+fn start_migration(
+    node: &Node,
+    reader: BackupReader,
+    writer: RestoreWriter,
+    lag: Arc<LagHandler>,
+    workers: &Workers,
+) {
     let inheritor = ErasureInheritor { regional: node.regional.clone(), reader, writer };
     workers.spawn("erasure-upgrade", inheritor, ErasureInheritor::run);
     let importer = Importer {
@@ -409,6 +409,7 @@ fn start_migration(node: &Node, reader: BackupReader, writer: RestoreWriter, wor
         global: Arc::clone(&node.global),
         regional: node.regional.clone(),
         history: Arc::clone(&node.history),
+        replication: lag,
     };
     workers.spawn(Importer::WORKER, importer, Importer::run);
 }

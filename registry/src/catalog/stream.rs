@@ -120,11 +120,18 @@ impl Catalog {
         } else if let Some(feed) = view.feed()
             && !self.takes_deletions(view)
         {
-            format!(
-                "view {name} is computed from stream {}, whose events can be deleted by key only \
-                 if it has a single view, and after `atoll upgrade finalize`",
-                feed.stream.name
-            )
+            let stream = &feed.stream.name;
+            if self.views_of_stream(feed.stream.id).len() > 1 {
+                format!(
+                    "view {name} shares stream {stream} with other views, so its events cannot be deleted by key"
+                )
+            } else if self.registry.has_safe_defaults() {
+                format!("the events of view {name} in stream {stream} cannot be deleted by key")
+            } else {
+                format!(
+                    "keys can be deleted from stream {stream} only after `atoll upgrade finalize`"
+                )
+            }
         } else {
             return view.check_not_being_replaced();
         };

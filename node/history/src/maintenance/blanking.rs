@@ -10,14 +10,35 @@ use super::{
     rows::find_unsettled,
 };
 use crate::{
+    History,
     data_file::{DataFile, DataFileWriter, FileTag, read_batches},
     delta::{Action, AddFile},
     publisher::MAX_COMMIT_ATTEMPTS,
     run_in_background,
     stream_erasure::StreamErasures,
+    table::TableDefinition,
 };
 use anyhow::{bail, ensure};
+use registry::{Catalog, catalog::CatalogView};
 use std::sync::Arc;
+
+impl History {
+    /// Applies the archived lists to those files of a stream that lack some of their entries. Entries
+    /// without a notice need this, because nothing else tells training sets to hide their keys.
+    pub async fn blank_erased_events(
+        &self,
+        stream: &CatalogView,
+        catalog: &Catalog,
+    ) -> anyhow::Result<()> {
+        let erasures = StreamErasures::read(self, stream, catalog).await?;
+        let mut table =
+            TableMaintenance::open(self, TableDefinition::for_view(stream, catalog)).await?;
+        let mut files = table.own_event_files();
+        files.retain(|file| FileTag::AppliedEntries.get(file) != Some(erasures.entry_count));
+        table.blank_files(files, &Arc::new(erasures)).await?;
+        Ok(())
+    }
+}
 
 impl TableMaintenance {
     pub(super) fn own_event_files(&self) -> Vec<AddFile> {

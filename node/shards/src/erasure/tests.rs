@@ -102,3 +102,13 @@ fn damaged_entry_never_counts_as_not_erased() {
     assert_eq!(lists.erased_through("user", &[7]), Err(ErrorReason::Damaged));
     assert_eq!(lists.erased_through("pair", &[1, 7]), Err(ErrorReason::Damaged));
 }
+
+#[test]
+fn entry_of_a_view_wins_against_an_inherited_erasure_of_the_same_time() {
+    let entry = |micros, is_inherited| {
+        Some(Erasure { through: EventTime::saturating(micros), is_inherited })
+    };
+    assert_eq!(choose_stronger(entry(5, true), entry(5, false)), entry(5, false));
+    assert_eq!(choose_stronger(entry(5, false), entry(5, true)), entry(5, false));
+    assert_eq!(choose_stronger(entry(5, false), entry(6, true)), entry(6, true));
+}

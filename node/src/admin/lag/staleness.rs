@@ -46,6 +46,13 @@ impl Handler<ReportStalenessWithout> for LagHandler {
     }
 }
 
+#[async_trait]
+impl migrate::events::Replication for LagHandler {
+    async fn wait_until_complete(&self, view: &CatalogView) -> anyhow::Result<()> {
+        Ok(self.wait_until_all_regions_are_complete(view).await?)
+    }
+}
+
 impl LagHandler {
     /// Waits until all healthy replicas can serve the rows that were written so far. Returns the
     /// time through which a replica must be complete to have them, in milliseconds since 1970.

@@ -258,8 +258,9 @@ class OnlineMethods(ClientBase):
         The deleted rows' earlier values stay in the history for training sets. To remove personal data
         everywhere, use `Client.erase`.
 
-        A view with inline `events` is an exception. It loses all events of the key for good, also in training
-        sets, and ignores the key's events of the next five minutes. Such a deletion takes no `event_time`.
+        An aggregate view is an exception, and must be the only view of its stream. It loses all events of the
+        key for good, also in training sets, and ignores the key's events of the next five minutes. Such a
+        deletion takes no `event_time`.
 
         Args:
             view, ack, on_rejected, timeout: See `Client.write`.

@@ -226,8 +226,9 @@ class ViewSchema:
             return cls(
                 name, {}, types(fields), set(), takes_events=True, is_stream=True, finite=find_finite(fields)
             )
+        keys = types(json.loads(entity)["keys"]) if entity else {}
         if stream := json.loads(view).get("stream"):
-            return cls(name, {}, {}, set(), takes_events=True, fed_by=stream)
+            return cls(name, keys, {}, set(), takes_events=True, fed_by=stream)
         events = json.loads(view).get("events")
         features = json.loads(view)["features"] if events is None else events.get("fields", [])
         active_names = []
@@ -239,7 +240,6 @@ class ViewSchema:
                 active_names.append((item["name"], *former))
         version = json.loads(view).get("version", 1)
         combined = {item["name"] for item in features if item.get("combine") not in (None, "latest")}
-        keys = types(json.loads(entity)["keys"]) if entity else {}
         max_late = json.loads(view).get("max_late")
         return cls(
             name,
