@@ -4,6 +4,7 @@ import json
 import shutil
 from contextlib import contextmanager
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import atoll
@@ -134,7 +135,8 @@ class Opened:
             )
 
         wait_for("the erasure list", is_listed)
-        self.eu.write("later", {"customer_id": [4, 5], "points": [4, 5]}, event_time=self.before_deletions)
+        rows = {"customer_id": [4, 5], "points": [4, 5]}
+        self.eu.write("later", rows, event_time=self.before_deletions, ack="all", timeout=60)
         assert look_up_customers(self.eu, "later:points", [4, 5]) == [4, None]
 
     def wait_for_builds(self):
@@ -171,7 +173,9 @@ class Opened:
 
     def check_after_upgrade(self):
         self.cluster.first.finish_upgrade()
-        self.wait_for_builds()
+        # A restore rebuilds the views of a stream. Without a history, that takes a whole window.
+        if self.has_history or not self.is_restored:
+            self.wait_for_builds()
         self.check_lookups()
         self.check_definitions()
         if not self.is_restored:
@@ -234,7 +238,8 @@ def test_import_continues_after_a_failure_and_a_crash(folder):
     with open_archive(answers, "stopped", folder) as opened:
         cluster = opened.cluster
         with cluster.first.finalize_in_background():
-            wait_for("the failed import", lambda: last.name in cluster.gateways["us"].log.read_text())
+            list_workers = partial(cluster.gateways["us"].run, "status", "--workers", "--output=json")
+            wait_for("the failed import", lambda: last.name in list_workers(), pause_seconds=1)
         assert cluster.first.list_unfinished_views()
         for client in opened.clients.values():
             opened.orders.write(client, [1, 2])
@@ -278,7 +283,8 @@ def test_restore_without_the_history_keeps_the_totals(folder):
         opened.add_feature("orders", {"name": "long_total", "window": "5y"})
         opened.wait_for_blocked_build()
         opened.add_orders()
+        of_orders = next(each for each in answers["training_sets"] if "orders:total" in str(each["select"]))
         with pytest.raises(atoll.IncompleteHistory):
-            opened.check_training_sets()
+            train(opened.eu, of_orders)
         # Only the tombstones in the backup know of the erasure.
         opened.check_erasure_in_new_view()
