@@ -49,9 +49,11 @@ fn get_accepts_keys_and_a_consistency_token() {
 }
 
 #[test]
-fn token_after_get_is_the_older_spelling_of_consistency_token() {
+fn access_token_and_consistency_token_have_separate_options() {
+    assert!(parse("atoll get --project p --service s --token consistency").is_err());
     let cli =
-        parse("atoll --token access get --project p --service s --token consistency").unwrap();
+        parse("atoll --token access get --project p --service s --consistency-token consistency")
+            .unwrap();
     assert_eq!(cli.token.as_deref(), Some("access"));
     let Command::Get(get) = cli.command else {
         panic!("expected the command get");
