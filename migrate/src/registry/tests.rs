@@ -20,7 +20,7 @@ use registry::{
     Catalog, Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
     stream::{Stream, load::INHERITED_LOAD},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 use xxhash_rust::xxh3::Xxh3;
 
 const EU: RegionId = RegionId(1);
@@ -181,7 +181,10 @@ fn converted_view_keeps_its_definition_its_rows_and_its_load_without_a_build() {
         let catalog = Catalog::from_registry(registry, &Catalog::default());
         let view = catalog.current_view(view).unwrap();
         let stored = &view.as_aggregate().unwrap().stored;
-        (view.row_set, stored.overlay, Arc::clone(&stored.schema))
+        // The events of a stream also have the join keys among their fields. Rows do not store fields.
+        let schema = format!("{:?}", stored.schema);
+        let (_, layout) = schema.split_once("float_sums").unwrap();
+        (view.row_set, stored.overlay, layout.to_owned())
     };
     assert_eq!(describe_rows(&registry), describe_rows(&before));
     let project = registry.project("feed").unwrap();

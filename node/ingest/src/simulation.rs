@@ -174,7 +174,7 @@ fn check_last_rows(
             other => panic!("a record caused {other:?}"),
         }
     };
-    for view in catalog.views() {
+    for view in catalog.views().filter(|view| !view.is_erasure_list()) {
         for (key, number) in last_records {
             let cells = value(view.row_set, *key).ok_or("a key was not written")?;
             let cells: Vec<_> = cells.to_values().collect();

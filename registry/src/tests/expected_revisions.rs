@@ -112,6 +112,6 @@ fn change_of_any_project_fails_before_format_7_but_is_not_quoted() {
     apply(&mut registry, "project: secret\n").unwrap();
     assert_eq!(
         apply_expecting(&registry, planned).unwrap_err(),
-        "the registry is at revision 4 and 3 was expected; plan again"
+        "the registry is at revision 3 and 2 was expected; plan again"
     );
 }

@@ -2,7 +2,7 @@
 
 use super::{apply, apply_with, command, empty_registry};
 use crate::{
-    Catalog, Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
+    Catalog, Registry, RegistryCommand, RegistryOutcome, RegistryRequest, catalog::CatalogView,
     generation::GenerationChange, region::RegionState, testing::catalog_with,
 };
 use proto::{
@@ -10,6 +10,7 @@ use proto::{
     reason::ErrorReason,
     state_machine::StateMachine as _,
 };
+use std::sync::Arc;
 
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 1_440 * MINUTE;
@@ -50,13 +51,17 @@ fn replace(registry: &mut Registry, at_millis: u64) {
     change(registry, at_millis, complete(generation)).unwrap();
 }
 
+fn list_views(catalog: &Catalog) -> impl Iterator<Item = &Arc<CatalogView>> {
+    catalog.views().filter(|view| !view.is_erasure_list())
+}
+
 /// The generation that the service reads, and all that are stored.
 fn generations(registry: &Registry) -> (u32, Vec<u32>) {
     let catalog = Catalog::from_registry(registry, &Catalog::default());
     let service = catalog.project("shop").unwrap().service("ranking").unwrap();
     (
         service.columns[0].source.view().unwrap().row_set.0,
-        catalog.views().map(|view| view.row_set.0).collect(),
+        list_views(&catalog).map(|view| view.row_set.0).collect(),
     )
 }
 
@@ -123,14 +128,14 @@ fn new_feature_reaches_all_generations_and_they_stay_for_a_day_after_a_removal()
     .unwrap();
     let catalog = Catalog::from_registry(registry, &Catalog::default());
     assert_eq!(
-        catalog.views().map(|view| view.definition.features.len()).collect::<Vec<_>>(),
+        list_views(&catalog).map(|view| view.definition.features.len()).collect::<Vec<_>>(),
         [2, 2]
     );
     apply_with(registry, DEFINITIONS.split_once("views").unwrap().0, true).unwrap();
     assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
     let drop_at_millis = registry.removed_views[&VIEW].drop_at_millis;
     assert_eq!(registry.views_with_expired_generations(drop_at_millis - 1), []);
-    assert_eq!(Catalog::from_registry(registry, &catalog).views().count(), 2);
+    assert_eq!(list_views(&Catalog::from_registry(registry, &catalog)).count(), 2);
     assert_eq!(registry.views_with_expired_generations(drop_at_millis), [VIEW]);
     change(registry, drop_at_millis, GenerationChange::Expire).unwrap();
     let catalog = Catalog::from_registry(registry, &catalog);

@@ -156,7 +156,7 @@ fn refusal_of_an_outdated_plan_lists_later_changes() {
     assert_eq!(
         refusals[0].message,
         "the registry is at revision 3 and 2 was expected (revision 3 by a person: alter view \
-         activity@1: ttl 30d → 7d); plan again"
+         activity@1: ttl 30d → 7d; breaks readers, of services model_v1); plan again"
     );
 }
 

@@ -86,7 +86,7 @@ fn plan_says_that_a_name_comes_to_mean_another_version() {
     let changes = apply(&mut registry, &second).unwrap();
     assert_eq!(
         changes[1],
-        "alter view stock: without a version, the name means stock@1 → stock@2, so writes must name their version while the old one is read; read by old"
+        "alter view stock: without a version, the name means stock@1 → stock@2, so writes must name their version while the old one is read; read by old; breaks writers that name no version"
     );
 }
 

@@ -158,7 +158,8 @@ fn only_changed_columns_create_a_schema_version() {
         )
         .replace("default: 0", "default: 5, deprecated: true");
     let changes = apply(&mut registry, &yaml).unwrap();
-    assert!(changes.contains(&"alter view activity@1: ttl 30d → 7d".to_owned()), "{changes:?}");
+    let shorter_ttl = "alter view activity@1: ttl 30d → 7d; breaks readers, of services model_v1";
+    assert!(changes.contains(&shorter_ttl.to_owned()), "{changes:?}");
     assert!(
         changes.contains(&"alter feature activity@1:orders: default 0 → 5".to_owned()),
         "{changes:?}"
@@ -429,6 +430,8 @@ fn expiry_watermark_follows_a_shortened_retention_in_one_step() {
     raise_watermark(&mut registry, now);
     let short = SHOP.replace("ttl: 30d\n", "ttl: 10s\n    purge_after: 1s\n");
     apply(&mut registry, &short).unwrap();
+    // The old TTL still counts for `purge_after`.
+    let now = now + 1_000;
     assert_eq!(raise_watermark(&mut registry, now), now - 11_000);
     let with_wrong_clock = raise_watermark(&mut registry, now + 86_400_000);
     assert_eq!(with_wrong_clock, now - 11_000 + 60_000);
