@@ -159,6 +159,15 @@ fn write(catalog: &Catalog, rows: &mut TestRows, position: u64, row: WriteRow) -
     kinds
 }
 
+/// Adds the key of [`new_write`] to the erasure list, as a gateway does after it has erased the key's rows.
+fn list_erasure(catalog: &Catalog, rows: &mut TestRows, position: u64) {
+    let erasure = new_write(catalog, "facts", EVENT_MICROS, RowChange::Erase);
+    let list = catalog.views().find(|view| view.is_erasure_list()).unwrap();
+    let key = list.entity.digest(erasure.key.as_bytes(), catalog.sharding().unwrap()).to_key();
+    let entry = WriteRow { row_set: list.row_set, hash: key.hash(), key, ..erasure };
+    write(catalog, rows, position, entry);
+}
+
 fn cells(catalog: &Catalog, rows: &TestRows, name: &str) -> Vec<Option<i64>> {
     let id = view(catalog, name);
     let record = RecordView::parse(&rows.records[&id.0]).unwrap();
@@ -372,6 +381,7 @@ fn erased_row_stays_erased_when_events_are_dated_ahead() {
     assert_eq!(cells(&catalog, &rows, "facts"), [Some(1), Some(2)]);
     let erased = write(&mut rows, 3, EVENT_MICROS, RowChange::Erase);
     assert_eq!(erased, [RecordKind::Tombstone]);
+    list_erasure(&catalog, &mut rows, 3);
     // The event time is as far ahead as any region accepts now.
     let late = write(&mut rows, 4, ahead + 1_000_000, set(&[(0, 7)]));
     assert_eq!(late, [], "its values must not even reach the log");
