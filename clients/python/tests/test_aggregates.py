@@ -202,8 +202,13 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
     past[:1].to_parquet(tmp_path / "new.parquet", index=False)
     assert "no event before" in load("--event-time", "ts", files=tmp_path / "new.parquet")
     expected = [41, (1_000 + past["dwell"][1:-1].sum()) / (len(past) - 1)]
+    assert "Nothing was loaded" in load("--event-time", "ts", "--batch-rows", "7")
+    assert serve_and_train(feed, "filled:views_1h") == [1, 0, 0]
+    past[2::2].to_parquet(tmp_path / "past" / "0.parquet", index=False)
     for batch_rows in ("7", "100"):
-        assert "arrives from a source or a write" in load("--event-time", "ts", "--batch-rows", batch_rows)
+        options = ["--file", tmp_path / "past", "--event-time", "ts", "--batch-rows", batch_rows]
+        status, output = run_atoll(address, feed, "load", "--view", "filled", *options)
+        assert status == 0, output
         found = feed.lookup(features=["filled:views_1h", "filled:dwell_7d"], rows={"article_id": [7]})
         assert found.to_numpy().tolist() == [expected]
     past[-1:].to_parquet(tmp_path / "few.parquet", index=False)

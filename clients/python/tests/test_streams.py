@@ -203,7 +203,7 @@ def test_bad_input_is_refused_and_changes_nothing(shop: Shop) -> None:
         shop.write("activity", {"id": 1, "event_time": local_time})
     with pytest.raises(atoll.InvalidArgument, match="no time zone"):
         shop.write("activity", {"id": 1}, event_time=local_time)
-    with pytest.raises(atoll.InvalidArgument, match="use erase"):
+    with pytest.raises(atoll.InvalidArgument, match="use `atoll erase`"):
         shop.delete("habits", {"id": 1})
     check_totals(shop, events)
 
