@@ -2,7 +2,7 @@
 # Opens the data of all earlier releases with the program in ATOLL_BINARY; default: atoll on the PATH. Needs Python, Java
 # and Maven.
 #
-#   check.sh [lint | test [ARGUMENT...]]     default: both. `test -m long` runs the tests that build earlier releases.
+#   check.sh [lint | test [ARGUMENT...]]     default: both. `test -m long` runs the tests that take long.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 

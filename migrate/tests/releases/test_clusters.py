@@ -30,6 +30,8 @@ from orders import CUSTOMERS, Orders
 ARCHIVES = ["0.2.0/regions", "0.2.0/no-store", "0.3.0/regions", "0.3.0/no-store"]
 CASES = [(archive, way) for archive in ARCHIVES for way in ["stopped", "crashed", "backup"]]
 CASES += [(archive, "interrupted") for archive in ARCHIVES if archive.startswith("0.2.0")]
+# The other archive of the same release is opened in these ways in every run.
+LONG_CASES = {("regions", "stopped"), ("regions", "interrupted"), ("no-store", "crashed")}
 
 
 class Opened:
@@ -220,7 +222,12 @@ def open_archive(answers, way, folder, *restore_options):
         yield Opened(cluster, answers, is_restored)
 
 
-@pytest.mark.parametrize(("archive", "way"), CASES)
+def mark_case(archive, way):
+    is_long = (archive.partition("/")[2], way) in LONG_CASES
+    return pytest.param(archive, way, marks=[pytest.mark.long] if is_long else [])
+
+
+@pytest.mark.parametrize(("archive", "way"), [mark_case(*case) for case in CASES])
 def test_cluster_opens(archive, way, folder):
     with open_archive(unpack(archive, folder), way, folder) as opened:
         # Lookups and writes do not wait for the end of the upgrade.
