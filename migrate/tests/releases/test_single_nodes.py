@@ -99,9 +99,9 @@ def test_single_node_opens(archive, way, folder):
         node.start()
         node.wait_until_ready()
         if way == "stopped":
-            # The old replacement of `prices` is served only by replicas that know their staleness.
-            first = client.lookup(features=["profile:points"], rows={"customer_id": [1]})
-            assert None not in first.staleness.values()
+            # A node that is ready serves a replaced view, even before it knows its staleness.
+            first = client.lookup(features=["prices:price"], rows={"item_id": ["a"]}, timeout=30)
+            assert first.to_dict() == {"prices:price": [2.5]}
             # This late event of a deleted key may arrive before the migration has listed the deletion.
             order = {"customer_id": 4, "value": 50.0, "channel": "app"}
             client.write("orders", order, event_time=datetime.fromisoformat(answers["made"]) - DAY)
