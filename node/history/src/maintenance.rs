@@ -4,7 +4,7 @@
 //! A region touches only the files that it or a removed region wrote. Each step replaces files in one commit, so it can stop at
 //! any moment, and two leaders can run it at once.
 //!
-//! This file carries out the steps, and [`round`] shows their order. The other submodules make
+//! This file carries out the steps, and `round` shows their order. The other submodules make
 //! the decisions, without IO.
 
 mod blanking;

@@ -1,6 +1,6 @@
 //! The publisher, on the leader of the regional group: commits the waiting batches to their tables.
 //!
-//! [`plan`] decides what each commit contains. This driver reads the manifests and writes the commits.
+//! `plan` decides what each commit contains. This driver reads the manifests and writes the commits.
 
 pub(crate) mod backlog;
 mod plan;
