@@ -1,4 +1,4 @@
-# A sum of floats has the same bits in every order. docs/explanation/aggregates.md says how it is computed.
+# A sum of floats has the same bits in every order. docs/internals/streams.md says how it is computed.
 fields: [{ name: amount, type: float64 }, { name: weight, type: float32 }]
 view:
   features:

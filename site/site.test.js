@@ -54,7 +54,7 @@ async function waitForDiagrams(page, file) {
 const FIRST_RESULTS = {
   "point-in-time": "docs/how-to/train-a-model.md",
   GDPR: "docs/how-to/erase-data.md",
-  backfill: "docs/how-to/backfill.md",
+  backfill: "docs/how-to/train-a-model.md",
   timeout: "docs/how-to/troubleshooting.md",
 };
 for (const [query, file] of Object.entries(FIRST_RESULTS)) {

@@ -16,7 +16,7 @@ use test_harness::http;
 
 /// The percentage of lookups that may be hedged.
 const HEDGE_BUDGET_PERCENT: f64 = 10.0;
-/// The capacity of a gateway's token bucket for hedges (`docs/explanation/life-of-a-lookup.md`). On
+/// The capacity of a gateway's token bucket for hedges (`docs/internals/requests.md`). On
 /// a slow machine it uses all of them at once, while it learns the usual latency.
 const HEDGE_BURST: f64 = 64.0;
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);

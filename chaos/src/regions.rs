@@ -3,7 +3,7 @@
 //! the rows that `sim::conflicts` expects. During the run, the staleness that responses claim and
 //! the tokens are checked against the acknowledged writes.
 //!
-//! `docs/reference/fault-scenarios.md` describes the faults and the checks.
+//! `docs/internals/testing.md` describes the faults and the checks.
 
 mod cluster;
 mod faults;

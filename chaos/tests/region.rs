@@ -1,5 +1,5 @@
 //! A region of three real processes loses nodes under load: the short form of `chaos region`, with
-//! every kind of fault. `docs/reference/fault-scenarios.md` describes the long form.
+//! every kind of fault. `docs/internals/testing.md` describes the long form.
 
 use crate::settings::{LOAD, THREE_NODES};
 use chaos::{load::LoadConfig, rounds};

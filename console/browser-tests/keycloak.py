@@ -1,4 +1,4 @@
-"""A real Keycloak with the realms `shop` and `other`, set up as docs/how-to/single-sign-on.md says."""
+"""A real Keycloak with the realms `shop` and `other`, set up as docs/how-to/security.md says."""
 
 import json
 import os

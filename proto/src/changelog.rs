@@ -3,7 +3,7 @@
 //! A deletion and the row after it are often dated by different clocks, and the merge rule knows only
 //! versions. So the primary gives each change the event time with which it wins or loses as its offset
 //! says, and a deletion stores its offset. Other regions and repairs merge the result as usual
-//! (`docs/decisions/0152-topics-are-changelogs.md`).
+//! (`docs/internals/streams.md`).
 
 use crate::{
     row::{Cell, Row},

@@ -2,7 +2,7 @@
 //!
 //! An entry is an ordinary row, so it is replicated, repaired and backed up like any other. Its key is
 //! the [`KeyDigest`] of the erased key, and its event time says up to when that key's data is erased.
-//! The merge rule therefore keeps the latest erasure. `docs/explanation/erasure.md` has the design.
+//! The merge rule therefore keeps the latest erasure. `docs/internals/history.md` has the design.
 
 use crate::{
     codec::DecodeError,

@@ -2,7 +2,7 @@
 //!
 //! A stream has 16 partitions, each in one shard. A region appends events to a partition in
 //! *chunks*, and each chunk is an ordinary row with a single cell of bytes. Replication, repair and
-//! backups therefore need to know nothing about streams. `docs/explanation/event-streams.md` has
+//! backups therefore need to know nothing about streams. `docs/internals/streams.md` has
 //! the design.
 //!
 //! ```text

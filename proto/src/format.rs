@@ -2,7 +2,7 @@
 //!
 //! A release reads a range of formats, and writes the one that the registry names. `atoll upgrade
 //! finalize` raises that number once all nodes read the next one. Until then, a node can return to
-//! the previous release (`docs/explanation/upgrades.md`).
+//! the previous release (`docs/internals/metadata.md`).
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,6 +1,6 @@
 //! Checks on the values of a feature or an event field: how they are declared, and what fails them.
 //!
-//! `docs/how-to/check-your-data.md` says when each check applies.
+//! `docs/how-to/batch-features.md` says when each check applies.
 
 use crate::literal::Literal;
 use proto::types::{FeatureType, ScalarType};

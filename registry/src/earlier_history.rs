@@ -1,7 +1,7 @@
 //! What a restored cluster knows about the history of the cluster that its backup came from.
 //!
 //! `atoll restore` collects these facts, and sends them with the definitions. The regions then copy the old tables into
-//! their own. `docs/explanation/history.md` says why they copy the tables instead of writing to them.
+//! their own. `docs/internals/history.md` says why they copy the tables instead of writing to them.
 
 use crate::{
     Registry,

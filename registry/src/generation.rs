@@ -2,7 +2,7 @@
 //!
 //! A *generation* is one set of a view's rows. It has a [`RowSetId`] of its own, so stores, links and backups need to
 //! know nothing about replacements. A replacement writes a new generation, and one change of
-//! the registry *switches* to it. `docs/explanation/replacing-a-view.md` has the whole protocol.
+//! the registry *switches* to it. `docs/internals/history.md` has the whole protocol.
 
 use super::{
     state::{Registry, View},

@@ -1,4 +1,4 @@
-//! Gives a region an object store, or another one. `docs/explanation/history.md` describes the whole protocol.
+//! Gives a region an object store, or another one. `docs/internals/history.md` describes the whole protocol.
 
 use crate::{
     Registry,

@@ -2,7 +2,7 @@
 //!
 //! The registry stores a stream as a [`View`] without an entity and without features. A stream thus
 //! gets a name, a residency, a row set and a table in the history in the same way as a view.
-//! `docs/explanation/event-streams.md` has the design.
+//! `docs/internals/streams.md` has the design.
 
 pub mod build;
 pub mod inherited;

@@ -15,7 +15,7 @@
 //! committed [`ReplicaSetConfig`]), and does not transport records between regions (Kafka and QUIC
 //! do).
 //!
-//! `docs/explanation/replication-within-a-region.md` explains the rules. Each rule prevents a
+//! `docs/internals/replication-within-a-region.md` explains the rules. Each rule prevents a
 //! fault that `tests/model.rs` finds when the rule is removed.
 
 pub mod clock_monitor;

@@ -18,7 +18,7 @@
 //!   [`RegionCopy`] prevents a copy from restoring deleted rows.
 //! - [`RowComparer`] distinguishes lost rows from rows in transit.
 //!
-//! `docs/explanation/replication-between-regions.md` explains the rules. `tests/links.rs` fails if
+//! `docs/internals/replication-between-regions.md` explains the rules. `tests/links.rs` fails if
 //! any of them is removed.
 
 mod sequence_check;

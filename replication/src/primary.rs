@@ -1,7 +1,7 @@
 //! The primary of one epoch. It assigns HLC timestamps, appends entries, sends them, and decides
 //! which are committed.
 //!
-//! It carries out the append and commit steps of a write (`docs/explanation/life-of-a-write.md`). A
+//! It carries out the append and commit steps of a write (`docs/internals/requests.md`). A
 //! [`Primary`] exists for one epoch. It starts the epoch with an *epoch entry*, and does not count
 //! acknowledgements of earlier epochs.
 

@@ -155,5 +155,5 @@ fn print_omissions(level: TestLevel, test_levels: &[TestLevel], suites: &[&str])
             count(TestLevel::Full)
         );
     }
-    println!("- fuzzing and soak tests: see docs/how-to/run-fault-tests.md");
+    println!("- fuzzing and soak tests: see docs/internals/testing.md");
 }

@@ -16,7 +16,7 @@ use test_harness::{
 
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ingest/recorded");
 const PAGE: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/read-from-stream-processors.md");
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/read-kafka-topics.md");
 
 /// The topics that need nothing but their records.
 const PLAIN_TOPICS: [&str; 13] = [

@@ -2,7 +2,7 @@
 //! entries in its erasure list.
 //!
 //! The tombstones hide the keys at once, also in training sets. The entries make that last, and each region then
-//! removes the tombstones, because those contain the keys. `docs/explanation/erasure.md` has the whole design.
+//! removes the tombstones, because those contain the keys. `docs/internals/history.md` has the whole design.
 
 use super::{
     WriteContext, WriteExecutor, parse_request_id,

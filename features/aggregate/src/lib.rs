@@ -5,7 +5,7 @@
 //! [lookup](AggregateReader) combines the partial aggregates of all writers.
 //!
 //! A key has up to two rows. Its *base* has the complete partial aggregates. Its *overlay* has what
-//! was added since, so that most writes are small. `docs/explanation/aggregates.md` has the design.
+//! was added since, so that most writes are small. `docs/internals/streams.md` has the design.
 
 mod decay;
 mod event;

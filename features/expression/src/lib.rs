@@ -3,7 +3,7 @@
 //! The registry's [`Compiler`] turns all expressions of a service into one [`Program`], which is a
 //! flat list of typed steps. A lookup evaluates the steps one [`Column`] at a time. A training set
 //! translates the same steps to SQL, so a change to an [`Operator`] needs the same change in the
-//! Python client. `docs/reference/expressions.md` describes the language.
+//! Python client. `docs/reference/definitions.md` describes the language.
 //!
 //! Only compilation can fail. An operator that has no result for its operands returns null.
 

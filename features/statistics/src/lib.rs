@@ -3,7 +3,7 @@
 //! A [`Measure`] turns each value into one number, such as the norm of a vector. A [`Summary`] counts
 //! missing values, and keeps the numbers in a [`Distribution`], which is a small histogram.
 //! Summaries of different hours and nodes can be merged, and [`drift::compare`] compares two of them.
-//! `docs/explanation/monitoring-models.md` explains the design.
+//! `docs/how-to/monitor-a-model.md` explains the design.
 
 mod distribution;
 pub mod drift;

@@ -3,7 +3,7 @@
 //! Feast requests do not name a project: it comes from the path or from the settings, or is the only
 //! one that the caller can see. Names in Feast may have capitals and other characters that names in
 //! Atoll cannot have, so all names are converted as `atoll import feast` does.
-//! `docs/reference/feast.md` explains how `spec` and `python` differ, and which parts of Feast are
+//! `docs/how-to/from-feast.md` explains how `spec` and `python` differ, and which parts of Feast are
 //! missing.
 
 mod data_frame;

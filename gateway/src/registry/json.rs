@@ -1,5 +1,5 @@
 //! The registry's responses as JSON. HTTP responses and the command line use the same form. It is
-//! an interface: docs/reference/registry.md describes it, and fields are only added.
+//! an interface: docs/reference/definitions.md describes it, and fields are only added.
 
 use crate::message_json::MessageJson;
 use proto::conversion::value_text::format_timestamp;

@@ -30,7 +30,7 @@
 //! Before a batch reaches the publisher, `log_hold.rs` decides how long the log is kept for it,
 //! `archiver.rs` when it is due, and [`raft::placement::archive`] whether it is accepted.
 //!
-//! `docs/explanation/history.md` says why no change is lost or repeated.
+//! `docs/internals/history.md` says why no change is lost or repeated.
 
 mod archiver;
 mod backfill;

@@ -1,4 +1,4 @@
-//! Carries the events of streams to their views. `docs/explanation/event-streams.md` has the design.
+//! Carries the events of streams to their views. `docs/internals/streams.md` has the design.
 //!
 //! ```text
 //! writer      appends events like any other rows, and then waits until the views have counted them

@@ -5,7 +5,7 @@
 //! with one. The thread of the log opens, begins and ends snapshots (`shard/driver/snapshots.rs`).
 //! This module transfers them as a sequence of pieces, one call each, on separate connections and
 //! at a limited rate. An error ends the complete snapshot, and the protocol requests a new one.
-//! `docs/explanation/replication-within-a-region.md` describes the steps.
+//! `docs/internals/replication-within-a-region.md` describes the steps.
 
 mod piece;
 mod receiver;

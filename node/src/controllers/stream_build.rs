@@ -2,7 +2,7 @@
 //!
 //! The registry and the placement say which jobs a node has. Each job is repeated until its
 //! result is in the registry, and is dropped as soon as it is no longer listed. A job can stop at
-//! any moment, and two nodes can run it at once. `docs/explanation/event-streams.md` has the design.
+//! any moment, and two nodes can run it at once. `docs/internals/streams.md` has the design.
 
 mod erasures;
 mod steps;

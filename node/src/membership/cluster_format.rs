@@ -1,4 +1,4 @@
-//! Lets this node use the cluster format that the registry names (`docs/explanation/upgrades.md`).
+//! Lets this node use the cluster format that the registry names (`docs/internals/metadata.md`).
 
 use crate::{start_error::StartError, storage::NodeStorage};
 use metadata::group::MetadataGroup;

@@ -1,6 +1,6 @@
 //! Turns the gateway's sampled calls into OpenTelemetry spans, and sends them over OTLP/HTTP.
 //!
-//! `docs/how-to/trace-requests.md` lists the spans. A batch that the collector does not take is
+//! `docs/how-to/monitoring.md` lists the spans. A batch that the collector does not take is
 //! dropped and counted, because traces must never hold up or fill up a gateway.
 
 use crate::{config::TracingSection, node::Node};

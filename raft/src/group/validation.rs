@@ -14,7 +14,7 @@
 //! only the longest log that candidates show it.
 //!
 //! A voter may be gone for good. So a majority waits only for [`SILENT_VOTER_TIMEOUT`], and then
-//! trusts its disks, as Raft does (`docs/decisions/0142-restarted-raft-voters.md`).
+//! trusts its disks, as Raft does (`docs/internals/metadata.md`).
 
 use super::{
     network::MemberDescription,

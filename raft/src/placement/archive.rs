@@ -1,5 +1,5 @@
 //! How far a region's writes are archived. The group accepts each range of a shard's log once, and
-//! numbers the batches that wait for their tables. `docs/explanation/history.md` has the whole protocol.
+//! numbers the batches that wait for their tables. `docs/internals/history.md` has the whole protocol.
 
 use super::{command::PlacementError, state::ShardConfig};
 use proto::id::{Epoch, Incarnation, NodeId, Position, RegionId, RowSetId, ShardId, ViewId};

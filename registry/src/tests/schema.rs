@@ -65,14 +65,14 @@ fn published_schema_is_current() {
 
 #[test]
 fn reference_explains_every_key_of_a_definition_file() {
-    let page = include_str!("../../../docs/reference/registry.md");
+    let page = include_str!("../../../docs/reference/definitions.md");
     let schema = json_schema();
     let definitions = schema["$defs"].as_object().unwrap().values();
     for properties in definitions.filter_map(|definition| definition["properties"].as_object()) {
         for key in properties.keys() {
             assert!(
                 page.contains(&format!("`{key}`")),
-                "docs/reference/registry.md does not explain the key {key}"
+                "docs/reference/definitions.md does not explain the key {key}"
             );
         }
     }

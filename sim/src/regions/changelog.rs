@@ -1,5 +1,5 @@
 //! Feeds a view from a topic in which deletions and rows are dated by different clocks, while readers are
-//! replaced and the topic is replayed. Checks the rule of `docs/decisions/0152-topics-are-changelogs.md`:
+//! replaced and the topic is replayed. Checks the rule of `docs/internals/streams.md`:
 //! every region ends with the rows after the last deletion, and a deletion that its row follows at once is
 //! never visible.
 

@@ -31,7 +31,7 @@ const SCALAR_TYPES: [(&str, i32); 8] = [
 
 #[test]
 fn types_are_converted_as_the_documented_table_says() {
-    let page = include_str!("../../../../docs/reference/feast.md");
+    let page = include_str!("../../../../docs/how-to/from-feast.md");
     let mut expected = Vec::new();
     for (name, number) in SCALAR_TYPES {
         expected.push((format!("| `{name}` | "), number, 0));

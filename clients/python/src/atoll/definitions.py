@@ -1,6 +1,6 @@
 """Classes for writing definitions in Python instead of YAML, so that your editor can check them.
 
-The arguments match the settings in definition files, which `docs/reference/registry.md` describes. Passing
+The arguments match the settings in definition files, which `docs/reference/definitions.md` describes. Passing
 None is the same as omitting a setting. The server validates the values when you plan or apply them.
 """
 
@@ -162,7 +162,7 @@ class ComputedFeature:
     Args:
         name: The name of the feature. Its column is `computed:NAME`.
         expression: How the value is computed, such as "cosine(profile:embedding, content:embedding)".
-            `docs/reference/expressions.md` describes the language.
+            `docs/reference/definitions.md` describes the language.
         default: The value that is served if the result is null.
         categories: The expected values of a string, which a matrix replaces by their indexes.
         description: A description for people.

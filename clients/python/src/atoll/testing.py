@@ -1,6 +1,6 @@
 """A pytest plugin that gives each test an empty project on a real server.
 
-pytest finds it once the package is installed. `docs/how-to/test-a-model-server.md` has an example.
+pytest finds it once the package is installed. `docs/how-to/ship-to-production.md` has an example.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Runs sequences of ordinary operations against real processes, and compares the results with a plain model.
 
-`docs/how-to/run-fault-tests.md` shows the commands. Each written value is unique, so it names its write.
+`docs/internals/testing.md` shows the commands. Each written value is unique, so it names its write.
 
     model.py       what lookups, exports and training sets should return
     cluster.py     the processes, their clients, and a Kafka producer

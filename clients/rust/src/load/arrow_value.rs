@@ -1,6 +1,6 @@
 //! Passes the values of Arrow arrays to the shared conversion.
 //!
-//! `docs/reference/export.md` lists the types; a test compares that table with [`accepts_type`].
+//! `docs/reference/data-formats.md` lists the types; a test compares that table with [`accepts_type`].
 //!
 //! [`accepts_type`] checks a column once before the first row. [`read`] reads one value of such a
 //! column.
@@ -353,7 +353,7 @@ mod tests {
     use proptest::prelude::*;
     use std::sync::Arc;
 
-    const DOCS: &str = include_str!("../../../../docs/reference/export.md");
+    const DOCS: &str = include_str!("../../../../docs/reference/data-formats.md");
 
     fn types_in_row(label: &str) -> Vec<DataType> {
         match label {

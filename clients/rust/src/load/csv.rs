@@ -347,7 +347,7 @@ mod tests {
     /// is refused.
     #[test]
     fn documented_examples_are_read_as_the_table_says() {
-        let page = include_str!("../../../../docs/reference/export.md");
+        let page = include_str!("../../../../docs/reference/data-formats.md");
         let (_, table) = page.split_once("| Type | Exact |").unwrap();
         let examples = |cell: &'static str| cell.split('`').skip(1).step_by(2);
         let zone: DeclaredZone = "UTC".parse().unwrap();

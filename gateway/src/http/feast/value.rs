@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn documented_examples_are_accepted_or_refused_as_the_table_says() {
-        let page = include_str!("../../../../docs/reference/feast.md");
+        let page = include_str!("../../../../docs/how-to/from-feast.md");
         let mut row_count = 0;
         for row in page.lines() {
             let cells: Vec<&str> = row.split(" | ").collect();

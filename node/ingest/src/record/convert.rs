@@ -1,6 +1,6 @@
 //! Passes the values of records to the shared conversion, with the rules of their source.
 //!
-//! `docs/reference/record-formats.md` lists the conversions; a test compares that table with this module.
+//! `docs/reference/data-formats.md` lists the conversions; a test compares that table with this module.
 
 use crate::record::field_value::{FieldValue, decimal_digits};
 use jiff::tz::TimeZone;
@@ -113,7 +113,7 @@ fn read_scaled_decimal(value: &FieldValue<'_>) -> Option<SourceNumber<'static>> 
 mod tests {
     use super::*;
 
-    const DOCS: &str = include_str!("../../../../docs/reference/record-formats.md");
+    const DOCS: &str = include_str!("../../../../docs/reference/data-formats.md");
 
     fn sample(row: &str) -> FieldValue<'static> {
         match row {

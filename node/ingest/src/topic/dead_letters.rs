@@ -1,4 +1,4 @@
-//! Writes each dead letter to Kafka exactly once (`docs/explanation/kafka-topics.md`).
+//! Writes each dead letter to Kafka exactly once (`docs/internals/streams.md`).
 //!
 //! Each partition of a source has a transactional id. A transaction contains letters and a mark: the
 //! offset before which all letters of the partition are sent. A producer reads the mark after it has

@@ -1,6 +1,6 @@
 //! Lets a node that restarts as the only voter of a group lead it only after it has looked for other
 //! nodes. Its volume may be from before the group grew, or lack changes that they know
-//! (`docs/explanation/metadata.md`).
+//! (`docs/internals/metadata.md`).
 
 use super::CHECK_INTERVAL;
 use crate::{components::Components, config::NodeConfig, membership::cluster_join::call_seed};

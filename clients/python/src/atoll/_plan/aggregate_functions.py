@@ -2,7 +2,7 @@
 
 Each class contains all that the client knows about one operation: its SQL, and the results that the skew
 report accepts while events are in flight. The SQL repeats the arithmetic of `features/aggregate/` in the same
-order, because both must give the same bits. `docs/explanation/aggregates.md` defines that arithmetic.
+order, because both must give the same bits. `docs/internals/streams.md` defines that arithmetic.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ WARNED_HOLES = 3
 
 
 class Reason(Enum):
-    """Why an example lacks a value. `docs/reference/coverage.md` explains the warnings."""
+    """Why an example lacks a value. `docs/how-to/train-a-model.md` explains the warnings."""
 
     COMPLETE = 0
     NO_KEY = 1

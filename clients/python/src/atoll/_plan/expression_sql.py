@@ -1,6 +1,6 @@
 """The SQL for the computed features of a service. This module has no IO.
 
-The registry has parsed the expressions into typed steps, which `docs/reference/expressions.md` defines.
+The registry has parsed the expressions into typed steps, which `docs/reference/definitions.md` defines.
 DuckDB and Spark disagree about nulls, overflows and indexes, so each operator has guards that give the
 result of a lookup and never raise an error. Guards repeat their operands, so each step is a named column.
 

@@ -1,7 +1,7 @@
 """The steps for windows that need a key's individual values: lists, distinct counts and percentiles.
 
 Each class adds steps that read `events` and `keyed_examples`. Its last step has the `name` that it is given,
-and at most one row for each example. `docs/explanation/aggregates.md` explains the methods.
+and at most one row for each example. `docs/internals/streams.md` explains the methods.
 """
 
 from __future__ import annotations

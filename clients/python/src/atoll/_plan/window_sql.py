@@ -2,7 +2,7 @@
 
 An event counts from when it is visible until the start of the window has passed it. Joining each example
 with the events in its windows would take quadratic time for a hot key. So sums and extremes each have their
-own method, as do the classes of `ranked_sql`. `docs/explanation/aggregates.md` illustrates the methods.
+own method, as do the classes of `ranked_sql`. `docs/internals/streams.md` illustrates the methods.
 """
 
 from __future__ import annotations

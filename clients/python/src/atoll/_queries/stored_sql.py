@@ -1,7 +1,7 @@
 """The queries for a view that stores rows. This module has no IO.
 
 For each example and feature, the change with the largest version wins among those that the example can see.
-Then the TTL and the default apply. `docs/explanation/history.md` says why an as-of join cannot do that.
+Then the TTL and the default apply. `docs/internals/history.md` says why an as-of join cannot do that.
 
 A change may set only some features, so each feature can have its own winner. But usually they are written
 together. A first, cheap query finds such *groups*, and the main query looks for one winner for each group.

@@ -140,7 +140,7 @@ fn version(row: &Value) -> (Option<i64>, Option<i64>) {
     (row["event_time"].as_i64(), row["_write_time"].as_i64())
 }
 
-/// Returns the change that decides a feature for an example, as `docs/explanation/history.md`
+/// Returns the change that decides a feature for an example, as `docs/internals/history.md`
 /// defines it.
 fn join<'a>(rows: &'a [Value], id: i64, feature: &str, millis: u64) -> Option<&'a Value> {
     let time = Some(millis * 1_000);
