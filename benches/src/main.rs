@@ -21,7 +21,7 @@ use anyhow::{Context as _, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
 use cli::build_profile::{IS_QUICK_BUILD, QUICK_BUILD_NOTE};
 use lookup::report::{self, ReportScope};
-use results::{ResultPage, ResultRow};
+use results::ResultRow;
 use scale::RowShape;
 use server_process::ATOLL_COMMANDS;
 use std::{
@@ -35,8 +35,7 @@ use std::{
 enum BenchmarkName {
     /// A feed lookup on one node, compared with a server that returns the same bytes and with Redis
     Quick,
-    /// Like `quick`, and larger lookups, matrices, HTTP, three nodes and writes. Saves a table and a
-    /// plot in benches/results
+    /// Like `quick`, and larger lookups, matrices, HTTP, three nodes and writes
     Report,
     /// The store alone
     Store,
@@ -54,11 +53,11 @@ enum BenchmarkName {
     /// A feed lookup with an OIDC token, compared with one with an access token
     Tokens,
     /// A store of `--rows` wide rows and four times as many narrow ones: loads, a restart, cold rows beside Kvrocks and
-    /// fio, an export; and feed lookups with one call in flight, and over 3, 6 and 12 nodes. Saves a table and a plot in
-    /// benches/results (takes minutes for each million rows)
+    /// fio, an export; and feed lookups with one call in flight, and over 3, 6 and 12 nodes (takes minutes for each
+    /// million rows)
     Scale,
     /// Loads `--rows` rows of `--shape`, overwrites them twice under lookups, kills, restarts and verifies the node.
-    /// Saves a table and a plot over time in benches/results (can take hours)
+    /// Saves a plot over time beside this program (can take hours)
     LongRun,
     /// What aggregate views write to the log and to other regions at 100,000 events a second, with and without
     /// overlays. No node runs
@@ -97,7 +96,7 @@ struct BenchmarkArguments {
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
 
-    /// Only check that the benchmark works: do little work, accept a quick build, and save no results
+    /// Only check that the benchmark works: do little work, and accept a quick build
     #[arg(long)]
     smoke: bool,
 
@@ -148,15 +147,13 @@ fn main() -> anyhow::Result<()> {
     }
     let window = smoke::shorten(Duration::from_secs(arguments.seconds), Duration::from_millis(300));
     let rows = smoke::shorten(arguments.rows, 2_000);
-    let machine = machine::describe();
-    println!("{machine}\n");
+    println!("{}\n", machine::describe());
     let mut result_rows: Vec<ResultRow> = Vec::new();
     if arguments.benchmark == BenchmarkName::Quick {
         result_rows.extend(report::measure(ReportScope::Quick, window, baseline)?);
     }
     if arguments.benchmark == BenchmarkName::Report {
         result_rows.extend(report::measure(ReportScope::Full, window, baseline)?);
-        results::save_report(&machine, &result_rows)?;
     }
     let is_selected = |benchmark| [benchmark, BenchmarkName::All].contains(&arguments.benchmark);
     if is_selected(BenchmarkName::Store) {
@@ -188,24 +185,14 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Scale {
         result_rows.extend(scale::measure(rows, window, baseline)?);
-        let command =
-            format!("scale --rows {rows}{}", baseline.map_or("", |_| " --baseline PROGRAM"));
-        let text = "A wide row has 40 float32 and 18 int64, a narrow one two keys, an int64 and a float32.";
-        let page = ResultPage { name: "scale", title: "Scale", command: &command, text };
-        page.save(&machine, &result_rows, &results::plot_cpu(&result_rows))?;
     }
     if arguments.benchmark == BenchmarkName::LongRun {
-        let shape = arguments.shape.view();
         let (results, plot) = scale::long_run::measure(arguments.shape, rows)?;
         result_rows.extend(results);
-        let name = format!("long-run-{shape}");
-        let command = format!("long-run --shape {shape} --rows {rows}");
-        let text = "During the overwrites, 500 lookups of 51 random rows come in two of every ten seconds.";
-        ResultPage { name: &name, title: "A long run", command: &command, text }.save(
-            &machine,
-            &result_rows,
-            &plot,
-        )?;
+        let name = format!("long-run-{}.svg", arguments.shape.view());
+        let path = std::env::current_exe()?.with_file_name(name);
+        std::fs::write(&path, plot)?;
+        println!("saved the plot as {}\n", path.display());
     }
     print!("{}", results::format_table(&result_rows));
     Ok(())

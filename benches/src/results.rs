@@ -1,8 +1,7 @@
 //! Benchmark results, and the table in which they are printed.
 
-use crate::smoke;
 use hdrhistogram::Histogram;
-use std::{fs, path::Path, time::Duration};
+use std::time::Duration;
 
 /// One row of the results table. Cells without a measurement are empty.
 #[derive(Debug, Clone, Default)]
@@ -123,74 +122,6 @@ fn format_number(number: f64) -> String {
         medium if medium >= 10.0 => format!("{medium:.1}"),
         small => format!("{small:.2}"),
     }
-}
-
-/// Saves a table and a plot in `benches/results`, under today's date.
-pub fn save_report(machine: &str, result_rows: &[ResultRow]) -> anyhow::Result<()> {
-    let page = ResultPage {
-        name: "report",
-        title: "Lookups and writes",
-        command: "report",
-        text: "Unless a row says otherwise, a lookup reads one customer and 50 articles with 58 features.",
-    };
-    page.save(machine, result_rows, &plot_cpu(result_rows))
-}
-
-/// A page in `benches/results`.
-pub struct ResultPage<'a> {
-    /// The end of its file name.
-    pub name: &'a str,
-    pub title: &'a str,
-    /// The arguments of this program.
-    pub command: &'a str,
-    pub text: &'a str,
-}
-
-impl ResultPage<'_> {
-    /// Saves the page and its plot under today's date.
-    pub fn save(&self, machine: &str, result_rows: &[ResultRow], plot: &str) -> anyhow::Result<()> {
-        if smoke::is_enabled() {
-            return Ok(());
-        }
-        let Self { name, title, command, text } = self;
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
-        let today = jiff::Timestamp::now().strftime("%Y-%m-%d").to_string();
-        let name = format!("{today}-{name}");
-        let page = format!(
-            "# {title}, {today}\n\nFrom `cargo run --release -p benches -- {command}`.\n{text}\nCPU times are those of \
-             the servers.\n\nMachine: {machine}.\n\n{}\n![Plot]({name}.svg)\n",
-            format_table(result_rows)
-        );
-        fs::write(folder.join(format!("{name}.md")), page)?;
-        fs::write(folder.join(format!("{name}.svg")), plot)?;
-        println!("saved as benches/results/{name}.md\n");
-        Ok(())
-    }
-}
-
-/// Draws a bar for each row that has a CPU time, as SVG.
-pub fn plot_cpu(result_rows: &[ResultRow]) -> String {
-    let bars = result_rows.iter().filter_map(|row| Some((&row.name, row.cpu?)));
-    let longest = bars.clone().map(|(_, cpu)| cpu).max().unwrap_or_default();
-    let height = 40 + 24 * bars.clone().count();
-    let mut svg = format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' width='760' height='{height}' font-family='sans-serif' \
-         font-size='13'>\n<rect width='100%' height='100%' fill='white'/>\n\
-         <text x='290' y='18'>CPU time of the servers for each request</text>\n"
-    );
-    for ((name, cpu), y) in bars.zip((44..).step_by(24)) {
-        let width = 400.0 * ratio(cpu, longest);
-        let color = if name.starts_with("Atoll") { "teal" } else { "gray" };
-        svg += &format!(
-            "<text x='280' y='{y}' text-anchor='end'>{name}</text>\n\
-             <rect x='290' y='{}' width='{width:.0}' height='16' fill='{color}'/>\n\
-             <text x='{:.0}' y='{y}'>{} µs</text>\n",
-            y - 13,
-            296.0 + width,
-            format_micros(cpu)
-        );
-    }
-    svg + "</svg>\n"
 }
 
 /// Formats all rows as one Markdown table.

@@ -53,8 +53,7 @@ DEFINITIONS = """\
 ## Definitions as classes
 
 The classes in `atoll.definitions` let you write definitions in Python instead of YAML. Their
-arguments match the [settings in definition files](registry.md#settings).
-The guide to [testing a model server](../how-to/test-a-model-server.md) shows a complete example.
+arguments match the [settings in definition files](definitions.md).
 
 Passing None to a definition class is the same as omitting the setting from a file. To remove an
 existing default or source, pass `atoll.definitions.NULL`, which stands for YAML's `null`. A

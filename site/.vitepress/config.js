@@ -13,8 +13,8 @@ import { buildSidebar, EXCLUDED, ROOT, toSitePath } from "./pages.js";
 const repository = process.env.ATOLL_REPOSITORY_URL;
 const icon = `data:image/svg+xml;base64,${readFileSync(path.join(ROOT, "console/assets/icon.svg"), "base64")}`;
 
-/** These pages record the project's past, and would bury the pages that describe its present. */
-const NOT_SEARCHED = /^(benches\/|docs\/decisions\/|docs\/plan\.md|CHANGELOG\.md)/;
+/** These pages record the project's past and its plans, and would bury the pages that describe its present. */
+const NOT_SEARCHED = /^(docs\/plan\.md|CHANGELOG\.md)/;
 
 // VitePress sends the functions in `miniSearch` to the browser as text, so they cannot use other names of this file.
 const search = {
@@ -75,9 +75,9 @@ export default defineConfig({
     logo: icon,
     nav: [
       { text: "Tutorial", link: "/docs/tutorial" },
-      { text: "Guides", link: "/docs/how-to/", activeMatch: "/docs/how-to/" },
-      { text: "How it works", link: "/docs/explanation/", activeMatch: "/docs/explanation/" },
-      { text: "Reference", link: "/docs/reference/", activeMatch: "/docs/reference/" },
+      { text: "Guides", link: "/docs/how-to/count-events", activeMatch: "/docs/how-to/" },
+      { text: "Reference", link: "/docs/reference/definitions", activeMatch: "/docs/reference/" },
+      { text: "Internals", link: "/docs/internals/requests", activeMatch: "/docs/internals/" },
     ],
     sidebar: buildSidebar(),
     outline: [2, 3],

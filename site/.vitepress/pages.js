@@ -1,4 +1,4 @@
-// Decides which Markdown files become pages, and builds the sidebar from the index pages of docs/.
+// Decides which Markdown files become pages, and builds the sidebar from the README's table of pages.
 
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
@@ -7,15 +7,9 @@ import { fileURLToPath } from "node:url";
 
 export const ROOT = fileURLToPath(new URL("../..", import.meta.url));
 
-/** In these files, each `##` section that lists pages becomes a group of the sidebar. */
-const INDEXES = [
-  "docs/README.md",
-  "docs/how-to/README.md",
-  "docs/explanation/README.md",
-  "docs/reference/README.md",
-];
-/** Matches a list item or a table row that begins with a link to a whole page. */
-const INDEX_ENTRY = /^[-|] \[(?<text>[^\]]+)\]\((?<target>[^)#]+\.md)\)/gm;
+/** Matches a row of the table of pages. Each row becomes a group of the sidebar. */
+const TABLE_ROW = /^\| (?<part>\w+) \| (?<links>\[.*) \|$/gm;
+const PAGE_LINK = /\[(?<text>[^\]]+)\]\((?<page>[^)#]+\.md)\)/g;
 
 function listFiles(...options) {
   const output = execFileSync("git", ["ls-files", "-z", "--others", "--exclude-standard", ...options], {
@@ -43,28 +37,22 @@ function toLink(page) {
   return `/${toSitePath(page).replace(/(index)?\.md$/, "")}`;
 }
 
-function readGroups(index) {
-  const sections = readFileSync(path.join(ROOT, index), "utf8").split(/^## /m).slice(1);
-  const groups = sections.map((section) => ({
-    text: section.split("\n")[0],
+function readGroups() {
+  const [, table] = readFileSync(path.join(ROOT, "README.md"), "utf8").split("\n## The manual\n");
+  return Array.from(table.matchAll(TABLE_ROW), ({ groups: { part, links } }) => ({
+    text: part,
     collapsed: true,
-    items: Array.from(section.matchAll(INDEX_ENTRY), ({ groups: { text, target } }) => ({
-      text,
-      link: toLink(path.join(path.dirname(index), target)),
-    })),
+    items: Array.from(links.matchAll(PAGE_LINK), ({ groups: { text, page } }) => ({ text, link: toLink(page) })),
   }));
-  return groups.filter((group) => group.items.length > 0);
 }
 
 /** Returns the groups of the sidebar. Throws if a reader could not reach a page from there. */
 export function buildSidebar() {
-  const groups = INDEXES.flatMap(readGroups);
+  const groups = readGroups();
   const links = new Set(groups.flatMap((group) => group.items).map((item) => item.link));
-  const unlisted = PAGES.filter(
-    (page) => /^docs\/(?!decisions\/|plan\.md)/.test(page) && !INDEXES.includes(page),
-  ).filter((page) => !links.has(toLink(page)));
+  const unlisted = PAGES.filter((page) => /^docs\/(?!plan\.md)/.test(page) && !links.has(toLink(page)));
   if (unlisted.length > 0) {
-    throw new Error(`List these pages in the README.md of their folder: ${unlisted.join(", ")}`);
+    throw new Error(`List these pages in the table of README.md: ${unlisted.join(", ")}`);
   }
   return groups;
 }

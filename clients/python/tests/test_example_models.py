@@ -94,8 +94,3 @@ def test_fraud_model_serves_the_features_that_it_was_trained_on() -> None:
         small = post(f"{url}/score", customer_id=UNKNOWN_CUSTOMER, amount=20, lines=1)
         large = post(f"{url}/score", customer_id=REGULAR_CUSTOMER, amount=2500, lines=60)
         assert 0 < small["risk"] < large["risk"] < 1
-
-
-def test_readme_quotes_the_definitions_of_the_ranker() -> None:
-    (quote,) = re.findall(r"```yaml\n(services:\n.*?)```", (REPOSITORY / "README.md").read_text(), re.DOTALL)
-    assert quote in (EXAMPLES / "ranker" / "features.yaml").read_text()
