@@ -3,6 +3,10 @@
 //!
 //! The packed variant is derived from the public descriptors here, so the two cannot diverge: every
 //! repeated field of fixed width becomes `repeated bytes`, and so do the strings of columns.
+//!
+//! The generated code of the public schema copies a column element by element, although its bytes
+//! on the wire are already what the gateway needs. The fields are `repeated bytes` because a packed
+//! field may arrive in several pieces, of which a `bytes` field would keep only the last.
 
 use heck::ToSnakeCase as _;
 use prost::Message;

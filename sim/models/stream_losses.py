@@ -5,8 +5,12 @@ and the totals of one key. Its link to another region is one ordered stream of e
 lists event ids instead of counting them, so that a lost or repeated event shows.
 
 A build recomputes totals from entries. In the strict design, a region therefore applies a total only once it
-has the total's entries. Atoll leaves out that wait (decision 0200), and the model shows that this gives up
-`Promise.STRONG` and no other promise, provided that keys recognize repeated Kafka records.
+has the total's entries. Atoll leaves out that wait, because one shard without a primary would make every
+view of the region stale. The model shows that this gives up `Promise.STRONG` and no other promise, provided
+that keys recognize repeated Kafka records.
+
+Counting an event only after other regions have confirmed it would stop the counts while a region is cut off.
+Storing the events beside the totals would need a copy of each event for each view.
 
 The wait cannot deadlock: an entry is committed before any total that includes it, so the oldest message on
 an origin's links never waits. Only a loss breaks that argument, and a fence then ends the wait.

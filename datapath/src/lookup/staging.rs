@@ -4,6 +4,9 @@
 //! a null or nothing. Rows that are absent or unavailable, or whose cells have different event times,
 //! are listed as exceptions. Expiry, regional values and defaults are left to the assemble step,
 //! which applies them with a single `now` for the whole lookup.
+//!
+//! Rows cannot go straight into the response, because the size of each of its columns is known only
+//! after all rows have been read.
 
 mod aggregates;
 mod cached;

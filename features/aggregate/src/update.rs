@@ -2,6 +2,9 @@
 //!
 //! Each update writes one row: the overlay, or a new base that contains the overlay. An overlay names
 //! its base, and counts only beside that one. So the two rows never need to change together.
+//!
+//! Storing differences inside the store would save disk writes, but no traffic to other replicas. A
+//! row for each writer would save nothing for keys with one writer, such as users.
 
 use crate::{
     event::{Event, TopicOffset},

@@ -6,6 +6,14 @@
 //! Python client. `docs/reference/definitions.md` describes the language.
 //!
 //! Only compilation can fail. An operator that has no result for its operands returns null.
+//!
+//! Nodes compile the stored expressions again when they load the definitions. A later release must
+//! therefore never change an operator's meaning, or lower a limit of the language. String functions
+//! and time zones are left out, because each is another way for three engines to differ.
+//!
+//! DataFusion would add a third SQL dialect, CEL evaluates one row at a time, Arrow's kernels lack
+//! our rules for nulls, and Python or WebAssembly cannot be turned into SQL. Calling this crate
+//! from Python would need an extension on every Spark executor, in the server's version.
 
 mod column;
 mod compile;

@@ -1,8 +1,12 @@
 //! The log of a Delta table, as far as the history needs it: protocol 1/2, no partitions, classic checkpoints.
 //! It reads only tables that Atoll has written, and refuses one that another tool has changed.
 //!
-//! The format is that of <https://github.com/delta-io/delta/blob/master/PROTOCOL.md>. Decision 0160 says why
-//! no library writes it.
+//! The format is that of <https://github.com/delta-io/delta/blob/master/PROTOCOL.md>.
+//!
+//! No library fits. `delta_kernel` 0.30 and `deltalake-core` 1.1 need `aws-lc-rs`, a second TLS
+//! library, and the latter also brings second versions of Arrow and Parquet. `iceberg` 0.11 cannot
+//! replace files, and needs a catalog. Switch to `delta_kernel` once it builds without the feature
+//! `aws` of `object_store`.
 
 mod actions;
 pub(crate) mod json_arrow;

@@ -1,6 +1,8 @@
 //! Decides which partitions of which topics this node reads, and where it starts. Pure.
 //!
-//! A partition belongs to a shard of the region, and the shard's primary reads it (decision 0120).
+//! A partition belongs to a shard of the region, and the shard's primary reads it. Readers thus
+//! move with their shards. Hashing partitions over the nodes would need a second mechanism that
+//! decides which nodes are alive, and that fences replaced readers.
 
 use crate::{record::ViewFeature, topic::TopicDescription};
 use datapath::write::writer::ReaderToken;

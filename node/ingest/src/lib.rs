@@ -3,8 +3,8 @@
 //! Each partition of a topic belongs to a shard of the region, and the primary of that shard reads it
 //! (`assignment`). A supervisor for each source starts and stops the readers of this node
 //! (`supervisor`). A reader fetches records (`topic`), decodes them (`record`, `decoder`), writes their rows (`batch`, `reader`) and
-//! advances a checkpoint, which is stored in the region's metadata. Decision 0120 explains why a
-//! second reader does no harm.
+//! advances a checkpoint, which is stored in the region's metadata.
+//! `docs/internals/streams.md` explains why a second reader does no harm.
 
 mod assignment;
 mod batch;

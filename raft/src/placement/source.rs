@@ -2,7 +2,7 @@
 //! written. `Placement::shard_of_source` says who reads a partition.
 //!
 //! A partition belongs to a shard, and the shard's primary reads it under the shard's fencing token.
-//! Decision 0120 explains why that suffices.
+//! `docs/internals/streams.md` explains why that suffices.
 
 use proto::id::{Epoch, Incarnation, RowSetId, SourceId, SourcePartition};
 use serde::{Deserialize, Serialize};

@@ -4,6 +4,8 @@
 //! Shards are identified by their index in the fetch. Each shard has a list of candidates in order
 //! of preference. An *attempt* is one request to one node for some shards. For each shard, the
 //! first good response is used.
+//! The slower attempt is not cancelled, because its read is mostly done by then. The gateway checks
+//! `max_staleness` itself, because a replica does not know how long its response will travel.
 //!
 //! A response that is behind the request, or that lacks rows because they could not be read, is
 //! only a fallback. After it the selector asks the primary, which has all acknowledged writes, or

@@ -237,7 +237,7 @@ fn a_source_stops_before_the_first_of_a_hundred_refused_records() {
 }
 
 /// Keeps rows after a deletion from being both partial and out of order. A deletion stores one time
-/// for all features, so it cannot order such rows (decision 0152).
+/// for all features, so it cannot order such rows.
 fn make_orderable(updates: &mut [Update], are_rows_complete: bool) {
     let rows = updates.iter_mut().skip_while(|(_, features)| !features.is_empty());
     let mut newest = 0;

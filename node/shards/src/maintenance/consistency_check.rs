@@ -10,6 +10,9 @@
 //!
 //! `atoll verify` checks all shards at once. The leader of the global Raft group also checks one
 //! shard after the other in the background.
+//!
+//! A repair cannot tell whether one replica has lost a row, or another has failed to delete it. In
+//! both cases, it brings the row back on all replicas.
 
 mod comparison;
 mod handler;

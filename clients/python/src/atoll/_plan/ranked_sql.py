@@ -1,7 +1,7 @@
 """The steps for windows that need a key's individual values: lists, distinct counts and percentiles.
 
 Each class adds steps that read `events` and `keyed_examples`. Its last step has the `name` that it is given,
-and at most one row for each example. `docs/internals/streams.md` explains the methods.
+and at most one row for each example. `docs/internals/streams.md` defines the arithmetic.
 """
 
 from __future__ import annotations
@@ -105,7 +105,11 @@ class NewestEvents:
 class NewestValues:
     """The newest `n` distinct values. Any number of repeats can follow an event without pushing it off the
     list, so the method of `NewestEvents` does not apply. Instead, a segment tree over the examples of each
-    key keeps the `n` newest values in each node."""
+    key keeps the `n` newest values in each node.
+
+    Each event is stored in the nodes that cover the examples for which it is the newest one with its value.
+    An example then merges only the nodes between its leaf and the root.
+    """
 
     window: Window
     n: int
@@ -209,7 +213,8 @@ def _change_of_presence(value: str) -> str:
 
 @dataclass(frozen=True)
 class DistinctCount:
-    """The number of distinct values, without any cap."""
+    """The number of distinct values, without any cap. It rises when the running count of a value's events
+    leaves zero, and falls when that count returns to zero."""
 
     window: Window
     condition: str

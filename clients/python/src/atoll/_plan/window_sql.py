@@ -2,7 +2,7 @@
 
 An event counts from when it is visible until the start of the window has passed it. Joining each example
 with the events in its windows would take quadratic time for a hot key. So sums and extremes each have their
-own method, as do the classes of `ranked_sql`. `docs/internals/streams.md` illustrates the methods.
+own method, as do the classes of `ranked_sql`.
 """
 
 from __future__ import annotations
@@ -234,7 +234,12 @@ class Sums:
 @dataclass(frozen=True)
 class Extremes:
     """The minima and maxima of one window. They cannot be subtracted, so time is split into buckets of one
-    hop, during which no event leaves the window."""
+    hop, during which no event leaves the window.
+
+    Suppose that an example at 12:03 needs a maximum, and that the window last moved at 12:00. It gets the
+    larger of two maxima: that of the events that were in the window at 12:00, which are *carried* into its
+    bucket, and that of the events that arrived between 12:00 and 12:03.
+    """
 
     window: Window
     # The column of each extreme, by its function and its value for one event.

@@ -495,7 +495,7 @@ impl ShardDriver {
 /// Checks that the node that read rows from a Kafka topic still reads that partition.
 ///
 /// `fences` must be those that this log thread has applied: a primary that was replaced then learns
-/// both at once, and accepts no rows of the new reader (decision 0120).
+/// both at once, and accepts no rows of the new reader (`docs/internals/streams.md`).
 pub fn check_reader(
     fences: &BTreeMap<ShardId, FencingToken>,
     reader: ReaderToken,
