@@ -1,4 +1,11 @@
 //! Creates, verifies and restores backups. [`shards::backup`] describes their files.
+//!
+//! The command transfers the data, and not the nodes. Nodes would be faster for terabytes, but each
+//! would need credentials, and a local folder would be a different one on each machine.
+//!
+//! A restore needs a cluster without rows. It then writes each key once, so an old row cannot undo
+//! a deletion, and backups need not delay the collection of tombstones. Regions are matched by
+//! name, because a job's `combine` totals would count twice if they came back under another name.
 
 pub mod create;
 mod last_events;
