@@ -1,5 +1,8 @@
 //! The audit log of administrative calls on disk: `audit/audit.jsonl`, one line per entry, in at
 //! most eight files of 8 MiB. The newest file has no number.
+//!
+//! The log is not replicated, because it includes refused calls: a caller without a token could
+//! otherwise cause a Raft write with every call.
 
 use crate::config::LogSection;
 use gateway::access::{AuditLog, AuditLogEntry, AuditOutcome};

@@ -4,6 +4,9 @@
 //! The hash is a single SHA-256. Slow hashes protect passwords that people invent, but nobody can
 //! guess 256 random bits, and a slow hash would delay every call. The hash covers the cluster and
 //! the token id, so that it says nothing about the tokens of another cluster.
+//!
+//! Tokens are random instead of signed, because revoking a signed token needs a list anyway, and
+//! one stolen signing key would grant everything.
 
 use super::TokenHash;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};

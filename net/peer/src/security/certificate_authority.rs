@@ -4,6 +4,9 @@
 //! Its private key is in no log and no snapshot. The node that initializes the cluster stores it,
 //! and every voter of the registry fetches a copy. Its certificate is public and is in the
 //! registry.
+//!
+//! The key stays out of Raft, whose log and snapshots reach every process. Its file is not
+//! encrypted, because the decryption key would have to be stored beside it.
 
 use super::{
     node_identity::{CertificateRequest, NodeCredentials, public_key_bytes},
