@@ -15,8 +15,7 @@ use test_harness::{
 };
 
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ingest/recorded");
-const PAGE: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/read-kafka-topics.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/read-kafka-topics.md");
 
 /// The topics that need nothing but their records.
 const PLAIN_TOPICS: [&str; 13] = [

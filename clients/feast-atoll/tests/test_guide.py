@@ -1,4 +1,4 @@
-"""The page "From Feast + Redis to Atoll" works for the repository that `feast init` creates."""
+"""The migration steps of the page "Move from Feast" work for the repository that `feast init` creates."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from pathlib import Path
 
 import yaml
 
-PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "from-feast-and-redis.md"
+PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "from-feast.md"
+HEADING = "\n## Replace Redis with the plugin\n"
 
 
 def run(command: str, folder: Path) -> str:
@@ -28,8 +29,9 @@ def test_page_moves_a_repository(address: str, tmp_path: Path) -> None:
     # The store that the page replaces is SQLite here.
     run(f"feast apply; feast materialize-incremental {now}", folder)
 
+    steps = PAGE.read_text().split(HEADING)[1].split("\n## ")[0]
     tables: list[str] = []
-    for kind, block in re.findall(r"```(\w+)\n(.*?)```", PAGE.read_text(), re.DOTALL):
+    for kind, block in re.findall(r"```(\w+)\n(.*?)```", steps, re.DOTALL):
         block = block.replace("localhost:6570", address)
         if kind == "yaml":
             path = folder / "atoll.yaml"
