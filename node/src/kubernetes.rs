@@ -2,6 +2,15 @@
 //!
 //! No lookup, write or failover depends on the API server. It is asked for the zone at the start, for the
 //! region's Secret, and for the number of replicas.
+//!
+//! Helm and Kubernetes cannot do this work:
+//! - Secrets from Helm's `lookup` and random functions change at each rendering under Argo CD.
+//! - Helm hooks that drain a node do not run for evictions, or under tools that only render.
+//! - `persistentVolumeClaimRetentionPolicy` deletes a volume whose drain has failed, and all
+//!   volumes at zero replicas.
+//!
+//! Pods join with a token and not with their service account, because the token also names the
+//! certificate authority to trust, and works outside Kubernetes.
 
 mod api;
 mod secret;

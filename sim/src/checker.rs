@@ -5,6 +5,9 @@
 //! not complete: the history does not contain write times, so the checker accepts every response
 //! that some order of concurrent writes explains.
 //!
+//! Write times are left out because clients do not see them. A model that ran beside the cluster
+//! would be no better, since it would have to accept the cluster's own choices as the truth.
+//!
 //! # How a read is checked
 //!
 //! The history does not record write times, but it bounds them. The write time of a write lies

@@ -6,6 +6,10 @@
 //! row is cached only if its previous version was, and a row that is read only on its second read.
 //! The oldest records are evicted first, except those that were read since they were inserted:
 //! these are inserted again.
+//!
+//! The index does not point into the cache. That would save a probe, but each eviction would have
+//! to change the index under its lock. A cache library such as foyer allocates and counts
+//! references for each row, which cost more than reading the page cache.
 
 mod derived;
 mod ring;

@@ -1,5 +1,8 @@
 //! The storage engine of one node: rows in memory and on SSD. The log is the database.
 //!
+//! A key-value library would write each row to a second log. RocksDB, fjall and redb were also
+//! slower than a prototype of this design, and sled 0.34 does not fsync.
+//!
 //! The crate is synchronous over a [`disk::Disk`]: it starts no thread, reads no clock and draws no
 //! random number. Append, write, sync, commit, truncate, hint, compact and sweep are steps that
 //! `shards` or `sim` calls, so a test can stop the store after any of them. The store knows

@@ -1,5 +1,9 @@
 //! Restores a backup into an empty cluster: first the definitions, then the parts in the order of
 //! the manifest. The cluster itself stores the progress, so another run can continue.
+//!
+//! The cluster runs before the rows arrive, so that they need not fit on one node's disk. Regions
+//! keep their names: replacing them with new ones would double running totals and use up region
+//! ids. No tombstones are collected meanwhile, because restored rows have old timestamps.
 
 use super::{
     old_history::OldHistory,

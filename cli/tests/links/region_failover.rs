@@ -49,8 +49,8 @@ fn write_value(
     response
 }
 
-/// A gateway may send rows to a killed primary before it notices the broken connection. Their outcome
-/// is unknown, so it must not forward them (decision 0099).
+/// A gateway may send rows to a killed primary before it notices the broken connection. Their
+/// outcome is unknown, so it must not forward them: another region could write them a second time.
 fn wait_until_writes_leave_region(cluster: &MultiRegionCluster, region: usize) {
     let rows: Vec<Json> = (0..IDS).map(|id| json!({ "id": id, "n": 11 })).collect();
     let body = json!({ "project": "lab", "view": "counts", "rows": rows, "deadline": "5s" });

@@ -4,6 +4,9 @@
 //! The plan knows the size of values with a fixed width. Other values count as they are read from
 //! the store or arrive from another node. A lookup that does not fit fails at once and frees what it
 //! has, so that the others can finish.
+//!
+//! Reserving the largest possible response instead would let a few ordinary lookups fill the
+//! limit, because 50 strings may take 12 MiB.
 
 use super::memory::{FREE_BYTES, PendingResponses, RETRY_DELAY};
 use crate::error::ApiError;

@@ -3,6 +3,9 @@
 //!
 //! Other scans wait in the order of their arrival. A scan whose client has stopped reading is ended
 //! when another one needs its place.
+//!
+//! The limit is fixed. An adaptive one would not work, because a scan's duration depends on its
+//! client.
 
 use super::{
     AdmissionController, ConcurrencyStatus,

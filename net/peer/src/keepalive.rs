@@ -4,6 +4,8 @@
 //! grow with the square of its nodes. So a caller without open calls sends a *pause* instead of a ping. The called node
 //! sends it back, which also proves that all earlier frames have arrived. Both then stay silent until the caller sends
 //! another frame, and a failure meanwhile is noticed only after that.
+//!
+//! Closing unused connections instead would make the next lookup wait for a handshake.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},

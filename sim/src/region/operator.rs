@@ -113,7 +113,8 @@ pub async fn operate(
 ///
 /// A shard rightly waits if one in-sync replica loses its disk and the other restarts before it can
 /// take over, for example because its clock is wrong: nothing shows that the restarted log is
-/// complete (decision 0140). Here it is complete, so the checker still allows no lost write.
+/// complete, since its volume could be an older snapshot. Here it is complete, so the checker still
+/// allows no lost write.
 async fn recover_shards() -> Result<bool, Box<dyn Error>> {
     let mut admin = AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(0))?);
     let request = RecoverRequest { region: fetch_status(0).await?.region, ..Default::default() };

@@ -1,5 +1,8 @@
 //! The disk of a real machine. It uses `pread`, `pwrite` and `fdatasync`, and `RWF_NOWAIT` to read
 //! only what is in the page cache.
+//!
+//! io_uring with direct IO would need less CPU for a cold row. But it would bypass the page cache,
+//! it needs `unsafe`, and container runtimes block it by default.
 
 #![expect(
     clippy::disallowed_methods,
