@@ -5,7 +5,7 @@
         address="localhost:6570", project="shop", view="customer_activity", event_time="ts"
     ).mode("append").save()
 
-The executors need this package too. `docs/how-to/train-a-model.md` lists the options.
+The executors need this package too. `docs/how-to/batch-features.md` lists the options.
 """
 
 from __future__ import annotations
