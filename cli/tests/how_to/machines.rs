@@ -159,7 +159,7 @@ impl Machines {
         machines.iter().map(address).collect::<Vec<_>>().join(",")
     }
 
-    /// Runs commands with bash, as a person who has followed `how-to/README.md` does.
+    /// Runs commands with bash, as a person who has followed `how-to/create-a-cluster.md` does.
     pub fn run(&self, gateways: &str, commands: &str) -> CommandOutput {
         let scripts = self.dir.path().join("bin");
         let path = std::env::var("PATH").unwrap();

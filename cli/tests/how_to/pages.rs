@@ -5,28 +5,19 @@ use std::fs;
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 const BLOCK_BEGIN: &str = "```sh";
 /// Pages with tests of their own. The checks of the clients, the console and the chart run those that need Python, and
-/// `cli/tests/ingest.rs` runs the one that needs Kafka. The commands of the last page are tests
-/// themselves.
-const PAGES_WITH_OWN_TESTS: [&str; 19] = [
-    "compute-features.md",
-    "kubernetes.md",
-    "single-sign-on.md",
-    "use-the-console.md",
-    "real-requests.md",
+/// `cli/tests/ingest.rs` runs the one that needs Kafka.
+const PAGES_WITH_OWN_TESTS: [&str; 11] = [
+    "batch-features.md",
     "count-events.md",
-    "test-a-model-server.md",
-    "refresh-a-view.md",
-    "your-own-data.md",
-    "run-atoll-from-python.md",
-    "train-a-model.md",
-    "backfill.md",
-    "detect-skew.md",
-    "monitor-a-model.md",
-    "check-your-data.md",
     "from-chronon.md",
-    "from-feast-and-redis.md",
+    "from-feast.md",
+    "kubernetes.md",
+    "monitor-a-model.md",
     "read-kafka-topics.md",
-    "run-fault-tests.md",
+    "serve-a-model.md",
+    "ship-to-production.md",
+    "train-a-model.md",
+    "use-the-console.md",
 ];
 
 /// A command block: its page, without `.md`, and its text.

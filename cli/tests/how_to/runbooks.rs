@@ -8,7 +8,7 @@ use test_harness::process::wait_for;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Blocks that other tests or nobody can run, each with the reason.
-const NOT_RUN: [(&str, &str, &str); 7] = [
+const NOT_RUN: [(&str, &str, &str); 4] = [
     ("create-a-cluster", "deploy/package.sh", "it takes minutes"),
     (
         "create-a-cluster",
@@ -24,17 +24,6 @@ const NOT_RUN: [(&str, &str, &str); 7] = [
         "back-up-and-restore",
         "atoll restore --from s3://bucket/shop/2026-11-25\n",
         "it needs a new cluster: `single_node/backup.rs`",
-    ),
-    ("back-up-and-restore", "--at 10.0.1.11", "it needs a new cluster: `access/restore.rs`"),
-    (
-        "back-up-and-restore",
-        "atoll --gateway https://10.0.1.11:6570",
-        "it needs an interrupted restore: `access/restore.rs`",
-    ),
-    (
-        "disaster-recovery",
-        "atoll inspect",
-        "it needs a stopped node, a backup and a topic: `single_node/inspect.rs`",
     ),
 ];
 
@@ -173,19 +162,19 @@ fn create_cluster(runbook: &mut Runbook) {
 fn manage_tokens(runbook: &mut Runbook) {
     let gateway = runbook.machines.gateways(&["eu-1"]);
     let address = [("https://eu-1.internal:6570", &*gateway)];
-    runbook.run_block("access-control", "--name \"stream job\"", &address);
+    runbook.run_block("security", "--name \"stream job\"", &address);
     let id = runbook.machines.wait_for_json(&runbook.gateways, "token list", |tokens| {
         let token = tokens.iter().find(|token| token["name"] == "model server")?;
         token["id"].as_str().map(str::to_owned)
     });
-    runbook.run_block("access-control", "atoll token revoke", &[("3f0c9a51d2e4b687", &id)]);
+    runbook.run_block("security", "atoll token revoke", &[("3f0c9a51d2e4b687", &id)]);
 }
 
 fn operate_cluster(runbook: &mut Runbook) {
-    runbook.run_block("README", "export ATOLL_GATEWAY", &[]);
-    runbook.run_block("restart-and-upgrade", "systemctl restart", &[]);
-    runbook.run_block("restart-and-upgrade", "atoll upgrade finalize", &[]);
-    runbook.run_block("certificates", "atoll authority rotate", &[]);
+    runbook.run_block("create-a-cluster", "export ATOLL_GATEWAY", &[]);
+    runbook.run_block("nodes-and-upgrades", "systemctl restart", &[]);
+    runbook.run_block("nodes-and-upgrades", "atoll upgrade finalize", &[]);
+    runbook.run_block("security", "atoll authority rotate", &[]);
     let check = format!("{ROOT}/deploy/observability/check.sh");
     let without_installation = [
         ("deploy/observability/check.sh install", "true"),
@@ -200,7 +189,7 @@ fn operate_cluster(runbook: &mut Runbook) {
         workers.lines().filter(|line| line.contains(" gossip ") && line.contains("running"));
     assert!(gossips.count() > 1 && !workers.contains("does not answer"), "{workers}");
     runbook.run_block("troubleshooting", "atoll debug bundle", &[]);
-    runbook.run_block("disaster-recovery", "atoll recover", &[]);
+    runbook.run_block("back-up-and-restore", "atoll recover", &[]);
     runbook.run_block("erase-data", "atoll erase", &[]);
     runbook.run_block("erase-data", "--status", &[]);
     let backup = runbook.machines.work_dir().join("backup");
@@ -208,14 +197,14 @@ fn operate_cluster(runbook: &mut Runbook) {
     runbook.run_block("back-up-and-restore", "atoll backup --to", &backup);
     let store = format!("file://{}", runbook.machines.work_dir().join("store").display());
     let store = [("s3://features/eu", &*store)];
-    let output = runbook.run_block("change-the-object-store", "set-object-store", &store);
+    let output = runbook.run_block("regions", "set-object-store", &store);
     assert!(output.contains("region eu begins its history"), "{output}");
 }
 
 fn replace_nodes(runbook: &mut Runbook) {
     runbook.join("eu-4");
     runbook.wait_until_serving("eu-4");
-    runbook.run_block("add-or-replace-a-node", "atoll node drain eu-4", &[]);
+    runbook.run_block("nodes-and-upgrades", "atoll node drain eu-4", &[]);
 
     // The machine of eu-2 is lost, with its disk.
     let old = runbook.wait_until_serving("eu-2");
@@ -226,7 +215,7 @@ fn replace_nodes(runbook: &mut Runbook) {
         is_lost.then_some(())
     });
     runbook.wait_until_fully_replicated();
-    runbook.run_block("add-or-replace-a-node", "scp join-token", &[]);
+    runbook.run_block("nodes-and-upgrades", "scp join-token", &[]);
     runbook.machines.wait_for_json(&runbook.gateways, "node list", |nodes| {
         nodes.iter().all(|node| node["id"] != *old).then_some(())
     });
@@ -235,13 +224,13 @@ fn replace_nodes(runbook: &mut Runbook) {
 
 fn operate_regions(runbook: &mut Runbook) {
     runbook.run_block("regions", "atoll region list", &[]);
-    runbook.run_block("add-or-remove-a-region", "atoll region add ap", &[]);
+    runbook.run_block("regions", "atoll region add ap", &[]);
     let confirmation = [("--accept-loss", "--accept-loss --cluster shop-prod")];
-    runbook.run_block("add-or-remove-a-region", "decommission ap --accept-loss", &confirmation);
+    runbook.run_block("regions", "decommission ap --accept-loss", &confirmation);
     runbook.gateways = runbook.machines.gateways(&["us-1"]);
-    runbook.run_block("add-or-remove-a-region", "atoll region drain eu", &[]);
+    runbook.run_block("regions", "atoll region drain eu", &[]);
     let removal = "atoll region decommission eu";
-    let output = runbook.run_block("add-or-remove-a-region", removal, &[]);
+    let output = runbook.run_block("regions", removal, &[]);
     assert!(output.contains("voters of the global group"), "{output}");
     // The machines of eu are lost with their votes. The cluster must still accept changes.
     runbook.machines.kill(&["eu-1", "eu-2", "eu-3"]);
