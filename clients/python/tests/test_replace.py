@@ -283,8 +283,10 @@ def test_json_lines_must_mention_each_feature_in_some_file(shop: atoll.Client, t
 
 
 def test_commands_of_the_guide_work(atoll_address: str, tmp_path: Path) -> None:
-    page = (REPOSITORY / "docs" / "how-to" / "refresh-a-view.md").read_text()
-    replace, undo, restore = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    page = (REPOSITORY / "docs" / "how-to" / "batch-features.md").read_text()
+    (replace,) = re.findall(r"atoll load .* --replace\n", page)
+    (undo,) = re.findall(r"atoll view undo item_sales .*\n", page)
+    (restore,) = re.findall(r"`(atoll view restore item_sales .*?)`", page)
     (tmp_path / "atoll").symlink_to(find_binary())
     variables = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "ATOLL_GATEWAY": atoll_address}
 
@@ -293,7 +295,7 @@ def test_commands_of_the_guide_work(atoll_address: str, tmp_path: Path) -> None:
         result = subprocess.run(["bash", "-ec", commands], cwd=tmp_path, env=variables, capture_output=True)
         return f"{result.returncode} {(result.stdout + result.stderr).decode()}"
 
-    with atoll.Client(atoll_address, project="shop") as client:
+    with atoll.Client(atoll_address, project="catalog") as client:
         define(client)
         assert re.match("0 .*now has 3 rows instead of 0", run(replace, new_rows(a=1, b=2, c=3)), re.DOTALL)
         assert re.match("1 .*has 1 row, and the view has 3", run(replace, new_rows(a=9)), re.DOTALL)
