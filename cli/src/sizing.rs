@@ -10,8 +10,7 @@ mod measurements;
 use datapath::admission::MAX_PENDING_RESPONSE_BYTES;
 use measurements::{
     APPEND_SECONDS, EVENT_LINK_BYTES, EVENT_LOG_BYTES, EVENT_SECONDS, RANKER_FETCHED_BYTES,
-    RANKER_REPORT, REMOTE_LOOKUP_FACTOR, REPORT, STREAMS_REPORT, UPSERT_SECONDS, VOLUME_REPORT,
-    WINDOWS_REPORT, lookup_seconds, ranker_seconds,
+    REMOTE_LOOKUP_FACTOR, REPORT, UPSERT_SECONDS, lookup_seconds, ranker_seconds,
 };
 use proto::plural::counted;
 use replication::limits::MAX_UNCOMMITTED_BYTES;
@@ -228,17 +227,14 @@ fn disk(load: &SizingInput) -> Vec<ResourceRequirement> {
 }
 
 fn cores(load: &SizingInput) -> Vec<ResourceRequirement> {
-    let (lookup_time, workload, report) = match load.lookup_kind {
+    let (lookup_time, workload) = match load.lookup_kind {
         LookupKind::Ranker => (
             ranker_seconds(load.rows_per_lookup),
-            "94 features from six views, with the items on every node (--item-rows), on 2 GHz Xeon cores",
-            RANKER_REPORT,
+            "94 features from six views, with the items on every node (--item-rows)",
         ),
-        LookupKind::Stored => (
-            lookup_seconds(load.rows_per_lookup) * REMOTE_LOOKUP_FACTOR,
-            "58 stored features, on AMD EPYC cores",
-            REPORT,
-        ),
+        LookupKind::Stored => {
+            (lookup_seconds(load.rows_per_lookup) * REMOTE_LOOKUP_FACTOR, "58 stored features")
+        }
     };
     let lookups = load.lookups_per_second * lookup_time / load.cpu_utilization;
     let writes = load.writes_per_second * load.copies * UPSERT_SECONDS / load.cpu_utilization;
@@ -249,7 +245,7 @@ fn cores(load: &SizingInput) -> Vec<ResourceRequirement> {
             "cores for lookups",
             Amount::Cores(lookups),
             format!(
-                "{:.0} µs per lookup of {workload} (--lookup), {busy:.0} % busy (--busy): {report}",
+                "{:.0} µs per lookup of {workload} (--lookup), {busy:.0} % busy (--busy): {REPORT}",
                 lookup_time * 1e6
             ),
         ),
@@ -258,7 +254,7 @@ fn cores(load: &SizingInput) -> Vec<ResourceRequirement> {
             "cores for writes",
             Amount::Cores(writes),
             format!(
-                "{:.1} µs per row and replica on an AMD EPYC core, {busy:.0} % busy: {REPORT}; the \
+                "{:.1} µs per row and replica, {busy:.0} % busy: {REPORT}; the \
                  cost of replication was not measured",
                 UPSERT_SECONDS * 1e6
             ),
@@ -326,7 +322,7 @@ fn streams(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
             "write_cores",
             load.events_per_second * load.copies * APPEND_SECONDS / load.cpu_utilization,
             format!(
-                "{:.1} µs per event and replica, in batches of 1,000: {STREAMS_REPORT}",
+                "{:.1} µs per event and replica, in batches of 1,000: {REPORT}",
                 APPEND_SECONDS * 1e6
             ),
         ),
@@ -347,7 +343,7 @@ fn views(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
         (sizing::row_bytes(load.key_bytes, bytes) + sizing::row_bytes(load.key_bytes, 0)) as f64;
     let events = load.events_per_second * load.views_per_event;
     let window = StoreConfig::default().deduplication_window;
-    let logged = format!("at most {EVENT_LOG_BYTES} bytes per event and view: {VOLUME_REPORT}");
+    let logged = format!("at most {EVENT_LOG_BYTES} bytes per event and view: {REPORT}");
     let stored = format!("{bytes} bytes per key (--event-key-bytes)");
     vec![
         (
@@ -366,7 +362,7 @@ fn views(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
             "write_cores",
             events * load.copies * EVENT_SECONDS / load.cpu_utilization,
             format!(
-                "{:.1} µs per event, view and replica, on a slower Xeon core: {WINDOWS_REPORT}",
+                "{:.1} µs per event, view and replica, in batches of 1,000: {REPORT}",
                 EVENT_SECONDS * 1e6
             ),
         ),
@@ -374,7 +370,7 @@ fn views(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
         (
             "region_network",
             events / load.regions * (load.regions - 1.0) * EVENT_LINK_BYTES,
-            format!("at most {EVENT_LINK_BYTES} bytes per event and view: {VOLUME_REPORT}"),
+            format!("at most {EVENT_LINK_BYTES} bytes per event and view: {REPORT}"),
         ),
     ]
 }

@@ -1,34 +1,35 @@
-//! The measured CPU costs of lookups and writes, for rows with 58 features.
+//! The measured costs of lookups and writes.
 
-/// The page that has all numbers, and describes the machine.
-pub(super) const REPORT: &str = "benches/results/2026-12-30-scale.md";
-/// CPU time of a lookup with 50 candidates on one node.
-const LOOKUP_OF_50_SECONDS: f64 = 79.0e-6;
+/// The page that has these numbers, and describes the workloads and the machine.
+pub(super) const REPORT: &str = "docs/performance.md";
+
+/// CPU time of a lookup with 50 candidates and 58 features on one node.
+const LOOKUP_OF_50_SECONDS: f64 = 81e-6;
 /// The same with 500 candidates.
-const LOOKUP_OF_500_SECONDS: f64 = 360e-6;
+const LOOKUP_OF_500_SECONDS: f64 = 481e-6;
 /// How many times more a lookup costs if its rows are on other nodes than its gateway.
-pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 220e-6 / LOOKUP_OF_50_SECONDS;
+pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 232e-6 / LOOKUP_OF_50_SECONDS;
 /// CPU time to write one row durably on one node, from the request to the disk.
-pub(super) const UPSERT_SECONDS: f64 = 12.3e-6;
+pub(super) const UPSERT_SECONDS: f64 = 27e-6;
 
-pub(super) const RANKER_REPORT: &str = "benches/results/2027-01-03-ranker.md";
 /// CPU time of all processes for a ranker's lookup of 500 candidates, in a cluster of twelve nodes.
-const RANKER_OF_500_SECONDS: f64 = 1_660e-6;
+const RANKER_OF_500_SECONDS: f64 = 1.67e-3;
 /// What that lookup fetches from other nodes: 30 floats of the user, and 12 for each of 20 categories.
 pub(super) const RANKER_FETCHED_BYTES: f64 = 1_080.0;
 
-pub(super) const WINDOWS_REPORT: &str = "benches/results/2026-12-31-windows.md";
-/// CPU time of an event from Kafka on one node, with keys by Zipf's law.
-pub(super) const EVENT_SECONDS: f64 = 15.7e-6;
-pub(super) const VOLUME_REPORT: &str = "benches/results/2026-12-30-aggregates.md";
-/// What an update of a key with events in all regions adds to a log: 20.7 MB for 3 × 8,539 updates.
-pub(super) const EVENT_LOG_BYTES: f64 = 810.0;
-/// What it sends to another region: 2.58 MB for 8,539 updates.
-pub(super) const EVENT_LINK_BYTES: f64 = 305.0;
-
-pub(super) const STREAMS_REPORT: &str = "benches/results/2027-01-02-events.md";
-/// CPU time to append an event to a log and to archive it, with 1,000 events in a request.
-pub(super) const APPEND_SECONDS: f64 = 5.7e-6;
+/// CPU time of an event of a stream with one view, with 1,000 events in a request.
+const EVENT_WITH_ONE_VIEW_SECONDS: f64 = 13.8e-6;
+/// The same with four views.
+const EVENT_WITH_FOUR_VIEWS_SECONDS: f64 = 34.8e-6;
+/// CPU time to count an event in one view.
+pub(super) const EVENT_SECONDS: f64 =
+    (EVENT_WITH_FOUR_VIEWS_SECONDS - EVENT_WITH_ONE_VIEW_SECONDS) / 3.0;
+/// CPU time to append an event to its stream and to archive it.
+pub(super) const APPEND_SECONDS: f64 = EVENT_WITH_ONE_VIEW_SECONDS - EVENT_SECONDS;
+/// What an update of a key with events in all regions adds to a log.
+pub(super) const EVENT_LOG_BYTES: f64 = 816.0;
+/// What it sends to another region.
+pub(super) const EVENT_LINK_BYTES: f64 = 306.0;
 
 /// CPU time of a lookup with this many candidates and a shared row. Interpolated and extrapolated
 /// linearly from the two measurements.
@@ -49,26 +50,23 @@ mod tests {
 
     #[test]
     fn costs_equal_those_in_the_report() {
-        let read =
-            |path| std::fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR")));
-        let report = read(REPORT).unwrap() + &read(WINDOWS_REPORT).unwrap();
-        for (name, seconds) in [
-            ("Atoll, gRPC", lookup_seconds(50.0)),
-            ("Atoll, 1 + 500 rows", lookup_seconds(500.0)),
-            ("Atoll, a gateway and 3 nodes", lookup_seconds(50.0) * REMOTE_LOOKUP_FACTOR),
-            ("Atoll, durable write, each row", UPSERT_SECONDS),
-            ("Atoll: an event, by Zipf's law", EVENT_SECONDS),
+        let path = format!("{}/../{REPORT}", env!("CARGO_MANIFEST_DIR"));
+        let report = std::fs::read_to_string(path).unwrap().replace('\n', " ");
+        let in_cluster = lookup_seconds(50.0) * REMOTE_LOOKUP_FACTOR;
+        let micros_of_event = |views: f64| (APPEND_SECONDS + views * EVENT_SECONDS) * 1e6;
+        for figure in [
+            format!("| Atoll, 50 articles | {:.0} µs |", lookup_seconds(50.0) * 1e6),
+            format!("| Atoll, 500 articles | {:.0} µs |", lookup_seconds(500.0) * 1e6),
+            format!("| Atoll, a gateway and three nodes | {:.0} µs |", in_cluster * 1e6),
+            format!("| Writing 100 rows with 58 features | {:.0} µs |", UPSERT_SECONDS * 1e6),
+            format!("1,000 events to a stream with one view | {:.1} µs |", micros_of_event(1.0)),
+            format!("1,000 events to a stream with four views | {:.1} µs |", micros_of_event(4.0)),
+            format!("Together they need {:.2} ms", ranker_seconds(500.0) * 1e3),
+            format!("adds {EVENT_LOG_BYTES} bytes to the log"),
+            format!("sends {EVENT_LINK_BYTES} bytes to each other region"),
         ] {
-            let start = format!("| {name} ");
-            let row = report.lines().find(|line| line.starts_with(&start));
-            let micros = row.unwrap().split('|').nth(6).unwrap();
-            let micros: f64 = micros.trim().parse().unwrap();
-            assert!((seconds * 1e6 - micros).abs() < 0.01, "{name}: {micros}");
+            assert!(report.contains(&figure), "{REPORT} lacks {figure:?}");
         }
-        let append = format!("| 1,000 | log alone | {:.1} |", APPEND_SECONDS * 1e6);
-        assert!(read(STREAMS_REPORT).unwrap().contains(&append), "{append}");
-        let ranker = format!("| Gateway and 12 nodes | {:.0} |", ranker_seconds(500.0) * 1e6);
-        assert!(read(RANKER_REPORT).unwrap().contains(&ranker), "{ranker}");
         assert!(lookup_seconds(0.0) > 30e-6, "a lookup of one row is not free");
     }
 }

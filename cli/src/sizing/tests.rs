@@ -48,9 +48,9 @@ fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
     check_about(requirement("row_cache"), 1e9 * 272.0 * 0.2);
     check_about(requirement("rows_disk"), 1e9 * 261.0 / 0.8);
     check_about(requirement("log_disk"), 50e3 * 2.0 * 352.0 * 600.0);
-    // 173 µs per lookup, 2.78 times that if rows are on other nodes, and cores that are 50 % busy.
-    check_about(requirement("lookup_cores"), 20e3 * 173e-6 * 2.78 / 0.5);
-    check_about(requirement("write_cores"), 50e3 * 2.0 * 12.3e-6 / 0.5);
+    // 214 µs per lookup, 2.86 times that if rows are on other nodes, and cores that are 50 % busy.
+    check_about(requirement("lookup_cores"), 20e3 * 214e-6 * 2.86 / 0.5);
+    check_about(requirement("write_cores"), 50e3 * 2.0 * 27e-6 / 0.5);
     check_about(requirement("region_network"), 50e3 / 3.0 * 2.0 * 352.0);
     assert!(needs.iter().all(|need| need.name != "nodes"));
 }
@@ -62,8 +62,8 @@ fn ranker_needs_more_cores_but_fetches_only_the_rows_of_its_user() {
         amount(&estimate_requirements(&ranker, &MachineSpec::default()).unwrap(), name)
     };
     check_about(estimate(250.0, "lookup_cores"), 20e3 * ranker_seconds(500.0) / 2.0 / 0.5);
-    // A lookup of one row costs 48 µs on one node, and 2.78 times that in a cluster.
-    check_about(estimate(1.0, "lookup_cores"), 20e3 * 48.4e-6 * 2.78 / 0.5);
+    // A lookup of one row costs 37 µs on one node, and 2.86 times that in a cluster.
+    check_about(estimate(1.0, "lookup_cores"), 20e3 * 37.4e-6 * 2.86 / 0.5);
     check_about(estimate(250.0, "node_network"), 50e3 * 352.0 + 20e3 * 1_080.0);
 }
 
@@ -89,9 +89,9 @@ fn event_counts_once_for_its_stream_and_once_for_each_view() {
     // A build doubles them. The stream takes 100 bytes for an event, which is 9 MB per second.
     check_about(added("index_memory"), 4e8 * 18.0 / 0.75);
     check_about(added("rows_disk"), (2e8 * 1_328.0 + 9e6 * 2.0 * 300.0) / 0.8);
-    check_about(added("log_disk"), 90e3 * 2.0 * (100.0 + 4.0 * 810.0) * 600.0);
-    check_about(added("node_network"), 90e3 * (100.0 + 4.0 * 810.0) + 30e3 * 4.0 * 100.0);
-    check_about(added("region_network"), 60e3 * (100.0 + 4.0 * 305.0));
+    check_about(added("log_disk"), 90e3 * 2.0 * (100.0 + 4.0 * 816.0) * 600.0);
+    check_about(added("node_network"), 90e3 * (100.0 + 4.0 * 816.0) + 30e3 * 4.0 * 100.0);
+    check_about(added("region_network"), 60e3 * (100.0 + 4.0 * 306.0));
     check_about(added("write_cores"), 90e3 * 2.0 * (APPEND_SECONDS + 4.0 * EVENT_SECONDS) / 0.5);
     assert!(rows.iter().all(|need| !need.source.contains("event")));
 }
@@ -101,7 +101,7 @@ fn node_count_follows_the_scarcest_resource_plus_one_spare() {
     let machine = MachineSpec {
         memory_bytes: Some(64.0 * GIB),
         disk_bytes: Some(1_000.0 * GIB),
-        cores: Some(10.0),
+        cores: Some(12.0),
     };
     let needs = estimate_requirements(&load(), &machine).unwrap();
     let nodes = needs.iter().find(|need| need.name == "nodes").unwrap();
