@@ -193,7 +193,7 @@ class TrainingMethods(ClientBase):
         credentials for that store. Never write to the table, because it would then no longer record what
         lookups returned.
 
-        The table of an aggregate view contains its events. That includes the copies from other regions
+        For an aggregate view, you get its stream's events. They include the copies from other regions
         (`_is_copy`) and the events that a later load has replaced.
 
         Args:
