@@ -4,8 +4,8 @@
 //! A call counts from the moment when its headers are read until its response is complete, so that
 //! calls in the queue of the async runtime count too. The process is overloaded if it is busy all
 //! the time and calls take long. Long calls alone are no sign of overload, because a call may wait
-//! for another node.
-//! Neither is the wait in the queue, because a backlog builds up in the socket buffers instead.
+//! for another node. Neither is the wait in the queue, because a backlog builds up in the socket
+//! buffers instead.
 //!
 //! Calls are rejected with an error instead of HTTP/2's `REFUSED_STREAM`, which has no retry delay
 //! and makes many clients retry at once.

@@ -4,6 +4,7 @@
 //! Shards are identified by their index in the fetch. Each shard has a list of candidates in order
 //! of preference. An *attempt* is one request to one node for some shards. For each shard, the
 //! first good response is used.
+//!
 //! The slower attempt is not cancelled, because its read is mostly done by then. The gateway checks
 //! `max_staleness` itself, because a replica does not know how long its response will travel.
 //!

@@ -5,6 +5,7 @@
 //! node can answer. The period doubles with each further failure. When a period ends, one lookup
 //! tries the node again. A frozen node therefore costs only an occasional hedge, and a node that
 //! recovers is soon used again.
+//!
 //! Gossip is not consulted, because it takes seconds to notice what a failed call reveals at once.
 //!
 //! Hedges are limited to one for every ten lookups, plus a reserve that is saved up.

@@ -5,6 +5,7 @@
 //! its request id, so a primary recognizes a repeated part. An earlier attempt with an unknown
 //! outcome may still succeed, however. A later refusal therefore does not mean that nothing was
 //! written.
+//!
 //! An old primary does not forward parts to its successor, because that would be a second place
 //! that must remember which outcomes are unknown.
 //!
