@@ -245,7 +245,7 @@ fn cores(load: &SizingInput) -> Vec<ResourceRequirement> {
             "cores for lookups",
             Amount::Cores(lookups),
             format!(
-                "{:.0} µs per lookup of {workload} (--lookup), {busy:.0} % busy (--busy): {REPORT}",
+                "{:.0} µs per lookup (--lookup) of {workload}, {busy:.0} % busy (--busy): {REPORT}",
                 lookup_time * 1e6
             ),
         ),
