@@ -3,9 +3,6 @@
 //!
 //! The definitions are read after the rows, so they include every schema with which a row was
 //! written.
-//!
-//! A backup does not delay the collection of tombstones. An old row could undo a deletion only if
-//! it were merged with newer data, and a restore needs an empty cluster.
 
 use super::last_events::LastEvents;
 use anyhow::bail;

@@ -4,8 +4,7 @@
 //! would need credentials, and a local folder would be a different one on each machine.
 //!
 //! A restore needs a cluster without rows. It then writes each key once, so an old row cannot undo
-//! a deletion, and backups need not delay the collection of tombstones. Regions are matched by
-//! name, because a job's `combine` totals would count twice if they came back under another name.
+//! a deletion, and backups need not delay the collection of tombstones.
 
 pub mod create;
 mod last_events;
