@@ -33,7 +33,8 @@ impl OtherUser {
     fn create_compacted_topic(&self, name: &str) {
         let topic = NewTopic::new(name, 1, TopicReplication::Fixed(1))
             .set("cleanup.policy", "compact")
-            .set("segment.ms", "7000000");
+            .set("segment.ms", "7000000")
+            .set("segment.bytes", "70000000");
         let topics = [topic];
         let options = AdminOptions::new().operation_timeout(Some(Duration::from_secs(30)));
         let results = self.runtime.block_on(self.admin.create_topics(&topics, &options));
@@ -90,8 +91,12 @@ pub fn check_repairs(broker: &KafkaBroker) {
     other_user.create_compacted_topic(&compacted.name);
     ensure_topic(&compacted, &brokers).unwrap();
     let settings = other_user.topic_settings(&compacted.name);
-    let expected =
-        [("cleanup.policy", "delete"), ("retention.ms", "3600000"), ("segment.ms", "7000000")];
+    let expected = [
+        ("cleanup.policy", "delete"),
+        ("retention.ms", "3600000"),
+        ("segment.ms", "600000"),
+        ("segment.bytes", "70000000"),
+    ];
     for (key, value) in expected {
         assert_eq!(settings[key], value, "{key}");
     }

@@ -1,6 +1,8 @@
 //! What all Kafka clients of a node share: the brokers, their credentials, and the errors of librdkafka.
 
+pub mod retention;
 pub mod settings;
+pub mod topic_settings;
 
 use parking_lot::Mutex;
 use rdkafka::{

@@ -5,7 +5,7 @@ use crate::{
     record::schema_registry::SchemaRegistryClient,
     topic::{SourceTopic, SourceTopicConfig, SourceTopicError, TopicProvider},
 };
-use kafka::settings::KafkaSettings;
+use kafka::{retention::TopicRetention, settings::KafkaSettings};
 use proto::{
     environment::Clock,
     id::RegionId,
@@ -24,6 +24,7 @@ pub struct SourceConnector {
     pub topics: Arc<dyn TopicProvider>,
     pub catalogs: watch::Receiver<Arc<Catalog>>,
     pub clock: Arc<dyn Clock>,
+    pub dead_letter_retention: TopicRetention,
 }
 
 impl SourceConnector {
@@ -44,6 +45,7 @@ impl SourceConnector {
             brokers: self.settings.source_brokers(options.brokers.as_deref(), region_kafka),
             group: format!("atoll.{name}"),
             dead_letter_topic: format!("atoll.dead.{name}"),
+            dead_letter_retention: self.dead_letter_retention,
             owner: format!("{cluster}.{}.{}", self.region, plan.source.id),
         };
         self.topics.open(config)

@@ -132,6 +132,7 @@ fn start_node(
             topics: Arc::new(topics.clone()),
             catalogs: catalogs.clone(),
             clock: Arc::clone(&environment.clock),
+            dead_letter_retention: kafka::retention::TopicRetention::from_millis(0),
         },
         environment: Arc::new(environment),
         table: SourceProgressTable::default(),

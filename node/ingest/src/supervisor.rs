@@ -68,6 +68,13 @@ pub async fn supervise_source(service: Arc<IngestService>, mut plans: SourcePlan
     }
 }
 
+/// A failure does not hold up the source. `atoll erase --status` tries again, and reports it.
+async fn limit_dead_letter_retention(topic: Arc<dyn SourceTopic>) {
+    if let Err(error) = topic.limit_dead_letter_retention().await {
+        tracing::warn!(%error, "the retention of a source's dead letters could not be limited");
+    }
+}
+
 impl IngestService {
     fn report_error(&self, progress: &SourceProgress, error: &str) {
         let now = self.environment.clock.now().wall_millis();
@@ -113,12 +120,15 @@ impl SourceSupervisor {
         let connector = &service.connector;
         let credentials = CredentialsWatch::start(&connector.settings);
         let decoder = connector.open_decoder(&plan);
+        let topic = connector.open_topic(&plan)?;
+        let decoder = Arc::new(decoder?);
+        tokio::spawn(limit_dead_letter_retention(Arc::clone(&topic)));
         Ok(Self {
             credentials,
             service: Arc::clone(service),
             progress: Arc::clone(progress),
-            topic: connector.open_topic(&plan)?,
-            decoder: Arc::new(decoder?),
+            topic,
+            decoder,
             description: None,
             readers: BTreeMap::new(),
             tasks: JoinSet::new(),

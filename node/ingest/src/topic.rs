@@ -5,6 +5,7 @@
     reason = "these are the real and the in-memory Kafka clients, which the simulator chooses between"
 )]
 
+mod dead_letter_retention;
 mod dead_letters;
 mod kafka_topics;
 mod memory;
@@ -15,7 +16,7 @@ pub use memory::MemoryTopics;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kafka::BrokerConfig;
+use kafka::{BrokerConfig, retention::TopicRetention};
 use proto::{id::SourcePartition, reason::RequestError};
 use raft::placement::source::TopicIdentity;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,7 @@ pub struct SourceTopicConfig {
     pub group: String,
     /// The topic for records that cannot be used.
     pub dead_letter_topic: String,
+    pub dead_letter_retention: TopicRetention,
     /// Identifies the cluster, the region and the source. Others may use the same topics.
     pub owner: String,
 }
@@ -89,6 +91,9 @@ pub trait SourceTopic: Send + Sync {
         pass: TopicPass,
         letters: Vec<DeadLetter>,
     ) -> Result<(), SourceTopicError>;
+
+    /// Shortens the retention of the topic for dead letters, if that exists and keeps them too long.
+    async fn limit_dead_letter_retention(&self) -> Result<(), SourceTopicError>;
 
     /// Commits offsets to the consumer group. Failures are ignored, as nothing reads them back.
     fn commit(&self, offsets: &BTreeMap<SourcePartition, u64>);

@@ -48,6 +48,7 @@ use crate::{
 use datapath::{lookup::LookupCounts, traffic::TrafficLog, write::writer::ShardWriter};
 use gateway::access::AccessGuard;
 use ingest::{SourceConnector, SourceOperator, SourceProgressTable};
+use kafka::retention::TopicRetention;
 use migrate::{erasures::ErasureInheritor, events::Importer};
 use peer::Dispatcher;
 use runtime::workers::Workers;
@@ -318,6 +319,7 @@ fn start_shared_parts(
         topics: Arc::clone(&components.topics),
         catalogs: global.catalogs(),
         clock: node.clock(),
+        dead_letter_retention: TopicRetention::for_dead_letters(node.settings.store.erase_within.0),
     };
     let source_operator = Arc::new(SourceOperator {
         global: Arc::clone(global),

@@ -5,7 +5,7 @@
 //! fenced all earlier producers, and leaves out the letters before it.
 
 use super::{DeadLetter, TopicPass};
-use kafka::BrokerConfig;
+use kafka::{BrokerConfig, retention::TopicRetention};
 use parking_lot::Mutex;
 use proto::{environment::Clock as _, id::SourcePartition};
 use rdkafka::{
@@ -116,12 +116,17 @@ impl DeadLetterWriter {
         source_topic: &str,
         name: &str,
         owner: &str,
+        retention: TopicRetention,
     ) -> KafkaResult<Self> {
         let mut config = brokers.config();
         let admin: AdminClient<DefaultClientContext> = config.create()?;
+        let settings = retention.settings();
         // -1 means the default of the brokers.
-        let topic = NewTopic::new(name, 1, TopicReplication::Fixed(-1))
+        let mut topic = NewTopic::new(name, 1, TopicReplication::Fixed(-1))
             .set("max.message.bytes", MAX_LETTER_BYTES);
+        for (key, value) in &settings {
+            topic = topic.set(key, value);
+        }
         let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
         // If the topic can neither be found nor created, the first letter fails.
         admin.create_topics(&[topic], &options).await?;

@@ -7,13 +7,14 @@
 use super::{
     DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
     SourceTopicConfig, SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
+    dead_letter_retention,
     dead_letters::{DeadLetterWriter, REQUEST_TIMEOUT, partition_number},
     native::{describe_topic, read_headers, read_high_watermark},
 };
 use async_trait::async_trait;
 use bytes::BytesMut;
 use futures::{FutureExt as _, StreamExt as _};
-use kafka::{BrokerConfig, LastError};
+use kafka::{BrokerConfig, LastError, retention::TopicRetention};
 use proto::id::SourcePartition;
 use rdkafka::{
     Message, Offset, TopicPartitionList,
@@ -35,12 +36,20 @@ pub struct KafkaTopics;
 
 impl TopicProvider for KafkaTopics {
     fn open(&self, config: SourceTopicConfig) -> Result<Arc<dyn SourceTopic>, SourceTopicError> {
-        let SourceTopicConfig { name, brokers, group, dead_letter_topic, owner } = config;
+        let SourceTopicConfig {
+            name,
+            brokers,
+            group,
+            dead_letter_topic,
+            dead_letter_retention,
+            owner,
+        } = config;
         let brokers = brokers.map_err(|error| SourceTopicError(error.to_string()))?;
         let consumer = open_consumer(&brokers, &group).map_err(to_topic_error)?;
         Ok(Arc::new(KafkaTopic(Arc::new(TopicClients {
             name,
             dead_letter_topic,
+            dead_letter_retention,
             owner,
             brokers,
             consumer: Some(Arc::new(consumer)),
@@ -55,6 +64,7 @@ struct KafkaTopic(Arc<TopicClients>);
 struct TopicClients {
     name: String,
     dead_letter_topic: String,
+    dead_letter_retention: TopicRetention,
     owner: String,
     brokers: BrokerConfig,
     /// `None` only while the clients are dropped.
@@ -246,6 +256,25 @@ impl SourceTopic for KafkaTopic {
         }))
     }
 
+    async fn limit_dead_letter_retention(&self) -> Result<(), SourceTopicError> {
+        let TopicClients { brokers, dead_letter_topic: name, .. } = &*self.0;
+        if dead_letter_retention::limit(brokers, name, self.0.dead_letter_retention).await? {
+            return Ok(());
+        }
+        let exists = self.run(|clients| {
+            let name = Some(clients.dead_letter_topic.as_str());
+            let metadata = clients.consumer().fetch_metadata(name, REQUEST_TIMEOUT)?;
+            Ok(metadata.topics().iter().any(|topic| !topic.partitions().is_empty()))
+        });
+        if exists.await? {
+            return Err(SourceTopicError(format!(
+                "the brokers do not show how long topic {name} keeps dead letters; permit Atoll \
+                 the operations DescribeConfigs and AlterConfigs on that topic"
+            )));
+        }
+        Ok(())
+    }
+
     async fn send_dead_letters(
         &self,
         pass: TopicPass,
@@ -253,7 +282,15 @@ impl SourceTopic for KafkaTopic {
     ) -> Result<(), SourceTopicError> {
         let clients = &self.0;
         let name = &self.0.dead_letter_topic;
-        let open = || DeadLetterWriter::open(&clients.brokers, &clients.name, name, &clients.owner);
+        let open = || {
+            DeadLetterWriter::open(
+                &clients.brokers,
+                &clients.name,
+                name,
+                &clients.owner,
+                clients.dead_letter_retention,
+            )
+        };
         let opened = clients.dead_letters.get_or_try_init(open).await;
         opened.map_err(to_topic_error)?;
         // A process that stops would wait for a task of `spawn_blocking`, and so for the brokers.

@@ -219,6 +219,10 @@ impl SourceTopic for OpenMemoryTopic {
         })?
     }
 
+    async fn limit_dead_letter_retention(&self) -> Result<(), SourceTopicError> {
+        Ok(())
+    }
+
     fn commit(&self, _: &BTreeMap<SourcePartition, u64>) {}
 }
 

@@ -1,13 +1,17 @@
 //! Creates a region's topic according to the settings, and repairs an existing topic that links
 //! cannot use.
 
-use kafka::{BrokerConfig, KafkaLogContext, without_repetitions};
+use kafka::{
+    BrokerConfig, KafkaLogContext,
+    retention::TopicRetention,
+    topic_settings::{self, TopicSettings},
+    without_repetitions,
+};
 use proto::limits::LINK_RECORD_BYTES;
 use rdkafka::{
     ClientContext,
     admin::{
-        AdminClient, AdminOptions, AlterConfig, ConfigResource, ConfigSource, NewPartitions,
-        NewTopic, ResourceSpecifier, TopicReplication,
+        AdminClient, AdminOptions, NewPartitions, NewTopic, ResourceSpecifier, TopicReplication,
     },
     config::RDKafkaLogLevel,
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
@@ -143,11 +147,8 @@ impl TopicConfig {
 
     /// The settings of a new topic.
     fn settings(&self) -> Vec<(&'static str, String)> {
-        let mut settings = vec![
-            ("cleanup.policy", "delete".to_owned()),
-            ("retention.ms", self.retention_ms.to_string()),
-            ("max.message.bytes", REQUIRED_MESSAGE_BYTES.to_string()),
-        ];
+        let mut settings = TopicRetention::from_millis(self.retention_ms).settings();
+        settings.push(("max.message.bytes", REQUIRED_MESSAGE_BYTES.to_string()));
         if self.replication > 2 {
             settings.push(("min.insync.replicas", "2".to_owned()));
         }
@@ -158,21 +159,13 @@ impl TopicConfig {
     /// have no key, which a compacted topic refuses. With a small size limit, the first large entry
     /// would block its stream. With a longer retention, erased data would stay in the topic for
     /// longer than `atoll erase` promises.
-    fn unsuitable_settings(&self, found: &ConfigResource) -> Vec<(&'static str, String)> {
-        let is_suitable = |key: &str| {
-            let value = found.get(key).and_then(|entry| entry.value.as_deref());
-            let number = value.and_then(|value| value.parse::<u64>().ok());
-            match key {
-                "cleanup.policy" => value == Some("delete"),
-                "retention.ms" => number.is_some_and(|retention| retention <= self.retention_ms),
-                "max.message.bytes" => {
-                    number.is_some_and(|bytes| bytes >= REQUIRED_MESSAGE_BYTES as u64)
-                }
-                _ => true,
-            }
-        };
-        let mut settings = self.settings();
-        settings.retain(|(key, _)| !is_suitable(key));
+    fn unsuitable_settings(&self, found: &TopicSettings) -> Vec<(&'static str, String)> {
+        let retention = TopicRetention::from_millis(self.retention_ms);
+        let mut settings = retention.find_missing(|key| found.get(key));
+        let max_bytes = found.get("max.message.bytes").and_then(|bytes| bytes.parse().ok());
+        if max_bytes < Some(REQUIRED_MESSAGE_BYTES) {
+            settings.push(("max.message.bytes", REQUIRED_MESSAGE_BYTES.to_string()));
+        }
         settings
     }
 }
@@ -314,15 +307,13 @@ impl TopicAdmin<'_> {
         Err(self.unsuitable_settings_error(&found, &unsuitable, cause))
     }
 
-    fn describe(&self) -> Result<ConfigResource, TopicError> {
+    fn describe(&self) -> Result<TopicSettings, TopicError> {
         let name = &self.topic.name;
         let resources = [ResourceSpecifier::Topic(name)];
         let call = self.client.describe_configs(&resources, &options());
         let results = self.runtime.block_on(call);
         let results = results.map_err(|error| self.topic.broker_error("describe", error))?;
-        let found = results.into_iter().find_map(Result::ok);
-        // The library does not report a refusal, but returns no settings.
-        found.filter(|found| !found.entries.is_empty()).ok_or_else(|| {
+        TopicSettings::from_response(results).ok_or_else(|| {
             self.unsuitable(
                 "has unknown settings".to_owned(),
                 "the brokers refuse to show them to this user".to_owned(),
@@ -347,24 +338,12 @@ impl TopicAdmin<'_> {
         Ok(false)
     }
 
-    /// Changes settings of the topic. This request replaces all of the topic's own settings, so it
-    /// repeats the others.
     fn change_settings(
         &self,
-        found: &ConfigResource,
+        found: &TopicSettings,
         changes: &[(&'static str, String)],
     ) -> Result<(), TopicError> {
-        let mut change = AlterConfig::new(ResourceSpecifier::Topic(&self.topic.name));
-        let own_settings = found.entries.iter();
-        for entry in own_settings.filter(|entry| entry.source == ConfigSource::DynamicTopic) {
-            if let Some(value) = &entry.value {
-                change = change.set(&entry.name, value);
-            }
-        }
-        for (key, value) in changes {
-            change = change.set(key, value);
-        }
-        let changes = [change];
+        let changes = [found.to_change(&self.topic.name, changes)];
         let call = self.client.alter_configs(&changes, &options());
         self.run("change the settings of", call).map(drop)
     }
@@ -383,22 +362,15 @@ impl TopicAdmin<'_> {
 
     fn unsuitable_settings_error(
         &self,
-        found: &ConfigResource,
+        found: &TopicSettings,
         unsuitable: &[(&'static str, String)],
         cause: &str,
     ) -> TopicError {
         let problems = unsuitable.iter().map(|(key, needed)| {
-            let value = found.get(key).and_then(|entry| entry.value.as_deref());
-            format!("{key} = {} and needs {needed}", value.unwrap_or("unknown"))
+            format!("{key} = {} and needs {needed}", found.get(key).unwrap_or("unknown"))
         });
         let problems: Vec<String> = problems.collect();
-        let changes: Vec<String> =
-            unsuitable.iter().map(|(key, needed)| format!("{key}={needed}")).collect();
-        let command = format!(
-            "kafka-configs.sh --alter --entity-type topics --entity-name {} --add-config {}",
-            self.topic.name,
-            changes.join(",")
-        );
+        let command = topic_settings::to_command(&self.topic.name, unsuitable);
         self.unsuitable(format!("has {}", problems.join(", ")), cause.to_owned(), &command)
     }
 
