@@ -2,7 +2,10 @@
 //! token.
 
 use crate::streams::StreamHead;
-use proto::token::StreamPosition;
+use proto::{
+    id::{Incarnation, Sequence},
+    token::StreamPosition,
+};
 
 /// Whether a replica has applied a token's position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +21,10 @@ pub enum TokenCoverage {
 /// Compares `position` with the stream's head at the commit point. `applied` is None if the replica
 /// has no entry of the stream.
 pub fn check_coverage(applied: Option<&StreamHead>, position: StreamPosition) -> TokenCoverage {
+    // The token is from before the stream's first entry.
+    if position == (StreamPosition { incarnation: Incarnation(0), sequence: Sequence(0) }) {
+        return TokenCoverage::Covered;
+    }
     let Some(head) = applied else {
         return TokenCoverage::NotYet;
     };
@@ -46,7 +53,6 @@ mod tests {
     use super::*;
     use crate::streams::{DrainState, EndedIncarnation, decode_incarnations, encode_incarnations};
     use proto::id::Revision;
-    use proto::id::{Incarnation, Sequence};
 
     fn head() -> StreamHead {
         let ended = |incarnation, last_sequence| EndedIncarnation {
@@ -81,6 +87,13 @@ mod tests {
             assert_eq!(check_coverage(Some(&head()), position), expected, "{position:?}");
             assert_eq!(check_coverage(None, position), TokenCoverage::NotYet);
         }
+    }
+
+    #[test]
+    fn token_from_before_the_first_entry_is_always_covered() {
+        let position = StreamPosition { incarnation: Incarnation(0), sequence: Sequence(0) };
+        assert_eq!(check_coverage(Some(&head()), position), TokenCoverage::Covered);
+        assert_eq!(check_coverage(None, position), TokenCoverage::Covered);
     }
 
     #[test]
