@@ -346,6 +346,10 @@ impl state_machine::VersionedCommand for RegistryCommand {
         match &self.request {
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
             RegistryRequest::ChangeBuild {
+                change: BuildChange::Suspend { .. } | BuildChange::Resume,
+                ..
+            } => ClusterFormat::SAFE_DEFAULTS,
+            RegistryRequest::ChangeBuild {
                 change: BuildChange::FinishSlices { lists_with_long_texts, .. },
                 ..
             } if !lists_with_long_texts.is_empty() => ClusterFormat::SAFE_DEFAULTS,

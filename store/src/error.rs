@@ -117,7 +117,7 @@ pub enum TruncateError {
 /// acknowledged writes and compaction continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StoreFullError {
-    /// New keys would use more than three quarters of the index memory.
+    /// New keys would use too much of the index memory.
     #[error(
         "the index takes {used} of {limit} bytes; remove and purge views, add nodes, or raise node.memory or store.index_memory"
     )]

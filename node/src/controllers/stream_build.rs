@@ -5,6 +5,7 @@
 //! any moment, and two nodes can run it at once. `docs/internals/streams.md` has the design.
 
 mod erasures;
+pub mod room;
 mod steps;
 
 use crate::node::Node;
@@ -113,7 +114,9 @@ fn list_tasks(
     let own_slices = list_own_slices(node, stream, catalog, placement);
     for view in registry.views_of_stream(stream.definition.id) {
         let Some(generations) = registry.generations.get(&view.id) else { continue };
-        if let Some((generation, build)) = generations.running_build() {
+        if let Some((generation, build)) = generations.running_build()
+            && build.suspended_by.is_none()
+        {
             for (&origin, pending) in &build.pending_slices {
                 if registry.builder_of(&stream.definition, origin) == Some(region)
                     && !pending.is_disjoint(&own_slices)

@@ -288,7 +288,9 @@ pub(super) fn start(
         restore_writer.clone(),
         Arc::clone(&handlers.lag),
     );
-    workers.spawn("stream-build", Arc::new(builder), stream_build::run);
+    let builder = Arc::new(builder);
+    workers.spawn("stream-build", Arc::clone(&builder), stream_build::run);
+    workers.spawn("stream-build-room", builder, stream_build::room::run);
     start_erasure(node, eraser, restore_writer.clone(), workers);
     start_migration(node, backup_reader, restore_writer, Arc::clone(&handlers.lag), workers);
     Ok((guard, shared, handlers))

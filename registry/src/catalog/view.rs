@@ -324,6 +324,12 @@ impl CatalogView {
         Some(generations.replacement?.generation)
     }
 
+    /// Whether this is a generation that a build or a replacement is still writing.
+    pub fn is_unfinished(&self) -> bool {
+        let unfinished = self.generations.as_ref().and_then(|generations| generations.replacement);
+        unfinished.is_some_and(|unfinished| unfinished.generation == self.row_set)
+    }
+
     /// Refuses a write that the switch to a replacement would drop.
     pub fn check_not_being_replaced(&self) -> Result<(), RequestError> {
         if self.replacement().is_none_or(|replacement| replacement == self.row_set) {

@@ -14,7 +14,8 @@ use aggregate::AggregateSchema;
 use proto::{
     event_stream::{KafkaOffset, KafkaOffsets},
     id::{
-        FeatureId, RegionId, Revision, RowSetId, SchemaVersion, SourceId, SourcePartition, ViewId,
+        FeatureId, NodeId, RegionId, Revision, RowSetId, SchemaVersion, SourceId, SourcePartition,
+        ViewId,
     },
     reason::{ErrorReason, RequestError},
     time::EventTime,
@@ -100,6 +101,9 @@ pub struct Build {
     /// The lists from which the build has left out events, because their texts are too long.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lists_with_long_texts: BTreeSet<FeatureId>,
+    /// The node that had no room for the last attempt. Nobody computes slices while this is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspended_by: Option<NodeId>,
 }
 
 /// A step of a build.
@@ -119,6 +123,13 @@ pub enum BuildChange {
     ReportProblem {
         message: String,
     },
+    /// Drops the generation, because it does not fit on a node, and begins an empty one that waits for
+    /// [`Self::Resume`].
+    Suspend {
+        node: NodeId,
+        problem: String,
+    },
+    Resume,
     /// Switches to the generation. The proposer has checked that all regions have its rows.
     Complete {
         complete_at_millis: u64,
@@ -208,12 +219,15 @@ impl Generations {
     }
 
     fn switch_to_build(&mut self, next: Switch) {
-        for retired in &mut self.retired {
-            let limit = next.at_millis + OLDER_GENERATION_MILLIS;
-            retired.drop_at_millis = retired.drop_at_millis.min(limit);
-        }
+        self.drop_retired_soon_after(next.at_millis);
         self.replacement = None;
         self.switch_to(next, false);
+    }
+
+    fn drop_retired_soon_after(&mut self, millis: u64) {
+        for retired in &mut self.retired {
+            retired.drop_at_millis = retired.drop_at_millis.min(millis + OLDER_GENERATION_MILLIS);
+        }
     }
 
     /// Returns whether any generation has got further [`Build::overdue_fields`].
@@ -449,10 +463,16 @@ impl Registry {
             has_lost_history: false,
             has_old_layout: false,
             lists_with_long_texts: BTreeSet::new(),
+            suspended_by: None,
         }
     }
 
-    fn begin_build(&mut self, view: &View, generations: &mut Generations, now_millis: u64) {
+    fn begin_build<'a>(
+        &mut self,
+        view: &View,
+        generations: &'a mut Generations,
+        now_millis: u64,
+    ) -> &'a mut Build {
         let generation = self.next_ids.take_generation();
         let mut build = self.new_build(view, now_millis);
         let residency = self.residencies.get(&view.residency);
@@ -468,7 +488,25 @@ impl Registry {
             expires_at_millis: u64::MAX,
             began_at_millis: None,
         });
-        generations.builds.insert(generation, build);
+        generations.builds.entry(generation).or_insert(build)
+    }
+
+    /// Also makes room by dropping the generations that any view of a stream has served before.
+    fn suspend_build(&mut self, id: ViewId, node: NodeId, problem: String, now_millis: u64) {
+        let view = Arc::clone(&self.views[&id]);
+        let mut generations = Generations::clone(&self.generations[&id]);
+        generations.replacement = None;
+        generations.forget_dropped_builds();
+        let build = self.begin_build(&view, &mut generations, now_millis);
+        build.problem = Some(problem);
+        build.suspended_by = Some(node);
+        self.generations.insert(id, Arc::new(generations));
+        for generations in self.generations.values_mut() {
+            if !generations.builds.is_empty() && !generations.retired.is_empty() {
+                let switched_at = generations.current.at_millis;
+                Arc::make_mut(generations).drop_retired_soon_after(switched_at);
+            }
+        }
     }
 
     /// All generations share one expiry watermark, so the longest window of any of them decides.
@@ -547,6 +585,15 @@ impl Registry {
             BuildChange::ReportProblem { message } => {
                 let earlier = build.problem.replace(message);
                 (earlier != build.problem).then(|| format!("fail to build {label}"))
+            }
+            BuildChange::Suspend { node, problem } => {
+                self.suspend_build(id, node, problem, now_millis);
+                Some(format!("suspend the build of {label}"))
+            }
+            BuildChange::Resume => {
+                build.suspended_by.take()?;
+                build.problem = None;
+                Some(format!("resume the build of {label}"))
             }
             BuildChange::Complete { complete_at_millis } => {
                 if !build.has_all_slices() || now_millis < build.ready_at_millis {

@@ -14,7 +14,7 @@ use crate::{
 use proto::{
     event_stream::{KafkaOffset, KafkaOffsets, LoadId},
     format::ClusterFormat,
-    id::{FeatureId, RegionId, RowSetId, SourceId, SourcePartition, ViewId},
+    id::{FeatureId, NodeId, RegionId, RowSetId, SourceId, SourcePartition, ViewId},
     reason::ErrorReason::{IncompatibleChange, InvalidDefinition},
     state_machine::StateMachine as _,
     time::EventTime,
@@ -491,4 +491,30 @@ streams:
         rule.unwrap().blanked_fields.len()
     };
     assert_eq!(["user", "session"].map(count_blanked_fields), [3, 2]);
+}
+
+#[test]
+fn suspended_build_frees_its_rows_and_older_generations_and_can_be_resumed() {
+    let mut registry = registry_with(&news());
+    load(&mut registry, 1, 95, 96).unwrap();
+    finish_build(&mut registry);
+    load(&mut registry, 2, 96, 97).unwrap();
+    let too_large = running(&registry).unwrap();
+    let soon = NOW_MILLIS + 31_000;
+    assert_eq!(registry.views_with_expired_generations(soon), []);
+
+    let suspend = BuildChange::Suspend { node: NodeId(3), problem: "no room".into() };
+    assert!(change_build(&mut registry, too_large, suspend.clone()));
+    assert!(!change_build(&mut registry, too_large, suspend), "a second node reports it too");
+    assert!(!registry.row_sets(&registry.views[&VIEW]).contains(&too_large));
+    assert_eq!(registry.views_with_expired_generations(soon), [VIEW]);
+    let (waiting, build) = registry.generations[&VIEW].running_build().unwrap();
+    assert_eq!((build.suspended_by, build.problem.as_deref()), (Some(NodeId(3)), Some("no room")));
+
+    assert!(change_build(&mut registry, waiting, BuildChange::Resume));
+    assert!(!change_build(&mut registry, waiting, BuildChange::Resume));
+    let (_, build) = registry.generations[&VIEW].running_build().unwrap();
+    assert_eq!((build.suspended_by, &build.problem), (None, &None));
+    finish_build(&mut registry);
+    assert_eq!(running(&registry), None);
 }

@@ -242,6 +242,23 @@ fn index_warns_before_it_is_full_and_frees_the_memory_of_removed_rows() {
 }
 
 #[test]
+fn new_generation_runs_out_of_room_before_live_writes_do() {
+    let settings = StoreConfig { index_memory_bytes: 160_000, ..settings() };
+    let (store, mut writer, _) = Store::open(Arc::new(FaultDisk::new(1)), settings).unwrap();
+    let room_when_empty = store.room_for_generation(&[]);
+    for first_key in (0..8_000).step_by(100) {
+        if store.check_room_for_generation().is_ok() {
+            let rows: Vec<_> = (first_key..first_key + 100).map(|key| put(key, 1)).collect();
+            write(&mut writer, SHARD, &rows);
+        }
+    }
+    assert!(matches!(store.check_room_for_generation(), Err(StoreFullError::IndexMemory { .. })));
+    store.check_write(SHARD, [(ROW_SET, hash(ROW_SET, 9_000))]).unwrap();
+    assert!(store.room_for_generation(&[]) < 0.0);
+    assert!((store.room_for_generation(&[ROW_SET]) - room_when_empty).abs() < 0.01);
+}
+
+#[test]
 fn rows_are_counted_and_kept_while_thousands_of_row_sets_are_dropped() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);

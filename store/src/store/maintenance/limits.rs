@@ -10,6 +10,10 @@ pub(crate) const DISK_RESERVE_FRACTION: f64 = 0.05;
 const RESERVE_SEGMENTS: u64 = 4;
 /// New keys are accepted while the index uses at most this many quarters of its memory.
 pub(crate) const MAX_INDEX_QUARTERS: u64 = 3;
+/// A build or a replacement must leave live writes some of the index and the disk, so it stops at this
+/// share of the index memory, and at this multiple of the disk's reserve.
+const GENERATION_INDEX_FRACTION: f64 = 0.7;
+const GENERATION_RESERVE_FACTOR: f64 = 1.25;
 
 /// How close the index is to refusing new keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -37,6 +41,45 @@ impl Store {
             return Err(StoreFullError::IndexMemory { used, limit });
         }
         Ok(())
+    }
+
+    /// Whether a build or a replacement may add more rows to its generation.
+    pub fn check_room_for_generation(&self) -> Result<(), StoreFullError> {
+        if self.index_room(0) < 0.0 {
+            let limit = self.settings.index_memory_bytes;
+            return Err(StoreFullError::IndexMemory { used: self.index_bytes(), limit });
+        }
+        if self.disk_room(0) < 0.0 {
+            let (free, total) = self.free_and_total_bytes();
+            return Err(StoreFullError::Disk { free, total });
+        }
+        Ok(())
+    }
+
+    /// The share of the index memory or of the disk, whichever is smaller, that builds and replacements
+    /// could still fill if the store had no rows of these row sets. It is negative beyond their limit.
+    pub fn room_for_generation(&self, without: &[RowSetId]) -> f64 {
+        let mut index_bytes = 0;
+        let mut disk_bytes = 0;
+        for shard in self.all_shards() {
+            let rows = shard.rows.read();
+            for index in without.iter().filter_map(|row_set| rows.index.row_set(*row_set)) {
+                index_bytes += index.bytes();
+                disk_bytes += index.contents().usage.bytes;
+            }
+        }
+        self.index_room(index_bytes).min(self.disk_room(disk_bytes))
+    }
+
+    fn index_room(&self, freed_bytes: u64) -> f64 {
+        let used = self.index_bytes().saturating_sub(freed_bytes);
+        GENERATION_INDEX_FRACTION - used as f64 / self.settings.index_memory_bytes as f64
+    }
+
+    fn disk_room(&self, freed_bytes: u64) -> f64 {
+        let (free, total) = self.free_and_total_bytes();
+        let reserve = self.reserve_bytes(total) as f64 * GENERATION_RESERVE_FACTOR;
+        (free.saturating_add(freed_bytes) as f64 - reserve) / total as f64
     }
 
     /// Whether one of these rows is not in the shard's index yet.

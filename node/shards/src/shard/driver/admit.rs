@@ -123,7 +123,11 @@ impl ShardDriver {
         }
         self.check_erasures_are_known(part)?;
         let rows = || part.rows.iter().map(|row| (row.row_set, row.hash.with_row_set(row.row_set)));
-        let own_disk_check = self.writer.store().check_write(part.shard, rows());
+        let own_disk_check = if self.fills_new_generation(write) {
+            self.writer.store().check_room_for_generation()
+        } else {
+            self.writer.store().check_write(part.shard, rows())
+        };
         let configuration = self.replicas.get(&part.shard).and_then(ReplicaProtocol::configuration);
         let other_disks_check = configuration
             .map_or(Ok(()), |configuration| self.disk_space.check(self.host.node, configuration));
@@ -163,11 +167,20 @@ impl ShardDriver {
         })
     }
 
+    /// Whether a build or a replacement sends the part. Followers also write to the generation of a
+    /// build, but live events must not wait for room.
+    fn fills_new_generation(&self, write: &PartWriteRequest) -> bool {
+        write.part().rows.iter().all(|row| {
+            self.catalog.view(row.row_set).is_some_and(|view| {
+                view.is_unfinished() && (view.feed().is_none() || is_from_build(write))
+            })
+        })
+    }
+
     /// Whether a follower or a build sends the part. A quota must stop only new events, because a
     /// stream frees its space by counting, archiving and deleting the events that it has.
     fn is_work_of_stream(&self, write: &PartWriteRequest) -> bool {
-        let is_build =
-            matches!(write.batch.kind.event_origin(), Some(EventOrigin::WindowBuild { .. }));
+        let is_build = is_from_build(write);
         write.part().rows.iter().all(|row| {
             self.catalog.view(row.row_set).is_some_and(|view| {
                 view.feed().is_some() || view.is_stream() && (is_build || !row.content.is_event())
@@ -553,6 +566,10 @@ fn min_write_time(clock: &HybridClock, wall_millis: u64, complete: Hlc) -> Hlc {
 /// Returns the key under which the shard deduplicates a piece.
 fn deduplication_key(write: &PartWriteRequest, piece_index: u16) -> (RequestId, RequestPartNumber) {
     (write.batch.id.for_piece(piece_index), write.request_part())
+}
+
+fn is_from_build(write: &PartWriteRequest) -> bool {
+    matches!(write.batch.kind.event_origin(), Some(EventOrigin::WindowBuild { .. }))
 }
 
 #[cfg(test)]
