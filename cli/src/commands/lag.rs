@@ -111,6 +111,7 @@ mod tests {
             blocked: vec![BlockedLinks {
                 reason: "set the clocks of the two regions".to_owned(),
                 shards: 2,
+                shard_ids: vec![0, 4],
             }],
         };
         let node_staleness = |origin: &str, micros| NodeStaleness {
@@ -137,7 +138,11 @@ mod tests {
                 shards: 64,
                 entries: Some(12),
                 bytes: None,
-                blocked: vec![BlockedLinks { reason: "start the brokers".to_owned(), shards: 1 }],
+                blocked: vec![BlockedLinks {
+                    reason: "start the brokers".to_owned(),
+                    shards: 1,
+                    shard_ids: vec![7],
+                }],
             }],
             excluded_regions: vec!["ap".to_owned()],
         }
@@ -152,8 +157,8 @@ mod tests {
             "region eu",
             "eu 0.104s this region",
             "us unknown 2 blocked, 62 live",
-            "! replication from us is blocked for 2 shards: set the clocks of the two regions",
-            "! replication to us is blocked for 1 shard: start the brokers",
+            "! replication from us is blocked for 2 shards (0, 4): set the clocks of the two regions",
+            "! replication to us is blocked for 1 shard (7): start the brokers",
             "us 64 12 unknown",
             "eu-1 eu 0.104s, us unknown 64",
             "eu-2 does not answer",

@@ -8,6 +8,9 @@ use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 use wire::v1;
 
+/// How many shards a sentence about blocked streams names.
+const MAX_NAMED_SHARDS: usize = 8;
+
 /// How stale reads can be.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct LagJson {
@@ -103,13 +106,24 @@ impl NodeLagJson {
     }
 }
 
+/// Counts the shards and names the first ones. A node of release 0.3.0 sends only their number.
+fn describe_shards(links: &v1::BlockedLinks) -> String {
+    let count = counted(links.shards, "shard");
+    if links.shard_ids.is_empty() {
+        return count;
+    }
+    let ids: Vec<_> = links.shard_ids.iter().take(MAX_NAMED_SHARDS).map(u32::to_string).collect();
+    let others = if links.shard_ids.len() > ids.len() { ", …" } else { "" };
+    format!("{count} ({}{others})", ids.join(", "))
+}
+
 /// Describes for people why replication streams make no progress: one sentence for each reason.
 pub fn describe_blocked_streams(lag: &v1::LagResponse) -> Vec<String> {
     let describe = |streams: String, blocked: &[v1::BlockedLinks]| {
         let sentence = |links: &v1::BlockedLinks| {
             format!(
                 "replication {streams} is blocked for {}: {}",
-                counted(links.shards, "shard"),
+                describe_shards(links),
                 links.reason
             )
         };
@@ -152,7 +166,11 @@ mod tests {
             origin: "us".into(),
             staleness_us: None,
             links: vec![count("live", 3), count("gap", 0), count("blocked", 1)],
-            blocked: vec![v1::BlockedLinks { reason: "set the clocks".into(), shards: 1 }],
+            blocked: vec![v1::BlockedLinks {
+                reason: "set the clocks".into(),
+                shards: 1,
+                shard_ids: vec![2],
+            }],
         };
         let age = |origin: &str, micros| v1::NodeStaleness {
             origin: origin.into(),
@@ -176,7 +194,11 @@ mod tests {
                 shards: 4,
                 entries: None,
                 bytes: Some(7),
-                blocked: vec![v1::BlockedLinks { reason: "start the brokers".into(), shards: 4 }],
+                blocked: vec![v1::BlockedLinks {
+                    reason: "start the brokers".into(),
+                    shards: 4,
+                    shard_ids: vec![0, 1, 2, 3],
+                }],
             }],
             excluded_regions: vec!["ap".into()],
         });
@@ -185,10 +207,10 @@ mod tests {
             "origins": { "eu": "0.104s", "us": null },
             "links": { "us": {
                 "shards": { "live": 3, "blocked": 1 },
-                "blocked": [{ "reason": "set the clocks", "shards": 1 }],
+                "blocked": [{ "reason": "set the clocks", "shards": 1, "shard_ids": [2] }],
             } },
             "outboxes": [{ "regions": ["eu", "us"], "shards": 4, "entries": null, "bytes": 7,
-                "blocked": [{ "reason": "start the brokers", "shards": 4 }] }],
+                "blocked": [{ "reason": "start the brokers", "shards": 4, "shard_ids": [0, 1, 2, 3] }] }],
             "excluded_regions": ["ap"],
             "nodes": [
                 { "node": "eu-1", "reachable": true, "readable_shards": 4, "staleness": "0.104s",

@@ -224,13 +224,13 @@ impl LagInputs<'_> {
 
     fn links(&self, origin: RegionId) -> (Vec<v1::LinkCount>, Vec<v1::BlockedLinks>) {
         let mut states: BTreeMap<&'static str, u32> = BTreeMap::new();
-        let mut block_reasons: BTreeMap<&str, u32> = BTreeMap::new();
+        let mut block_reasons: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
         for shard in self.shards() {
             let report = self.primary_report(shard);
             let link = report.and_then(|report| report.links.get(&(shard, origin)));
             *states.entry(ReportedLinkState::state_name(link)).or_default() += 1;
             if let Some(reason) = link.and_then(ReportedLinkState::problem) {
-                *block_reasons.entry(reason).or_default() += 1;
+                block_reasons.entry(reason).or_default().push(shard.0.into());
             }
         }
         let count =
@@ -240,10 +240,11 @@ impl LagInputs<'_> {
 
     /// Returns why shards cannot send the streams of a residency.
     fn blocked_outboxes(&self, residency: ResidencyId) -> Vec<v1::BlockedLinks> {
-        let mut block_reasons: BTreeMap<&str, u32> = BTreeMap::new();
-        for report in self.shards().filter_map(|shard| self.primary_report(shard)) {
-            if let Some(reason) = report.outbox_problems.get(&residency) {
-                *block_reasons.entry(reason).or_default() += 1;
+        let mut block_reasons: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+        for shard in self.shards() {
+            let report = self.primary_report(shard);
+            if let Some(reason) = report.and_then(|report| report.outbox_problems.get(&residency)) {
+                block_reasons.entry(reason).or_default().push(shard.0.into());
             }
         }
         blocked_links(block_reasons)
@@ -304,10 +305,13 @@ impl LagInputs<'_> {
     }
 }
 
-/// Lists reasons with the number of shards to which each applies.
-fn blocked_links(block_reasons: BTreeMap<&str, u32>) -> Vec<v1::BlockedLinks> {
-    let to_message =
-        |(reason, shards): (&str, u32)| v1::BlockedLinks { reason: reason.to_owned(), shards };
+/// Lists reasons with the shards to which each applies.
+fn blocked_links(block_reasons: BTreeMap<&str, Vec<u32>>) -> Vec<v1::BlockedLinks> {
+    let to_message = |(reason, shard_ids): (&str, Vec<u32>)| v1::BlockedLinks {
+        reason: reason.to_owned(),
+        shards: shard_ids.len() as u32,
+        shard_ids,
+    };
     block_reasons.into_iter().take(MAX_BLOCK_REASONS).map(to_message).collect()
 }
 

@@ -223,7 +223,11 @@ fn links_are_counted_by_the_report_of_each_shards_primary() {
     assert!(response.origins[0].links.is_empty());
     assert_eq!(
         response.origins[1].blocked,
-        [v1::BlockedLinks { reason: BlockReason::NewerRecord.to_string(), shards: 1 }]
+        [v1::BlockedLinks {
+            reason: BlockReason::NewerRecord.to_string(),
+            shards: 1,
+            shard_ids: vec![0]
+        }]
     );
     let one_report = lag(&[(1, node_report(&both_shards(1, 1), Some(&first)))]);
     assert_eq!(counts(&one_report), [named("blocked", 1), named("unknown", 1)]);
@@ -243,8 +247,8 @@ fn reasons_why_streams_make_no_progress_are_counted_in_both_directions() {
     assert_eq!(
         lines,
         [
-            "replication from us is blocked for 2 shards: nothing arrives: no route",
-            "replication to us, ap is blocked for 2 shards: no topic",
+            "replication from us is blocked for 2 shards (0, 1): nothing arrives: no route",
+            "replication to us, ap is blocked for 2 shards (0, 1): no topic",
         ]
     );
 }
