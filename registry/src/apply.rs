@@ -181,6 +181,9 @@ impl Registry {
             RegistryRequest::CompleteRegionOperation { region, state_revision, target_state } => {
                 self.complete_region_operation(region, state_revision, target_state)
             }
+            RegistryRequest::RecordFinalArchive { region, state_revision } => {
+                self.record_final_archive(region, state_revision)
+            }
             RegistryRequest::CreateRegionalGroup { region, expected_number, created_by } => {
                 self.create_regional_group(region, expected_number, created_by)
             }
@@ -321,6 +324,7 @@ impl Registry {
                 operation: None,
                 store_epoch: 0,
                 store_move: None,
+                fully_archived_at: None,
             }),
         );
         Ok(vec![format!("add region {name}")])

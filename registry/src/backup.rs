@@ -9,7 +9,7 @@
 
 use super::{
     access::AccessControl,
-    region::{Region, RegionState},
+    region::{LinkTransport, Region, RegionState},
     restore::{RestoreProgress, RestoreSource},
     state::{NextIds, Registry, View},
 };
@@ -86,9 +86,25 @@ impl Registry {
     ) -> Result<Vec<String>, RequestError> {
         let begun = self.restore_progress.as_ref();
         if begun.is_some_and(|progress| progress.has_definitions() && progress.source == source) {
+            if self.is_copy != backup_registry.is_copy {
+                let word = if self.is_copy { "without" } else { "with" };
+                let message = format!(
+                    "this restore was begun {word} --replaces-original; continue it in the same \
+                     way, or restore into a new cluster"
+                );
+                return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
+            }
             return Ok(Vec::new());
         }
         self.check_can_restore()?;
+        if backup_registry.is_copy
+            && let Some(cluster) = &self.cluster_settings
+        {
+            let regions = self.regions.values().map(|region| &region.settings);
+            let kafka = regions.filter_map(|settings| settings.kafka.as_ref());
+            let brokers = kafka.flat_map(|kafka| &kafka.brokers);
+            backup_registry.check_copy_has_own_topics(&cluster.name, cluster.transport, brokers)?;
+        }
         if !backup_registry.is_consistent() {
             let message =
                 "the definitions in the backup contradict each other; restore another backup";
@@ -109,6 +125,39 @@ impl Registry {
             self.switch_to_restored_rows(now_millis);
         }
         Ok(vec![summary])
+    }
+
+    /// Fails if a copy with these settings would replicate through the topics of this cluster, whose
+    /// names consist of the names of the cluster and its regions.
+    pub fn check_copy_has_own_topics<'a>(
+        &self,
+        name: &str,
+        transport: LinkTransport,
+        mut brokers: impl Iterator<Item = &'a String>,
+    ) -> Result<(), RequestError> {
+        let has_same_names = self.cluster_settings.as_ref().is_some_and(|original| {
+            original.name == name && [original.transport, transport] == [LinkTransport::Kafka; 2]
+        });
+        let kafka = self.regions.values().filter_map(|region| region.settings.kafka.as_ref());
+        let own_brokers: BTreeSet<_> = kafka.flat_map(|kafka| &kafka.brokers).collect();
+        if has_same_names && brokers.any(|broker| own_brokers.contains(broker)) {
+            let message = format!(
+                "the new cluster has the name {name} and the Kafka brokers of the original, so both \
+                 would replicate through the same topics; create it with another cluster.name, or \
+                 add --replaces-original if the original is gone for good"
+            );
+            return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
+        }
+        Ok(())
+    }
+
+    /// What a copy appends to the names of its consumer groups and dead-letter topics, so that they
+    /// differ from those of the original and of other copies. It is empty for any other cluster.
+    pub fn copy_suffix(&self) -> String {
+        match &self.cluster_settings {
+            Some(cluster) if self.is_copy => format!(".copy-{}", cluster.id),
+            Some(_) | None => String::new(),
+        }
     }
 
     /// Fails if this cluster has other data than the backup that is to be restored.
@@ -238,6 +287,7 @@ impl Registry {
             }
         }
         self.next_ids = NextIds { region: self.next_ids.region, ..backup_registry.next_ids };
+        self.is_copy = backup_registry.is_copy;
         self.projects = backup_registry.projects;
         self.entities = backup_registry.entities;
         self.sources = backup_registry.sources;

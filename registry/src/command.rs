@@ -173,7 +173,7 @@ pub enum RegistryRequest {
     /// Since version 4.
     Restore {
         source: RestoreSource,
-        /// The registry as the backup stores it.
+        /// The registry as the backup stores it, except that `is_copy` describes this cluster.
         registry: Box<Registry>,
     },
     /// Records how many parts of a backup are loaded, counted from the first. The last part
@@ -245,6 +245,12 @@ pub enum RegistryRequest {
     ChangeModel {
         change: ModelChange,
     },
+    /// Records that a region which is being evacuated has archived its last writes. Since version 14.
+    RecordFinalArchive {
+        region: RegionId,
+        /// The command is refused if the region has entered another state since.
+        state_revision: Revision,
+    },
     /// This request and those after it are about old data. Only the crate `migrate` reads them.
     ConvertView(Value),
     #[serde(rename = "record_backfill")]
@@ -296,6 +302,7 @@ impl RegistryRequest {
             | Self::RecordNodeRemoval { .. }
             | Self::StartRegionOperation { .. }
             | Self::CompleteRegionOperation { .. }
+            | Self::RecordFinalArchive { .. }
             | Self::SetQuota { .. }
             | Self::AnnounceRestore { .. }
             | Self::RecordRestoreProgress { .. } => false,
@@ -345,6 +352,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
     fn required_format(&self) -> ClusterFormat {
         match &self.request {
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
+            RegistryRequest::RecordFinalArchive { .. } => ClusterFormat::SAFE_DEFAULTS,
             RegistryRequest::ChangeBuild {
                 change: BuildChange::Suspend { .. } | BuildChange::Resume,
                 ..
@@ -371,7 +379,8 @@ impl state_machine::VersionedCommand for RegistryCommand {
 fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut builds =
         registry.generations.values().flat_map(|generations| generations.builds.values());
-    if builds.any(|build| !build.lists_with_long_texts.is_empty())
+    if registry.is_copy
+        || builds.any(|build| !build.lists_with_long_texts.is_empty())
         || registry.views.values().any(|view| !view.feature_order.is_empty())
         || registry.sources.values().any(|source| source.requires_time_zone)
     {

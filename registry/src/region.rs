@@ -59,6 +59,10 @@ pub struct Region {
     pub store_epoch: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_move: Option<StoreMove>,
+    /// Set while the region's history contains every write that it has ever accepted: the revision
+    /// in which its evacuation recorded that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fully_archived_at: Option<Revision>,
 }
 
 /// An operation that an operator started on a region. It stays recorded until the region is active

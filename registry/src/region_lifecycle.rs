@@ -156,6 +156,24 @@ impl Registry {
         Ok(vec![format!("region {name}: {} → {}", previous_state.name(), target_state.name())])
     }
 
+    /// The proposer has checked that the region's writes have ended, and that its history has them.
+    pub(super) fn record_final_archive(
+        &mut self,
+        id: RegionId,
+        state_revision: Revision,
+    ) -> Result<Vec<String>, RequestError> {
+        let revision = self.next_revision();
+        let is_still_draining = |region: &&mut Arc<Region>| {
+            region.state == RegionState::Draining && region.state_revision == state_revision
+        };
+        let Some(region) = self.regions.get_mut(&id).filter(is_still_draining) else {
+            let message = "the region may have accepted writes since it archived them";
+            return Err(RequestError::new(ErrorReason::RevisionChanged, message));
+        };
+        Arc::make_mut(region).fully_archived_at = Some(revision);
+        Ok(vec![format!("record that region {} has archived all its writes", region.settings.name)])
+    }
+
     fn has_other_writable_region(&self, id: RegionId) -> bool {
         self.regions
             .values()
@@ -168,6 +186,9 @@ impl Region {
     fn enter_state(&mut self, state: RegionState, revision: Revision) {
         self.state = state;
         self.state_revision = revision;
+        if state.accepts_writes() {
+            self.fully_archived_at = None;
+        }
         if state == RegionState::Active {
             self.operation = None;
         }

@@ -115,6 +115,10 @@ pub struct Registry {
     /// Set if the cluster was restored, and the history of the backup's cluster was found.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier_history: Option<Arc<EarlierHistory>>,
+    /// Whether the cluster was restored from the backup of one that may still exist. Such a copy
+    /// changes nothing that belongs to the original, in its object stores or in Kafka.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_copy: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_backups: LastBackups,
     /// The most recent changes, in the order in which they were applied.

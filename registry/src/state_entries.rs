@@ -47,6 +47,8 @@ struct RegistryHeader {
     rotation: AuthorityRotation,
     #[serde(default, skip_serializing_if = "is_default")]
     last_backups: LastBackups,
+    #[serde(default, skip_serializing_if = "is_default")]
+    is_copy: bool,
 }
 
 impl StateMachine for Registry {
@@ -76,6 +78,7 @@ impl StateMachine for Registry {
                 removed_nodes: next.access.removed_nodes.clone(),
                 format: next.format,
                 last_backups: next.last_backups,
+                is_copy: next.is_copy,
                 rotation: next.access.rotation.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
@@ -205,6 +208,7 @@ impl StateMachine for Registry {
             },
             restore_progress: head.restore_progress,
             last_backups: head.last_backups,
+            is_copy: head.is_copy,
             earlier_history: entries
                 .get(EARLIER_HISTORY)
                 .map(|json| decode_entry(EARLIER_HISTORY, json))

@@ -132,6 +132,7 @@ async fn begin_restore(
         registry,
         shards,
         request_id: request_id::to_bytes(request_id::new_request_id()),
+        replaces_original: false,
     };
     let send = || gateways.begin_restore(request.clone(), CHANGE_DEADLINE);
     Ok(retry(timeout, send).await?)

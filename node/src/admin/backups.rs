@@ -237,7 +237,7 @@ impl BackupHandler {
         let registry = Registry::from_backup(text)
             .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let source = RestoreSource { id: request.backup, part_count: request.parts };
-        let registry = Box::new(registry);
+        let registry = Box::new(Registry { is_copy: !request.replaces_original, ..registry });
         self.change_restore(caller, key, RegistryRequest::Restore { source, registry }).await
     }
 

@@ -569,6 +569,7 @@ impl HistoryHandler {
                 .filter(|micros| *micros > 0),
             problem: report.problem.describe_to(caller).to_owned(),
             is_copying: report.is_copying,
+            is_fully_archived: regions[&id].fully_archived_at.is_some(),
             store_epoch: regions[&id].store_epoch,
             arrived_through_us: arrived_through(regions[&id].settings.name.as_str()),
         };

@@ -219,6 +219,32 @@ fn one_region_must_accept_writes_and_outdated_operations_are_refused() {
 }
 
 #[test]
+fn region_is_fully_archived_until_it_accepts_writes_again() {
+    let mut registry = cluster();
+    let is_archived = |registry: &Registry| registry.regions[&EU].fully_archived_at.is_some();
+    let record = |registry: &Registry| RegistryRequest::RecordFinalArchive {
+        region: EU,
+        state_revision: registry.regions[&EU].state_revision,
+    };
+    let while_active = record(&registry);
+    assert_eq!(apply(&mut registry, while_active), Err(ErrorReason::RevisionChanged));
+
+    start_operation(&mut registry, RegionOperation::Evacuate, EU).unwrap();
+    let outdated = record(&registry);
+    start_operation(&mut registry, RegionOperation::Rejoin, EU).unwrap();
+    start_operation(&mut registry, RegionOperation::Evacuate, EU).unwrap();
+    assert_eq!(apply(&mut registry, outdated), Err(ErrorReason::RevisionChanged));
+
+    let current = record(&registry);
+    apply(&mut registry, current).unwrap();
+    complete_operation(&mut registry, EU, RegionState::Evacuated).unwrap();
+    start_operation(&mut registry, RegionOperation::Rejoin, EU).unwrap();
+    assert!(is_archived(&registry));
+    complete_operation(&mut registry, EU, RegionState::Active).unwrap();
+    assert!(!is_archived(&registry));
+}
+
+#[test]
 fn completion_of_an_earlier_operation_is_refused() {
     let mut registry = cluster();
     start_operation(&mut registry, RegionOperation::Evacuate, EU).unwrap();

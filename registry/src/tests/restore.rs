@@ -6,13 +6,15 @@ use super::{
 };
 use crate::{
     BreakingChanges, Catalog, Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
-    parse_yaml, region::RegionState, restore::RestoreSource,
+    parse_yaml,
+    region::{LinkTransport, RegionState},
+    restore::RestoreSource,
 };
 use proto::{
     id::{RegionId, RowSetId},
     state_machine::StateMachine as _,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// A cluster without definitions, with these regions.
 fn registry_with_regions(regions: &[&str]) -> Registry {
@@ -81,6 +83,49 @@ fn restore_keeps_ids_and_matches_regions_by_name() {
     let regions = &catalog.view(RowSetId(1)).unwrap().regions;
     assert!(regions.iter().eq([&RegionId(2)]), "{regions:?}");
     assert_eq!(Registry::from_entries(&registry.entries()).as_ref(), Ok(&registry));
+}
+
+#[test]
+fn copy_has_its_own_names_in_kafka_and_stays_a_copy_until_its_restore_ends() {
+    let original = shop_registry();
+    let mut copy = registry_with_regions(&["eu"]);
+    restore(&mut copy, &Registry { is_copy: true, ..original.clone() }, 3).unwrap();
+    let id = copy.cluster_settings.as_ref().unwrap().id;
+    assert_eq!(copy.copy_suffix(), format!(".copy-{id}"));
+    assert_eq!(original.copy_suffix(), "");
+    assert_eq!(Registry::from_entries(&copy.entries()).as_ref(), Ok(&copy));
+    let refusal = restore(&mut copy, &original, 3).unwrap_err();
+    assert!(refusal.contains("begun without --replaces-original"), "{refusal}");
+}
+
+#[test]
+fn copy_must_not_replicate_through_the_topics_of_the_original() {
+    let with_kafka = |mut registry: Registry, name: &str, broker: &str| {
+        let cluster = Arc::make_mut(registry.cluster_settings.as_mut().unwrap());
+        cluster.transport = LinkTransport::Kafka;
+        cluster.name = name.into();
+        let kafka = serde_json::json!({
+            "brokers": [broker],
+            "partitions": 1,
+            "replication": 1,
+            "retention_millis": 1,
+            "security": "plaintext",
+        });
+        for region in registry.regions.values_mut() {
+            Arc::make_mut(region).settings.kafka = serde_json::from_value(kafka.clone()).unwrap();
+        }
+        registry
+    };
+    let original = with_kafka(shop_registry(), "shop", "kafka:9092");
+    let for_copy = Registry { is_copy: true, ..original.clone() };
+    let restore_into = |name, broker, backup| {
+        restore(&mut with_kafka(registry_with_regions(&["eu"]), name, broker), backup, 1)
+    };
+    let refusal = restore_into("shop", "kafka:9092", &for_copy).unwrap_err();
+    assert!(refusal.contains("the same topics"), "{refusal}");
+    assert_eq!(restore_into("drill", "kafka:9092", &for_copy), Ok(true));
+    assert_eq!(restore_into("shop", "staging:9092", &for_copy), Ok(true));
+    assert_eq!(restore_into("shop", "kafka:9092", &original), Ok(true));
 }
 
 #[test]

@@ -1808,7 +1808,7 @@ class HistoryStatusResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., has_one_clock: _Optional[bool] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
-    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch")
+    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch", "is_fully_archived")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_WRITING_FIELD_NUMBER: _ClassVar[int]
@@ -1820,6 +1820,7 @@ class HistoryRegion(_message.Message):
     IS_REMOVED_FIELD_NUMBER: _ClassVar[int]
     IS_COPYING_FIELD_NUMBER: _ClassVar[int]
     STORE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    IS_FULLY_ARCHIVED_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     is_writing: bool
@@ -1831,7 +1832,8 @@ class HistoryRegion(_message.Message):
     is_removed: bool
     is_copying: bool
     store_epoch: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ..., store_epoch: _Optional[int] = ...) -> None: ...
+    is_fully_archived: bool
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ..., store_epoch: _Optional[int] = ..., is_fully_archived: _Optional[bool] = ...) -> None: ...
 
 class HistoryTable(_message.Message):
     __slots__ = ("project", "view", "version", "url", "regions")
@@ -2468,20 +2470,22 @@ class BackUpStream(_message.Message):
     def __init__(self, origin: _Optional[str] = ..., incarnation: _Optional[int] = ..., sequence: _Optional[int] = ...) -> None: ...
 
 class BeginRestoreRequest(_message.Message):
-    __slots__ = ("backup", "parts", "latest_hlc", "registry", "shards", "request_id")
+    __slots__ = ("backup", "parts", "latest_hlc", "registry", "shards", "request_id", "replaces_original")
     BACKUP_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
     LATEST_HLC_FIELD_NUMBER: _ClassVar[int]
     REGISTRY_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_ORIGINAL_FIELD_NUMBER: _ClassVar[int]
     backup: str
     parts: int
     latest_hlc: int
     registry: bytes
     shards: int
     request_id: bytes
-    def __init__(self, backup: _Optional[str] = ..., parts: _Optional[int] = ..., latest_hlc: _Optional[int] = ..., registry: _Optional[bytes] = ..., shards: _Optional[int] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    replaces_original: bool
+    def __init__(self, backup: _Optional[str] = ..., parts: _Optional[int] = ..., latest_hlc: _Optional[int] = ..., registry: _Optional[bytes] = ..., shards: _Optional[int] = ..., request_id: _Optional[bytes] = ..., replaces_original: _Optional[bool] = ...) -> None: ...
 
 class RestoreState(_message.Message):
     __slots__ = ("cluster_id", "cluster_name", "shards", "loaded_parts", "revision")
@@ -2854,12 +2858,14 @@ class LinkCount(_message.Message):
     def __init__(self, state: _Optional[str] = ..., shards: _Optional[int] = ...) -> None: ...
 
 class BlockedLinks(_message.Message):
-    __slots__ = ("reason", "shards")
+    __slots__ = ("reason", "shards", "shard_ids")
     REASON_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
+    SHARD_IDS_FIELD_NUMBER: _ClassVar[int]
     reason: str
     shards: int
-    def __init__(self, reason: _Optional[str] = ..., shards: _Optional[int] = ...) -> None: ...
+    shard_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, reason: _Optional[str] = ..., shards: _Optional[int] = ..., shard_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class NodeLag(_message.Message):
     __slots__ = ("node", "reachable", "staleness", "readable_shards")
