@@ -10,7 +10,7 @@ mod topics;
 
 use self::stream::{StreamReceiver, StreamSender};
 use bytes::Bytes;
-use kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
+use kafka::{BrokerConfig, BrokerCredentials, BrokerSecurity, BrokerTls, SaslMechanism, Secret};
 use replication::link::{LinkState, ReadStart};
 use shards::region_log::{
     DeliveryReport, LogPartition, LogReadEvent, PartitionFlow, RecordSendError, RecordTag,
@@ -31,7 +31,7 @@ fn topic_config(name: &str) -> TopicConfig {
     TopicConfig {
         name: topic_name("tests", name, None),
         partitions: 2,
-        replication: 1,
+        replication: None,
         retention_ms: 3_600_000,
     }
 }
@@ -122,23 +122,23 @@ fn wait_for_unavailable_position(reader: &mut KafkaReader) -> bool {
 /// librdkafka accepts SCRAM only if it is built with OpenSSL; without it, creating a client fails.
 #[test]
 fn client_library_supports_what_the_build_claims() {
-    let credentials = |mechanism| BrokerCredentials {
+    let credentials = |mechanism| BrokerCredentials::Password {
         mechanism,
         username: "atoll".to_owned(),
-        password: "a secret".to_owned(),
+        password: Secret("a secret".to_owned()),
     };
     let mechanisms = [SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512];
     let sasl_without_tls =
         mechanisms.map(|mechanism| BrokerSecurity::SaslPlaintext(credentials(mechanism)));
-    let sasl_over_tls = mechanisms.map(|mechanism| {
-        BrokerSecurity::SaslSsl(BrokerAuthority::default(), credentials(mechanism))
-    });
-    let without_sasl = [BrokerSecurity::Plaintext, BrokerSecurity::Ssl(BrokerAuthority::default())];
+    let sasl_over_tls = mechanisms
+        .map(|mechanism| BrokerSecurity::SaslSsl(BrokerTls::default(), credentials(mechanism)));
+    let without_sasl = [BrokerSecurity::Plaintext, BrokerSecurity::Ssl(BrokerTls::default())];
     for security in without_sasl.into_iter().chain(sasl_without_tls).chain(sasl_over_tls) {
         assert!(!format!("{security:?}").contains("a secret"), "{security:?}");
         let is_supported = security.is_supported();
         assert!(is_supported || !cfg!(feature = "kafka-tls"), "{security:?}");
-        let brokers = BrokerConfig { addresses: vec!["127.0.0.1:1".to_owned()], security };
+        let brokers =
+            BrokerConfig { security, ..BrokerConfig::plaintext("127.0.0.1:1".to_owned()) };
         let writer = KafkaWriter::open(&brokers, "atoll.tests.none");
         let reader = KafkaReader::open(&brokers, "atoll.tests.none");
         assert_eq!([writer.is_ok(), reader.is_ok()], [is_supported; 2], "{brokers:?}");

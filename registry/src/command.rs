@@ -352,6 +352,12 @@ impl state_machine::VersionedCommand for RegistryCommand {
     fn required_format(&self) -> ClusterFormat {
         match &self.request {
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
+            RegistryRequest::AddRegion { settings }
+            | RegistryRequest::ChangeRegion { settings, .. }
+                if settings.has_newer_kafka_settings() =>
+            {
+                ClusterFormat::SAFE_DEFAULTS
+            }
             RegistryRequest::RecordFinalArchive { .. } => ClusterFormat::SAFE_DEFAULTS,
             RegistryRequest::ChangeBuild {
                 change: BuildChange::Suspend { .. } | BuildChange::Resume,

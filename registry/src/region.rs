@@ -116,8 +116,12 @@ pub struct KafkaConfig {
     pub brokers: Vec<String>,
     /// The number of partitions of the region's topics.
     pub partitions: u16,
-    /// The number of replicas of each partition.
-    pub replication: u16,
+    /// The number of replicas of each partition; `None` for the brokers' default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<u16>,
+    /// The compression codec of records; `None` for the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compression: Option<String>,
     /// How long the brokers retain records.
     pub retention_millis: u64,
     /// `plaintext`, `ssl`, `sasl_plaintext` or `sasl_ssl`.
@@ -243,6 +247,12 @@ impl RegionState {
 }
 
 impl RegionConfig {
+    /// Whether the Kafka settings have a form that release 0.3.0 cannot read.
+    pub fn has_newer_kafka_settings(&self) -> bool {
+        let kafka = self.kafka.as_ref();
+        kafka.is_some_and(|kafka| kafka.replication.is_none() || kafka.compression.is_some())
+    }
+
     /// Checks the numbers of the settings.
     pub fn check(&self) -> Result<(), RequestError> {
         let refuse = |field: &str, message: String| {

@@ -3,7 +3,7 @@
 use super::{
     collect_delivery_reports, encode_number, ensure_topic, read_numbers, topic_config, wait_until,
 };
-use kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
+use kafka::{BrokerConfig, BrokerCredentials, BrokerSecurity, BrokerTls, SaslMechanism, Secret};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use replication::link::ReadStart;
 use shards::region_log::{
@@ -47,17 +47,15 @@ fn broker_config(
     mechanism: SaslMechanism,
     password: &str,
 ) -> BrokerConfig {
-    let credentials = BrokerCredentials {
+    let credentials = BrokerCredentials::Password {
         mechanism,
         username: "atoll".to_owned(),
-        password: password.to_owned(),
+        password: Secret(password.to_owned()),
     };
+    let tls = BrokerTls { ca_file: Some(authority_file.to_owned()), client_certificate: None };
     BrokerConfig {
-        addresses: vec![broker.address()],
-        security: BrokerSecurity::SaslSsl(
-            BrokerAuthority(Some(authority_file.to_owned())),
-            credentials,
-        ),
+        security: BrokerSecurity::SaslSsl(tls, credentials),
+        ..BrokerConfig::plaintext(broker.address())
     }
 }
 

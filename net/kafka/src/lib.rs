@@ -1,7 +1,16 @@
 //! What all Kafka clients of a node share: the brokers, their credentials, and the errors of librdkafka.
 
+mod client;
 pub mod retention;
+mod security;
 pub mod settings;
+mod token;
+
+pub use client::KafkaClient;
+pub use security::{
+    BrokerCredentials, BrokerSecurity, BrokerTls, ClientCertificate, SaslMechanism, Secret,
+};
+pub use token::{ClientCredentials, TokenLogin, TokenSource};
 pub mod topic_settings;
 
 use parking_lot::Mutex;
@@ -12,7 +21,6 @@ use rdkafka::{
     error::{KafkaError, RDKafkaErrorCode},
 };
 use serde::{Deserialize, Serialize};
-use std::{fmt, path::PathBuf};
 
 /// The addresses of a region's brokers, and how to connect to them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,72 +28,32 @@ pub struct BrokerConfig {
     /// Some of the brokers, as `HOST:PORT`.
     pub addresses: Vec<String>,
     pub security: BrokerSecurity,
+    /// How producers compress their records.
+    pub compression: KafkaCompression,
 }
 
-/// The security protocol of connections to the brokers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BrokerSecurity {
-    /// No encryption, no authentication.
-    Plaintext,
-    Ssl(BrokerAuthority),
-    /// No encryption; authentication by password.
-    SaslPlaintext(BrokerCredentials),
-    /// TLS; authentication by password.
-    SaslSsl(BrokerAuthority, BrokerCredentials),
+/// A compression codec of Kafka.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KafkaCompression {
+    /// The default, because zstd takes three times the CPU time.
+    #[default]
+    Lz4,
+    Zstd,
+    Gzip,
+    None,
 }
 
-impl BrokerSecurity {
-    /// Whether this build can connect in this way. TLS and SCRAM need the feature `kafka-tls`.
-    pub fn is_supported(&self) -> bool {
-        let needs_openssl = match self {
-            Self::Plaintext => false,
-            Self::SaslPlaintext(credentials) => credentials.mechanism != SaslMechanism::Plain,
-            Self::Ssl(_) | Self::SaslSsl(..) => true,
-        };
-        !needs_openssl || cfg!(feature = "tls")
-    }
-}
+impl KafkaCompression {
+    pub const ALL: [Self; 4] = [Self::Lz4, Self::Zstd, Self::Gzip, Self::None];
 
-/// A file with the certificate authorities that sign the brokers' certificates. `None` means the
-/// machine's own list.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct BrokerAuthority(pub Option<PathBuf>);
-
-/// A user name and a password. The password is never printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct BrokerCredentials {
-    pub mechanism: SaslMechanism,
-    pub username: String,
-    pub password: String,
-}
-
-impl fmt::Debug for BrokerCredentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} by {}", self.username, self.mechanism.name())
-    }
-}
-
-/// The SASL mechanism that proves the password.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SaslMechanism {
-    /// Sends the password itself.
-    #[serde(rename = "PLAIN")]
-    Plain,
-    #[serde(rename = "SCRAM-SHA-256")]
-    ScramSha256,
-    #[serde(rename = "SCRAM-SHA-512")]
-    ScramSha512,
-}
-
-impl SaslMechanism {
-    pub const ALL: [Self; 3] = [Self::Plain, Self::ScramSha256, Self::ScramSha512];
-
-    /// The name in settings and in the registry.
+    /// The name in settings, in the registry and in the library.
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Plain => "PLAIN",
-            Self::ScramSha256 => "SCRAM-SHA-256",
-            Self::ScramSha512 => "SCRAM-SHA-512",
+            Self::Lz4 => "lz4",
+            Self::Zstd => "zstd",
+            Self::Gzip => "gzip",
+            Self::None => "none",
         }
     }
 }
@@ -93,10 +61,14 @@ impl SaslMechanism {
 impl BrokerConfig {
     /// One broker without encryption and authentication.
     pub fn plaintext(address: String) -> Self {
-        Self { addresses: vec![address], security: BrokerSecurity::Plaintext }
+        Self {
+            addresses: vec![address],
+            security: BrokerSecurity::Plaintext,
+            compression: KafkaCompression::default(),
+        }
     }
 
-    /// The settings that all clients share.
+    /// The settings that all clients share. Pass them to [`Self::connect`], which also supplies tokens.
     pub fn config(&self) -> ClientConfig {
         let mut config = ClientConfig::new();
         config
@@ -110,37 +82,8 @@ impl BrokerConfig {
             .set("reconnect.backoff.max.ms", "1000")
             // Detects a deleted topic within seconds, not minutes.
             .set("topic.metadata.refresh.interval.ms", "5000");
-        match &self.security {
-            BrokerSecurity::Plaintext => config.set("security.protocol", "plaintext"),
-            BrokerSecurity::Ssl(authority) => authority.set(&mut config, "ssl"),
-            BrokerSecurity::SaslPlaintext(credentials) => {
-                config.set("security.protocol", "sasl_plaintext");
-                credentials.set(&mut config)
-            }
-            BrokerSecurity::SaslSsl(authority, credentials) => {
-                authority.set(&mut config, "sasl_ssl");
-                credentials.set(&mut config)
-            }
-        };
+        self.security.configure(&mut config);
         config
-    }
-}
-
-impl BrokerAuthority {
-    fn set<'a>(&self, config: &'a mut ClientConfig, protocol: &str) -> &'a mut ClientConfig {
-        config.set("security.protocol", protocol);
-        let file = self.0.as_ref().map(|file| file.display().to_string());
-        // With `probe`, the library searches the usual directories of all distributions.
-        config.set("ssl.ca.location", file.as_deref().unwrap_or("probe"))
-    }
-}
-
-impl BrokerCredentials {
-    fn set<'a>(&self, config: &'a mut ClientConfig) -> &'a mut ClientConfig {
-        config
-            .set("sasl.mechanism", self.mechanism.name())
-            .set("sasl.username", &self.username)
-            .set("sasl.password", &self.password)
     }
 }
 
@@ -164,6 +107,8 @@ impl ClientContext for KafkaLogContext {
         tracing::debug!(%error, reason, "librdkafka");
     }
 }
+
+impl ConsumerContext for KafkaLogContext {}
 
 /// Records the description of the last error. The error itself has only a code.
 #[derive(Default)]

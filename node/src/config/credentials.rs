@@ -2,7 +2,10 @@
 //! node's own file or environment; other settings refer to them by name.
 
 use super::{CredentialsSection, NodeConfig, Password, region::KafkaSecurity};
-use kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
+use kafka::{
+    BrokerConfig, BrokerCredentials, BrokerSecurity, BrokerTls, ClientCertificate,
+    ClientCredentials, KafkaCompression, SaslMechanism, Secret, TokenLogin, TokenSource,
+};
 use registry::region::KafkaConfig;
 use std::{
     fs,
@@ -20,8 +23,7 @@ pub enum BrokerConfigError {
     UnknownValue { owner: String, key: &'static str, found: String },
     /// The node has no section with the name that the region gives, or the region gives none.
     #[error(
-        "{owner} needs credentials {name:?}, which this node does not have; add [credentials.{name}] \
-         with username and password_file to its settings"
+        "{owner} needs credentials {name:?}, which this node does not have; add [credentials.{name}] to its settings"
     )]
     MissingSection { owner: String, name: String },
     /// The section does not have a required key.
@@ -30,7 +32,16 @@ pub enum BrokerConfigError {
     )]
     MissingKey { owner: String, name: String, key: &'static str },
     #[error(
-        "{owner} needs TLS or SCRAM to its brokers, and this binary was built without them; use the \
+        "{owner} logs in with OAUTHBEARER, so [credentials.{name}] needs exactly one of token_file, token_url and \
+         aws_region; correct it in this node's settings"
+    )]
+    TokenSource { owner: String, name: String },
+    #[error(
+        "credentials.{name}.token_extensions has an entry that is not KEY=VALUE; correct it in this node's settings"
+    )]
+    TokenExtension { name: String },
+    #[error(
+        "{owner} needs TLS, SCRAM or OAUTHBEARER to its brokers, and this binary was built without them; use the \
          package or the image, or build with `cargo build --release --features kafka-tls`"
     )]
     NotSupported { owner: String },
@@ -53,7 +64,7 @@ impl CredentialsSection {
     pub fn check(&self, name: &str) -> Result<(), CredentialFileError> {
         self.username(name)?;
         self.password(name)?;
-        self.authority(name)?;
+        self.tls(name)?;
         Ok(())
     }
 
@@ -74,17 +85,44 @@ impl CredentialsSection {
         self.password_file.as_ref().map(|path| read_line(name, "password_file", path)).transpose()
     }
 
-    fn authority(&self, name: &str) -> Result<BrokerAuthority, CredentialFileError> {
+    fn tls(&self, name: &str) -> Result<BrokerTls, CredentialFileError> {
         if let Some(path) = &self.ca_file {
-            let to_error = |reason: String| file_error(name, "ca_file", path, reason);
-            let text =
-                fs::read_to_string(path).map_err(|error| to_error(format_read_error(&error)))?;
-            if !text.contains("-----BEGIN CERTIFICATE-----") {
-                return Err(to_error("has no PEM certificate".into()));
-            }
+            check_pem(name, "ca_file", path, "CERTIFICATE")?;
         }
-        Ok(BrokerAuthority(self.ca_file.clone()))
+        let client_certificate = match (&self.certificate_file, &self.key_file) {
+            (None, None) => None,
+            (Some(path), None) => {
+                return Err(file_error(name, "certificate_file", path, "needs a key_file".into()));
+            }
+            (None, Some(path)) => {
+                return Err(file_error(name, "key_file", path, "needs a certificate_file".into()));
+            }
+            (Some(certificate_file), Some(key_file)) => {
+                check_pem(name, "certificate_file", certificate_file, "CERTIFICATE")?;
+                check_pem(name, "key_file", key_file, "PRIVATE KEY")?;
+                Some(ClientCertificate {
+                    certificate_file: certificate_file.clone(),
+                    key_file: key_file.clone(),
+                })
+            }
+        };
+        Ok(BrokerTls { ca_file: self.ca_file.clone(), client_certificate })
     }
+}
+
+/// Checks that a file has a PEM block whose label ends with `label`.
+fn check_pem(
+    name: &str,
+    key: &'static str,
+    path: &Path,
+    label: &str,
+) -> Result<(), CredentialFileError> {
+    let to_error = |reason: String| file_error(name, key, path, reason);
+    let text = fs::read_to_string(path).map_err(|error| to_error(format_read_error(&error)))?;
+    if !text.contains(&format!(" {label}-----")) {
+        return Err(to_error(format!("has no PEM {}", label.to_lowercase())));
+    }
+    Ok(())
 }
 
 fn read_line(name: &str, key: &'static str, path: &Path) -> Result<String, CredentialFileError> {
@@ -126,7 +164,19 @@ struct BrokerConfigInput<'a> {
 
 impl BrokerConfigInput<'_> {
     fn read(&self) -> Result<BrokerConfig, BrokerConfigError> {
-        Ok(BrokerConfig { addresses: self.kafka.brokers.clone(), security: self.security()? })
+        Ok(BrokerConfig {
+            addresses: self.kafka.brokers.clone(),
+            security: self.security()?,
+            compression: self.compression()?,
+        })
+    }
+
+    fn compression(&self) -> Result<KafkaCompression, BrokerConfigError> {
+        let Some(name) = &self.kafka.compression else {
+            return Ok(KafkaCompression::default());
+        };
+        let known_codec = KafkaCompression::ALL.into_iter().find(|codec| codec.name() == name);
+        known_codec.ok_or_else(|| self.unknown_value_error("compression", name))
     }
 
     fn security(&self) -> Result<BrokerSecurity, BrokerConfigError> {
@@ -135,11 +185,9 @@ impl BrokerConfigInput<'_> {
             KafkaSecurity::ALL.into_iter().find(|security| security.name() == security_name);
         match known_protocol.ok_or_else(|| self.unknown_value_error("security", security_name))? {
             KafkaSecurity::Plaintext => Ok(BrokerSecurity::Plaintext),
-            KafkaSecurity::Ssl => Ok(BrokerSecurity::Ssl(self.authority()?)),
+            KafkaSecurity::Ssl => Ok(BrokerSecurity::Ssl(self.tls()?)),
             KafkaSecurity::SaslPlaintext => Ok(BrokerSecurity::SaslPlaintext(self.credentials()?)),
-            KafkaSecurity::SaslSsl => {
-                Ok(BrokerSecurity::SaslSsl(self.authority()?, self.credentials()?))
-            }
+            KafkaSecurity::SaslSsl => Ok(BrokerSecurity::SaslSsl(self.tls()?, self.credentials()?)),
         }
     }
 
@@ -160,10 +208,10 @@ impl BrokerConfigInput<'_> {
         Ok(Some((name, matching_section.ok_or_else(missing)?)))
     }
 
-    fn authority(&self) -> Result<BrokerAuthority, BrokerConfigError> {
+    fn tls(&self) -> Result<BrokerTls, BrokerConfigError> {
         match self.section()? {
-            Some((name, section)) => Ok(section.authority(name)?),
-            None => Ok(BrokerAuthority::default()),
+            Some((name, section)) => Ok(section.tls(name)?),
+            None => Ok(BrokerTls::default()),
         }
     }
 
@@ -173,18 +221,59 @@ impl BrokerConfigInput<'_> {
             name: "NAME".into(),
         };
         let (name, section) = self.section()?.ok_or_else(missing)?;
+        let mechanism = self.mechanism()?;
+        if mechanism == SaslMechanism::OAuthBearer {
+            return Ok(BrokerCredentials::Token(Box::new(self.token_login(name, section)?)));
+        }
+        let (username, password) = self.username_and_password(name, section)?;
+        Ok(BrokerCredentials::Password { mechanism, username, password })
+    }
+
+    fn username_and_password(
+        &self,
+        name: &str,
+        section: &CredentialsSection,
+    ) -> Result<(String, Secret), BrokerConfigError> {
         let missing_key = |key| BrokerConfigError::MissingKey {
             owner: self.owner.to_owned(),
             name: name.into(),
             key,
         };
         let username = section.username(name)?.ok_or_else(|| missing_key("username"))?;
-        let password = section.password(name)?;
-        Ok(BrokerCredentials {
-            mechanism: self.mechanism()?,
-            username,
-            password: password.ok_or_else(|| missing_key("password_file"))?,
-        })
+        let password = section.password(name)?.ok_or_else(|| missing_key("password_file"))?;
+        Ok((username, Secret(password)))
+    }
+
+    fn token_login(
+        &self,
+        name: &str,
+        section: &CredentialsSection,
+    ) -> Result<TokenLogin, BrokerConfigError> {
+        let source = match (&section.token_file, &section.token_url, &section.aws_region) {
+            (Some(path), None, None) => TokenSource::File(path.clone()),
+            (None, Some(token_url), None) => {
+                let (client_id, client_secret) = self.username_and_password(name, section)?;
+                TokenSource::ClientCredentials(ClientCredentials {
+                    token_url: token_url.clone(),
+                    client_id,
+                    client_secret,
+                    scope: section.scope.clone(),
+                    ca_file: section.ca_file.clone(),
+                })
+            }
+            (None, None, Some(aws_region)) => TokenSource::Msk { aws_region: aws_region.clone() },
+            _ => {
+                let owner = self.owner.to_owned();
+                return Err(BrokerConfigError::TokenSource { owner, name: name.into() });
+            }
+        };
+        let extensions = section.token_extensions.iter().map(|extension| {
+            extension.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()))
+        });
+        let extensions: Option<Vec<_>> = extensions.collect();
+        let extensions =
+            extensions.ok_or_else(|| BrokerConfigError::TokenExtension { name: name.into() })?;
+        Ok(TokenLogin { source, extensions })
     }
 
     fn mechanism(&self) -> Result<SaslMechanism, BrokerConfigError> {
@@ -204,7 +293,8 @@ mod tests {
         KafkaConfig {
             brokers: vec!["kafka:9092".into()],
             partitions: 4,
-            replication: 1,
+            replication: None,
+            compression: None,
             retention_millis: 1_000,
             security: security.into(),
             mechanism: Some("SCRAM-SHA-512".into()),
@@ -229,7 +319,7 @@ mod tests {
     fn build_without_tls_says_how_to_get_it() {
         let settings = config_with_credentials(Some(CredentialsSection::default()));
         let config = broker_config("region eu", &sasl("ssl"), &settings);
-        if BrokerSecurity::Ssl(BrokerAuthority::default()).is_supported() {
+        if BrokerSecurity::Ssl(BrokerTls::default()).is_supported() {
             config.unwrap();
         } else {
             let message = config.unwrap_err().to_string();
@@ -250,12 +340,13 @@ mod tests {
             ca_file: file("ca.pem", "-----BEGIN CERTIFICATE-----\n"),
             ..CredentialsSection::default()
         }));
-        let credentials = BrokerCredentials {
+        let credentials = BrokerCredentials::Password {
             mechanism: SaslMechanism::ScramSha512,
             username: "atoll".into(),
-            password: "s3 cret".into(),
+            password: Secret("s3 cret".into()),
         };
-        let authority = BrokerAuthority(Some(dir.path().join("ca.pem")));
+        let authority =
+            BrokerTls { ca_file: Some(dir.path().join("ca.pem")), client_certificate: None };
         let security = |kafka: &str| resolve(&sasl(kafka), &settings).unwrap().security;
         assert_eq!(
             security("sasl_ssl"),
@@ -290,6 +381,55 @@ mod tests {
         );
         let newer = resolve(&sasl("quic"), &config_with_credentials(None)).unwrap_err();
         assert!(newer.contains("upgrade this node"), "{newer}");
+    }
+
+    #[test]
+    fn oauthbearer_needs_exactly_one_source_of_tokens() {
+        let kafka = KafkaConfig { mechanism: Some("OAUTHBEARER".into()), ..sasl("sasl_plaintext") };
+        let security = |section: &str| {
+            let settings = config_with_credentials(Some(toml::from_str(section).unwrap()));
+            resolve(&kafka, &settings).map(|brokers| brokers.security)
+        };
+        let login = TokenLogin {
+            source: TokenSource::Msk { aws_region: "eu-west-1".into() },
+            extensions: vec![("pool".into(), "a=b".into())],
+        };
+        assert_eq!(
+            security("aws_region = 'eu-west-1'\ntoken_extensions = ['pool=a=b']"),
+            Ok(BrokerSecurity::SaslPlaintext(BrokerCredentials::Token(Box::new(login))))
+        );
+        for (section, expected) in [
+            ("", "needs exactly one of"),
+            ("token_file = '/token'\naws_region = 'eu-west-1'", "needs exactly one of"),
+            ("token_url = 'https://login.example/token'", "has no username"),
+            ("token_file = '/token'\ntoken_extensions = ['pool']", "is not KEY=VALUE"),
+        ] {
+            let error = security(section).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn client_certificate_needs_its_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let certificate = dir.path().join("client.pem");
+        fs::write(&certificate, "-----BEGIN CERTIFICATE-----\n").unwrap();
+        for (key_file, expected) in
+            [(None, "needs a key_file"), (Some(certificate.clone()), "has no PEM private key")]
+        {
+            let certificate_file = Some(certificate.clone());
+            let section =
+                CredentialsSection { certificate_file, key_file, ..CredentialsSection::default() };
+            let error = section.check("eu").unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn compression_comes_from_the_region() {
+        let settings = config_with_credentials(None);
+        let kafka = KafkaConfig { compression: Some("gzip".into()), ..sasl("plaintext") };
+        assert_eq!(resolve(&kafka, &settings).unwrap().compression, KafkaCompression::Gzip);
     }
 
     #[test]

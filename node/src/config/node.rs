@@ -5,7 +5,7 @@ use super::{
     region::KafkaSecurity,
     units::{ByteSize, ConfigDuration},
 };
-use kafka::SaslMechanism;
+use kafka::{KafkaCompression, SaslMechanism};
 use proto::{limits, name::Name};
 use registry::region::Durability;
 use serde::{Deserialize, Serialize};
@@ -625,6 +625,31 @@ pub struct CredentialsSection {
     /// trusted certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
+    /// A PEM file with the client certificate and its chain, for Kafka brokers that require mutual
+    /// TLS.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_file: Option<PathBuf>,
+    /// A PEM file with the client certificate's private key, which must not be encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<PathBuf>,
+    /// For `OAUTHBEARER`: a file that contains only the token. The node rereads it every five
+    /// seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
+    /// For `OAUTHBEARER`: the token endpoint of an OAuth 2.0 server. The user name is the client ID,
+    /// and the password is the client secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_url: Option<String>,
+    /// The scope to request from `token_url`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scope: Option<String>,
+    /// For `OAUTHBEARER`: the AWS region of an Amazon MSK cluster with IAM access control. The node
+    /// finds its AWS credentials as it does for S3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub aws_region: Option<String>,
+    /// SASL extensions to send with the token, each as `KEY=VALUE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub token_extensions: Vec<String>,
 }
 
 /// A password. It is never printed.
@@ -648,11 +673,16 @@ pub struct SourceBrokersSection {
     /// The security protocol of connections to the brokers.
     #[serde(default)]
     pub security: KafkaSecurity,
-    /// The SASL mechanism, if `security` is a `sasl_…` protocol: `"PLAIN"`, `"SCRAM-SHA-256"` or
-    /// `"SCRAM-SHA-512"`.
+    /// The SASL mechanism, if `security` is a `sasl_…` protocol: `"PLAIN"`, `"SCRAM-SHA-256"`,
+    /// `"SCRAM-SHA-512"` or `"OAUTHBEARER"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub mechanism: Option<SaslMechanism>,
+    /// How Atoll compresses dead letters: `"lz4"`, `"zstd"`, `"gzip"` or `"none"`. Defaults to
+    /// `"lz4"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub compression: Option<KafkaCompression>,
     /// The name of the `[credentials.NAME]` section to connect with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<String>,

@@ -2,7 +2,7 @@
 
 use super::units::ConfigDuration;
 use anyhow::{bail, ensure};
-use kafka::SaslMechanism;
+use kafka::{KafkaCompression, SaslMechanism};
 use registry::region;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -23,17 +23,23 @@ pub struct KafkaSection {
     /// later.
     #[serde(default = "default_partitions")]
     pub partitions: u32,
-    /// The topics' replication factor: how many brokers store each partition.
-    #[serde(default = "default_replication")]
-    pub replication: u16,
+    /// The topics' replication factor: how many brokers store each partition. Defaults to the
+    /// brokers' `default.replication.factor`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<u16>,
+    /// How Atoll compresses the records that it writes: `"lz4"`, `"zstd"`, `"gzip"` or `"none"`.
+    /// Defaults to `"lz4"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub compression: Option<KafkaCompression>,
     /// How long Kafka retains records.
     #[serde(default = "default_retention")]
     pub retention: ConfigDuration,
     /// The security protocol of connections to the brokers.
     #[serde(default)]
     pub security: KafkaSecurity,
-    /// The SASL mechanism, if `security` is a `sasl_…` protocol: `"PLAIN"`, `"SCRAM-SHA-256"` or
-    /// `"SCRAM-SHA-512"`.
+    /// The SASL mechanism, if `security` is a `sasl_…` protocol: `"PLAIN"`, `"SCRAM-SHA-256"`,
+    /// `"SCRAM-SHA-512"` or `"OAUTHBEARER"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub mechanism: Option<SaslMechanism>,
@@ -51,11 +57,11 @@ pub enum KafkaSecurity {
     /// No encryption, no authentication.
     #[default]
     Plaintext,
-    /// TLS encryption.
+    /// TLS encryption, with a client certificate if the credentials have one.
     Ssl,
-    /// Password authentication without encryption.
+    /// SASL authentication without encryption.
     SaslPlaintext,
-    /// Password authentication with TLS encryption.
+    /// SASL authentication with TLS encryption.
     SaslSsl,
 }
 
@@ -78,10 +84,6 @@ fn default_partitions() -> u32 {
     64
 }
 
-fn default_replication() -> u16 {
-    1
-}
-
 fn default_retention() -> ConfigDuration {
     ConfigDuration(DEFAULT_RETENTION)
 }
@@ -99,7 +101,7 @@ impl KafkaSecurity {
         }
     }
 
-    const fn requires_password(self) -> bool {
+    const fn uses_sasl(self) -> bool {
         match self {
             Self::Plaintext | Self::Ssl => false,
             Self::SaslPlaintext | Self::SaslSsl => true,
@@ -125,7 +127,7 @@ impl KafkaSection {
             self.partitions,
             u16::MAX
         );
-        if self.replication == 0 {
+        if self.replication == Some(0) {
             bail!("kafka.replication is 0; choose 1 or more brokers for each partition");
         }
         if self.retention.0 < Duration::from_secs(60) {
@@ -139,7 +141,7 @@ impl KafkaSection {
 
     fn check_security(&self) -> anyhow::Result<()> {
         let security = self.security.name();
-        match (self.security.requires_password(), self.mechanism) {
+        match (self.security.uses_sasl(), self.mechanism) {
             (true, None) => bail!(
                 "kafka.security is \"{security}\" and kafka.mechanism is not set; choose {}",
                 SaslMechanism::ALL
@@ -167,6 +169,7 @@ impl KafkaSection {
             brokers: self.brokers.clone(),
             partitions: u16::try_from(self.partitions).expect("`check` limits it to 65,535"),
             replication: self.replication,
+            compression: self.compression.map(|compression| compression.name().into()),
             retention_millis: u64::try_from(self.retention.0.as_millis()).unwrap_or(u64::MAX),
             security: self.security.name().into(),
             mechanism: self.mechanism.map(|mechanism| mechanism.name().into()),

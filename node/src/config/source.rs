@@ -28,7 +28,8 @@ impl SourceBrokersSection {
         KafkaSection {
             brokers: self.brokers.clone(),
             partitions: 1,
-            replication: 1,
+            replication: None,
+            compression: self.compression,
             retention: ConfigDuration(Duration::from_hours(1)),
             security: self.security,
             mechanism: self.mechanism,
@@ -105,7 +106,14 @@ impl KafkaSettings for NodeConfig {
     fn read_credential_files(&self) -> Vec<Option<Vec<u8>>> {
         let files = self.credentials.values();
         let files = files.flat_map(|credentials| {
-            [&credentials.username_file, &credentials.password_file, &credentials.ca_file]
+            // A running client follows its `token_file` by itself.
+            [
+                &credentials.username_file,
+                &credentials.password_file,
+                &credentials.ca_file,
+                &credentials.certificate_file,
+                &credentials.key_file,
+            ]
         });
         files.flatten().map(|file| fs::read(file).ok()).collect()
     }

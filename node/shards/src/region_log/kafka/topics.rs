@@ -19,7 +19,7 @@ use rdkafka::{
     producer::{BaseProducer, DeliveryResult, Producer as _, ProducerContext},
 };
 use std::{
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
     thread,
     time::{Duration, Instant},
 };
@@ -40,8 +40,8 @@ const REQUIRED_MESSAGE_BYTES: usize = LINK_RECORD_BYTES + 1_024;
 pub struct TopicConfig {
     pub name: String,
     pub partitions: u16,
-    /// The number of brokers that store each partition.
-    pub replication: u16,
+    /// The number of brokers that store each partition; `None` for the brokers' default.
+    pub replication: Option<u16>,
     /// The retention of records in milliseconds.
     pub retention_ms: u64,
 }
@@ -104,8 +104,7 @@ impl ProducerContext for FirstConnectionError {
 /// reports connection errors only to producers, not to admin clients.
 fn find_connection_error(brokers: &BrokerConfig) -> Option<String> {
     let error = FirstConnectionError::default();
-    let producer: BaseProducer<FirstConnectionError> =
-        brokers.config().create_with_context(error).ok()?;
+    let producer: Arc<BaseProducer<_>> = brokers.connect(&brokers.config(), error).ok()?;
     let started = Instant::now();
     while started.elapsed() < REQUEST_TIMEOUT {
         producer.poll(Duration::from_millis(100));
@@ -120,7 +119,7 @@ impl TopicConfig {
     /// Creates the topic, or changes an existing one so that links can use it. Blocks the thread, so
     /// `runtime` must not run on it.
     pub fn ensure(&self, brokers: &BrokerConfig, runtime: &Handle) -> Result<(), TopicError> {
-        let client = brokers.config().create_with_context(KafkaLogContext);
+        let client = brokers.connect(&brokers.config(), KafkaLogContext);
         let ensured = match client {
             Ok(client) => TopicAdmin { topic: self, brokers, client, runtime }.ensure(),
             Err(error) => Err(self.broker_error("connect to the brokers of", error)),
@@ -149,7 +148,7 @@ impl TopicConfig {
     fn settings(&self) -> Vec<(&'static str, String)> {
         let mut settings = TopicRetention::from_millis(self.retention_ms).settings();
         settings.push(("max.message.bytes", REQUIRED_MESSAGE_BYTES.to_string()));
-        if self.replication > 2 {
+        if self.replication.is_some_and(|replication| replication > 2) {
             settings.push(("min.insync.replicas", "2".to_owned()));
         }
         settings
@@ -181,7 +180,7 @@ struct TopicLayout {
 struct TopicAdmin<'a> {
     topic: &'a TopicConfig,
     brokers: &'a BrokerConfig,
-    client: AdminClient<KafkaLogContext>,
+    client: Arc<AdminClient<KafkaLogContext>>,
     runtime: &'a Handle,
 }
 
@@ -216,7 +215,8 @@ impl TopicAdmin<'_> {
     fn create(&self) -> Result<Option<TopicError>, TopicError> {
         let TopicConfig { name, partitions, replication, .. } = self.topic;
         let settings = self.topic.settings();
-        let copies = TopicReplication::Fixed(i32::from(*replication));
+        // -1 means the default of the brokers.
+        let copies = TopicReplication::Fixed(replication.map_or(-1, i32::from));
         let mut new_topic = NewTopic::new(name, i32::from(*partitions), copies);
         for (key, value) in &settings {
             new_topic = new_topic.set(key, value);
@@ -230,8 +230,10 @@ impl TopicAdmin<'_> {
                     .iter()
                     .map(|(key, value)| format!(" --config {key}={value}"))
                     .collect();
+                let replication = replication
+                    .map_or_else(String::new, |factor| format!(" --replication-factor {factor}"));
                 let action = format!(
-                    "--create --topic {name} --partitions {partitions} --replication-factor {replication}{settings}"
+                    "--create --topic {name} --partitions {partitions}{replication}{settings}"
                 );
                 Some(self.unsuitable(
                     "does not exist".to_owned(),
@@ -257,7 +259,9 @@ impl TopicAdmin<'_> {
     /// Warns if fewer brokers store the topic than configured. The library cannot change this.
     fn check_copies(&self, copies: usize) {
         let TopicConfig { name, replication, .. } = self.topic;
-        if copies < usize::from(*replication) {
+        if let Some(replication) = *replication
+            && copies < usize::from(replication)
+        {
             tracing::warn!(
                 topic = name,
                 copies,

@@ -55,7 +55,7 @@ impl ProducerContext for DeliveryReports {
 /// do not count: the caller drops it and opens another one.
 pub struct KafkaWriter {
     topic: String,
-    producer: ThreadedProducer<DeliveryReports>,
+    producer: Arc<ThreadedProducer<DeliveryReports>>,
     reports: DeliveryReports,
     credentials: CredentialsWatch,
 }
@@ -76,11 +76,11 @@ impl KafkaWriter {
             // Waits for further records: one request per record would cost the brokers more than
             // the records themselves.
             .set("linger.ms", "20")
-            .set("compression.type", "lz4")
+            .set("compression.type", brokers.compression.name())
             .set("message.max.bytes", MESSAGE_BYTES.to_string())
             .set("queue.buffering.max.messages", MAX_RECORDS_IN_FLIGHT.to_string())
             .set("queue.buffering.max.kbytes", (MAX_BYTES_IN_FLIGHT >> 10).to_string());
-        let producer = config.create_with_context(reports.clone());
+        let producer = brokers.connect(&config, reports.clone());
         Ok(Self {
             topic: topic.to_owned(),
             producer: producer.map_err(|error| RecordSendError::Broken(error.to_string()))?,
