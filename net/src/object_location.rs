@@ -2,15 +2,21 @@
 //! `az://` or `file://` URL. Credentials come only from the environment, under the names that each
 //! store's own tools use.
 
+mod cloud;
+
+pub use cloud::split_scope;
+
 use bytes::Bytes;
+use cloud::Address;
 use futures::{
     StreamExt as _, TryStreamExt as _,
-    stream::{BoxStream, FuturesUnordered},
+    future::try_join_all,
+    stream::{self, BoxStream, FuturesUnordered},
 };
 use object_store::{
-    MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey},
-    azure::{AzureConfigKey, MicrosoftAzureBuilder},
+    GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode,
+    aws::AmazonS3Builder,
+    azure::MicrosoftAzureBuilder,
     gcp::GoogleCloudStorageBuilder,
     local::LocalFileSystem,
     path::Path as ObjectPath,
@@ -28,10 +34,13 @@ use std::{
     time::Duration,
 };
 
-/// Larger objects are uploaded in parts of this size.
+/// Larger objects are uploaded and downloaded in parts of this size.
 const PART_BYTES: usize = 8 << 20;
-/// How many parts of one object are uploaded at once.
+/// How many parts of one object are transferred at once.
 const PARTS_IN_FLIGHT: usize = 4;
+/// Without a private key, each signature for Google's store is a request. Azure needs one request
+/// for each group of URLs.
+const URLS_SIGNED_IN_SEQUENCE: usize = 10;
 
 /// A file on this machine is synced whenever it has grown by this much. A device that gets tens of
 /// megabytes at once lets the reads of lookups wait until it has written them.
@@ -45,6 +54,7 @@ pub struct ObjectLocation {
     signer: Option<Arc<dyn Signer>>,
     /// The same store again, if it is the file system of this machine.
     files: Option<Arc<LocalFileSystem>>,
+    address: Arc<Address>,
     path: ObjectPath,
     url: String,
 }
@@ -104,15 +114,15 @@ fn settings_hint(url: &str) -> &'static str {
     match url.split_once("://") {
         Some(("s3", _)) => {
             "; credentials and endpoint come from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
-             AWS_REGION, AWS_ENDPOINT_URL"
+             AWS_REGION, AWS_ENDPOINT_URL; name the region of another bucket as s3://BUCKET@REGION/PATH"
         }
         Some(("az", _)) => {
             "; credentials and endpoint come from the environment: AZURE_STORAGE_ACCOUNT_NAME, \
-             AZURE_STORAGE_ACCOUNT_KEY, AZURE_STORAGE_ENDPOINT"
+             AZURE_STORAGE_ACCOUNT_KEY, AZURE_STORAGE_ENDPOINT; name another account as az://CONTAINER@ACCOUNT/PATH"
         }
         Some(("gs", _)) => {
-            "; Atoll was never tested with gs://; credentials come from the environment: \
-             GOOGLE_APPLICATION_CREDENTIALS"
+            "; credentials and endpoint come from the environment: \
+             GOOGLE_APPLICATION_CREDENTIALS, GOOGLE_BASE_URL"
         }
         _ => "",
     }
@@ -131,37 +141,51 @@ pub fn is_url(text: &str) -> bool {
 impl ObjectLocation {
     /// Opens the location that a URL names. Sends no request yet.
     pub fn open(url: &str) -> Result<Self, ObjectStoreError> {
-        Self::open_with_endpoint(url, None)
+        Self::open_at(url, None, None)
     }
 
-    /// Like [`Self::open`], but an `endpoint` given here overrides the one from the environment.
-    pub fn open_with_endpoint(url: &str, endpoint: Option<&str>) -> Result<Self, ObjectStoreError> {
+    /// Like [`Self::open`], but the `endpoint` and the `scope` override those of the environment. A
+    /// scope is the AWS region of a bucket, or the Azure account of a container.
+    pub fn open_at(
+        url: &str,
+        endpoint: Option<&str>,
+        scope: Option<&str>,
+    ) -> Result<Self, ObjectStoreError> {
+        let (plain_url, scope_in_url) = split_scope(url);
+        let scope = scope_in_url.or(scope);
         let invalid_url = || ObjectStoreError::InvalidUrl(url.to_owned());
         let store_error = |cause| ObjectStoreError::Store { url: url.to_owned(), cause };
-        let (scheme, rest) = url.split_once("://").ok_or_else(invalid_url)?;
+        let (scheme, rest) = plain_url.split_once("://").ok_or_else(invalid_url)?;
         let (bucket, path) = match scheme {
             "file" => ("", rest),
             _ => rest.split_once('/').unwrap_or((rest, "")),
         };
-        if bucket.is_empty() != (scheme == "file") {
+        // The library understands az://CONTAINER@ACCOUNT.blob.core.windows.net. In other URLs, it
+        // would take the part after the @ for the bucket.
+        if bucket.is_empty() != (scheme == "file") || bucket.contains('@') && scheme != "az" {
             return Err(invalid_url());
         }
         // This fails if the process has installed a provider already. Then that provider is used.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let root = format!("{scheme}://{bucket}");
+        let variable = |name: &str| std::env::var(name).ok();
         let location = match scheme {
             "s3" => {
-                check_s3_encryption(|name| std::env::var(name).ok())?;
-                Self::in_cloud(s3(&root, endpoint).build().map_err(store_error)?, &root)
+                cloud::check_s3_encryption(variable)?;
+                let (builder, address) =
+                    cloud::s3(AmazonS3Builder::from_env().with_url(&root), endpoint, scope);
+                Self::in_cloud(builder.build().map_err(store_error)?, address, &root)
             }
             "gs" => {
-                let mut builder = GoogleCloudStorageBuilder::from_env().with_url(&root);
-                if let Some(endpoint) = endpoint {
-                    builder = builder.with_base_url(endpoint);
-                }
-                Self::in_cloud(builder.build().map_err(store_error)?, &root)
+                let (builder, address) =
+                    cloud::google(GoogleCloudStorageBuilder::from_env().with_url(&root), endpoint);
+                Self::in_cloud(builder.build().map_err(store_error)?, address, &root)
             }
-            "az" => Self::in_cloud(azure(&root, endpoint).build().map_err(store_error)?, &root),
+            "az" => {
+                let builder = MicrosoftAzureBuilder::from_env();
+                let (builder, address) = cloud::azure(builder, &root, endpoint, scope, variable);
+                Self::in_cloud(builder.build().map_err(store_error)?, address, &root)
+            }
             // Like the other stores, this one returns from a write only when the object is durable,
             // with the folders that were created for it.
             "file" => {
@@ -178,14 +202,25 @@ impl ObjectLocation {
         })
     }
 
-    fn in_cloud(store: impl ObjectStore + Signer, url: &str) -> Self {
+    fn in_cloud(store: impl ObjectStore + Signer, address: Address, url: &str) -> Self {
         let store = Arc::new(store);
-        Self { signer: Some(store.clone()), ..Self::in_store(store, url) }
+        Self {
+            signer: Some(store.clone()),
+            address: Arc::new(address),
+            ..Self::in_store(store, url)
+        }
     }
 
     /// The root of a store that the caller provides, such as a simulated one.
     pub fn in_store(store: Arc<dyn ObjectStore>, url: &str) -> Self {
-        Self { store, signer: None, files: None, path: ObjectPath::default(), url: url.to_owned() }
+        Self {
+            store,
+            signer: None,
+            files: None,
+            address: Arc::default(),
+            path: ObjectPath::default(),
+            url: url.to_owned(),
+        }
     }
 
     /// Opens the location that a user names by a URL or by a path on this machine.
@@ -218,6 +253,17 @@ impl ObjectLocation {
         &self.url
     }
 
+    /// The AWS region or the Azure account that this process has taken from its environment, because
+    /// the location named none.
+    pub fn assumed_scope(&self) -> Option<&str> {
+        self.address.assumed_scope.as_deref()
+    }
+
+    /// Whether both locations mean the same folder, in whichever environment they are opened.
+    pub fn is_certainly_same_as(&self, other: &Self) -> bool {
+        self.url == other.url && self.address.is_certainly_same_as(&other.address)
+    }
+
     /// Returns the location `name` in this folder.
     pub fn join(&self, name: &str) -> Self {
         let path = name.split('/').fold(self.path.clone(), ObjectPath::join);
@@ -225,6 +271,7 @@ impl ObjectLocation {
             store: Arc::clone(&self.store),
             signer: self.signer.clone(),
             files: self.files.clone(),
+            address: Arc::clone(&self.address),
             path,
             url: format!("{}/{name}", self.url),
         }
@@ -293,18 +340,31 @@ impl ObjectLocation {
             || object_store::Error::NotSupported { source: "a folder has no signed URLs".into() };
         let signer = self.signer.as_ref().ok_or_else(|| self.store_error(unsupported()))?;
         let paths: Vec<_> = names.iter().map(|name| self.join(name).path).collect();
-        let urls = signer.signed_urls(Method::GET, &paths, lifetime).await;
-        Ok(urls.map_err(|error| self.store_error(error))?.into_iter().map(String::from).collect())
+        let groups = paths
+            .chunks(URLS_SIGNED_IN_SEQUENCE)
+            .map(|paths| signer.signed_urls(Method::GET, paths, lifetime));
+        let urls = try_join_all(groups).await.map_err(|error| self.store_error(error))?;
+        Ok(urls.into_iter().flatten().map(String::from).collect())
     }
 
-    /// Copies the object to a file on this machine.
+    /// Copies the object to a file on this machine. It asks for one part at a time, because the
+    /// library gives up a single request after three minutes. Fails if the object changes meanwhile.
     pub async fn download(&self, mut file: &File) -> Result<(), ObjectStoreError> {
         let io_error = |cause| ObjectStoreError::Io { url: self.url.clone(), cause };
-        let object = self.store.get(&self.path).await;
-        let mut bytes = object.map_err(|error| self.store_error(error))?.into_stream();
-        while let Some(chunk) = bytes.next().await {
-            let chunk = chunk.map_err(|error| self.store_error(error))?;
-            file.write_all(&chunk).map_err(io_error)?;
+        let object = self.store.head(&self.path).await.map_err(|error| self.store_error(error))?;
+        let get_part = |start: u64| {
+            let options = GetOptions {
+                range: Some((start..object.size.min(start + PART_BYTES as u64)).into()),
+                if_match: object.e_tag.clone(),
+                ..GetOptions::default()
+            };
+            async move { self.store.get_opts(&self.path, options).await?.bytes().await }
+        };
+        let starts = (0..object.size).step_by(PART_BYTES);
+        let mut parts = stream::iter(starts).map(get_part).buffered(PARTS_IN_FLIGHT);
+        while let Some(part) = parts.next().await {
+            let part = part.map_err(|error| self.store_error(error))?;
+            file.write_all(&part).map_err(io_error)?;
         }
         Ok(())
     }
@@ -347,44 +407,6 @@ impl ObjectLocation {
         };
         Ok(objects.iter().filter_map(|meta| Some((name(meta)?, meta.size))).collect())
     }
-}
-
-/// The library uses a key only if a second variable names its kind, and else stores objects without it.
-fn check_s3_encryption(variable: impl Fn(&str) -> Option<String>) -> Result<(), ObjectStoreError> {
-    let chosen = variable("AWS_SERVER_SIDE_ENCRYPTION").unwrap_or_default();
-    let keys = [("AWS_SSE_KMS_KEY_ID", "aws:kms"), ("AWS_SSE_CUSTOMER_KEY_BASE64", "sse-c")];
-    let unused =
-        keys.into_iter().find(|(key, kind)| variable(key).is_some() && !chosen.starts_with(kind));
-    unused.map_or(Ok(()), |(key, kind)| Err(ObjectStoreError::UnusedKey { key, kind }))
-}
-
-fn s3(root: &str, endpoint: Option<&str>) -> AmazonS3Builder {
-    let mut builder = AmazonS3Builder::from_env().with_url(root);
-    if let Some(endpoint) = endpoint {
-        // This is the key that takes precedence over all others in the environment.
-        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
-    }
-    let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
-    match keys.iter().find_map(|key| builder.get_config_value(key)) {
-        Some(endpoint) if is_without_tls(&endpoint) => builder.with_allow_http(true),
-        Some(_) | None => builder,
-    }
-}
-
-fn azure(root: &str, endpoint: Option<&str>) -> MicrosoftAzureBuilder {
-    let mut builder = MicrosoftAzureBuilder::from_env().with_url(root);
-    if let Some(endpoint) = endpoint {
-        builder = builder.with_endpoint(endpoint.to_owned());
-    }
-    match builder.get_config_value(&AzureConfigKey::Endpoint) {
-        Some(endpoint) if is_without_tls(&endpoint) => builder.with_allow_http(true),
-        Some(_) | None => builder,
-    }
-}
-
-/// Whether an endpoint, such as a development server on this machine, is used without TLS.
-fn is_without_tls(endpoint: &str) -> bool {
-    endpoint.starts_with("http://")
 }
 
 /// Writes a large file like the library does, except that it syncs the file in steps.
@@ -467,7 +489,7 @@ mod tests {
 
     #[test]
     fn invalid_url_is_refused_with_the_supported_schemes() {
-        for text in ["a/b", "ftp://a/b", "s3:///b", "s3://", "://"] {
+        for text in ["a/b", "ftp://a/b", "s3:///b", "s3://", "://", "s3://a@/b", "gs://a@eu/b"] {
             let message = ObjectLocation::open(text).unwrap_err().to_string();
             assert!(message.contains("write s3://BUCKET/PATH"), "{message}");
         }
@@ -490,6 +512,29 @@ mod tests {
             2,
             "no staging file of these writes is left"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn download_asks_for_parts_of_one_version_of_the_object() {
+        use object_store::throttle::{ThrottleConfig, ThrottledStore};
+        let wait_get_per_call = Duration::from_secs(2);
+        let config = ThrottleConfig { wait_get_per_call, ..ThrottleConfig::default() };
+        let store = ThrottledStore::new(object_store::memory::InMemory::new(), config);
+        let object = ObjectLocation::in_store(Arc::new(store), "memory://").join("a");
+        for length in [0, 2 * PART_BYTES + 1] {
+            let bytes = Bytes::from_iter((0..=250).cycle().take(length));
+            object.put(bytes.clone()).await.unwrap();
+            let copy = tempfile::NamedTempFile::new().unwrap();
+            object.download(copy.as_file()).await.unwrap();
+            assert!(std::fs::read(copy.path()).unwrap() == bytes);
+        }
+        let replace_after_first_request = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            object.put(vec![0; 2 * PART_BYTES + 1].into()).await.unwrap();
+        };
+        let copy = tempfile::tempfile().unwrap();
+        let (result, ()) = tokio::join!(object.download(&copy), replace_after_first_request);
+        assert!(result.unwrap_err().to_string().contains("precondition"));
     }
 
     /// An upload to memory in which one part fails.

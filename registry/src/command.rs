@@ -354,6 +354,15 @@ impl state_machine::VersionedCommand for RegistryCommand {
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
             RegistryRequest::AddRegion { settings }
             | RegistryRequest::ChangeRegion { settings, .. }
+                if settings.has_store_with_scope() =>
+            {
+                ClusterFormat::SAFE_DEFAULTS
+            }
+            RegistryRequest::ChangeStore { change, .. } if change.has_scope() => {
+                ClusterFormat::SAFE_DEFAULTS
+            }
+            RegistryRequest::AddRegion { settings }
+            | RegistryRequest::ChangeRegion { settings, .. }
                 if settings.has_newer_kafka_settings() =>
             {
                 ClusterFormat::SAFE_DEFAULTS
@@ -388,6 +397,12 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
     if registry.is_copy
         || builds.any(|build| !build.lists_with_long_texts.is_empty())
         || registry.views.values().any(|view| !view.feature_order.is_empty())
+        || registry.regions.values().any(|region| region.settings.has_store_with_scope())
+        || registry
+            .earlier_history
+            .iter()
+            .flat_map(|earlier| &earlier.related)
+            .any(|folder| folder.scope.is_some())
         || registry.sources.values().any(|source| source.requires_time_zone)
     {
         return ClusterFormat::SAFE_DEFAULTS;

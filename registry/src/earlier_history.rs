@@ -50,6 +50,9 @@ pub struct EarlierHistory {
 pub struct HistoryFolder {
     pub url: String,
     pub endpoint: Option<String>,
+    /// The store's AWS region or Azure account. Since format 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<String>,
     /// The region's id in that cluster, which is in the names of its files.
     pub region: RegionId,
     pub region_name: Name,
@@ -110,11 +113,28 @@ impl HistoryFolder {
     pub fn of_region(region: &Region, cluster: impl Display) -> Option<Self> {
         let objects = region.settings.objects.as_ref()?;
         let url = format!("{}/{}", objects.url.trim_end_matches('/'), Self::path_of(cluster));
-        Some(Self { endpoint: objects.endpoint.clone(), ..Self::new(region, url) })
+        Some(Self {
+            endpoint: objects.endpoint.clone(),
+            scope: objects.scope.clone(),
+            ..Self::new(region, url)
+        })
+    }
+
+    /// The URL, with the account if it is in Azure. Two accounts can have the same container, and
+    /// Delta readers understand this form.
+    pub fn full_url(&self) -> String {
+        let parts = self.url.strip_prefix("az://").and_then(|rest| rest.split_once('/'));
+        match parts.zip(self.scope.as_ref()) {
+            Some(((container, path), account)) => {
+                format!("az://{container}@{account}.blob.core.windows.net/{path}")
+            }
+            None => self.url.clone(),
+        }
     }
 
     pub fn new(region: &Region, url: String) -> Self {
-        Self { url, endpoint: None, region: region.id, region_name: region.settings.name.clone() }
+        let region_name = region.settings.name.clone();
+        Self { url, endpoint: None, scope: None, region: region.id, region_name }
     }
 }
 

@@ -143,6 +143,10 @@ pub struct ObjectStoreConfig {
     /// An endpoint that replaces the provider's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
+    /// The AWS region of the bucket, or the Azure account of the container. Until it is recorded,
+    /// each node takes it from its own environment. Since format 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<String>,
 }
 
 /// The states of a region's lifecycle.

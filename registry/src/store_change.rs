@@ -2,7 +2,7 @@
 
 use crate::{
     Registry,
-    region::{ObjectStoreConfig, Region},
+    region::{ObjectStoreConfig, Region, RegionConfig},
 };
 use proto::{
     id::RegionId,
@@ -31,6 +31,8 @@ pub enum StoreChange {
     Set(ObjectStoreConfig),
     /// The server of the present store has another address.
     SetEndpoint(Option<String>),
+    /// Records the AWS region or Azure account that the region's nodes use already. Since format 7.
+    RecordScope(String),
     BeginMove(ObjectStoreConfig),
     /// The target has all files, and the regional group accepts no further ones in the old store.
     Switch,
@@ -71,8 +73,34 @@ impl ObjectStoreConfig {
         self.url.trim_end_matches('/') == url.trim_end_matches('/')
     }
 
-    pub fn is_same_as(&self, other: &Self) -> bool {
-        self.has_url(&other.url) && self.endpoint == other.endpoint
+    /// Whether this is the store that an operator means, who may leave out the scope.
+    pub fn is_meant_by(&self, wanted: &Self) -> bool {
+        self.has_url(&wanted.url)
+            && self.endpoint == wanted.endpoint
+            && (wanted.scope.is_none() || self.scope == wanted.scope)
+    }
+
+    /// Equal URLs count as one folder, unless they are known to be in different Azure accounts.
+    fn may_share_tables_with(&self, other: &Self) -> bool {
+        let scopes = self.scope.as_ref().zip(other.scope.as_ref());
+        self.has_url(&other.url)
+            && !(self.url.starts_with("az:") && scopes.is_some_and(|(one, other)| one != other))
+    }
+}
+
+impl RegionConfig {
+    pub(crate) fn has_store_with_scope(&self) -> bool {
+        self.objects.as_ref().is_some_and(|store| store.scope.is_some())
+    }
+}
+
+impl StoreChange {
+    pub(crate) const fn has_scope(&self) -> bool {
+        match self {
+            Self::Set(store) | Self::BeginMove(store) => store.scope.is_some(),
+            Self::RecordScope(_) => true,
+            Self::SetEndpoint(_) | Self::Switch | Self::Cancel | Self::EndMove => false,
+        }
     }
 }
 
@@ -111,6 +139,13 @@ impl Registry {
                 }
                 region.store_move = store_move;
                 region.use_store(ObjectStoreConfig { endpoint, ..present })
+            }
+            // The store stays the same, so the epoch does too.
+            (StoreChange::RecordScope(scope), store_move) => {
+                region.store_move = store_move;
+                let store = region.settings.objects.as_mut().ok_or_else(outdated)?;
+                let scope = store.scope.get_or_insert(scope);
+                format!("the object store {} is in {scope}", store.url)
             }
             (StoreChange::BeginMove(target), None) => {
                 self.check_can_move(&region, &target)?;
@@ -153,16 +188,22 @@ impl Registry {
         for other in
             self.regions.values().filter(|other| other.id != region.id && other.may_have_tables())
         {
-            let Some(ObjectStoreConfig { url, .. }) = &other.settings.objects else {
+            let Some(store) = &other.settings.objects else {
                 continue;
             };
+            let url = &store.url;
             let name = &other.settings.name;
-            if target.has_url(url) {
+            if target.may_share_tables_with(store) {
                 return Err(refuse(format!(
                     "region {name} has its history in {url}; choose another bucket or path"
                 )));
             }
-            if region.settings.objects.as_ref().is_some_and(|source| source.has_url(url)) {
+            if region
+                .settings
+                .objects
+                .as_ref()
+                .is_some_and(|source| source.may_share_tables_with(store))
+            {
                 return Err(refuse(format!(
                     "region {name} shares the tables in {url}, and Atoll cannot move shared tables; keep this store, or \
                      restore a backup into a cluster that has the new one"

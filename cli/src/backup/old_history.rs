@@ -9,7 +9,7 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
 use history::{ErasureFile, RegionRecord, ViewRecord, store_move, successors};
-use net::object_location::ObjectLocation;
+use net::object_location::{ObjectLocation, split_scope};
 use proto::{
     id::{Position, RegionId, ViewId},
     record::{RecordKind, encode, seal},
@@ -69,17 +69,24 @@ impl fmt::Display for MovedHistory {
 }
 
 impl MovedHistory {
-    fn find_new_url(&self, url: &str) -> Option<String> {
-        let rest = url.strip_prefix(&self.from)?;
-        (rest.is_empty() || rest.starts_with('/')).then(|| format!("{}{rest}", self.to))
+    /// A replica is usually in another AWS region or Azure account, so it does not inherit the old one.
+    fn find_new_folder(&self, folder: &HistoryFolder) -> Option<HistoryFolder> {
+        let (from, old_scope) = split_scope(&self.from);
+        let (to, new_scope) = split_scope(&self.to);
+        let rest = folder.url.strip_prefix(&from)?;
+        let is_below = rest.is_empty() || rest.starts_with('/');
+        if !is_below || old_scope.is_some() && old_scope != folder.scope.as_deref() {
+            return None;
+        }
+        let scope = new_scope.map(str::to_owned);
+        Some(HistoryFolder { url: format!("{to}{rest}"), scope, ..folder.clone() })
     }
 
     /// Fails unless this leads to a history. A mistyped URL would otherwise lose the erasures.
     async fn check(&self, folders: &BTreeSet<HistoryFolder>) -> anyhow::Result<()> {
         let mut tried = BTreeSet::new();
         for folder in folders {
-            if let Some(url) = self.find_new_url(&folder.url) {
-                let moved = HistoryFolder { url, ..folder.clone() };
+            if let Some(moved) = self.find_new_folder(folder) {
                 if history::exists(&history::open_folder(&moved)?).await? {
                     return Ok(());
                 }
@@ -109,11 +116,9 @@ fn join_urls(folders: &BTreeSet<HistoryFolder>) -> String {
 /// If several of the moves concern a folder, the one with the longest old URL counts.
 fn relocate(folder: HistoryFolder, moves: &[MovedHistory]) -> HistoryFolder {
     let candidates =
-        moves.iter().filter_map(|moved| Some((moved.from.len(), moved.find_new_url(&folder.url)?)));
-    match candidates.max() {
-        Some((_, url)) => HistoryFolder { url, ..folder },
-        None => folder,
-    }
+        moves.iter().filter_map(|moved| Some((moved.from.len(), moved.find_new_folder(&folder)?)));
+    let longest = candidates.max();
+    longest.map_or(folder, |(_, moved)| moved)
 }
 
 /// Follows the moves that the operator has named, and then those that the regions have made themselves. A folder that
@@ -275,7 +280,11 @@ impl OldHistory {
     ) -> anyhow::Result<Vec<HistoryFolder>> {
         let root = history::open_folder(folder)?;
         store_move::check_not_moved(&root).await?;
-        if !history::exists(&root).await? {
+        // Without its account, the URL of an Azure container may lead to another region's tables.
+        let may_be_foreign = folder.url.starts_with("az:") && folder.scope.is_none();
+        if !history::exists(&root).await?
+            || may_be_foreign && !history::has_published(&root, folder.region).await?
+        {
             return Ok(Vec::new());
         }
         // The old cluster may be running. The views are read later, so they have all switches up to this record.
@@ -293,14 +302,14 @@ impl OldHistory {
                 .filter(|entity| entity.part_of.is_some()),
         );
         // Regions can share their tables.
-        let is_new = self.earlier.related.iter().all(|known| known.url != folder.url);
+        let is_new = self.earlier.related.iter().all(|known| known.full_url() != folder.full_url());
         for list in catalog.views().filter(|view| is_new && view.is_erasure_list()) {
             let files = ErasureFile::list(&root, list, catalog).await?.into_iter();
             self.files.extend(files.map(|file| ListFile { list: Arc::clone(list), file }));
         }
         self.earlier.related.insert(folder.clone());
         if is_of_backup {
-            self.roots.insert(folder.url.clone(), root.clone());
+            self.roots.insert(folder.full_url(), root.clone());
             self.add_region(folder, record, views);
         }
         successors::list(&root).await

@@ -65,7 +65,8 @@ async fn wait_for_switch(
     timeout: Duration,
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + timeout;
-    let new_folder = format!("{}/history/", request.url.trim_end_matches('/'));
+    let (url, scope) = net::object_location::split_scope(&request.url);
+    let new_folder = format!("{}/history/", url.trim_end_matches('/'));
     loop {
         let problem = match context
             .gateways
@@ -81,7 +82,8 @@ async fn wait_for_switch(
                 if region.store_epoch > old_epoch && !region.url.is_empty() {
                     ensure!(
                         region.url.starts_with(&new_folder)
-                            && region.endpoint == request.endpoint(),
+                            && region.endpoint == request.endpoint()
+                            && scope.is_none_or(|scope| scope == region.scope),
                         "the move was cancelled, and the history is in {}; with the Helm chart, change region.objectStore instead",
                         region.url
                     );

@@ -116,7 +116,7 @@ const ENDPOINT_VARIABLE: &str = "ATOLL_TEST_ENDPOINT";
 async fn region_settings_give_access_to_each_object_store() {
     if let Ok(url) = env::var(URL_VARIABLE) {
         let endpoint = env::var(ENDPOINT_VARIABLE).unwrap();
-        let location = ObjectLocation::open_with_endpoint(&url, Some(&endpoint)).unwrap();
+        let location = ObjectLocation::open_at(&url, Some(&endpoint), None).unwrap();
         return check_operations(&location).await;
     }
     let folder = tempfile::tempdir().unwrap();

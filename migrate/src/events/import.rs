@@ -182,10 +182,13 @@ impl Import<'_> {
         let Ok(root) = open_root(settings.objects.as_ref(), default_store, history.cluster) else {
             return Ok(false);
         };
-        if roots.iter().any(|known| known.url() == root.url()) {
+        if history::find_shared_folder(roots, &root, keeper).await?.is_some() {
             return Ok(true);
         }
-        let is_found = match exists(&root).await {
+        let find = async {
+            anyhow::Ok(exists(&root).await? && history::has_published(&root, keeper).await?)
+        };
+        let is_found = match find.await {
             Ok(is_found) => is_found,
             Err(error) if history.age_of(self.closed_at_millis) < STORE_PATIENCE => {
                 return Err(error.context(format!("read the history of region {}", settings.name)));

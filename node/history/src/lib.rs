@@ -86,7 +86,7 @@ use raft::placement::{
     command::PlacementError,
 };
 pub use region_history::RegionHistory;
-pub use region_record::RegionRecord;
+pub use region_record::{RegionRecord, find_shared_folder, has_published};
 use registry::{Catalog, earlier_history::HistoryFolder, region::ObjectStoreConfig};
 pub use restore::{PastRows, RestoreError};
 use runtime::BlockingExecutor;
@@ -329,7 +329,7 @@ impl History {
 
 /// Opens the history of a region. Sends no request yet.
 pub fn open_folder(folder: &HistoryFolder) -> anyhow::Result<ObjectLocation> {
-    Ok(ObjectLocation::open_with_endpoint(&folder.url, folder.endpoint.as_deref())?)
+    Ok(ObjectLocation::open_at(&folder.url, folder.endpoint.as_deref(), folder.scope.as_deref())?)
 }
 
 /// Opens the folder of a cluster's history in `store`, or else in `default_store`. Sends no request yet.
@@ -339,7 +339,9 @@ pub fn open_root(
     cluster: ClusterId,
 ) -> anyhow::Result<ObjectLocation> {
     let store = match store {
-        Some(store) => ObjectLocation::open_with_endpoint(&store.url, store.endpoint.as_deref())?,
+        Some(store) => {
+            ObjectLocation::open_at(&store.url, store.endpoint.as_deref(), store.scope.as_deref())?
+        }
         None => default_store.context("the region has no object store")?.clone(),
     };
     Ok(store.join(&HistoryFolder::path_of(cluster)))

@@ -1,7 +1,7 @@
 //! Says in the object store how complete a region's tables are. The regional group knows that too, but a restore needs
 //! it when that group is gone.
 
-use crate::delta::DeltaTable;
+use crate::{batch::MANIFESTS, data_file::FileName, delta::DeltaTable};
 use anyhow::{Context as _, ensure};
 use net::object_location::ObjectLocation;
 use proto::id::RegionId;
@@ -87,6 +87,34 @@ impl RegionRecord {
     ) -> anyhow::Result<()> {
         Ok(locate(root, region).put(serde_json::to_vec(self)?.into()).await?)
     }
+}
+
+/// Whether this region has written to the history in a folder. If not, the folder's URL may mean
+/// another store here than in that region, such as a container of another Azure account.
+pub async fn has_published(root: &ObjectLocation, region: RegionId) -> anyhow::Result<bool> {
+    if locate(root, region).get().await?.is_some() {
+        return Ok(true);
+    }
+    // A history from an early release has no record.
+    let manifests = root.join(MANIFESTS).list().await?;
+    Ok(manifests.iter().filter_map(|name| FileName::parse(name)).any(|name| name.region == region))
+}
+
+/// Returns the folder in `known` that a region shares, if any. The region's settings name `root`.
+/// Equal URLs do not prove that two folders are the same.
+pub async fn find_shared_folder(
+    known: &[ObjectLocation],
+    root: &ObjectLocation,
+    region: RegionId,
+) -> anyhow::Result<Option<ObjectLocation>> {
+    for folder in known {
+        if folder.is_certainly_same_as(root)
+            || folder.url() == root.url() && has_published(folder, region).await?
+        {
+            return Ok(Some(folder.clone()));
+        }
+    }
+    Ok(None)
 }
 
 fn locate(root: &ObjectLocation, region: RegionId) -> ObjectLocation {

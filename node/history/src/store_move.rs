@@ -19,6 +19,7 @@ use anyhow::{Context as _, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::registry_client::{RegistryClient, outcome_to_revision};
 use net::object_location::ObjectLocation;
+use proto::format::ClusterFormat;
 use raft::placement::archive::ArchiveCommand;
 use registry::{
     RegistryRequest,
@@ -50,8 +51,13 @@ type Listing = BTreeMap<String, u64>;
 pub(crate) async fn run(history: &History, global: &RegistryClient) -> anyhow::Result<()> {
     loop {
         wait_for_next_period(CHECK_INTERVAL).await;
-        let Some(store_move) = history.store_move().filter(|_| history.regional.status().is_leader)
-        else {
+        if !history.regional.status().is_leader {
+            continue;
+        }
+        let Some(store_move) = history.store_move() else {
+            if let Some(scope) = find_unrecorded_scope(history).await? {
+                propose(history, global, StoreChange::RecordScope(scope)).await?;
+            }
             continue;
         };
         let lose_leadership = async {
@@ -66,14 +72,43 @@ pub(crate) async fn run(history: &History, global: &RegistryClient) -> anyhow::R
         };
         if let Some(change) = next_step {
             tracing::info!(?change, "a step of the move of the history is complete");
-            let request = RegistryRequest::ChangeStore {
-                region: history.region,
-                store_epoch: history.store_epoch,
-                change,
-            };
-            outcome_to_revision(global.propose("atoll", None, request).await?)?;
+            propose(history, global, change).await?;
         }
     }
+}
+
+async fn propose(
+    history: &History,
+    global: &RegistryClient,
+    change: StoreChange,
+) -> anyhow::Result<()> {
+    let request = RegistryRequest::ChangeStore {
+        region: history.region,
+        store_epoch: history.store_epoch,
+        change,
+    };
+    outcome_to_revision(global.propose("atoll", None, request).await?)?;
+    Ok(())
+}
+
+/// Returns the AWS region or Azure account of the store, if only the environment of this region's
+/// nodes names it. Other regions and restores need it too. It must have proved right first.
+async fn find_unrecorded_scope(history: &History) -> anyhow::Result<Option<String>> {
+    let Ok(root) = &history.root else {
+        return Ok(None);
+    };
+    let is_unrecorded = history.own_region().is_some_and(|region| {
+        region.settings.objects.as_ref().is_some_and(|store| store.scope.is_none())
+    });
+    if let Some(scope) = root.assumed_scope()
+        && is_unrecorded
+        && history.shards.catalog().registry().format >= ClusterFormat::SAFE_DEFAULTS
+        && history.regional.latest().archive.published_through_millis > 0
+        && crate::has_published(root, history.region).await?
+    {
+        return Ok(Some(scope.to_owned()));
+    }
+    Ok(None)
 }
 
 /// Does the work of the present state. Returns `None` if it is too early for that.
@@ -132,10 +167,9 @@ pub(crate) async fn prepare_publishing(history: &History) -> anyhow::Result<()> 
 
 async fn leave_address(history: &History, old_root: &ObjectLocation) -> anyhow::Result<()> {
     let region = history.own_region().context("the object store has changed again")?;
-    let folder = HistoryFolder {
-        endpoint: region.settings.objects.as_ref().and_then(|store| store.endpoint.clone()),
-        ..HistoryFolder::new(&region, history.root()?.url().to_owned())
-    };
+    let url = history.root()?.url().to_owned();
+    let folder = HistoryFolder::of_region(&region, history.cluster)
+        .unwrap_or_else(|| HistoryFolder::new(&region, url));
     Ok(old_root.join(FORWARDING_ADDRESS).put(serde_json::to_vec(&folder)?.into()).await?)
 }
 
@@ -211,8 +245,8 @@ pub async fn follow_moves(folder: &HistoryFolder) -> anyhow::Result<HistoryFolde
     let mut present = folder.clone();
     for _ in 0..MAX_FOLLOWED_ADDRESSES {
         match read_address(&open_folder(&present)?).await? {
-            Some(HistoryFolder { url, endpoint, .. }) => {
-                present = HistoryFolder { url, endpoint, ..present }
+            Some(HistoryFolder { url, endpoint, scope, .. }) => {
+                present = HistoryFolder { url, endpoint, scope, ..present }
             }
             None => return Ok(present),
         }

@@ -9,7 +9,7 @@ use crate::{
     History, RegionRecord,
     data_file::{FileTag, read_selected_columns, times},
     delta::{AddFile, DeltaTable},
-    exists, open_root,
+    exists, find_shared_folder, has_published, open_root,
     reading::{download, earliest_micros, first_known_micros, lacks_copy, latest_micros},
     run_in_background,
     store_move::check_not_moved,
@@ -164,8 +164,13 @@ impl StreamReader {
         }
         let objects = registry.regions[&keeper].settings.objects.as_ref();
         let root = open_root(objects, history.default_store.as_ref(), history.cluster)?;
-        if self.roots.iter().all(|known| known.url() != root.url()) {
-            ensure!(exists(&root).await?, "{} contains no history", root.url());
+        if find_shared_folder(&self.roots, &root, keeper).await?.is_none() {
+            ensure!(
+                exists(&root).await? && has_published(&root, keeper).await?,
+                "{} contains no history of region {}",
+                root.url(),
+                registry.regions[&keeper].settings.name
+            );
             self.roots.push(root);
         }
         Ok(())

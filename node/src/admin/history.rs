@@ -413,18 +413,14 @@ impl Node {
                 sleep(FLUSH_PAUSE).await;
             };
             let folder = HistoryFolder::of_region(region, self.cluster);
-            match folder.and_then(|folder| history::open_folder(&folder).ok()) {
-                _ if roots.iter().any(|root| root.url() == report.url) => {}
-                // Without the tables of a removed region, the others have a gap.
-                Some(root) if !region.state.holds_data() => {
-                    roots.extend(root.join("gaps").list().await.is_ok().then_some(root));
-                }
-                Some(root) => roots.push(root),
-                None if region.state.holds_data() => {
+            let Some(root) = folder.and_then(|folder| history::open_folder(&folder).ok()) else {
+                if region.state.holds_data() && roots.iter().all(|root| root.url() != report.url) {
                     return Err(unusable("it has no object store that this region can read"));
                 }
-                None => {}
-            }
+                continue;
+            };
+            let added = add_folder_of(region, root, &mut roots).await;
+            added.map_err(|error| unusable(&format!("{error:#}")))?;
         }
         Ok(roots)
     }
@@ -565,6 +561,7 @@ impl HistoryHandler {
                 .as_ref()
                 .and_then(|objects| objects.endpoint.clone())
                 .unwrap_or_default(),
+            scope: find_scope(&regions[&id]).unwrap_or_default().to_owned(),
             complete_through_us: Some(report.complete_through_millis.cast_signed() * 1_000)
                 .filter(|micros| *micros > 0),
             problem: report.problem.describe_to(caller).to_owned(),
@@ -669,21 +666,53 @@ fn describe_missing_changes(history: &History) -> Option<Problem> {
     }
 }
 
+/// Adds the folder with a region's tables to `roots`, unless the region shares one of those.
+async fn add_folder_of(
+    region: &Region,
+    root: ObjectLocation,
+    roots: &mut Vec<ObjectLocation>,
+) -> anyhow::Result<()> {
+    let shared = history::find_shared_folder(roots, &root, region.id).await?;
+    // The folder may be another region's. A lost region with its own URL may never have published.
+    let must_have_published = region.state.is_required_for_operations()
+        || shared.is_none() && roots.iter().any(|known| known.url() == root.url());
+    let is_found = async {
+        let folder = shared.as_ref().unwrap_or(&root);
+        anyhow::Ok(!must_have_published || history::has_published(folder, region.id).await?)
+    };
+    let is_found = if region.state.holds_data() {
+        anyhow::ensure!(is_found.await?, "this region does not find it in {}", root.url());
+        true
+    } else {
+        // Without the tables of a removed region, the others have a gap.
+        is_found.await.unwrap_or(false) && root.join("gaps").list().await.is_ok()
+    };
+    if is_found && shared.is_none() {
+        roots.push(root);
+    }
+    Ok(())
+}
+
+fn find_scope(region: &Region) -> Option<&str> {
+    region.settings.objects.as_ref()?.scope.as_deref()
+}
+
 /// One table for each object store of the view's regions.
 fn list_tables(
     view: &CatalogView,
     catalog: &Catalog,
     reports: &BTreeMap<RegionId, ArchiveReport>,
 ) -> impl Iterator<Item = v1::HistoryTable> {
-    let mut regions_by_url = BTreeMap::<&str, Vec<String>>::new();
+    let mut regions_by_url = BTreeMap::<String, Vec<String>>::new();
     for (region, report) in reports
         .iter()
         .filter(|(region, report)| view.regions.contains(region) && !report.url.is_empty())
     {
-        regions_by_url
-            .entry(&report.url)
-            .or_default()
-            .push(catalog.registry().regions[region].settings.name.to_string());
+        let region = &catalog.registry().regions[region];
+        let scope = find_scope(region).map(str::to_owned);
+        let url =
+            HistoryFolder { scope, ..HistoryFolder::new(region, report.url.clone()) }.full_url();
+        regions_by_url.entry(url).or_default().push(region.settings.name.to_string());
     }
     regions_by_url.into_iter().map(|(url, regions)| v1::HistoryTable {
         project: catalog.registry().projects[&view.definition.project].to_string(),

@@ -73,6 +73,8 @@ pub enum KafkaSecurity {
 )]
 pub struct ObjectStoreSection {
     /// The URL of the bucket or folder, beginning with `s3://`, `gs://`, `az://` or `file://`.
+    /// `s3://BUCKET@REGION/PATH` names the AWS region, and `az://CONTAINER@ACCOUNT/PATH` the Azure
+    /// account. By default, Atoll records the one in the environment of the region's nodes.
     pub url: String,
     /// A custom endpoint URL, for example for a self-hosted S3-compatible server. Defaults to the
     /// endpoint in the node's environment, or else to the cloud provider's endpoint.
@@ -202,7 +204,9 @@ impl ObjectStoreSection {
 
     /// The registry's form of these settings.
     pub(crate) fn to_registry(&self) -> region::ObjectStoreConfig {
-        region::ObjectStoreConfig { url: self.url.clone(), endpoint: self.endpoint.clone() }
+        let (url, scope) = net::object_location::split_scope(&self.url);
+        let scope = scope.map(str::to_owned);
+        region::ObjectStoreConfig { url, endpoint: self.endpoint.clone(), scope }
     }
 }
 

@@ -1808,7 +1808,7 @@ class HistoryStatusResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., has_one_clock: _Optional[bool] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
-    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch", "is_fully_archived")
+    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch", "scope", "is_fully_archived")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_WRITING_FIELD_NUMBER: _ClassVar[int]
@@ -1820,6 +1820,7 @@ class HistoryRegion(_message.Message):
     IS_REMOVED_FIELD_NUMBER: _ClassVar[int]
     IS_COPYING_FIELD_NUMBER: _ClassVar[int]
     STORE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
     IS_FULLY_ARCHIVED_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
@@ -1832,8 +1833,9 @@ class HistoryRegion(_message.Message):
     is_removed: bool
     is_copying: bool
     store_epoch: int
+    scope: str
     is_fully_archived: bool
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ..., store_epoch: _Optional[int] = ..., is_fully_archived: _Optional[bool] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ..., store_epoch: _Optional[int] = ..., scope: _Optional[str] = ..., is_fully_archived: _Optional[bool] = ...) -> None: ...
 
 class HistoryTable(_message.Message):
     __slots__ = ("project", "view", "version", "url", "regions")

@@ -77,7 +77,11 @@ pub fn region_folder(
     cluster: ClusterId,
     region: &str,
 ) -> Result<ObjectLocation, ObjectStoreError> {
-    let store = ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref())?;
+    let store = ObjectLocation::open_at(
+        &objects.url,
+        objects.endpoint.as_deref(),
+        objects.scope.as_deref(),
+    )?;
     Ok(store.join(&format!("snapshots/{cluster}/{region}")))
 }
 
@@ -222,7 +226,7 @@ mod tests {
     }
 
     fn snapshot_folder(url: &str) -> ObjectLocation {
-        let objects = ObjectStoreConfig { url: url.to_owned(), endpoint: None };
+        let objects = ObjectStoreConfig { url: url.to_owned(), endpoint: None, scope: None };
         folder(&objects, ClusterId(5), "eu", SOURCE.0, SOURCE.1).unwrap()
     }
 

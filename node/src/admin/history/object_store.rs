@@ -10,7 +10,7 @@ use gateway::admin::{AdminCallHandler, AdminContext};
 use history::{RegionRecord, store_move::FORWARDING_ADDRESS};
 use net::object_location::ObjectLocation;
 use peer::{Call, Handler, Json, PeerHandlerError, TrafficClass};
-use proto::{id::NodeId, reason::ErrorReason};
+use proto::{format::ClusterFormat, id::NodeId, reason::ErrorReason};
 use registry::{
     RegistryRequest,
     earlier_history::HistoryFolder,
@@ -137,7 +137,7 @@ impl ObjectStoreHandler {
         let store = section.to_registry();
         // The store of `atoll serve --single` is not in the registry.
         let is_present = match (&region.settings.objects, &self.node.components.history_store) {
-            (Some(present), _) => present.is_same_as(&store),
+            (Some(present), _) => present.is_meant_by(&store),
             (None, default) => default.as_ref().is_some_and(|default| store.has_url(default.url())),
         };
         match &region.store_move {
@@ -162,7 +162,7 @@ impl ObjectStoreHandler {
             }),
             Some(copying @ StoreMove::Copying { target }) if !request.accept_loss => {
                 ensure!(
-                    target.is_same_as(&store),
+                    target.is_meant_by(&store),
                     "{}; to cancel that, set the present store again",
                     copying.describe()
                 );
@@ -175,17 +175,27 @@ impl ObjectStoreHandler {
     async fn decide_on_new_store(
         &self,
         region: &Region,
-        store: ObjectStoreConfig,
+        mut store: ObjectStoreConfig,
         accept_loss: bool,
     ) -> anyhow::Result<Decision> {
         let catalog = self.node.global.catalog();
+        let has_scopes = catalog.registry().format >= ClusterFormat::SAFE_DEFAULTS;
+        ensure!(
+            has_scopes || store.scope.is_none(),
+            "a URL can name an AWS region or Azure account only after the upgrade of all nodes is finished"
+        );
         let name = &region.settings.name;
         let url = store.url.clone();
         ensure!(
             store.endpoint.is_none() || !url.starts_with("file:"),
             "{url} is a folder, so it has no endpoint; leave the endpoint out, or use an s3:// URL"
         );
+        let present = region.settings.objects.as_ref().filter(|present| present.has_url(&url));
+        store.scope = store.scope.take().or_else(|| present?.scope.clone());
         let root = history::open_root(Some(&store), None, self.node.cluster)?;
+        if has_scopes && store.scope.is_none() {
+            store.scope = root.assumed_scope().map(str::to_owned);
+        }
         if let Some((outer, _)) =
             url.split_once(&format!("/{}", HistoryFolder::path_of(self.node.cluster)))
         {
@@ -211,16 +221,25 @@ impl ObjectStoreHandler {
             ));
         };
 
-        let has_same_url =
-            region.settings.objects.as_ref().is_some_and(|present| present.has_url(&url));
-        if has_same_url && in_time(history::exists(&root)).await? {
+        if let Some(present) = present
+            && in_time(history::exists(&root)).await?
+        {
             // If the old address still works, this lets a mere copy of the bucket fall behind.
             history.flush(u64::MAX, &[], STORE_TIMEOUT).await?;
             let archive = &self.node.regional.latest().archive;
             RegionRecord::check_store_is_current(&root, region.id, archive).await.context("the bucket at that endpoint is an incomplete copy; complete it, or move the history to an empty path")?;
             let summary =
                 format!("region {name} reaches the same history in {url} through the new endpoint");
-            return Ok(Decision::new(StoreChange::SetEndpoint(store.endpoint), summary));
+            // The leader records a scope that only this node's environment has named.
+            let has_new_scope = present.scope != store.scope
+                && (present.scope.is_some() || root.assumed_scope().is_none());
+            if !has_new_scope {
+                return Ok(Decision::new(StoreChange::SetEndpoint(store.endpoint), summary));
+            }
+            if let Some(unfinished) = &region.store_move {
+                bail!("{}; wait until `atoll status` no longer says so", unfinished.describe());
+            }
+            return Ok(Decision::new(StoreChange::Set(store), summary));
         }
         if !accept_loss {
             if let Some(unfinished) = &region.store_move {
@@ -317,6 +336,15 @@ impl ObjectStoreHandler {
                 self.node.settings.node.name, store.url
             )
         })?;
+        if root.can_sign_urls()
+            && let Err(error) =
+                in_time(root.sign_urls(std::slice::from_ref(&probe.path), STORE_TIMEOUT)).await
+        {
+            tracing::warn!(
+                "this node cannot sign URLs, so training sets will download the history through \
+                 the gateway, which is slower: {error:#}"
+            );
+        }
         let result = try_join_all(probes).await;
         in_time(object.delete()).await?;
         result.map(drop)

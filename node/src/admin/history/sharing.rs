@@ -271,6 +271,16 @@ impl SharingHandler {
                         "this gateway finds no history in {}",
                         root.url()
                     );
+                    // In another Azure account, the same URL can lead to the tables of this region.
+                    let catalog = self.node.global.catalog();
+                    let owner = catalog.registry().regions.get(&access.owner);
+                    ensure!(
+                        is_own
+                            || owner.is_some_and(|owner| !owner.state.holds_data())
+                            || history::has_published(&root, access.owner).await?,
+                        "this gateway finds no history of that region in {}",
+                        root.url()
+                    );
                     v1::ShareHistoryTableResponse {
                         table: None,
                         log,
