@@ -76,9 +76,15 @@ impl FromStr for ByteSize {
         let expected = "a size such as 4096, 64MiB, 800GiB or 2TB";
         // Otherwise `64mb` would be a number of bits.
         let ignores_case = true;
-        Byte::parse_str(text, ignores_case)
-            .map(|size| Self(size.as_u64()))
-            .map_err(|_| ParseUnitError { given: text.into(), expected })
+        let size = Byte::parse_str(text, ignores_case)
+            .map_err(|_| ParseUnitError { given: text.into(), expected })?;
+        // `1.1GiB` may be rounded to a byte, but `0.1B` or `1.5` has most likely lost its unit.
+        let number = text.trim().trim_end_matches(['B', 'b']).trim_end();
+        if number.parse::<f64>().is_ok_and(|bytes| bytes.fract() > 0.0) {
+            let expected = "a whole number of bytes; add a unit, as in 1.5GiB";
+            return Err(ParseUnitError { given: text.into(), expected });
+        }
+        Ok(Self(size.as_u64()))
     }
 }
 
@@ -189,6 +195,16 @@ mod tests {
         for (text, printed) in sizes {
             assert_eq!(text.parse::<ByteSize>().unwrap().to_string(), printed);
         }
+    }
+
+    #[test]
+    fn fraction_of_a_byte_is_refused() {
+        for text in ["0.1B", "1.5", "1.5 b"] {
+            let message = text.parse::<ByteSize>().unwrap_err().to_string();
+            assert!(message.contains("whole number of bytes"), "{message}");
+        }
+        assert_eq!("2.0B".parse(), Ok(ByteSize(2)));
+        assert!("1.1GiB".parse::<ByteSize>().is_ok());
     }
 
     #[test]
