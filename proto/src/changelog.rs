@@ -51,6 +51,36 @@ pub fn date_change(
     }
 }
 
+/// Whether a late row would change a feature whose event time is lost, so that nobody can say which value is
+/// newer. Of the rows that are dated just after a deletion, only the newest one leaves its event time behind.
+pub fn is_order_unknown(
+    stored: &Row,
+    change: &Row,
+    version: CellVersion,
+    position: ChangelogPosition,
+) -> bool {
+    let (Some(deletion), Some(mark)) = (stored.deletion, stored.deletion_mark) else {
+        return false;
+    };
+    let raised_time = deletion.event_time.plus(TICK);
+    let is_late = mark.position.changelog == position.changelog
+        && mark.position.offset < position.offset
+        && change.deletion.is_none()
+        && version.event_time < mark.newest_raised;
+    // The newest raised row has written the deletion again, so the two share their write time.
+    let is_undated = |version: CellVersion| {
+        version.event_time == raised_time && version.write_time != deletion.write_time
+    };
+    is_late
+        && change.cells.iter().zip(&stored.cells).any(|cells| match cells {
+            (Some(Cell::Latest { content, .. }), Some(Cell::Latest { version, content: old })) => {
+                is_undated(*version) && content != old
+            }
+            (Some(_), Some(old)) => is_undated(old.version()),
+            (None, _) | (_, None) => false,
+        })
+}
+
 /// Dates a deletion after all stored cells. If cells follow it, they keep their event time where they
 /// can, and the deletion lies just before them.
 fn date_deletion(
@@ -245,6 +275,44 @@ mod tests {
     }
 
     proptest! {
+        /// After a deletion at time 6, each update sets the features of a bit mask to its offset.
+        #[test]
+        fn partial_updates_after_a_deletion_are_ordered_for_each_feature_or_refused(
+            updates in prop::collection::vec((1_u64..10, 1_u8..4), 1..8),
+        ) {
+            let columns = vec![Column::new("bytes".parse().unwrap()); 2];
+            let schema = RowSchema::new(RowSetId(1), SchemaVersion(1), columns);
+            let mut primary = Primary::default();
+            primary.read(&[(6, true)], 0, false);
+            let mut expected = [None; 2];
+            for (offset, (time, mask)) in (1_u8..).zip(updates.iter().copied()) {
+                let version = primary.version(time);
+                let features = (0..2_u16).filter(|feature| mask >> feature & 1 == 1);
+                let mut change = Row::default();
+                for feature in features.clone() {
+                    let content = CellValue::Value(vec![offset].into());
+                    change.set(FeatureId(feature), Cell::Latest { version, content });
+                }
+                let position = ChangelogPosition { changelog: 1, offset: offset.into() };
+                if is_order_unknown(&primary.row, &change, version, position) {
+                    prop_assert!(updates.iter().any(|(_, mask)| *mask != 3), "all rows are complete");
+                    continue;
+                }
+                if let Some(change) = date_change(&primary.row, change, version, position) {
+                    primary.row = merge(primary.row.clone(), change.clone(), &schema);
+                    primary.shipped.push(change);
+                }
+                for feature in features {
+                    let newest = &mut expected[usize::from(feature)];
+                    *newest = Some((time, offset)).max(*newest);
+                    let content = CellValue::Value(vec![newest.unwrap().1].into());
+                    let cell = primary.row.cell(FeatureId(feature));
+                    let is_newest = matches!(cell, Some(Cell::Latest { content: found, .. }) if *found == content);
+                    prop_assert!(is_newest, "{cell:?} instead of {content:?}");
+                }
+            }
+        }
+
         #[test]
         fn first_reading_replays_and_other_regions_reach_the_same_value(
             records in prop::collection::vec((1_u64..8, prop::bool::weighted(0.3)), 1..12),

@@ -16,7 +16,7 @@ use datapath::write::{
 };
 use prefetch_index::prefetch_index;
 use proto::{
-    changelog::date_change,
+    changelog::{date_change, is_order_unknown},
     codec::DecodeError,
     erasure::Erasure,
     hlc::Hlc,
@@ -401,7 +401,7 @@ fn admit_change(
             let current = read_merged_row(row, view, &sent, current_rows)?
                 .and_then(|current| without_erased(current, listed, schema));
             let is_purged = is_dated_by_offset && version.event_time < view.expiry_watermark;
-            let sent = order_by_offset(write, order, version, sent, current.as_ref());
+            let sent = order_by_offset(write, order, version, sent, current.as_ref())?;
             match sent.and_then(|sent| without_erased(sent, erasure, schema)) {
                 Some(sent) if !is_purged => {
                     // A row that follows a deletion may have got a later event time.
@@ -550,17 +550,23 @@ fn order_by_offset(
     version: CellVersion,
     mut sent: Row,
     current: Option<&Row>,
-) -> Option<Row> {
+) -> Result<Option<Row>, RequestError> {
     match write.position {
         Some(position) if order == WriteOrder::EventTime => {
-            date_change(current.unwrap_or(&Row::default()), sent, version, position)
+            if current.is_some_and(|current| is_order_unknown(current, &sent, version, position)) {
+                let message = "the record is a late update of a row that was deleted and then written in \
+                     parts, so Atoll cannot tell whether its values are newer than the stored ones; \
+                     send complete rows after a deletion, or send a key's updates in order";
+                return Err(RequestError::new(ErrorReason::InvalidRequest, message));
+            }
+            Ok(date_change(current.unwrap_or(&Row::default()), sent, version, position))
         }
         // Write times follow the offsets. But a deletion with the version of its cells would hide them.
         Some(_) | None => {
             if matches!(write.change, RowChange::Replace(_)) {
                 sent.deletion = current.and_then(Row::version);
             }
-            Some(sent)
+            Ok(Some(sent))
         }
     }
 }
