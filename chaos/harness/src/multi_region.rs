@@ -22,10 +22,13 @@ name = "lab"
 shards = 8
 [[region]]
 name = "a"
+copies = 2
 [[region]]
 name = "b"
+copies = 2
 [[region]]
 name = "c"
+copies = 2
 "#;
 
 pub struct MultiRegionCluster(TestCluster);

@@ -300,7 +300,7 @@ pub fn template_from_registry(registry: &Registry) -> anyhow::Result<ClusterConf
         .map(|region| RegionSection {
             name: region.settings.name.clone(),
             copies: region.settings.copies,
-            min_in_sync: region.settings.min_in_sync,
+            min_in_sync: Some(region.settings.min_in_sync),
             kafka: None,
             object_store: None,
         })

@@ -119,7 +119,7 @@ const GROUPS: [CommandGroup; 4] = [
                 "region",
                 &[
                     "atoll region list",
-                    "atoll region add ap --copies 2",
+                    "atoll region add ap",
                     "atoll region set-object-store us s3://features/us",
                     "atoll region drain us",
                     "atoll region evacuate us",

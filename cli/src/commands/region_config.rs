@@ -17,10 +17,11 @@ pub struct AddRegionArguments {
     /// regions replicate through Kafka
     #[arg(long, value_name = "FILE", conflicts_with_all = ["region", "copies", "min_in_sync", "object_store"])]
     pub config: Option<PathBuf>,
-    /// Number of replicas of each shard
+    /// Number of replicas of each shard. The default is 3
     #[arg(long, value_name = "N")]
     pub copies: Option<u8>,
-    /// Minimum number of replicas that must store a write before it is acknowledged
+    /// Minimum number of replicas that must store a write before it is acknowledged. The default
+    /// is 2 from three copies up, and otherwise 1
     #[arg(long, value_name = "N")]
     pub min_in_sync: Option<u8>,
     /// URL of the region's object store: s3://, az://, gs:// (untested) or file://
@@ -41,7 +42,7 @@ impl AddRegionArguments {
             (None, Some(name)) => {
                 let mut region = RegionSection::with_name(name);
                 region.copies = self.copies.unwrap_or(region.copies);
-                region.min_in_sync = self.min_in_sync.unwrap_or(region.min_in_sync);
+                region.min_in_sync = self.min_in_sync;
                 region.object_store =
                     self.object_store.map(|url| ObjectStoreSection { url, endpoint: None });
                 toml::to_string(&RegionConfigFile::new(region))?
@@ -75,7 +76,7 @@ mod tests {
     #[test]
     fn flags_set_the_fields_of_the_region_section() {
         let region = RegionConfigFile::parse(&arguments(3).into_config_text().unwrap()).unwrap();
-        assert_eq!((region.copies, region.min_in_sync), (3, 1));
+        assert_eq!((region.copies, region.effective_min_in_sync()), (3, 2));
         assert_eq!(region.object_store.unwrap().url, "file:///tmp/ap");
         let error = arguments(9).into_config_text().unwrap_err().to_string();
         assert!(error.contains("choose copies from 1 to 5"), "{error}");

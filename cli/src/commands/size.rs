@@ -8,7 +8,7 @@ use crate::{
     },
 };
 use clap::{Args, value_parser};
-use node::config::{ByteSize, ItemCount};
+use node::config::{ByteSize, ItemCount, RegionSection};
 use proto::{
     event_stream::EVENT_BYTES,
     limits::{KEY_BYTES, REGIONS, ROW_BYTES},
@@ -41,7 +41,7 @@ pub struct SizeArguments {
     pub key_bytes: ByteSize,
 
     /// Number of replicas of each row in a region
-    #[arg(long, value_name = "N", default_value_t = 2, value_parser = value_parser!(u8).range(1..=9))]
+    #[arg(long, value_name = "N", default_value_t = RegionSection::default_copies(), value_parser = value_parser!(u8).range(1..=9))]
     pub copies: u8,
 
     /// Number of regions. The estimate assumes that every region stores all rows
@@ -204,7 +204,7 @@ fn to_helm_values(
     };
     let memory = to_quantity(arguments.node_memory);
     Ok(json!({
-        "region": { "copies": arguments.copies, "minInSync": (arguments.copies - 1).clamp(1, 2) },
+        "region": { "copies": arguments.copies, "minInSync": RegionSection::default_min_in_sync(arguments.copies) },
         "nodes": {
             // Raft needs three voters to survive the loss of one.
             "replicas": (nodes as u64).max(3),

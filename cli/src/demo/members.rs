@@ -191,7 +191,7 @@ impl ClusterLayout {
         let region = |region: &DemoRegion| RegionSection {
             name: region_name(*region),
             copies: if self.has_gateways() { COPIES } else { 1 },
-            min_in_sync: 1,
+            min_in_sync: None,
             kafka: None,
             object_store: None,
         };

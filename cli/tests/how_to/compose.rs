@@ -91,7 +91,7 @@ fn compose_file_starts_a_secure_cluster_of_three_nodes() {
     };
     set_up();
     let token = fs::read_to_string(dir.path().join("eu-1/secrets/first-admin-token")).unwrap();
-    wait_for("three nodes and two replicas of each shard", || {
+    wait_for("three nodes and three replicas of each shard", || {
         let output = atoll()
             .args(["--output", "json", "--token", token.trim(), "status"])
             .args(["--gateway", &format!("127.0.0.1:{}", ports[2])])

@@ -140,7 +140,7 @@ fn check_evacuation(cluster: &mut MultiRegionCluster, last_number: &AtomicI64) {
 
 /// A fourth region is added while clients write to another one.
 fn check_added_region(cluster: &mut MultiRegionCluster, last_number: &AtomicI64) -> usize {
-    run_command(cluster, 2, &["region", "add", "d"]);
+    run_command(cluster, 2, &["region", "add", "d", "--copies", "2"]);
     let new_region = cluster.start_region("d");
     let accepted = write_during(cluster, 0, last_number, || {
         cluster.wait_until_fully_replicated(new_region);

@@ -35,7 +35,7 @@ pub fn kafka_settings(brokers: &[KafkaBroker]) -> String {
 pub fn kafka_settings_with(brokers: &[KafkaBroker], more_lines: &str) -> String {
     let regions = REGIONS.iter().zip(brokers).map(|(region, broker)| {
         format!(
-            "[[region]]\nname = \"{region}\"\n[region.kafka]\nbrokers = [\"{}\"]\npartitions = 4\nreplication = 1\n\
+            "[[region]]\nname = \"{region}\"\ncopies = 2\n[region.kafka]\nbrokers = [\"{}\"]\npartitions = 4\nreplication = 1\n\
              retention = \"1h\"\nsecurity = \"plaintext\"\n{more_lines}",
             broker.address()
         )
@@ -45,7 +45,7 @@ pub fn kafka_settings_with(brokers: &[KafkaBroker], more_lines: &str) -> String 
 }
 
 pub fn direct_settings() -> String {
-    let regions = REGIONS.map(|region| format!("[[region]]\nname = \"{region}\"\n"));
+    let regions = REGIONS.map(|region| format!("[[region]]\nname = \"{region}\"\ncopies = 2\n"));
     format!("[cluster]\nname = \"lab\"\nshards = 8\ntransport = \"direct\"\n{}", regions.concat())
 }
 

@@ -72,12 +72,12 @@ pub struct RegionSection {
     #[cfg_attr(test, schemars(with = "String"))]
     pub name: Name,
     /// How many replicas of each shard the region stores, from 1 to 5.
-    #[serde(default = "default_copies")]
+    #[serde(default = "RegionSection::default_copies")]
     pub copies: u8,
-    /// The minimum number of in-sync replicas that a shard needs to accept writes. Use 2 if
-    /// `copies` is 3.
-    #[serde(default = "default_min_in_sync")]
-    pub min_in_sync: u8,
+    /// The minimum number of in-sync replicas that a shard needs to accept writes. The region needs
+    /// at least this many storage nodes. Defaults to 2 if `copies` is 3 or more, and otherwise to 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u8>,
     /// The Kafka cluster through which this region replicates its writes to other regions. Required
     /// if `cluster.transport` is `"kafka"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -89,20 +89,26 @@ pub struct RegionSection {
     pub object_store: Option<ObjectStoreSection>,
 }
 
-fn default_copies() -> u8 {
-    2
-}
-
-fn default_min_in_sync() -> u8 {
-    1
-}
-
 impl RegionSection {
+    pub const fn default_copies() -> u8 {
+        3
+    }
+
+    /// Stores each acknowledged write twice, unless the loss of one node would then stop writes.
+    pub const fn default_min_in_sync(copies: u8) -> u8 {
+        if copies >= 3 { 2 } else { 1 }
+    }
+
+    /// The setting `min_in_sync`, or else its default.
+    pub fn effective_min_in_sync(&self) -> u8 {
+        self.min_in_sync.unwrap_or(Self::default_min_in_sync(self.copies))
+    }
+
     /// Checks the rules that types do not express. The error says what to change, without the
     /// region's name.
     fn check(&self) -> anyhow::Result<()> {
         let copies = self.copies;
-        let min_in_sync = self.min_in_sync;
+        let min_in_sync = self.effective_min_in_sync();
         if !(1..=5).contains(&copies) || !(1..=copies).contains(&min_in_sync) {
             bail!(
                 "copies is {copies} and min_in_sync {min_in_sync}; choose copies from 1 to 5 and min_in_sync from 1 \
@@ -145,8 +151,8 @@ impl RegionSection {
     pub fn with_name(name: Name) -> Self {
         Self {
             name,
-            copies: default_copies(),
-            min_in_sync: default_min_in_sync(),
+            copies: Self::default_copies(),
+            min_in_sync: None,
             kafka: None,
             object_store: None,
         }
@@ -320,5 +326,23 @@ mod tests {
         );
         let direct = without.replace("transport = \"kafka\"", "transport = \"direct\"");
         settings(&direct).check().unwrap();
+    }
+
+    #[test]
+    fn region_stores_three_copies_by_default_and_min_in_sync_follows_the_copies() {
+        for (settings, expected) in [
+            ("", (3, 2)),
+            ("copies = 1", (1, 1)),
+            ("copies = 2", (2, 1)),
+            ("copies = 5", (5, 2)),
+            ("min_in_sync = 1", (3, 1)),
+            ("copies = 2\nmin_in_sync = 2", (2, 2)),
+        ] {
+            let text = format!("[[region]]\nname = 'eu'\n{settings}");
+            let region = RegionConfigFile::parse(&text).unwrap();
+            assert_eq!((region.copies, region.effective_min_in_sync()), expected, "{settings}");
+        }
+        let single = &ClusterConfig::single().regions[0];
+        assert_eq!((single.copies, single.effective_min_in_sync()), (1, 1));
     }
 }

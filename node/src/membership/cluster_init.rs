@@ -526,7 +526,7 @@ pub fn region_settings(region: &RegionSection, durability: Durability) -> region
     region::RegionConfig {
         name: region.name.clone(),
         copies: region.copies,
-        min_in_sync: region.min_in_sync,
+        min_in_sync: region.effective_min_in_sync(),
         durability,
         kafka: region.kafka.as_ref().map(KafkaSection::to_registry),
         objects: region.object_store.as_ref().map(ObjectStoreSection::to_registry),

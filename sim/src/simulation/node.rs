@@ -98,7 +98,7 @@ pub fn multi_region_cluster_config(regions: &[(&str, u8)]) -> ClusterConfig {
     let (_, mut config) = single_node_config();
     let region = |(name, copies): &(&str, u8)| RegionSection {
         copies: *copies,
-        min_in_sync: 1,
+        min_in_sync: Some(1),
         ..RegionSection::with_name(region_name(name))
     };
     config.regions = regions.iter().map(region).collect();
@@ -114,7 +114,7 @@ fn region_name(region: &str) -> Name {
 pub fn region_cluster_config(copies: u8) -> ClusterConfig {
     let (_, mut config) = single_node_config();
     config.regions[0].copies = copies;
-    config.regions[0].min_in_sync = 1;
+    config.regions[0].min_in_sync = Some(1);
     config
 }
 

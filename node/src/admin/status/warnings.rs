@@ -370,7 +370,13 @@ impl WarningInputs<'_> {
             .filter(|member| member.store.is_some() && !member.draining)
             .count();
         let copies = usize::from(policy.copies);
-        if candidate_count < copies {
+        if candidate_count < usize::from(policy.min_in_sync) && policy.min_in_sync > 1 {
+            output.push(format!(
+                "writes need {} in-sync replicas (min_in_sync), but only {} rows: start more nodes with role node",
+                policy.min_in_sync,
+                nodes_that_hold(candidate_count)
+            ));
+        } else if candidate_count < copies {
             output.push(format!(
                 "{copies} copies of each shard are configured, but only {} rows: start more nodes with role node",
                 nodes_that_hold(candidate_count)
