@@ -1,5 +1,6 @@
 //! Runs work that blocks its thread, such as disk IO, in a way that the simulator can reproduce.
 
+use crate::workers::report_if_hanging;
 use std::any::Any;
 
 /// Where blocking work runs.
@@ -27,7 +28,7 @@ impl BlockingExecutor {
 
 /// Not generic, because tokio's task machinery is compiled again for each type of work.
 async fn run_on_thread(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
-    match tokio::task::spawn_blocking(work).await {
+    match report_if_hanging(tokio::task::spawn_blocking(work)).await {
         Ok(result) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime shuts down, and nothing waits for the result.

@@ -5,11 +5,11 @@ use futures::future::{BoxFuture, select};
 use parking_lot::Mutex;
 use proto::backoff::Backoff;
 use serde::{Deserialize, Serialize};
-use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
+use std::{fmt::Display, path::Path, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     task::JoinHandle,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 /// How long a stop waits for running calls and for the disk.
@@ -18,6 +18,9 @@ pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 /// The longest pause. A worker that ran for longer than this starts with the shortest one again.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// How often a step that does not end counts as an error. The alert on the errors of workers needs
+/// one in every eleven minutes.
+const HANG_INTERVAL: Duration = Duration::from_mins(5);
 
 tokio::task_local! {
     static CURRENT: Arc<Mutex<Worker>>;
@@ -72,6 +75,29 @@ pub fn record_error(error: impl Display) {
         worker.error_count += 1;
         worker.last_error = Some((format!("{error:#}"), Instant::now()));
     });
+}
+
+/// Waits for a step that has no timeout and cannot be cancelled, such as disk IO. For as long as the
+/// step hangs, the calling worker records errors, because nothing else would show that it has stopped.
+pub async fn report_if_hanging<T>(step: impl Future<Output = T>) -> T {
+    if CURRENT.try_with(|_| ()).is_err() {
+        return step.await;
+    }
+    let mut step = pin!(step);
+    let mut minutes = 0;
+    loop {
+        if let Ok(output) = timeout(HANG_INTERVAL, &mut step).await {
+            return output;
+        }
+        minutes += HANG_INTERVAL.as_secs() / 60;
+        record_hang(minutes);
+    }
+}
+
+fn record_hang(minutes: u64) {
+    let worker = CURRENT.with(|worker| worker.lock().name.clone());
+    tracing::warn!(worker, minutes, "a worker hangs; check the node's disk");
+    record_error(format!("a step has been hanging for {minutes} minutes; check the node's disk"));
 }
 
 /// Wraps the function of a thread that the calling worker starts, so that [`record_error`] works there too.
@@ -377,5 +403,18 @@ mod tests {
         assert_eq!(states(), [("done", 0), ("failed", 1), ("running", 0), ("running", 1)]);
         workers.stop().await;
         assert_eq!(states()[2], ("done", 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_step_counts_as_errors_until_it_ends() {
+        let workers = Workers::default();
+        workers.spawn_job("quick", report_if_hanging(sleep(Duration::from_mins(4))));
+        workers.spawn_job("hanging", report_if_hanging(sleep(Duration::from_mins(12))));
+        sleep(Duration::from_mins(30)).await;
+        let statuses = workers.table().statuses();
+        assert_eq!((statuses[0].error_count, statuses[1].error_count), (0, 2));
+        let (error, _) = statuses[1].last_error.clone().unwrap();
+        assert!(error.contains("hanging for 10 minutes"), "{error}");
+        assert_eq!(statuses[1].state, WorkerState::Done);
     }
 }

@@ -4,7 +4,7 @@
 use crate::{background_pace::BackgroundPace, shard::ShardStatusTable};
 use runtime::{
     BlockingExecutor,
-    workers::{Workers, as_part_of_worker, record_error},
+    workers::{Workers, as_part_of_worker, record_error, report_if_hanging},
 };
 use std::{sync::Arc, time::Duration};
 use store::{LoadProgress, MaintenanceError, Store};
@@ -41,11 +41,11 @@ pub fn start(
         BlockingExecutor::Inline => workers.spawn_consumer("compaction", run_inline(maintenance)),
         BlockingExecutor::Threads => {
             let (running, stopped) = std::sync::mpsc::channel::<()>();
-            // The thread drops the sender when it ends.
-            let (alive, ended) = tokio::sync::oneshot::channel::<()>();
+            // The thread sends after each step, and drops the sender when it ends.
+            let (step_sender, mut steps) = tokio::sync::watch::channel(());
             let run = move || {
-                let _alive = alive;
                 let is_running = |pause| {
+                    step_sender.send_replace(());
                     stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
                 };
                 // A shard is unavailable until its index is loaded. On a busy machine, preparing
@@ -65,7 +65,8 @@ pub fn start(
                     .spawn(as_part_of_worker(run))
                     .expect("the operating system can start a thread");
 
-                futures::future::select(stopping, ended).await;
+                let ended = async { while report_if_hanging(steps.changed()).await.is_ok() {} };
+                futures::future::select(stopping, std::pin::pin!(ended)).await;
                 drop(running);
             });
         }
