@@ -48,7 +48,8 @@ const STREAM_GRACE_MILLIS: u64 = 3_600_000;
 ///
 /// The tokens are one immutable snapshot that is replaced as a unit, so a call holds the lock only
 /// while it copies a pointer. A gateway that loses contact with the metadata continues with its
-/// last snapshot: it still refuses tokens that expire, but does not learn of revoked ones.
+/// last snapshot: it still refuses tokens that expire, but does not learn of revoked ones. After a
+/// while, the node therefore marks the snapshot as outdated.
 #[derive(Debug, Default)]
 pub enum TokenSnapshot {
     /// The gateway has not loaded the tokens yet and rejects all calls.
@@ -85,6 +86,7 @@ impl TokenSnapshot {
 #[derive(Clone)]
 pub struct AccessGuard {
     snapshot: Arc<RwLock<Arc<TokenSnapshot>>>,
+    are_tokens_outdated: Arc<AtomicBool>,
     oidc: Arc<Verifier>,
     clock: Arc<dyn Clock>,
     audit_log: Option<Arc<AuditLog>>,
@@ -108,6 +110,7 @@ impl AccessGuard {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             snapshot: Arc::default(),
+            are_tokens_outdated: Arc::default(),
             oidc: Arc::default(),
             calls: CallRecorder::new(Arc::clone(&clock)),
             clock,
@@ -142,6 +145,16 @@ impl AccessGuard {
     /// Replaces the snapshot of the tokens.
     pub fn update_tokens(&self, snapshot: TokenSnapshot) {
         *self.snapshot.write() = Arc::new(snapshot);
+    }
+
+    /// Refuses the cluster's own tokens, because any of them may have been revoked.
+    pub fn mark_tokens_outdated(&self) {
+        self.are_tokens_outdated.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the effect of [`Self::mark_tokens_outdated`].
+    pub fn mark_tokens_current(&self) {
+        self.are_tokens_outdated.store(false, Ordering::Relaxed);
     }
 
     /// Counts all calls of the gateway.
@@ -185,7 +198,7 @@ impl AccessGuard {
                             "the token is unknown or revoked; ask an administrator for another one",
                         )
                     })?;
-                self.check_expiry(token)?;
+                self.check_validity(token)?;
                 Ok(Caller::from_token(Arc::clone(token)))
             }
         }
@@ -246,7 +259,7 @@ impl AccessGuard {
             TokenSnapshot::Unknown | TokenSnapshot::Open => None,
         };
         match token {
-            Some(token) => self.check_expiry(token),
+            Some(token) => self.check_validity(token),
             None => {
                 Err(unauthenticated("the token was revoked; ask an administrator for another one"))
             }
@@ -294,10 +307,18 @@ impl AccessGuard {
         }
     }
 
-    fn check_expiry(&self, token: &AccessToken) -> Result<(), ApiError> {
+    fn check_validity(&self, token: &AccessToken) -> Result<(), ApiError> {
         if token.is_expired(self.wall_millis()) {
             return Err(unauthenticated(
                 "the token has expired; ask an administrator for another one",
+            ));
+        }
+        if self.are_tokens_outdated.load(Ordering::Relaxed) {
+            return Err(ApiError::new(
+                ErrorReason::NotReady,
+                "this node has not reached a quorum of the global group for longer than \
+                 node.trust_tokens_for, so it cannot tell whether the token was revoked; use another \
+                 gateway, restore the quorum, or restart the node to let it trust its tokens again",
             ));
         }
         Ok(())
@@ -418,7 +439,7 @@ impl PendingAuditEntry {
 impl Drop for PendingAuditEntry {
     fn drop(&mut self) {
         let outcome = self.outcome.take().unwrap_or_else(|| AuditOutcome::Refused {
-            reason: "CANCELLED".into(),
+            reason: AuditOutcome::CANCELLED.into(),
             message: "the caller disconnected before the call ended; it may have taken effect"
                 .into(),
         });

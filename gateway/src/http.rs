@@ -9,6 +9,7 @@ mod openapi;
 mod operation;
 
 mod access_control;
+mod local_hosts;
 mod request_body_guard;
 mod server;
 
@@ -29,6 +30,7 @@ mod write;
 
 pub use access_control::check_origin;
 pub use endpoints::document;
+pub use local_hosts::accept_only_local_hosts;
 pub use server::serve;
 
 use crate::{

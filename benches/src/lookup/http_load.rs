@@ -36,7 +36,7 @@ impl HttpLoad {
                 r#"{{"project":"{PROJECT}","service":"{ARTICLE_SERVICE}","shared":{{"customer_id":{customer}}},"rows":{{"url":{urls:?}}}}}"#
             );
             format!(
-                "POST /v1/lookup HTTP/1.1\r\nhost: atoll\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+                "POST /v1/lookup HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
                 body.len()
             )
         });

@@ -59,7 +59,7 @@ pub fn encode_http_request() -> Vec<Vec<u8>> {
     let body = body.to_string();
     let length = body.len();
     let request = format!(
-        "POST /v1/lookup HTTP/1.1\r\nhost: gateway\r\ncontent-length: {length}\r\n\r\n{body}"
+        "POST /v1/lookup HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}"
     );
     vec![request.into_bytes()]
 }

@@ -71,7 +71,7 @@ pub fn call_http(
     let mut stream = TcpStream::connect(address).unwrap();
     let authorization = token.map(|token| format!("authorization: Bearer {token}\r\n"));
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n{}content-length: {}\r\n\r\n{body}",
+        "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{}content-length: {}\r\n\r\n{body}",
         authorization.unwrap_or_default(),
         body.len()
     );

@@ -38,6 +38,17 @@ pub enum AuditOutcome {
     },
 }
 
+impl AuditOutcome {
+    /// The reason of a call whose caller disconnected.
+    pub(super) const CANCELLED: &str = "CANCELLED";
+
+    /// Whether the call was answered with an error. Anybody can cause any number of such entries, so
+    /// they have limits of their own and never displace the others.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused { reason, .. } if reason != Self::CANCELLED)
+    }
+}
+
 impl From<&ApiError> for AuditOutcome {
     fn from(failure: &ApiError) -> Self {
         Self::Refused { reason: failure.reason.as_str().into(), message: failure.message.clone() }
@@ -52,10 +63,11 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// The number of entries in memory. A query can return only these.
+    /// The number of refusals in memory, and that of other entries. A query can return only these.
     pub const MAX_ENTRIES_IN_MEMORY: usize = 1_000;
     /// The number of entries that may wait for the disk. Further entries are lost, which is logged.
-    const QUEUE_LENGTH: usize = 1_024;
+    /// Refusals may fill only half of the queue.
+    const QUEUE_LENGTH: usize = 2_048;
 
     /// Continues a log after its `earlier` entries. The receiver gets the entries to store.
     pub fn new(earlier: VecDeque<AuditLogEntry>) -> (Self, mpsc::Receiver<AuditLogEntry>) {
@@ -87,13 +99,17 @@ impl AuditLog {
         if let AuditOutcome::Refused { message, .. } = &mut entry.outcome {
             shorten(message);
         }
+        let is_refusal = entry.outcome.is_refusal();
+        let is_same_kind = |other: &AuditLogEntry| other.outcome.is_refusal() == is_refusal;
         let mut newest = self.newest.lock();
         newest.push_back(entry.clone());
-        if newest.len() > Self::MAX_ENTRIES_IN_MEMORY {
-            newest.pop_front();
+        if newest.iter().filter(|other| is_same_kind(other)).count() > Self::MAX_ENTRIES_IN_MEMORY {
+            let oldest = newest.iter().position(is_same_kind).expect("the entry was just added");
+            newest.remove(oldest);
         }
         drop(newest);
-        if self.queue.try_send(entry).is_err() {
+        let lacks_room = is_refusal && self.queue.capacity() <= Self::QUEUE_LENGTH / 2;
+        if lacks_room || self.queue.try_send(entry).is_err() {
             tracing::error!(
                 "an audit log entry was lost, because the disk is too slow or the node is stopping"
             );

@@ -139,3 +139,49 @@ async fn backup_sends_no_page_after_its_token_is_revoked() {
     let error = pages.next().await.unwrap().unwrap_err();
     assert_eq!(error.reason, ErrorReason::Unauthenticated);
 }
+
+#[test]
+fn refused_calls_displace_no_other_entry_of_the_audit_log() {
+    let (log, mut queue) = AuditLog::new(Default::default());
+    let append = |what: &str, outcome| {
+        log.append(AuditLogEntry {
+            at_millis: 0,
+            who: "a person".into(),
+            token: None,
+            call: "POST /x".into(),
+            what: what.into(),
+            outcome,
+        });
+    };
+    append("before", AuditOutcome::Done);
+    for _ in 0..3_000 {
+        append("refused", AuditOutcome::from(&unauthenticated("no token")));
+    }
+    append("after", AuditOutcome::Done);
+
+    let in_memory = log.newest(usize::MAX);
+    assert_eq!(in_memory.len(), AuditLog::MAX_ENTRIES_IN_MEMORY + 2);
+    assert_eq!((&*in_memory[0].what, &*in_memory.last().unwrap().what), ("after", "before"));
+    let stored = std::iter::from_fn(|| queue.try_recv().ok()).map(|entry| entry.what);
+    let stored: Vec<String> = stored.filter(|what| what != "refused").collect();
+    assert_eq!(stored, ["before", "after"]);
+}
+
+#[test]
+fn outdated_tokens_are_refused_in_new_and_running_calls() {
+    let cluster = ClusterId(1);
+    let secret = TokenSecret::new(TokenId(7), [1; 32]);
+    let token = AccessToken { hash: secret.hash(cluster), ..(*token(&[])).clone() };
+    let guard = AccessGuard::new(Arc::new(runtime::clock::SystemClock));
+    let tokens = [(token.id, Arc::new(token))].into();
+    guard.update_tokens(TokenSnapshot::Tokens { cluster, tokens });
+    let mut headers = HeaderMap::new();
+    headers.insert(AUTHORIZATION, format!("Bearer {}", secret.text()).parse().unwrap());
+    let caller = guard.authenticate(&headers).unwrap();
+
+    guard.mark_tokens_outdated();
+    assert_eq!(guard.authenticate(&headers).unwrap_err().reason, ErrorReason::NotReady);
+    assert_eq!(guard.recheck(&caller).unwrap_err().reason, ErrorReason::NotReady);
+    guard.mark_tokens_current();
+    guard.authenticate(&headers).unwrap();
+}

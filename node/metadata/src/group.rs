@@ -73,6 +73,8 @@ struct MetadataGroupState<S: StateMachine> {
     group_info: Mutex<GroupInfo>,
     /// The term of the current leader, if that leader has lost its majority.
     term_without_majority: Mutex<Option<u64>>,
+    /// When a poll last reached a voter that has a leader.
+    polled_voter_at: Mutex<Option<Instant>>,
     /// The nodes to poll if no voter answers.
     nodes_with_state: Mutex<BTreeMap<NodeId, PeerAddress>>,
     last_report: LastReportFile<S>,
@@ -126,6 +128,7 @@ impl<S: StateMachine> MetadataGroup<S> {
             newest: watch::Sender::new(state.unwrap_or_default()),
             group_info: Mutex::default(),
             term_without_majority: Mutex::default(),
+            polled_voter_at: Mutex::default(),
             nodes_with_state: Mutex::default(),
             own_address,
             last_report,
@@ -278,6 +281,14 @@ impl<S: StateMachine> MetadataGroup<S> {
     /// Whether this node knows a voter to poll, or has a leader itself.
     pub fn is_reachable(&self) -> bool {
         self.has_leader() || !self.0.group_info.lock().voters.is_empty()
+    }
+
+    /// Whether a change would reach this node within seconds. The reports of nodes without a vote do
+    /// not count, because two of them that were cut off together can repeat an old leader to each other.
+    pub fn is_in_contact_with_quorum(&self) -> bool {
+        let polled_voter_at = *self.0.polled_voter_at.lock();
+        polled_voter_at.is_some_and(|at| at.elapsed() < POLL_TIMEOUT)
+            || self.voting_member().is_some() && self.status().has_quorum
     }
 
     /// Forgets the voters and the leader, because no voter answered.
@@ -455,6 +466,9 @@ impl<S: StateMachine> MetadataGroup<S> {
         self.update_info(group_info.clone());
         if let Some(state) = state {
             self.update_latest(Arc::new(state));
+        }
+        if peer_has_leader && group_info.voters.contains_key(&node) {
+            *self.0.polled_voter_at.lock() = Some(Instant::now());
         }
         if peer_has_leader && !group_info.voters.contains_key(&self.0.me) {
             self.0.last_report.update(group_info, self.latest()).await;

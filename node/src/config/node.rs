@@ -63,6 +63,29 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// The host names and IP addresses at which clients reach this node: those that it listens on, and
+    /// those that it advertises.
+    pub fn host_names(&self) -> Vec<String> {
+        let host = |address: &String| {
+            let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
+            host.trim_matches(['[', ']']).to_owned()
+        };
+        let advertised = [&self.advertise.grpc, &self.advertise.http, &self.advertise.peer];
+        let advertised = advertised.into_iter().flatten().map(host);
+        let listening = [self.listen.grpc, self.listen.http].map(|address| address.ip());
+        let mut names: Vec<String> = listening
+            .iter()
+            .filter(|ip| !ip.is_unspecified())
+            .map(ToString::to_string)
+            .chain(advertised)
+            .collect();
+        names.extend(self.tls.iter().flat_map(|tls| tls.names.iter().cloned()));
+        names.extend(["localhost".to_owned(), "127.0.0.1".to_owned()]);
+        names.sort();
+        names.dedup();
+        names
+    }
+
     /// The default settings of a node.
     pub fn new(node: NodeSection) -> Self {
         Self {
@@ -268,6 +291,11 @@ pub struct NodeSection {
     /// s.
     #[serde(default = "default_stop_within")]
     pub stop_within: ConfigDuration,
+    /// How long the node accepts the cluster's access tokens while it cannot reach a quorum of the
+    /// global Raft group, and therefore cannot learn that a token was revoked. A restart begins the
+    /// period again.
+    #[serde(default = "default_trust_tokens_for")]
+    pub trust_tokens_for: ConfigDuration,
 }
 
 impl NodeSection {
@@ -282,6 +310,7 @@ impl NodeSection {
             memory: None,
             when_cut_off: CutOffReadiness::default(),
             stop_within: default_stop_within(),
+            trust_tokens_for: default_trust_tokens_for(),
         }
     }
 
@@ -326,6 +355,11 @@ pub enum CutOffReadiness {
 
 fn default_stop_within() -> ConfigDuration {
     ConfigDuration(Duration::from_secs(30))
+}
+
+/// Long enough for a region to keep serving through a network partition.
+fn default_trust_tokens_for() -> ConfigDuration {
+    ConfigDuration(Duration::from_hours(24))
 }
 
 fn default_zone() -> String {

@@ -8,12 +8,20 @@ use crate::{
 use gateway::access::{AccessGuard, AuditLog, TokenSnapshot};
 use oidc::{Issuer, Verifier};
 use proto::id::Revision;
-use runtime::workers::{Workers, record_error};
+use runtime::{
+    wait_for_next_period,
+    workers::{Workers, record_error},
+};
 use std::{sync::Arc, time::Duration};
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 /// How long a caller that changed the registry waits for the guard to apply the change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the node checks whether it would learn of a revoked token.
+const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The registry revision that the guard has applied.
 pub struct GuardRevision(watch::Receiver<Revision>);
@@ -43,6 +51,16 @@ pub fn start(
     let mut catalogs = global.catalogs();
     let mut applied_catalog = Arc::clone(&catalogs.borrow_and_update());
     guard.update_tokens(TokenSnapshot::from_registry(applied_catalog.registry()));
+    if applied_catalog.registry().access.authority.is_some() {
+        let max_age = settings.node.trust_tokens_for.0;
+        workers.spawn(
+            "token-age",
+            (guard.clone(), global.group().clone()),
+            move |(guard, group)| {
+                limit_token_age(guard, max_age, move || group.is_in_contact_with_quorum())
+            },
+        );
+    }
     let (revision_sender, revisions) = watch::channel(applied_catalog.revision());
     let updated_guard = guard.clone();
     workers.spawn_consumer("access-tokens", async move {
@@ -58,6 +76,23 @@ pub fn start(
         }
     });
     Ok((guard, audit_log, GuardRevision(revisions)))
+}
+
+/// Lets the guard refuse its tokens while the node has been out of contact for longer than `max_age`.
+async fn limit_token_age(guard: AccessGuard, max_age: Duration, is_in_contact: impl Fn() -> bool) {
+    let mut contact_at = Instant::now();
+    loop {
+        if is_in_contact() {
+            contact_at = Instant::now();
+            guard.mark_tokens_current();
+        } else if contact_at.elapsed() > max_age {
+            guard.mark_tokens_outdated();
+            record_error(
+                "tokens are refused, because the global group has been out of reach for longer than node.trust_tokens_for",
+            );
+        }
+        wait_for_next_period(CONTACT_CHECK_INTERVAL).await;
+    }
 }
 
 fn start_issuers(sections: &[OidcSection], workers: &Workers) -> Result<Verifier, StartError> {

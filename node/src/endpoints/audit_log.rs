@@ -1,5 +1,6 @@
-//! The audit log of administrative calls on disk: `audit/audit.jsonl`, one line per entry, in at
-//! most eight files of 8 MiB. The newest file has no number.
+//! The audit log of administrative calls on disk: `audit/refused.jsonl` for refused calls, and
+//! `audit/audit.jsonl` for all others. Each has one line per entry, in at most eight files of 8 MiB.
+//! The newest file has no number.
 //!
 //! The log is not replicated, because it includes refused calls: a caller without a token could
 //! otherwise cause a Raft write with every call.
@@ -22,6 +23,8 @@ use wire::v1;
 
 /// The newest file. Older files have a number appended.
 const FILE_NAME: &str = "audit.jsonl";
+/// The same for refused calls.
+const REFUSALS_FILE_NAME: &str = "refused.jsonl";
 const MAX_FILE_BYTES: u64 = 8 << 20;
 /// The number of older files that are retained beside the newest one.
 const MAX_OLDER_FILES: usize = 7;
@@ -97,9 +100,10 @@ fn write_to_log(entry: &AuditLogEntry) {
 
 fn append(directory: &Path, entry: &AuditLogEntry) -> io::Result<()> {
     fs::create_dir_all(directory)?;
-    let path = directory.join(FILE_NAME);
+    let name = if entry.outcome.is_refusal() { REFUSALS_FILE_NAME } else { FILE_NAME };
+    let path = directory.join(name);
     if fs::metadata(&path).is_ok_and(|file| file.len() >= MAX_FILE_BYTES) {
-        rotate_files(directory)?;
+        rotate_files(directory, name)?;
     }
     let mut line = serde_json::to_vec(entry)?;
     line.push(b'\n');
@@ -109,20 +113,27 @@ fn append(directory: &Path, entry: &AuditLogEntry) -> io::Result<()> {
 }
 
 /// Renames each file to the next number. The oldest file is overwritten.
-fn rotate_files(directory: &Path) -> io::Result<()> {
-    let numbered = |number: usize| directory.join(format!("{FILE_NAME}.{number}"));
+fn rotate_files(directory: &Path, name: &str) -> io::Result<()> {
+    let numbered = |number: usize| directory.join(format!("{name}.{number}"));
     for number in (1..MAX_OLDER_FILES).rev() {
         if numbered(number).exists() {
             fs::rename(numbered(number), numbered(number + 1))?;
         }
     }
-    fs::rename(directory.join(FILE_NAME), numbered(1))
+    fs::rename(directory.join(name), numbered(1))
 }
 
-/// Reads the entries of earlier process runs. Skips lines that cannot be parsed, such as one that
-/// was only partly written.
+/// Reads the entries of earlier process runs, the oldest first.
 fn read_newest(directory: &Path) -> VecDeque<AuditLogEntry> {
-    let files = [directory.join(format!("{FILE_NAME}.1")), directory.join(FILE_NAME)];
+    let mut entries = read_newest_of(directory, FILE_NAME);
+    entries.extend(read_newest_of(directory, REFUSALS_FILE_NAME));
+    entries.make_contiguous().sort_by_key(|entry| entry.at_millis);
+    entries
+}
+
+/// Skips lines that cannot be parsed, such as one that was only partly written.
+fn read_newest_of(directory: &Path, name: &str) -> VecDeque<AuditLogEntry> {
+    let files = [directory.join(format!("{name}.1")), directory.join(name)];
     let mut newest = VecDeque::new();
     for file in files.iter().filter_map(|path| File::open(path).ok()) {
         for line in BufReader::new(file).lines().map_while(Result::ok) {
@@ -178,5 +189,20 @@ mod tests {
         append(folder.path(), &entry(10)).unwrap();
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1 + MAX_OLDER_FILES);
         assert!(fs::metadata(&path).unwrap().len() < 1_000);
+    }
+
+    #[test]
+    fn refused_calls_rotate_only_their_own_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let outcome = AuditOutcome::Refused { reason: "FORBIDDEN".into(), message: String::new() };
+        let refusal = |number| AuditLogEntry { outcome: outcome.clone(), ..entry(number) };
+        append(folder.path(), &entry(0)).unwrap();
+        for number in 1..=10 {
+            append(folder.path(), &refusal(number)).unwrap();
+            let file = File::options().write(true).open(folder.path().join(REFUSALS_FILE_NAME));
+            file.unwrap().set_len(MAX_FILE_BYTES).unwrap();
+        }
+        append(folder.path(), &entry(11)).unwrap();
+        assert_eq!(read_newest(folder.path()), [entry(0), refusal(9), refusal(10), entry(11)]);
     }
 }

@@ -133,7 +133,11 @@ pub(super) fn start(
         grpc.serve_grpc(services, guard, admission, policy, workers.wait_for_stop()),
     );
     let scheme = if node.settings.tls.is_some() { Scheme::Https } else { Scheme::Http };
-    let router = gateway::http::router(&gateway).merge(web_console::router(&gateway, scheme));
+    let mut router = gateway::http::router(&gateway).merge(web_console::router(&gateway, scheme));
+    let is_open = node.global.catalog().registry().access.authority.is_none();
+    if is_open && node.settings.listen.http.ip().is_loopback() {
+        router = gateway::http::accept_only_local_hosts(router, node.settings.host_names());
+    }
     workers.spawn_server(
         "http-server",
         http.serve_http(router, max_connections, workers.wait_for_stop()),

@@ -61,33 +61,13 @@ pub fn load_credentials(
     Ok(())
 }
 
-/// Builds the request for a certificate. It names the addresses where clients reach this node:
-/// those that it listens on and those that it advertises.
+/// Builds the request for a certificate. It names the hosts at which clients reach this node.
 pub fn certificate_request(
     key: &NodeKey,
     node: NodeId,
     settings: &NodeConfig,
 ) -> CertificateRequest {
-    let listen = &settings.listen;
-    let advertise = &settings.advertise;
-    let host = |address: &String| {
-        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-        host.trim_matches(['[', ']']).to_owned()
-    };
-    let advertised = [&advertise.grpc, &advertise.http, &advertise.peer];
-    let advertised = advertised.into_iter().flatten().map(host);
-    let listening = [listen.grpc, listen.http].map(|address| address.ip());
-    let mut names: Vec<String> = listening
-        .iter()
-        .filter(|ip| !ip.is_unspecified())
-        .map(ToString::to_string)
-        .chain(advertised)
-        .collect();
-    names.extend(settings.tls.iter().flat_map(|tls| tls.names.iter().cloned()));
-    names.extend(["localhost".to_owned(), "127.0.0.1".to_owned()]);
-    names.sort();
-    names.dedup();
-    CertificateRequest { node, public_key: key.public_key_hex(), names }
+    CertificateRequest { node, public_key: key.public_key_hex(), names: settings.host_names() }
 }
 
 /// Requests credentials from the seeds with the join token of the settings, until one issues them.
