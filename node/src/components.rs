@@ -20,6 +20,7 @@ use proto::{
 };
 use runtime::{BlockingExecutor, clock::SystemClock, detect_memory_limit};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use shards::region_log::kafka::{KafkaBrokers, RegionBrokers};
 use std::{path::Path, sync::Arc};
 use tokio::sync::watch;
 
@@ -38,6 +39,8 @@ pub struct Components {
     pub storage: Arc<dyn StorageProvider>,
     /// The Kafka topics that feed views.
     pub topics: Arc<dyn TopicProvider>,
+    /// The Kafka brokers that carry writes between regions.
+    pub region_brokers: Arc<dyn RegionBrokers>,
     /// Where the history is kept if the region has no object store. All nodes of the region must have
     /// the same, so only a single node, the demo and the simulator set it.
     pub history_store: Option<ObjectLocation>,
@@ -71,6 +74,7 @@ impl Components {
             datagrams: Arc::new(UdpNetwork),
             storage: Arc::new(FileSystemStorage),
             topics: Arc::new(KafkaTopics),
+            region_brokers: Arc::new(KafkaBrokers),
             history_store: None,
             blocking: BlockingExecutor::Threads,
             max_open_files: raise_open_file_limit(),

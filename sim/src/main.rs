@@ -75,6 +75,9 @@ struct RegionsArguments {
     /// Sends only the events of a stream, whose views are built again and again.
     #[arg(long, conflicts_with = "events", num_args = 0..=1, default_missing_value = "builds")]
     streams: Option<regions::StreamOperation>,
+    /// Replicates through Kafka, whose partitions fail, expire and are deleted.
+    #[arg(long)]
+    kafka: bool,
     /// Prints the fault schedule of each seed and runs nothing.
     #[arg(long)]
     show: bool,
@@ -487,6 +490,7 @@ fn build_multi_region_scenario(
             .map_or(default_scenario.fault_duration, Duration::from_secs),
         event_operation: arguments.events,
         stream_operation: arguments.streams,
+        has_kafka_transport: arguments.kafka,
         injected_bug: arguments.inject_bug.map(LinkBugArgument::injected_bug),
         ..default_scenario
     }

@@ -1,12 +1,13 @@
 //! Simulates a cluster of three regions with real nodes under one seed. The replication streams run
-//! directly between the regions, without a broker. All regions write the same rows. Simulated time
-//! is exact, so each claimed staleness can be compared with the true one.
+//! directly between the regions, or through simulated brokers. All regions write the same rows.
+//! Simulated time is exact, so each claimed staleness can be compared with the true one.
 
 mod changelog;
 mod coverage;
 mod erasure;
 pub mod events;
 mod faults;
+mod kafka_transport;
 mod operator;
 mod replacement;
 mod residency;
@@ -22,6 +23,7 @@ use crate::{
     simulation::{
         self, DiskLossKind, HostClock, HostResult, NodeLog, NodeLogLine, RunTrace,
         SimulatedMachine, Simulation, SimulationError, TraceHash, TrafficInspector,
+        brokers::{ScheduledBrokerFault, SimulatedBrokers},
         build_components,
         node::{
             self, multi_region_cluster_config, multi_region_node_config, node_name, run_in_region,
@@ -96,6 +98,8 @@ pub struct MultiRegionScenario {
     pub event_operation: Option<EventOperation>,
     /// If set, only an event stream has clients, and it goes through this operation.
     pub stream_operation: Option<StreamOperation>,
+    /// Whether the regions replicate through Kafka, whose brokers fail and lose records.
+    pub has_kafka_transport: bool,
     /// The injected bug, if any.
     pub injected_bug: Option<InjectedBug>,
 }
@@ -108,6 +112,7 @@ impl MultiRegionScenario {
             fault_duration: Duration::from_secs(25),
             event_operation: None,
             stream_operation: None,
+            has_kafka_transport: false,
             injected_bug: None,
         }
     }
@@ -128,6 +133,14 @@ impl MultiRegionScenario {
         } else {
             schedule
         }
+    }
+
+    /// Generates the faults of this scenario's brokers.
+    pub fn broker_faults(&self) -> Vec<ScheduledBrokerFault> {
+        if !self.has_kafka_transport {
+            return Vec::new();
+        }
+        kafka_transport::generate_faults(self.seed, &self.fault_period())
     }
 
     fn is_scripted(&self) -> bool {
@@ -272,13 +285,12 @@ fn simulate(
     // Dropping the simulation makes the nodes release their disks.
     drop(simulation);
     let lines = node_log.lines();
+    let can_lose_records =
+        scenario.has_kafka_transport || scenario.event_operation == Some(EventOperation::DataLoss);
     let violations = workload
         .take_violations()
         .into_iter()
-        .chain(
-            find_link_gap(&lines)
-                .filter(|_| scenario.event_operation != Some(EventOperation::DataLoss)),
-        )
+        .chain(find_link_gap(&lines).filter(|_| !can_lose_records))
         .chain(
             residency::find_leaks(&inspector)
                 .into_iter()
@@ -367,6 +379,10 @@ fn add_nodes(
     if scenario.stream_operation.is_some() {
         cluster_config.cluster.shards = streams::SHARDS;
     }
+    if scenario.has_kafka_transport {
+        kafka_transport::configure(&mut cluster_config);
+    }
+    let brokers = SimulatedBrokers::new(scenario.broker_faults());
     let history_stores = scenario.create_history_stores();
     for (index, machine) in machines.iter().enumerate() {
         let host = node_name(index);
@@ -380,6 +396,7 @@ fn add_nodes(
             node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
         }
         node_components.topics = Arc::new(changelog.topics.clone());
+        node_components.region_brokers = brokers.for_host(&clocks[index]);
         node_components.history_store.clone_from(&history_stores[region_of_host(Host(index))]);
         node_components.injected_bug =
             scenario.injected_bug.map_or(BugInjection::NONE, BugInjection::with);

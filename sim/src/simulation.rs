@@ -10,6 +10,7 @@
 //! connections across a partition needs a keep-alive that closes them, in production as well as
 //! here.
 
+pub mod brokers;
 mod components;
 mod datagrams;
 mod hosts;

@@ -92,6 +92,26 @@ fn first_data_loss_voids_the_staleness_of_its_sources() {
     );
 }
 
+/// Each run deletes a topic, lets records expire unread, and stops a partition without an error.
+#[test]
+fn kafka_transport_heals_by_itself_and_names_silent_partitions() {
+    let mut lines = Vec::new();
+    for seed in 1..=2 {
+        let scenario = MultiRegionScenario {
+            has_kafka_transport: true,
+            ..MultiRegionScenario::from_seed(seed)
+        };
+        let (outcome, node_log) = regions::run_with_node_log(&scenario);
+        outcome.unwrap_or_else(|error| panic!("{error}\n{:#?}", scenario.broker_faults()));
+        lines.extend(node_log);
+    }
+    let has_line = |field, text| {
+        lines.iter().any(|line| line.field(field).is_some_and(|value| value.contains(text)))
+    };
+    assert!(has_line("after", "Snapshot"), "no link has lost records");
+    assert!(has_line("reason", "receives other partitions"), "no silent partition was reported");
+}
+
 /// The short form of the next test. One seed does not reach all required states.
 #[test]
 fn first_seed_violates_no_guarantee() {

@@ -167,6 +167,7 @@ const LONG_TESTS: TestList = &[
         &[
             "cluster_of_ten_nodes",
             "idle_links_carry",
+            "kafka_transport",
             "first_data_loss",
             "equal_seeds",
             "every_injected_bug",

@@ -10,7 +10,7 @@ mod reader_thread;
 
 pub use reader_thread::{
     LogReaderHandle, PendingReaderCommands, PollResult, ReaderCommand, ReaderCommandReceiver,
-    ReaderLoop, spawn_reader,
+    ReaderLoop,
 };
 
 use bytes::Bytes;

@@ -234,6 +234,8 @@ fn start_kafka_links(node: &Node, workers: &Workers) -> KafkaRegionLogs {
         own_region_id: node.region.id(),
         catalogs: node.global.catalogs(),
         settings: Arc::new(node.settings.clone()),
+        brokers: Arc::clone(&node.components.region_brokers),
+        blocking: node.components.blocking,
         shard_events: node.shard_events.clone(),
         store: Arc::clone(&node.store),
         clock: node.clock(),

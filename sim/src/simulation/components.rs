@@ -1,7 +1,7 @@
 //! The components of a simulated node. Time and network are turmoil's, randomness comes from the
 //! seed, and blocking work runs inline.
 
-use super::datagrams::SimDatagrams;
+use super::{brokers::SimulatedBrokers, datagrams::SimDatagrams};
 use crate::{random::Random, run::EPOCH};
 use async_trait::async_trait;
 use ingest::topic::MemoryTopics;
@@ -41,6 +41,7 @@ pub fn build_components(
         datagrams: Arc::new(SimDatagrams),
         storage,
         topics: Arc::new(MemoryTopics::default()),
+        region_brokers: SimulatedBrokers::default().for_host(clock),
         history_store: None,
         blocking: BlockingExecutor::Inline,
         max_open_files: u64::MAX,

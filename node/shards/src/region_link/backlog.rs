@@ -5,7 +5,6 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    thread,
     time::Duration,
 };
 
@@ -31,13 +30,6 @@ impl ReceiveBacklog {
     /// Whether the reader must pause.
     pub fn is_full(&self) -> bool {
         self.0.load(Ordering::Relaxed) >= MAX_BACKLOG_BYTES
-    }
-
-    /// Blocks until the backlog is below the limit.
-    pub fn wait_for_capacity(&self) {
-        while self.is_full() {
-            thread::sleep(Self::PAUSE);
-        }
     }
 
     /// Adds bytes to the backlog.

@@ -4,9 +4,8 @@ use crate::{
     failpoint,
     region_link::{ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
     region_log::{
-        LogPartition, LogReadEvent, LogReaderHandle, PollResult, RegionLogWriter, RegionLogs,
-        kafka::{KafkaReader, KafkaWriter, TopicConfig, topic_name},
-        spawn_reader,
+        LogPartition, LogReadEvent, LogReaderHandle, ReaderLoop, RegionLogWriter, RegionLogs,
+        kafka::{RegionBrokers, TopicConfig, topic_name},
     },
     shard::LogThreadEvent,
 };
@@ -24,6 +23,7 @@ use registry::{
     region::{KafkaConfig, Region},
     state::ALL_REGIONS,
 };
+use runtime::BlockingExecutor;
 use std::{collections::BTreeSet, sync::Arc, thread, time::Duration};
 use store::Store;
 use tokio::{
@@ -33,6 +33,9 @@ use tokio::{
 
 /// The pause before a failed attempt to open a topic is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long one poll waits for records.
+const POLL_WAIT: Duration = Duration::from_millis(20);
 
 /// The number of different reasons that are logged while a topic cannot be opened.
 const MAX_LOGGED_REASONS: usize = 16;
@@ -45,6 +48,9 @@ pub struct KafkaRegionLogs {
     pub catalogs: watch::Receiver<Arc<Catalog>>,
     /// This node's settings, which have the Kafka credentials.
     pub settings: Arc<dyn KafkaSettings>,
+    pub brokers: Arc<dyn RegionBrokers>,
+    /// Whether readers and writers are served by threads.
+    pub blocking: BlockingExecutor,
     /// Passes received records to the shards.
     pub shard_events: mpsc::Sender<LogThreadEvent>,
     /// Has the rows that received records are merged with.
@@ -58,6 +64,13 @@ pub struct KafkaRegionLogs {
 struct ResidencyTopic {
     topic: TopicConfig,
     brokers: BrokerConfig,
+}
+
+/// The result of one step of a reader, or of one attempt to open a writer.
+struct Step {
+    event: Option<RegionLinkEvent>,
+    /// How long to wait before the next step; `None` after the last one.
+    pause: Option<Duration>,
 }
 
 impl KafkaRegionLogs {
@@ -103,52 +116,47 @@ impl KafkaRegionLogs {
         millis: u64,
     ) -> anyhow::Result<bool> {
         let topic = self.topic(origin, residency)?;
-        let reader = KafkaReader::open(&topic.brokers, &topic.topic.name)?;
-        Ok(reader.has_records_before(self.partition(origin, shard), millis)?)
+        let reader = self.brokers.open_reader(&topic.brokers, &topic.topic.name)?;
+        reader.has_records_before(self.partition(origin, shard), millis)
     }
 
-    /// Creates the topic, or repairs the existing one, and opens a writer for it.
-    fn open_writer(&self, residency: ResidencyId) -> anyhow::Result<KafkaWriter> {
+    fn try_open_writer(&self, residency: ResidencyId) -> anyhow::Result<Box<dyn RegionLogWriter>> {
         let credentials = CredentialsWatch::start(&self.settings);
         let topic = self.topic(self.own_region_id, residency)?;
-        topic.topic.ensure(&topic.brokers, &self.runtime)?;
-        Ok(KafkaWriter::open(&topic.brokers, &topic.topic.name)?.until_changed(credentials))
+        self.brokers.open_writer(&topic.brokers, &topic.topic, credentials, &self.runtime)
     }
 
-    fn open_writer_with_retries(self, residency: ResidencyId) {
-        let mut last_reason = String::new();
-        let mut logged_reasons = BTreeSet::new();
-        loop {
-            match self.open_writer(residency).map_err(|error| error.to_string()) {
-                Ok(writer) => {
-                    let writer = Box::new(writer);
-                    let opened = RegionLinkEvent::WriterOpened { residency, writer };
-                    // If the shards have stopped, nobody needs the writer.
-                    let _ = self.shard_events.blocking_send(LogThreadEvent::Link(opened));
-                    return;
-                }
-                Err(reason) if reason != last_reason => {
-                    // The reasons may alternate.
-                    if logged_reasons.len() < MAX_LOGGED_REASONS
-                        && logged_reasons.insert(reason.clone())
-                    {
-                        tracing::warn!(
-                            residency = residency.0,
-                            reason,
-                            "the log of this region cannot be opened for writing; other regions receive no writes until it can"
-                        );
+    /// Repeats a step that may block, and passes its events to the shards, until they stop.
+    fn repeat(&self, name: String, mut step: Box<dyn FnMut() -> Step + Send>) {
+        let shard_events = self.shard_events.clone();
+        // Sending fails only if the shards have stopped, which also ends the loop.
+        match self.blocking {
+            BlockingExecutor::Threads => {
+                let run = move || {
+                    while !shard_events.is_closed() {
+                        let Step { event, pause } = step();
+                        if let Some(event) = event {
+                            let _ = shard_events.blocking_send(LogThreadEvent::Link(event));
+                        }
+                        let Some(pause) = pause else { return };
+                        thread::sleep(pause);
                     }
-                    last_reason.clone_from(&reason);
-                    let unavailable = RegionLinkEvent::WriterUnavailable { residency, reason };
-                    // If the shards have stopped, the next check ends this thread.
-                    let _ = self.shard_events.blocking_send(LogThreadEvent::Link(unavailable));
-                }
-                Err(_) => {}
+                };
+                thread::Builder::new().name(name).spawn(run).expect("a process can start a thread");
             }
-            if self.shard_events.is_closed() {
-                return;
+            BlockingExecutor::Inline => {
+                self.runtime.spawn(async move {
+                    while !shard_events.is_closed() {
+                        let Step { event, pause } = step();
+                        if let Some(event) = event {
+                            let _ = shard_events.send(LogThreadEvent::Link(event)).await;
+                        }
+                        let Some(pause) = pause else { return };
+                        // No simulated time passes in a poll.
+                        tokio::time::sleep(pause.max(POLL_WAIT)).await;
+                    }
+                });
             }
-            thread::sleep(RETRY_INTERVAL);
         }
     }
 }
@@ -167,44 +175,73 @@ impl RegionLogs for KafkaRegionLogs {
         let open = move || {
             let credentials = CredentialsWatch::start(&logs.settings);
             let topic = logs.topic(origin, residency)?;
-            Ok(KafkaReader::open(&topic.brokers, &topic.topic.name)?.until_changed(credentials))
+            let reader = logs.brokers.open_reader(&topic.brokers, &topic.topic.name)?;
+            Ok(reader.until_changed(credentials))
         };
-        let shard_events = self.shard_events.clone();
+        let (handle, commands) = LogReaderHandle::new();
+        let mut reader_loop = ReaderLoop::new(commands, Arc::clone(&self.clock), open);
         let backlog = ReceiveBacklog::default();
         let store = Arc::clone(&self.store);
-        let sink = move |poll_result: PollResult| {
-            backlog.wait_for_capacity();
-            let bytes = poll_result.events.iter().map(LogReadEvent::bytes).sum();
+        let read = move || {
+            if backlog.is_full() {
+                return Step { event: None, pause: Some(ReceiveBacklog::PAUSE) };
+            }
+            let Some(polled) = reader_loop.run_once(POLL_WAIT) else {
+                return Step { event: None, pause: None };
+            };
+            let pause = Some(polled.pause);
+            if polled.events.is_empty() {
+                return Step { event: None, pause };
+            }
+            let bytes = polled.events.iter().map(LogReadEvent::bytes).sum();
             let batch = RemoteLogBatch {
                 origin,
                 residency,
-                read_generation: poll_result.read_generation,
-                events: poll_result
-                    .events
-                    .into_iter()
-                    .map(RemoteLogEvent::from_read_event)
-                    .collect(),
+                read_generation: polled.read_generation,
+                events: polled.events.into_iter().map(RemoteLogEvent::from_read_event).collect(),
                 backlog: backlog.add(bytes),
             };
             failpoint::reach("link-read");
             let event = RegionLinkEvent::Received(batch);
             event.find_uncached_rows(&store).load();
-            shard_events.blocking_send(LogThreadEvent::Link(event)).is_ok()
+            Step { event: Some(event), pause }
         };
-        let name = format!("link-{}", origin.0);
-        spawn_reader(name, Arc::clone(&self.clock), open, sink)
+        self.repeat(format!("link-{}", origin.0), Box::new(read));
+        handle
     }
 
     fn open_writer(&self, residency: ResidencyId) {
         let logs = self.clone();
-        let open = thread::Builder::new().name("link-open".into());
-        // If no thread can be started, the writer is requested again when the shard's primary
-        // changes.
-        drop(open.spawn(move || logs.open_writer_with_retries(residency)));
+        let mut logged_reasons = BTreeSet::new();
+        let attempt = move || match logs.try_open_writer(residency) {
+            Ok(writer) => Step {
+                event: Some(RegionLinkEvent::WriterOpened { residency, writer }),
+                pause: None,
+            },
+            Err(error) => {
+                let reason = error.to_string();
+                // The reasons may alternate.
+                if logged_reasons.len() < MAX_LOGGED_REASONS
+                    && logged_reasons.insert(reason.clone())
+                {
+                    tracing::warn!(
+                        residency = residency.0,
+                        reason,
+                        "the log of this region cannot be opened for writing; other regions receive no writes until it can"
+                    );
+                }
+                let event = Some(RegionLinkEvent::WriterUnavailable { residency, reason });
+                Step { event, pause: Some(RETRY_INTERVAL) }
+            }
+        };
+        self.repeat("link-open".into(), Box::new(attempt));
     }
 
-    fn close_writer(&self, writer: Option<Box<dyn RegionLogWriter>>) {
-        let thread = thread::Builder::new().name("link-end".into());
-        drop(thread.spawn(move || drop(writer)));
+    fn close_writer(&self, mut writer: Option<Box<dyn RegionLogWriter>>) {
+        let close = move || {
+            drop(writer.take());
+            Step { event: None, pause: None }
+        };
+        self.repeat("link-end".into(), Box::new(close));
     }
 }

@@ -19,13 +19,18 @@ pub enum StreamProblem {
     /// Nothing arrives. The transport may have reported an error.
     #[error(
         "nothing arrives: {}",
-        .0.as_deref().unwrap_or("the transport reports no error, so run atoll status and atoll lag in that region")
+        .0.as_deref().unwrap_or("the transport reports no error, so run atoll status in the sending region, and check this region's connection to it")
     )]
     Disconnected(Option<Arc<str>>),
     /// This region's log cannot be written.
     #[error("{0}")]
     LogUnavailable(Arc<str>),
 }
+
+/// Why nothing of a shard arrives through Kafka, while records of other shards do.
+pub(super) const SILENT_PARTITION: &str = "this region receives other partitions of the sending region's Kafka topic, \
+    and keeps reopening those of these shards; check that the partitions have leaders in Kafka, and that the shards have \
+    primaries in the sending region";
 
 impl StreamProblem {
     /// The name of the reason in metrics.

@@ -1,10 +1,10 @@
-//! Reads the log of another region on a thread of its own. The thread receives commands and passes
-//! on what it reads.
+//! The loop that reads the log of another region. It receives commands and returns what it reads.
 //!
-//! A reader that receives nothing for ten seconds is replaced. Every partition has heartbeats four
-//! times per second, and in tests a Kafka client sometimes stopped without an error.
+//! Every partition has heartbeats four times per second, and a Kafka client can stop without an
+//! error. So a partition that is silent for ten seconds is read anew, and if all are silent, the
+//! reader is replaced.
 
-use super::{LogPartition, LogReadEvent, PartitionFlow, RegionLogReader};
+use super::{LogPartition, LogReadEvent, PartitionFlow, PartitionReadError, RegionLogReader};
 use parking_lot::Mutex;
 use proto::environment::Clock;
 use replication::link::ReadStart;
@@ -12,13 +12,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
     sync::Arc,
-    thread,
     time::Duration,
 };
 
-/// How long one poll waits for records.
-const POLL_WAIT: Duration = Duration::from_millis(20);
-/// A reader that receives nothing for this long is replaced.
+/// The pause while there is no partition to read.
+const IDLE_PAUSE: Duration = Duration::from_millis(20);
+/// How long a partition or a whole reader may deliver nothing.
 const SILENCE_LIMIT: Duration = Duration::from_secs(10);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -95,29 +94,6 @@ impl LogReaderHandle {
     }
 }
 
-/// Starts a thread that reads a log. `open` opens a reader or returns an error. `sink` receives the
-/// result of each poll; it may block, and it returns whether to continue.
-pub fn spawn_reader<R: RegionLogReader + 'static>(
-    name: String,
-    clock: Arc<dyn Clock>,
-    open: impl Fn() -> anyhow::Result<R> + Send + 'static,
-    mut sink: impl FnMut(PollResult) -> bool + Send + 'static,
-) -> LogReaderHandle {
-    let (handle, commands) = LogReaderHandle::new();
-    let mut reader_loop = ReaderLoop::new(commands, clock, open);
-    let read = move || {
-        while let Some(result) = reader_loop.run_once(POLL_WAIT) {
-            let pause = result.pause;
-            if !result.events.is_empty() && !sink(result) {
-                return;
-            }
-            thread::sleep(pause);
-        }
-    };
-    thread::Builder::new().name(name).spawn(read).expect("a process can start a thread");
-    handle
-}
-
 /// The result of one poll.
 #[derive(Debug, Default)]
 pub struct PollResult {
@@ -139,9 +115,14 @@ pub struct ReaderLoop<R, O> {
     next_positions: BTreeMap<LogPartition, ReadStart>,
     /// Partitions whose position the reader has not been given yet.
     pending_seeks: BTreeSet<LogPartition>,
+    /// The partition whose seek failed last, and when seeks are tried again.
+    failed_seek: Option<(LogPartition, Duration)>,
     paused: BTreeSet<LogPartition>,
     generation: u64,
-    last_record_at: u64,
+    /// Since when the reader has delivered nothing.
+    silent_since: Duration,
+    /// Since when each partition has delivered nothing although it could have.
+    partitions_silent_since: BTreeMap<LogPartition, Duration>,
 }
 
 impl<R, O> ReaderLoop<R, O>
@@ -158,9 +139,11 @@ where
             reader: None,
             next_positions: BTreeMap::new(),
             pending_seeks: BTreeSet::new(),
+            failed_seek: None,
             paused: BTreeSet::new(),
             generation: 0,
-            last_record_at: 0,
+            silent_since: Duration::ZERO,
+            partitions_silent_since: BTreeMap::new(),
         }
     }
 
@@ -175,8 +158,8 @@ where
         Some(PollResult { events, read_generation: self.generation, pause })
     }
 
-    fn now_micros(&self) -> u64 {
-        self.clock.now().monotonic_micros()
+    fn now(&self) -> Duration {
+        Duration::from_micros(self.clock.now().monotonic_micros())
     }
 
     fn apply(&mut self, commands: PendingReaderCommands) {
@@ -226,20 +209,58 @@ where
     /// poll.
     fn poll(&mut self, wait: Duration) -> anyhow::Result<(Vec<LogReadEvent>, Duration)> {
         if self.next_positions.is_empty() {
-            self.last_record_at = self.now_micros();
-            return Ok((Vec::new(), POLL_WAIT));
+            self.silent_since = self.now();
+            return Ok((Vec::new(), IDLE_PAUSE));
         }
-        let silent_micros = self.now_micros().saturating_sub(self.last_record_at);
-        let is_silent = u128::from(silent_micros) >= SILENCE_LIMIT.as_micros();
-        if self.reader.as_ref().is_none_or(R::is_outdated) || (is_silent && self.paused.is_empty())
-        {
+        self.restart_silent_partitions()?;
+        let mut events = Vec::new();
+        if let Err(error) = self.seek() {
+            events.push(LogReadEvent::Warning(error.to_string()));
+        }
+        let arrivals = self.reader.as_mut().expect("the reader is open").poll(wait);
+        events.extend(self.track_positions(arrivals));
+        Ok((events, Duration::ZERO))
+    }
+
+    /// Asks for a seek in each partition that has been silent for too long. Opens a new reader if all
+    /// have been, or if there is no usable one.
+    fn restart_silent_partitions(&mut self) -> anyhow::Result<()> {
+        let now = self.now();
+        let is_overdue = |since: Duration| now.saturating_sub(since) >= SILENCE_LIMIT;
+        if self.next_positions.keys().all(|partition| self.paused.contains(partition)) {
+            self.silent_since = now;
+        }
+        if self.reader.as_ref().is_none_or(R::is_outdated) || is_overdue(self.silent_since) {
             self.reader = Some((self.open)()?);
-            self.last_record_at = self.now_micros();
+            self.silent_since = self.now();
             self.pending_seeks = self.next_positions.keys().copied().collect();
         }
-        let reader = self.reader.as_mut().expect("the reader was just opened");
-        while let Some(partition) = self.pending_seeks.first().copied() {
-            reader.read(partition, self.next_positions[&partition])?;
+        for partition in self.next_positions.keys() {
+            let since = self.partitions_silent_since.entry(*partition).or_insert(now);
+            if self.paused.contains(partition) {
+                *since = now;
+            } else if is_overdue(*since) {
+                self.pending_seeks.insert(*partition);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the reader the pending positions. After a failure, the other partitions are read for a
+    /// while, and their seeks come first, so that one broker that is down does not stop them.
+    fn seek(&mut self) -> Result<(), PartitionReadError> {
+        if self.failed_seek.is_some_and(|(_, retry_at)| self.now() < retry_at) {
+            return Ok(());
+        }
+        let failed = self.failed_seek.take().map(|(partition, _)| partition);
+        let mut partitions: Vec<_> = self.pending_seeks.iter().copied().collect();
+        partitions.sort_by_key(|partition| Some(*partition) <= failed);
+        for partition in partitions {
+            let reader = self.reader.as_mut().expect("the reader is open");
+            if let Err(error) = reader.read(partition, self.next_positions[&partition]) {
+                self.failed_seek = Some((partition, self.now() + RETRY_PAUSE));
+                return Err(error);
+            }
             // A partition may still be paused from an earlier use.
             let flow = if self.paused.contains(&partition) {
                 PartitionFlow::Paused
@@ -248,42 +269,57 @@ where
             };
             let _ = reader.set_flow(partition, flow);
             self.pending_seeks.remove(&partition);
+            self.partitions_silent_since.insert(partition, self.now());
         }
-        let arrivals = reader.poll(wait);
-        Ok((self.track_positions(arrivals), Duration::ZERO))
+        Ok(())
     }
 
-    /// Advances the positions of the partitions. Drops records of partitions that are no longer
-    /// read.
-    fn track_positions(&mut self, arrivals: Vec<LogReadEvent>) -> Vec<LogReadEvent> {
-        let mut events = Vec::with_capacity(arrivals.len());
-        for arrival in arrivals {
-            match &arrival {
-                LogReadEvent::Record { partition, position, .. } => {
-                    let Some(next) = self.next_positions.get_mut(partition) else {
-                        continue;
-                    };
-                    *next = ReadStart::Position(*position);
-                    self.last_record_at = self.clock.now().monotonic_micros();
-                }
-                // Reading continues at the position that the caller gives next.
-                LogReadEvent::PositionUnavailable(partition) => {
-                    self.next_positions.remove(partition);
-                }
-                LogReadEvent::Warning(_) => {}
+    /// Advances the positions of the partitions. Drops the events of partitions that are not read, or
+    /// not yet from the requested position.
+    fn track_positions(&mut self, mut arrivals: Vec<LogReadEvent>) -> Vec<LogReadEvent> {
+        let now = self.now();
+        arrivals.retain(|arrival| match arrival {
+            LogReadEvent::Record { partition, .. }
+            | LogReadEvent::PositionUnavailable(partition)
+                if self.pending_seeks.contains(partition)
+                    || !self.next_positions.contains_key(partition) =>
+            {
+                false
             }
-            events.push(arrival);
-        }
-        events
+            LogReadEvent::Record { partition, position, .. } => {
+                self.next_positions.insert(*partition, ReadStart::Position(*position));
+                self.partitions_silent_since.insert(*partition, now);
+                self.silent_since = now;
+                true
+            }
+            // Reading continues at the position that the caller gives next.
+            LogReadEvent::PositionUnavailable(partition) => {
+                self.next_positions.remove(partition);
+                true
+            }
+            LogReadEvent::Warning(_) => true,
+        });
+        arrivals
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::PartitionReadError, *};
+    use super::*;
+    use proto::environment::ClockReading;
     use runtime::clock::SystemClock;
 
     const PARTITION: LogPartition = LogPartition(3);
+    const WITHOUT_LEADER: LogPartition = LogPartition(1);
+
+    #[derive(Debug, Default)]
+    struct ManualClock(Mutex<Duration>);
+
+    impl Clock for ManualClock {
+        fn now(&self) -> ClockReading {
+            ClockReading::new(*self.0.lock(), 0)
+        }
+    }
 
     /// Records the positions and the flow that the reader was given, and returns prepared events.
     #[derive(Clone, Default)]
@@ -292,7 +328,14 @@ mod tests {
     type Script = (Vec<ReadStart>, Vec<LogReadEvent>, Option<PartitionFlow>);
 
     impl RegionLogReader for FakeLogReader {
-        fn read(&mut self, _: LogPartition, from: ReadStart) -> Result<(), PartitionReadError> {
+        fn read(
+            &mut self,
+            partition: LogPartition,
+            from: ReadStart,
+        ) -> Result<(), PartitionReadError> {
+            if partition == WITHOUT_LEADER {
+                return Err(PartitionReadError { partition, error: "no leader".into() });
+            }
             self.0.lock().0.push(from);
             Ok(())
         }
@@ -339,6 +382,32 @@ mod tests {
         assert_eq!(positions_read(&[], vec![LogReadEvent::PositionUnavailable(PARTITION)]), []);
         assert_eq!(positions_read(&[at(70)], Vec::new()), [at(70)]);
         assert_eq!(positions_read(&[ReadStart::Time(5)], Vec::new()), [ReadStart::Time(5)]);
+    }
+
+    #[test]
+    fn silent_partition_is_read_anew_while_another_delivers_and_a_third_fails() {
+        let fake = FakeLogReader::default();
+        let clock = Arc::new(ManualClock::default());
+        let (handle, commands) = LogReaderHandle::new();
+        let opened = fake.clone();
+        let mut reader_loop = ReaderLoop::new(commands, clock.clone(), move || Ok(opened.clone()));
+        let at = ReadStart::Position;
+        let starts = [(WITHOUT_LEADER, at(5)), (PARTITION, at(40)), (LogPartition(4), at(70))];
+        handle.set_positions(starts.into(), 1);
+        let mut seeks = Vec::new();
+        let mut delivered = 0;
+        for second in 0..15 {
+            *clock.0.lock() = Duration::from_secs(second);
+            let record = bytes::Bytes::new();
+            let position = 40 + second;
+            fake.0.lock().1 = vec![LogReadEvent::Record { partition: PARTITION, position, record }];
+            let events = reader_loop.run_once(Duration::ZERO).unwrap().events;
+            delivered +=
+                events.iter().filter(|event| matches!(event, LogReadEvent::Record { .. })).count();
+            seeks.extend(fake.0.lock().0.drain(..).map(|from| (second, from)));
+        }
+        assert_eq!(seeks, [(1, at(40)), (1, at(70)), (11, at(70))]);
+        assert_eq!(delivered, 14);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use super::{
     RegionLinks, ShardLinks, incoming_stream::IncomingStream, outgoing_stream::HEARTBEAT_TAG,
 };
 use crate::{
+    region_link::stream_problem::SILENT_PARTITION,
     region_link::{RecordOutcome, StreamProblem},
     region_log::{LogPartition, RecordSendError},
     shard::{LinkReport, Origins, OutboxReport, ShardDriver},
@@ -26,7 +27,7 @@ use std::{
 
 /// A stream that does not progress for this long has a problem. Heartbeats arrive four times a
 /// second, and reading continues by itself after a short interruption.
-const PROGRESS_TIMEOUT: MonotonicMicros = MonotonicMicros(10_000_000);
+pub(super) const PROGRESS_TIMEOUT: MonotonicMicros = MonotonicMicros(10_000_000);
 
 /// The content of a heartbeat.
 #[derive(Default)]
@@ -196,7 +197,13 @@ impl RegionLinks {
             return Some(StreamProblem::Refused(Arc::clone(reason)));
         }
         let log = self.remote_logs.get(&key)?;
-        let is_disconnected = is_overdue(progress.received_at) && !log.is_paused(stream.partition);
-        is_disconnected.then(|| StreamProblem::Disconnected(log.last_error.clone()))
+        if !is_overdue(progress.received_at) || log.is_paused(stream.partition) {
+            return None;
+        }
+        let is_recent = |at| now.since(at).0 < PROGRESS_TIMEOUT.0 / 2;
+        if self.has_shared_log() && log.last_record_at.is_some_and(is_recent) {
+            return Some(StreamProblem::Disconnected(Some(SILENT_PARTITION.into())));
+        }
+        Some(StreamProblem::Disconnected(log.last_error.clone()))
     }
 }

@@ -148,6 +148,9 @@ impl RegionLinks {
             read_generation: batch.read_generation,
         };
         if let Some(remote_log) = self.remote_logs.get_mut(&source.stream) {
+            if batch.events.iter().any(|event| matches!(event, RemoteLogEvent::Record { .. })) {
+                remote_log.last_record_at = Some(shards.monotonic());
+            }
             remote_log.last_error = match batch.events.last() {
                 Some(RemoteLogEvent::Warning(error)) => Some(error.as_str().into()),
                 Some(

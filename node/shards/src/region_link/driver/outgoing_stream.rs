@@ -3,7 +3,7 @@
 //! All shards of a residency share one writer session. If the outcome of a record is unknown, the
 //! session ends, another one begins, and each stream sends its unconfirmed entries again.
 
-use super::{RegionLinks, incarnation_recovery::StreamRecovery};
+use super::{RegionLinks, heartbeat::PROGRESS_TIMEOUT, incarnation_recovery::StreamRecovery};
 use crate::{
     failpoint,
     region_link::RecordOutcome,
@@ -67,7 +67,7 @@ pub(super) struct OutgoingLog {
     pub(super) error: Option<String>,
     /// Since when the writer has had unconfirmed records without confirming any of them.
     unconfirmed_since: Option<MonotonicMicros>,
-    /// Why no writer can be opened.
+    /// Why no writer can be opened, or why the writer makes no progress.
     pub(super) unavailable: Option<Arc<str>>,
 }
 
@@ -220,9 +220,14 @@ impl RegionLinks {
         let reports = outgoing_log.writer.as_mut().map(|writer| writer.take_delivery_reports());
         if reports.as_ref().is_some_and(|reports| !reports.is_empty()) {
             outgoing_log.unconfirmed_since = None;
+            outgoing_log.unavailable = None;
         }
         let now = shards.monotonic();
         let unconfirmed_since = outgoing_log.unconfirmed_since;
+        if unconfirmed_since.is_some_and(|since| now.since(since) >= PROGRESS_TIMEOUT) {
+            let reason = "this region's own Kafka brokers confirm no records; check that they run";
+            outgoing_log.unavailable.get_or_insert_with(|| reason.into());
+        }
         if unconfirmed_since.is_some_and(|since| now.since(since).0 >= CONFIRMATION_TIMEOUT_MICROS)
         {
             tracing::warn!(

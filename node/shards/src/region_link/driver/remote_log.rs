@@ -3,7 +3,7 @@
 use super::RegionLinks;
 use crate::region_log::{LogPartition, LogReaderHandle, PartitionFlow, ReaderCommand};
 use proto::id::{ShardId, StreamKey};
-use replication::link::ReadStart;
+use replication::{MonotonicMicros, link::ReadStart};
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
@@ -20,6 +20,8 @@ pub(super) struct RemoteLog {
     paused_partitions: PausedPartitions,
     /// The last error of the reader since something arrived.
     pub(super) last_error: Option<Arc<str>>,
+    /// When a record of any partition last arrived.
+    pub(super) last_record_at: Option<MonotonicMicros>,
 }
 
 impl RemoteLog {
@@ -78,6 +80,7 @@ impl RegionLinks {
             read_generation: 0,
             paused_partitions: PausedPartitions::default(),
             last_error: None,
+            last_record_at: None,
         });
     }
 

@@ -1,47 +1,34 @@
 //! Reads another region's topic.
 //!
-//! Atoll stores the positions itself: it uses no consumer group, commits nothing and never lets the
-//! library reset a position. When a position is no longer in the topic, the library reports an
-//! error without the partition, and stops reading that partition. So the reader compares all its
-//! positions with those of the broker.
+//! When a position is not in the topic, the consumer reports an error without the partition, and stops
+//! reading that partition. So the reader compares all its positions with those of the brokers. A
+//! stopped partition that this comparison misses stays silent, and
+//! [`ReaderLoop`](crate::region_log::ReaderLoop) then reads it anew.
 
+use super::consumer::{ConsumerEvent, KafkaConsumer, ReadPosition, TopicConsumer};
 use crate::region_log::{
     LogPartition, LogReadEvent, PartitionFlow, PartitionReadError, RegionLogReader,
 };
-use bytes::Bytes;
-use kafka::{BrokerConfig, LastError, settings::CredentialsWatch};
-use rdkafka::{
-    Message, Offset, TopicPartitionList,
-    consumer::{BaseConsumer, Consumer},
-    error::{KafkaError, RDKafkaErrorCode},
-};
+use kafka::{BrokerConfig, settings::CredentialsWatch};
+use rdkafka::error::KafkaError;
 use replication::link::ReadStart;
-use std::{collections::BTreeMap, thread, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The maximum number of records that one poll returns.
 const BATCH_RECORDS: usize = 1_000;
 /// The approximate maximum size of the records that one poll returns.
 const BATCH_BYTES: usize = 256 << 10;
-/// The timeout of requests to a broker.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The next position to read in a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReadPosition {
-    Beginning,
-    At(u64),
-    /// The position is no longer in the topic. The caller has to give a new one.
-    Lost,
-}
 
 /// Reads partitions of one topic.
 pub struct KafkaReader {
-    topic: String,
-    /// `None` only while the reader is dropped.
-    consumer: Option<BaseConsumer<LastError>>,
+    consumer: Box<dyn TopicConsumer>,
+    /// The assigned partitions.
     next_positions: BTreeMap<LogPartition, ReadPosition>,
-    /// A position was lost, but it is not known in which partition.
-    has_unassigned_error: bool,
+    /// The partitions whose position may be the one that the consumer has lost.
+    suspects: BTreeSet<LogPartition>,
     credentials: CredentialsWatch,
 }
 
@@ -49,178 +36,120 @@ impl KafkaReader {
     /// Opens a reader that does not read any partition yet. Does not fail if the brokers are
     /// unreachable: the reader waits for them.
     pub fn open(brokers: &BrokerConfig, topic: &str) -> Result<Self, KafkaError> {
-        let mut config = brokers.config();
-        config
-            // The reader joins no group, but the library assigns no partitions without a group id.
-            .set("group.id", "atoll")
-            .set("enable.auto.commit", "false")
-            .set("enable.auto.offset.store", "false")
-            .set("auto.offset.reset", "error")
-            .set("fetch.wait.max.ms", "50")
-            .set("fetch.min.bytes", "65536")
-            .set("queued.max.messages.kbytes", "8192")
-            .set("queued.min.messages", "10000");
-        Ok(Self {
-            topic: topic.to_owned(),
-            consumer: Some(config.create_with_context(LastError::default())?),
+        Ok(Self::new(Box::new(KafkaConsumer::open(brokers, topic)?)))
+    }
+
+    /// Creates a reader over a consumer that has no partitions yet.
+    pub fn new(consumer: Box<dyn TopicConsumer>) -> Self {
+        Self {
+            consumer,
             next_positions: BTreeMap::new(),
-            has_unassigned_error: false,
+            suspects: BTreeSet::new(),
             credentials: CredentialsWatch::default(),
-        })
+        }
     }
 
     /// Lets the reader ask to be replaced when the credentials change.
-    pub fn until_changed(mut self, credentials: CredentialsWatch) -> Self {
-        self.credentials = credentials;
-        self
+    pub fn until_changed(self, credentials: CredentialsWatch) -> Self {
+        Self { credentials, ..self }
     }
 
-    fn consumer(&self) -> &BaseConsumer<LastError> {
-        self.consumer.as_ref().expect("the consumer exists until the reader is dropped")
+    /// Whether the partition still has a record that was written before a time. Records are deleted
+    /// in the order in which they were written.
+    pub fn has_records_before(&self, partition: LogPartition, millis: u64) -> anyhow::Result<bool> {
+        let first = self.consumer.offsets(partition)?.start;
+        Ok(self.position_at(partition, millis)? > first)
     }
 
-    fn partition_list(
-        &self,
-        partition: LogPartition,
-        offset: Offset,
-    ) -> Result<TopicPartitionList, KafkaError> {
-        let mut list = TopicPartitionList::new();
-        list.add_partition_offset(&self.topic, i32::from(partition.0), offset)?;
-        Ok(list)
-    }
-
-    fn start_reading(
-        &mut self,
-        partition: LogPartition,
-        from: ReadStart,
-    ) -> Result<(), KafkaError> {
+    fn start_reading(&mut self, partition: LogPartition, from: ReadStart) -> anyhow::Result<()> {
         let next = match from {
             ReadStart::Beginning => ReadPosition::Beginning,
             ReadStart::Position(position) => ReadPosition::At(position),
             ReadStart::Time(millis) => {
                 let found = self.position_at(partition, millis)?;
-                let is_before = |next: &ReadPosition| matches!(next, ReadPosition::At(position) if *position <= found);
-                // The reader reaches this position anyway, and other shards may need the records
-                // before it.
-                if self.next_positions.get(&partition).is_some_and(is_before) {
-                    return Ok(());
+                match self.next_positions.get(&partition) {
+                    // Other shards may need the records before the found one.
+                    Some(ReadPosition::At(position)) => ReadPosition::At(found.min(*position)),
+                    Some(ReadPosition::Beginning) | None => ReadPosition::At(found),
                 }
-                ReadPosition::At(found)
             }
         };
-        self.assign(partition, next)
-    }
-
-    fn assign(&mut self, partition: LogPartition, next: ReadPosition) -> Result<(), KafkaError> {
-        let offset = match next {
-            ReadPosition::Beginning => Offset::Beginning,
-            ReadPosition::At(position) => Offset::Offset(to_offset(position)),
-            ReadPosition::Lost => return Ok(()),
-        };
-        if self.next_positions.remove(&partition).is_some() {
-            let list = self.partition_list(partition, Offset::Invalid)?;
-            self.consumer().incremental_unassign(&list)?;
-        }
-        let list = self.partition_list(partition, offset)?;
-        self.consumer().incremental_assign(&list)?;
+        self.stop_reading(partition)?;
+        self.consumer.assign(partition, next)?;
         self.next_positions.insert(partition, next);
         Ok(())
     }
 
-    fn position_at(&self, partition: LogPartition, millis: u64) -> Result<u64, KafkaError> {
+    fn stop_reading(&mut self, partition: LogPartition) -> anyhow::Result<()> {
+        if self.next_positions.contains_key(&partition) {
+            self.consumer.unassign(partition)?;
+            self.next_positions.remove(&partition);
+        }
+        Ok(())
+    }
+
+    fn position_at(&self, partition: LogPartition, millis: u64) -> anyhow::Result<u64> {
         // The end is fetched first, so that records that arrive between the two requests are not
         // skipped.
-        let (_, end) = self.watermarks(partition)?;
-        let list = self.partition_list(partition, Offset::Offset(to_offset(millis)))?;
-        let offsets = self.consumer().offsets_for_times(list, REQUEST_TIMEOUT)?;
-        let partition_offset = offsets.find_partition(&self.topic, i32::from(partition.0));
-        let unknown = KafkaError::OffsetFetch(RDKafkaErrorCode::UnknownPartition);
-        let partition_offset = partition_offset.ok_or(unknown)?;
-        // A failed response has the requested time in the field of the position.
-        partition_offset.error()?;
-        Ok(match partition_offset.offset() {
-            Offset::Offset(offset) => u64::try_from(offset).unwrap_or(end),
-            _ => end,
-        })
+        let end = self.consumer.offsets(partition)?.end;
+        Ok(self.consumer.offset_at(partition, millis)?.unwrap_or(end))
     }
 
-    /// Whether the partition still has a record that was written before a time. Records are deleted
-    /// in the order in which they were written.
-    pub fn has_records_before(
-        &self,
-        partition: LogPartition,
-        millis: u64,
-    ) -> Result<bool, KafkaError> {
-        let (first, _) = self.watermarks(partition)?;
-        Ok(self.position_at(partition, millis)? > first)
-    }
-
-    /// The first position in the partition, and the one after the last.
-    fn watermarks(&self, partition: LogPartition) -> Result<(u64, u64), KafkaError> {
-        let partition = i32::from(partition.0);
-        let (low, high) =
-            self.consumer().fetch_watermarks(&self.topic, partition, REQUEST_TIMEOUT)?;
-        let to_position = |watermark| u64::try_from(watermark).unwrap_or(0);
-        Ok((to_position(low), to_position(high)))
-    }
-
-    /// Finds the partitions whose position the broker no longer has. They stop until the caller
-    /// gives a new position. If there is none, all partitions are assigned again, because the
-    /// library has stopped one of them.
-    fn check_positions(&mut self) -> Vec<LogReadEvent> {
+    fn receive_batch(&mut self, mut wait: Duration) -> Vec<LogReadEvent> {
         let mut events = Vec::new();
-        let all: Vec<_> =
-            self.next_positions.iter().map(|(partition, next)| (*partition, *next)).collect();
-        for (partition, next) in &all {
-            let ReadPosition::At(position) = next else {
-                continue;
+        let mut bytes = 0;
+        while events.len() < BATCH_RECORDS
+            && bytes < BATCH_BYTES
+            && let Some(received) = self.consumer.poll(wait)
+        {
+            wait = Duration::ZERO;
+            let event = match received {
+                ConsumerEvent::Record { partition, offset, record } => {
+                    // The library may still return a record of a partition that is not assigned.
+                    let Some(next) = self.next_positions.get_mut(&partition) else {
+                        continue;
+                    };
+                    *next = ReadPosition::At(offset + 1);
+                    LogReadEvent::Record { partition, position: offset + 1, record }
+                }
+                ConsumerEvent::PositionOutOfRange => {
+                    self.suspects.extend(self.next_positions.keys());
+                    continue;
+                }
+                ConsumerEvent::Problem(message) => LogReadEvent::Warning(message),
             };
-            match self.watermarks(*partition) {
-                Ok((low, high)) if (low..=high).contains(position) => {}
-                Ok(_) => {
-                    self.next_positions.insert(*partition, ReadPosition::Lost);
-                    events.push(LogReadEvent::PositionUnavailable(*partition));
-                }
-                // The state of this partition is unknown. The next poll checks again.
-                Err(error) => return vec![LogReadEvent::Warning(error.to_string())],
-            }
-        }
-        self.has_unassigned_error = false;
-        if events.is_empty() {
-            for (partition, next) in all {
-                if let Err(error) = self.assign(partition, next) {
-                    events.push(LogReadEvent::Warning(error.to_string()));
-                }
-            }
+            bytes += event.bytes();
+            events.push(event);
         }
         events
     }
 
-    fn poll_once(&mut self, wait: Duration) -> Option<Vec<LogReadEvent>> {
-        if self.has_unassigned_error {
-            return Some(self.check_positions());
-        }
-        match self.consumer().poll(wait)? {
-            Ok(message) => {
-                let partition = u16::try_from(message.partition()).ok().map(LogPartition)?;
-                let position = u64::try_from(message.offset()).ok()? + 1;
-                let record = Bytes::copy_from_slice(message.payload().unwrap_or_default());
-                // The library may still return a record of a partition that is no longer assigned.
-                *self.next_positions.get_mut(&partition)? = ReadPosition::At(position);
-                Some(vec![LogReadEvent::Record { partition, position, record }])
-            }
-            Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)) => {
-                self.has_unassigned_error = true;
-                Some(self.check_positions())
-            }
-            // The library reports the reason before this error.
-            Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AllBrokersDown)) => None,
-            Err(_) => {
-                let reason = self.consumer().context().message();
-                let warning = format!("topic {}: {reason}", self.topic);
-                Some(vec![LogReadEvent::Warning(warning)])
+    /// Reports the suspects whose position the brokers do not have. A request that fails has used up
+    /// its timeout, so the remaining suspects wait for the next poll.
+    fn check_suspects(&mut self, events: &mut Vec<LogReadEvent>) {
+        while let Some(partition) = self.suspects.pop_first() {
+            match self.stop_if_lost(partition) {
+                Ok(true) => events.push(LogReadEvent::PositionUnavailable(partition)),
+                Ok(false) => {}
+                Err(error) => {
+                    let warning = read_error(partition, &error).to_string();
+                    return events.push(LogReadEvent::Warning(warning));
+                }
             }
         }
+    }
+
+    /// Returns whether the partition's position is lost.
+    fn stop_if_lost(&mut self, partition: LogPartition) -> anyhow::Result<bool> {
+        let Some(ReadPosition::At(position)) = self.next_positions.get(&partition).copied() else {
+            return Ok(false);
+        };
+        let offsets = self.consumer.offsets(partition)?;
+        if (offsets.start..=offsets.end).contains(&position) {
+            return Ok(false);
+        }
+        self.stop_reading(partition)?;
+        Ok(true)
     }
 }
 
@@ -230,8 +159,7 @@ impl RegionLogReader for KafkaReader {
     }
 
     fn read(&mut self, partition: LogPartition, from: ReadStart) -> Result<(), PartitionReadError> {
-        self.start_reading(partition, from)
-            .map_err(|error| PartitionReadError { partition, error: error.to_string() })
+        self.start_reading(partition, from).map_err(|error| read_error(partition, &error))
     }
 
     fn set_flow(
@@ -239,42 +167,67 @@ impl RegionLogReader for KafkaReader {
         partition: LogPartition,
         flow: PartitionFlow,
     ) -> Result<(), PartitionReadError> {
-        let set = |list: &TopicPartitionList| match flow {
-            PartitionFlow::Open => self.consumer().resume(list),
-            PartitionFlow::Paused => self.consumer().pause(list),
-        };
-        let list = self.partition_list(partition, Offset::Invalid);
-        list.and_then(|list| set(&list))
-            .map_err(|error| PartitionReadError { partition, error: error.to_string() })
+        self.consumer.set_flow(partition, flow).map_err(|error| read_error(partition, &error))
     }
 
     fn poll(&mut self, wait: Duration) -> Vec<LogReadEvent> {
-        let Some(mut events) = self.poll_once(wait) else {
-            return Vec::new();
-        };
-        let mut bytes: usize = events.iter().map(LogReadEvent::bytes).sum();
-        while events.len() < BATCH_RECORDS
-            && bytes < BATCH_BYTES
-            && let Some(more) = self.poll_once(Duration::ZERO)
-        {
-            bytes += more.iter().map(LogReadEvent::bytes).sum::<usize>();
-            events.extend(more);
-        }
+        let mut events = self.receive_batch(wait);
+        self.check_suspects(&mut events);
         events
     }
 }
 
-/// In tests the library sometimes hung while it closed a consumer that had lost its position and
-/// was assigned again. So a thread of its own closes it, and nothing waits for that thread.
-impl Drop for KafkaReader {
-    fn drop(&mut self) {
-        let consumer = self.consumer.take();
-        let end = thread::Builder::new().name("kafka-reader-end".to_owned());
-        // If no thread can be started, the consumer is closed here.
-        drop(end.spawn(move || drop(consumer)));
-    }
+fn read_error(partition: LogPartition, error: &anyhow::Error) -> PartitionReadError {
+    PartitionReadError { partition, error: error.to_string() }
 }
 
-fn to_offset(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use anyhow::ensure;
+    use std::ops::Range;
+
+    /// A topic that was created again, and whose partition 1 does not answer yet.
+    struct RecreatedTopic(Option<ConsumerEvent>);
+
+    impl TopicConsumer for RecreatedTopic {
+        fn assign(&mut self, _: LogPartition, _: ReadPosition) -> anyhow::Result<()> {
+            Ok(())
+        }
+
+        fn unassign(&mut self, _: LogPartition) -> anyhow::Result<()> {
+            Ok(())
+        }
+
+        fn set_flow(&mut self, _: LogPartition, _: PartitionFlow) -> anyhow::Result<()> {
+            Ok(())
+        }
+
+        fn offsets(&self, partition: LogPartition) -> anyhow::Result<Range<u64>> {
+            ensure!(partition != LogPartition(1), "no leader");
+            Ok(0..3)
+        }
+
+        fn offset_at(&self, _: LogPartition, _: u64) -> anyhow::Result<Option<u64>> {
+            Ok(None)
+        }
+
+        fn poll(&mut self, _: Duration) -> Option<ConsumerEvent> {
+            self.0.take()
+        }
+    }
+
+    #[test]
+    fn lost_positions_are_reported_although_another_partition_does_not_answer() {
+        let topic = RecreatedTopic(Some(ConsumerEvent::PositionOutOfRange));
+        let mut reader = KafkaReader::new(Box::new(topic));
+        for (partition, position) in [(0, 40), (1, 40), (2, 3), (3, 40)] {
+            reader.read(LogPartition(partition), ReadStart::Position(position)).unwrap();
+        }
+        let lost = |partition| LogReadEvent::PositionUnavailable(LogPartition(partition));
+        let warning = "cannot read partition 1 (no leader); try again".to_owned();
+        assert_eq!(reader.poll(Duration::ZERO), [lost(0), LogReadEvent::Warning(warning)]);
+        assert_eq!(reader.poll(Duration::ZERO), [lost(3)]);
+        assert_eq!(reader.poll(Duration::ZERO), []);
+    }
 }
