@@ -35,7 +35,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use store::segment::SegmentLogConfig;
 use tokio::{
     sync::watch,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 /// The size of a log segment on a disk that is nearly full. Most records have less than 1 KiB.
@@ -43,6 +43,8 @@ const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 /// How long the leader works on a request that another member or node forwarded. It covers several
 /// disk syncs on a busy machine, and is shorter than the timeout of the transport.
 const FORWARDED_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A leader that has handed over its leadership still answers. One that is frozen or cut off never does.
+const FORMER_LEADER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// This node's membership in a group. Clones refer to the same membership.
 pub struct RaftGroup<S: StateMachine> {
@@ -298,10 +300,28 @@ impl<S: StateMachine> RaftGroup<S> {
         };
         let RaftPeerConnector { network, group } = &self.connector;
         let call = network.call(leader.0, &leader.1, *group, request.clone());
-        match timeout_at(deadline, call).await {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(RaftCallError::Unreachable(..))) => Ok(response),
-            Ok(Err(RaftCallError::Failed(..))) | Err(_) => Err(ProposeError::OutcomeUnknown),
+        let result = tokio::select! {
+            biased;
+            result = timeout_at(deadline, call) => result.ok(),
+            () = self.wait_until_replaced(leader.0) => None,
+        };
+        match result {
+            Some(Ok(response)) => Ok(response),
+            Some(Err(RaftCallError::Unreachable(..))) => Ok(response),
+            // A read has no effect, so the next leader can answer it.
+            None if matches!(request, RaftRequest::ReadIndex) => Ok(response),
+            Some(Err(RaftCallError::Failed(..))) | None => Err(ProposeError::OutcomeUnknown),
+        }
+    }
+
+    /// Returns once another member leads, and `leader` has had time to answer its last requests.
+    async fn wait_until_replaced(&self, leader: NodeId) {
+        let mut metrics = self.raft.metrics();
+        let is_other = |current: u64| to_node_id(current) != leader;
+        let is_replaced =
+            metrics.wait_for(|now| now.current_leader.is_some_and(is_other)).await.is_ok();
+        if is_replaced {
+            sleep(FORMER_LEADER_PATIENCE).await;
         }
     }
 

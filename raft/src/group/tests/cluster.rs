@@ -218,6 +218,26 @@ async fn disconnected_leader_is_replaced_and_acknowledges_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn calls_to_a_frozen_leader_end_after_the_next_election() {
+    let cluster = RaftTestCluster::new(3);
+    let groups = cluster.start_initialized(&[1, 2, 3]).await;
+    let old_leader = wait_for_leader(&groups).await;
+    old_leader.propose(&command(1), TIMEOUT).await.unwrap();
+    wait_until_equal(&groups).await;
+    let frozen = old_leader.status().node;
+    let follower = groups.iter().find(|group| group.status().node != frozen).unwrap();
+    cluster.freeze(frozen);
+
+    let long = 100 * TIMEOUT;
+    let second = command(2);
+    let calls =
+        async { tokio::join!(follower.propose(&second, long), follower.read_linearizable(long)) };
+    let (proposed, read) = tokio::time::timeout(TIMEOUT, calls).await.expect("the calls end");
+    assert!(matches!(proposed, Err(ProposeError::OutcomeUnknown)), "{proposed:?}");
+    assert_eq!(read.unwrap().state.revision, Revision(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn silent_member_that_others_do_not_miss_starts_no_election() {
     let cluster = RaftTestCluster::new(3);
     let groups = cluster.start_initialized(&[1, 2, 3]).await;

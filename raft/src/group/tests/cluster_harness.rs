@@ -28,6 +28,8 @@ struct RaftTestNetworkState {
     disconnected: BTreeSet<NodeId>,
     /// The members that no entries, heartbeats or candidates reach.
     without_entries: BTreeSet<NodeId>,
+    /// The members whose callers wait in vain, instead of getting an error.
+    frozen: BTreeSet<NodeId>,
 }
 
 pub(super) struct RaftTestCluster {
@@ -54,6 +56,9 @@ impl PeerNetwork for TestPeerNetwork {
         Box::pin(async move {
             let unreachable = || RaftCallError::Unreachable(target, "it is disconnected".into());
             tokio::time::sleep(Duration::from_millis(2)).await;
+            if state.lock().frozen.contains(&target) {
+                std::future::pending::<()>().await;
+            }
             let member = {
                 let state = state.lock();
                 let is_disconnected =
@@ -160,6 +165,11 @@ impl RaftTestCluster {
 
     pub(super) fn disk(&self, node: NodeId) -> &FaultDisk {
         &self.disks[&node]
+    }
+
+    pub(super) fn freeze(&self, node: NodeId) {
+        self.disconnect(node);
+        self.state.lock().frozen.insert(node);
     }
 
     pub(super) fn reconnect_all(&self) {
