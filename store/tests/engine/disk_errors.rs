@@ -39,6 +39,26 @@ fn flipped_bit_in_a_segment_never_produces_wrong_rows() {
 }
 
 #[test]
+fn log_start_is_readable_whichever_entry_is_corrupt() {
+    let disk = FaultDisk::new(1);
+    drop(store_with_hint_files(&disk));
+    disk.kill_process();
+    let segment = first_log(&disk);
+    let mut later_starts = 0;
+    for byte in (0..60_000).step_by(1_301) {
+        disk.flip_bit(&segment, byte, 1);
+        let (store, _, _) = open(&disk);
+        // A reader may begin later than it has to, and then copies the rows instead.
+        let start = store.log_start(SHARD);
+        assert!(store.read_committed(SHARD, start, 1).is_ok(), "byte {byte}: {start}");
+        later_starts += u32::from(start > Position(0));
+        disk.kill_process();
+        disk.flip_bit(&segment, byte, 1);
+    }
+    assert!(later_starts > 0);
+}
+
+#[test]
 fn damaged_row_is_repaired_only_by_the_matching_copy_from_a_replica() {
     let disk = FaultDisk::new(1);
     let (store, mut writer) = store_with_hint_files(&disk);
