@@ -258,3 +258,20 @@ fn node_that_is_ready_serves_its_replaced_view() {
         assert_eq!(look_up(&node, "state:a")["features"][0]["values"], json!(ids));
     }
 }
+
+#[test]
+fn write_after_a_quick_restart_is_not_dated_in_the_future() {
+    let mut node = SingleNode::start();
+    node.apply(DEFINITIONS);
+    node.write("state", json!([{ "id": 1, "a": 1 }]));
+    for value in 2..=3 {
+        node.kill_and_restart();
+        node.write("state", json!([{ "id": 1, "a": value }]));
+        let acknowledged_at = jiff::Timestamp::now();
+        let lookup = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [1] },
+            "event_times": true });
+        let response = node.post_ok("/v1/lookup", &lookup);
+        let dated = response["features"][0]["event_times"][0].as_str().unwrap();
+        assert!(dated.parse::<jiff::Timestamp>().unwrap() <= acknowledged_at, "{dated}");
+    }
+}

@@ -14,6 +14,7 @@ use raft::placement::Placement;
 use registry::region::LinkTransport;
 use runtime::{BlockingExecutor, workers::Workers};
 use shards::{
+    hlc_bound,
     maintenance::{
         corruption_repair::{CorruptionRepairer, RepairHandler},
         store_maintenance,
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, watch},
+    time::sleep,
 };
 
 /// The limit on queued copies. A link repeats a command that does not fit.
@@ -54,6 +56,10 @@ pub(super) async fn start(
     let me = node.me();
     let region = node.region.id();
     let blocking = components.blocking;
+    // Timestamps continue from the last run's bound. If that were still in the future, training sets
+    // would date the first writes later than lookups saw them.
+    let lead = files.clock.last().ahead_of(node.clock().now().wall_millis());
+    sleep(lead.min(hlc_bound::HEADROOM)).await;
     peers.register(WriteHandler::new(
         node.writer.clone(),
         node.global.catalogs(),
