@@ -50,6 +50,9 @@ fn load_replaces_its_period_or_changes_nothing_and_can_be_undone() {
     node.write_file("live.jsonl", &json!({ "id": 1, "event_time": days_ago(0) }).to_string());
     run(&node, "write --stream orders --file live.jsonl").expect_success();
     assert_eq!(read_total(&node), 1);
+    let lookup = json!({ "project": "lab", "features": ["spending:total"], "rows": { "id": [1] },
+        "event_times": true });
+    assert_eq!(node.post_ok("/v1/lookup", &lookup)["features"][0]["event_times"], json!([null]));
 
     let time = days_ago(3);
     let full = json!({ "id": 1, "value": 2.5, "device": "phone", "ts": time });

@@ -19,6 +19,7 @@ use crate::{
     },
 };
 use proto::{record::CellState, time::EventTime};
+use registry::catalog::FeatureSource;
 
 const PRESENT: u8 = ValueStatus::Present as u8;
 
@@ -219,9 +220,18 @@ impl<'a> ViewResolver<'a> {
             indexes.statuses = table.add_statuses(&self.order_by_row(&results.statuses), arrays);
         }
         if self.options.include_event_times {
-            indexes.times = table.add_times(&self.order_by_row(&results.times), arrays);
+            let mut times = self.order_by_row(&results.times);
+            // A window's staged time is that of the lookup. Totals do not know their newest event.
+            if self.is_aggregate() {
+                times.fill(EventTime::default());
+            }
+            indexes.times = table.add_times(&times, arrays);
         }
         indexes
+    }
+
+    fn is_aggregate(&self) -> bool {
+        matches!(&self.view.source, FeatureSource::View { view, .. } if view.as_aggregate().is_some())
     }
 
     fn order_by_row<T: Copy>(&self, by_staged_row: &[T]) -> Vec<T> {
