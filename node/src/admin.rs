@@ -20,6 +20,7 @@ pub mod regions;
 pub mod replacements;
 pub mod status;
 pub mod streams;
+pub mod switch_news;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
 pub mod training_plan;

@@ -38,6 +38,7 @@ pub use peer_messages::PeerMessageBuffer;
 pub use recovery::{RecoveredShards, RecoveryError, recover_shards, stream_head};
 pub use snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
 pub use status_table::ShardStatusTable;
+pub use switch_reports::MAX_SILENCE;
 pub use write_preparer::WritePreparer;
 
 #[cfg(test)]

@@ -291,6 +291,10 @@ impl ReplacementHandler {
         let revision = self.node.global.change(&context.caller.author(), key, request).await?;
         // The caller's next request through this gateway sees the change.
         self.catalog_feed.wait_for_revision(revision).await;
+        let last_switch = self.catalog_feed.current().last_switch();
+        if let Some(switch) = last_switch.filter(|switch| switch.revision >= revision) {
+            self.node.wait_until_switch_is_known(switch).await;
+        }
         Ok(revision)
     }
 

@@ -30,6 +30,7 @@ use crate::{
         replacements::ReplacementHandler,
         status::{StatusHandler, replica_positions::PositionCollector},
         streams::{builds::BuildHandler, loads::LoadHandler, sources::SourceHandler},
+        switch_news::AwaitRevision,
         training_plan::TrainingPlanner,
         upgrade::UpgradeHandler,
     },
@@ -281,6 +282,7 @@ pub(super) fn start(
         upgrade,
     };
     answer_other_nodes(peers, &handlers);
+    peers.register::<AwaitRevision>(Arc::clone(catalog_feed));
     answer_about_history(node);
     let builder = StreamBuilder::new(
         Arc::clone(node),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Nodes gossip every second. After a longer silence, this node was paused or cut off.
-const MAX_SILENCE: Duration = Duration::from_secs(2);
+pub const MAX_SILENCE: Duration = Duration::from_secs(2);
 /// The first messages after a silence may have waited in a queue, so their news can be old.
 const REPORTS_TO_CATCH_UP: u8 = 4;
 

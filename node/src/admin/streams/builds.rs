@@ -59,7 +59,11 @@ impl BuildHandler {
         }
         // This gateway may not have heard of an apply or a load in another region yet.
         let newest = self.registry.newest().await?;
-        self.list_known_builds(caller, request, newest.0).await
+        let listed = self.list_known_builds(caller, request, newest.0).await?;
+        if let Some(switch) = self.catalog_feed.current().last_switch() {
+            self.node.wait_until_switch_is_known(switch).await;
+        }
+        Ok(listed)
     }
 
     async fn list_known_builds(
