@@ -6,6 +6,7 @@ import pytest
 
 import atoll
 from atoll import _messages as messages
+from atoll._loads.completion import repeat_until_complete
 from atoll._lookups.operations import LOOKUP
 from atoll._rpc.calls import Call, Caller, Pause, new_request_id
 from atoll._writes.operations import WRITE
@@ -146,3 +147,23 @@ def test_lookup_of_an_unavailable_value_is_not_repeated() -> None:
         network.run(LOOKUP, CallFailure(14, "still being built", "VALUE_UNAVAILABLE", retry_after=0.1))
     assert (error.value.reason, network.now) == ("VALUE_UNAVAILABLE", 0.0)
     assert network.run(LOOKUP, None) == ["a:1"]
+
+
+def test_long_wait_for_a_load_says_each_reason_once(caplog: pytest.LogCaptureFixture) -> None:
+    reasons = ["being archived", "region us is late", "region us is late", "being counted"]
+
+    def complete():
+        yield Pause(0.0)
+        if reasons:
+            raise atoll.DeadlineExceeded(reasons.pop(0))
+        return "done"
+
+    clock = iter(range(0, 100, 10)).__next__
+    operation = repeat_until_complete(complete, 3600, clock)
+    with pytest.raises(StopIteration, match="done"):
+        while True:
+            next(operation)
+    assert caplog.messages == [
+        "Still waiting after 20 s: region us is late",
+        "Still waiting after 40 s: being counted",
+    ]

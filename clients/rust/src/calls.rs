@@ -5,6 +5,7 @@ use super::{
     gateway_error::GatewayError,
     request_id,
 };
+use anstream::eprintln;
 use bytes::Bytes;
 use prost::Message as _;
 use proto::{limits::MESSAGE_BYTES, reason::ErrorReason};
@@ -28,6 +29,8 @@ pub const COMMAND_DEADLINE: Duration = Duration::from_secs(10);
 pub const CHANGE_DEADLINE: Duration = Duration::from_secs(30);
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// After this time, a command that keeps repeating a call says why.
+const QUIET_WAIT: Duration = Duration::from_secs(20);
 
 /// Repeats a call that is safe to repeat, until it has a final outcome or `timeout` has passed.
 pub async fn retry_for<T, F>(timeout: Duration, call: impl Fn() -> F) -> Result<T, ClientError>
@@ -35,9 +38,16 @@ where
     F: Future<Output = Result<T, ClientError>>,
 {
     let started = Instant::now();
+    let mut reported = String::new();
     loop {
         match call().await {
-            Err(error) if error.is_retryable() && started.elapsed() < timeout => {}
+            Err(error) if error.is_retryable() && started.elapsed() < timeout => {
+                let reason = error.to_string();
+                if started.elapsed() >= QUIET_WAIT && reason != reported {
+                    eprintln!("still waiting after {} s: {reason}", started.elapsed().as_secs());
+                    reported = reason;
+                }
+            }
             result => return result,
         }
         sleep(RETRY_PAUSE).await;

@@ -73,9 +73,7 @@ impl ReplacementHandler {
         while self.check_next_rows(&catalog, &mut progress).await? {
             if started.elapsed() > TIME_PER_CALL {
                 self.replacement_checks.0.lock().insert(generation, (Instant::now(), progress));
-                let message = format!(
-                    "the new rows of view {label} are still being checked; repeat the call"
-                );
+                let message = format!("the new rows of view {label} are still being checked");
                 return Err(ApiError::new(ErrorReason::Deadline, message));
             }
         }

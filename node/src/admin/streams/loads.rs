@@ -80,7 +80,7 @@ impl LoadChecks {
     fn add(&self, check: LoadCheck) -> Result<SharedCheck, ApiError> {
         let mut checks = self.0.lock();
         if checks.len() >= MAX_CHECKS {
-            let message = "the load is waiting for the checks of other loads; repeat the call";
+            let message = "the load is waiting for the checks of other loads";
             return Err(ApiError::new(ErrorReason::Deadline, message));
         }
         let request = check.request.clone();
@@ -168,7 +168,7 @@ impl LoadHandler {
             }
         };
         let Ok(result) = timeout(CHECK_WAIT, check).await else {
-            let message = "the load's events are still being archived and counted; repeat the call";
+            let message = "the load's events are still being archived and counted";
             return Err(ApiError::new(ErrorReason::Deadline, message));
         };
         self.load_checks.remove(request);

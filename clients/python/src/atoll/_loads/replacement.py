@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from .. import _messages as messages
-from .._rpc.calls import Method, Operation, Pause, new_request_id
+from .._rpc.calls import Method, Operation, new_request_id
 from .._rpc.core import Core, check_view
 from .._writes.result import WriteResult
-from ..errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, require_type
+from ..errors import Error, InvalidArgument, require_type
+from .completion import repeat_until_complete
 from .loader import LoadResult
 
 BEGIN_REPLACEMENT = Method("/atoll.v1.AdminService/BeginReplacement", messages.BeginReplacementResponse)
@@ -80,15 +80,10 @@ def complete_replacement(
     request = messages.CompleteReplacementRequest(
         project=core.project, target=target, allow_smaller=allow_smaller, token=token
     )
-    end = time.monotonic() + wait_seconds
-    while True:
-        try:
-            response = yield from core.call(COMPLETE_REPLACEMENT, request, REPLACEMENT_SECONDS)
-            return response.token
-        except (DeadlineExceeded, Unavailable):
-            if time.monotonic() >= end:
-                raise
-        yield Pause(1.0)
+    response = yield from repeat_until_complete(
+        lambda: core.call(COMPLETE_REPLACEMENT, request, REPLACEMENT_SECONDS), wait_seconds
+    )
+    return response.token
 
 
 def cancel_replacement(core: Core, target: str) -> Operation[None]:

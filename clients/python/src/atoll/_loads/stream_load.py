@@ -37,6 +37,7 @@ from ..errors import (
     renumber_rows,
     require_type,
 )
+from .completion import repeat_until_complete
 from .loader import LoadResult
 
 Period = tuple[str | date, str | date] | str
@@ -171,18 +172,14 @@ class StreamLoad:
             allow_smaller=self._allow_smaller,
             parts=[messages.LoadedPart(part=part.number, events=part.events) for part in filled],
         )
-        deadline = time.monotonic() + COMPLETION_SECONDS
-        while True:
-            try:
-                response = yield from Caller([self._address]).call(COMPLETE_LOAD, request, self._timeout)
-                break
-            except (DeadlineExceeded, Overloaded, Unavailable) as error:
-                if time.monotonic() >= deadline:
-                    error._reword(
-                        f"{error.message}. The load may have been completed; it is safe to repeat it"
-                    )
-                    raise
-            yield Pause(REPEAT_PAUSE_SECONDS)
+        try:
+            response = yield from repeat_until_complete(
+                lambda: Caller([self._address]).call(COMPLETE_LOAD, request, self._timeout),
+                COMPLETION_SECONDS,
+            )
+        except (DeadlineExceeded, Overloaded, Unavailable) as error:
+            error._reword(f"{error.message}. The load may have been completed; it is safe to repeat it")
+            raise
         core.observe_revision(response.revision)
         if self._known_after_us is None and _has_one_time_of_day(parts):
             logging.getLogger("atoll").warning(
