@@ -239,6 +239,7 @@ async fn run(
         safe_stop,
         stateful_set,
         removed_nodes: me.security.removed_nodes().clone(),
+        history: Arc::clone(&node.history),
         workers,
         groups,
         storage,

@@ -245,6 +245,11 @@ impl Workers {
 
     /// Stops the servers, waits for their running calls, and then aborts all other workers.
     pub async fn stop(mut self) {
+        self.stop_servers().await;
+    }
+
+    /// The first step of [`Self::stop`], after which the other workers still run.
+    pub async fn stop_servers(&mut self) {
         self.stop.send_replace(true);
         let deadline = Instant::now() + STOP_TIMEOUT;
         for mut server in std::mem::take(self.servers.get_mut()) {

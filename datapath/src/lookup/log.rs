@@ -1,6 +1,7 @@
 //! Keeps a sample of the lookups of services with `log`, until the history takes them.
 //!
-//! A lookup only hands over the buffers that it no longer needs. If the history is behind, it is dropped.
+//! A lookup only hands over the buffers that it no longer needs. If the history is behind, it is dropped,
+//! and the history records the period as a gap.
 
 use super::{
     EncodedResponse, FeatureSelection, assemble::GroupRows, fetch::KeyBatch, staging::StagedRows,
@@ -65,6 +66,13 @@ impl LoggedLookup {
     }
 }
 
+/// The times of the first and the last of some dropped lookups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DroppedPeriod {
+    pub first: EventTime,
+    pub last: EventTime,
+}
+
 /// A buffer of limited size.
 #[derive(Debug)]
 pub struct LookupLog {
@@ -75,6 +83,8 @@ pub struct LookupLog {
     is_enabled: AtomicBool,
     /// Lookups that were sampled, and are not in the history.
     pub dropped: AtomicU64,
+    /// Covers the dropped lookups for which the history has no gap yet.
+    dropped_period: Mutex<Option<DroppedPeriod>>,
 }
 
 impl LookupLog {
@@ -84,6 +94,7 @@ impl LookupLog {
             max_bytes,
             half_full: Notify::new(),
             dropped: 0.into(),
+            dropped_period: Mutex::default(),
             is_enabled: false.into(),
         }
     }
@@ -101,7 +112,7 @@ impl LookupLog {
         let new_bytes = lookup.estimate_bytes();
         let (lookups, bytes) = &mut *self.buffer.lock();
         if *bytes + new_bytes > self.max_bytes {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
+            self.record_drop(1, DroppedPeriod { first: lookup.time, last: lookup.time });
             return;
         }
         lookups.push(lookup);
@@ -117,5 +128,37 @@ impl LookupLog {
 
     pub fn take(&self) -> Vec<LoggedLookup> {
         mem::take(&mut *self.buffer.lock()).0
+    }
+
+    pub fn record_drop(&self, count: u64, period: DroppedPeriod) {
+        self.dropped.fetch_add(count, Ordering::Relaxed);
+        let mut known = self.dropped_period.lock();
+        let known = known.get_or_insert(period);
+        known.first = known.first.min(period.first);
+        known.last = known.last.max(period.last);
+    }
+
+    /// If the caller cannot record the period as a gap, it hands it back to [`Self::record_drop`].
+    pub fn take_dropped_period(&self) -> Option<DroppedPeriod> {
+        self.dropped_period.lock().take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_period_covers_all_drops_since_it_was_taken() {
+        let period = |first, last| DroppedPeriod {
+            first: EventTime::saturating(first),
+            last: EventTime::saturating(last),
+        };
+        let log = LookupLog::new(0);
+        log.record_drop(1, period(7, 7));
+        log.record_drop(2, period(3, 5));
+        assert_eq!(log.take_dropped_period(), Some(period(3, 7)));
+        assert_eq!(log.take_dropped_period(), None);
+        assert_eq!(log.dropped.load(Ordering::Relaxed), 3);
     }
 }

@@ -21,6 +21,10 @@ use std::{borrow::Cow, collections::BTreeMap};
 /// The reason for the gap between the end of an old cluster's history and the restore.
 pub(crate) const RESTORE: &str = "the cluster was restored from a backup";
 
+/// Takes the place of the view in a gap of the logged lookups of all services. No view has this id,
+/// so training sets ignore such a gap.
+pub(crate) const LOGGED_LOOKUPS: ViewId = ViewId(0);
+
 /// A period in which a table lacks changes of one region. Training sets refuse examples in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {

@@ -9,12 +9,13 @@ use crate::{
     batch::{BatchWriter, PendingRows},
     changes::{KeyColumns, column::ColumnBuilder},
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
+    gap::{Gap, LOGGED_LOOKUPS},
     table::TableDefinition,
 };
 use anyhow::Context as _;
 use datapath::lookup::{
     assemble::{GroupRows, ValueStatus, has_value},
-    log::LoggedLookup,
+    log::{DroppedPeriod, LoggedLookup, LookupLog},
     staging::StagedColumn,
 };
 use proto::{
@@ -28,10 +29,12 @@ use raft::placement::Placement;
 use registry::{Catalog, catalog::CatalogView};
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
 };
 use tokio::time::sleep;
 use wire::packed::LookupResponse;
+
+const DROPPED: &str = "a node could not archive its logged lookups";
 
 pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let config = history.config;
@@ -55,24 +58,57 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
 }
 
 /// Returns when all lookups that this node has logged so far are in an accepted batch, or were dropped.
-pub async fn archive_buffered(history: &History) -> anyhow::Result<()> {
+pub(crate) async fn archive_buffered(history: &History) -> anyhow::Result<()> {
     let _turn = history.lookup_archiving.lock().await;
-    let lookups = history.lookup_log.take();
-    let count = lookups.len() as u64;
-    archive(history, lookups).await.inspect_err(|_| {
-        history.lookup_log.dropped.fetch_add(count, Ordering::Relaxed);
-    })
+    let log = &history.lookup_log;
+    let lookups = log.take();
+    let times = || lookups.iter().map(|lookup| lookup.time);
+    let mut archived = Ok(());
+    if let Some((first, last)) = times().min().zip(times().max()) {
+        let count = lookups.len() as u64;
+        let loss = UnconfirmedLoss { log, loss: Some((count, DroppedPeriod { first, last })) };
+        // Maintenance forgets an erasure once no batch that began before it can be accepted.
+        let batch = BatchWriter::began_at(history, first.micros() / 1_000);
+        archived = archive(batch, PendingRows { lookups, ..PendingRows::default() }, loss).await;
+    }
+    if let Some(period) = log.take_dropped_period() {
+        let end_millis = period.last.micros().div_ceil(1_000);
+        let gap = Gap {
+            start_millis: Some(period.first.micros() / 1_000),
+            ..Gap::until(LOGGED_LOOKUPS, history.region, end_millis, DROPPED)
+        };
+        let rows = PendingRows { gaps: vec![gap], ..PendingRows::default() };
+        let loss = UnconfirmedLoss { log, loss: Some((0, period)) };
+        archive(BatchWriter::begin(history), rows, loss).await?;
+    }
+    archived
 }
 
-async fn archive(history: &History, lookups: Vec<LoggedLookup>) -> anyhow::Result<()> {
-    let Some(first) = lookups.iter().map(|lookup| lookup.time).min() else {
-        return Ok(());
-    };
-    // Maintenance forgets an erasure once no batch that began before it can be accepted.
-    let mut batch = BatchWriter::began_at(history, first.micros() / 1_000);
-    batch.write(PendingRows { lookups, ..PendingRows::default() }).await?;
+async fn archive(
+    mut batch: BatchWriter<'_>,
+    rows: PendingRows,
+    mut unconfirmed: UnconfirmedLoss<'_>,
+) -> anyhow::Result<()> {
+    batch.write(rows).await?;
     batch.propose(Vec::new()).await?.context("logged lookups were dropped")?;
+    unconfirmed.loss = None;
     Ok(())
+}
+
+/// Records a drop unless its batch is accepted. The work on a batch can also be cancelled, because
+/// the region has got another object store.
+struct UnconfirmedLoss<'a> {
+    log: &'a LookupLog,
+    /// The number of lookups, and their period.
+    loss: Option<(u64, DroppedPeriod)>,
+}
+
+impl Drop for UnconfirmedLoss<'_> {
+    fn drop(&mut self) {
+        if let Some((count, period)) = self.loss {
+            self.log.record_drop(count, period);
+        }
+    }
 }
 
 /// Returns a file for each view that has a history in the region of `name`.

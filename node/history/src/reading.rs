@@ -1,7 +1,7 @@
 //! Reads the tables of the history, for restores, imports and builds.
 
 use crate::{
-    archiver::baseline::REMOVED_REGION,
+    archiver::baseline::{EVACUATED_REGION, REMOVED_REGION},
     copy_transaction_id,
     data_file::{FileTag, read_batches, read_rows},
     delta::{AddFile, DeltaTable},
@@ -129,8 +129,10 @@ pub async fn read_gaps(roots: &[ObjectLocation], view: ViewId) -> anyhow::Result
             for row in &rows {
                 if row["view_id"] == view.0 {
                     let mut gap = Gap::from_row(row).context("the table of gaps is damaged")?;
-                    gap.start_millis.get_or_insert_with(|| end_of_tables(gap.origin));
-                    if gap.start_millis <= Some(gap.end_millis) || gap.reason != REMOVED_REGION {
+                    let start = *gap.start_millis.get_or_insert_with(|| end_of_tables(gap.origin));
+                    let is_covered = gap.reason == REMOVED_REGION && start > gap.end_millis
+                        || gap.reason == EVACUATED_REGION && start > 0;
+                    if !is_covered {
                         gaps.push(gap);
                     }
                 }

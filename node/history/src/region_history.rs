@@ -1,12 +1,17 @@
 //! Follows the region's object store, which an operator can set or change while the node runs.
 
 use crate::{History, archiver, log_hold, lookups, maintenance, publisher, store_move};
+use anyhow::Context as _;
 use datapath::lookup::log::LookupLog;
 use metadata::registry_client::RegistryClient;
 use proto::id::RegionId;
 use registry::region::Region;
 use runtime::workers::Workers;
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::time::timeout;
 
 /// Returns `None` if the region has no place for a history.
 pub type OpenHistory = Box<dyn Fn(&Region) -> Option<History> + Send + Sync>;
@@ -41,6 +46,14 @@ impl RegionHistory {
             self.lookup_log.enable();
         }
         opened.clone()
+    }
+
+    /// Archives the lookups that this node has logged so far. The work continues if the caller gives
+    /// up, because the lookups have left their buffer by then.
+    pub async fn archive_lookups(&self, max_wait: Duration) -> anyhow::Result<()> {
+        let Some(history) = self.current() else { return Ok(()) };
+        let task = tokio::spawn(async move { lookups::archive_buffered(&history).await });
+        timeout(max_wait, task).await.context("its logged lookups are still being archived")??
     }
 
     /// Starts the workers. Call it before the store's maintenance starts, which may delete the log.

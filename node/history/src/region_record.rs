@@ -1,11 +1,12 @@
-//! Says in the object store how complete a region's tables are. The regional group knows that too, but a restore needs
-//! it when that group is gone.
+//! Says in the object store how complete a region's tables are. The regional group knows that too, but restores and
+//! training sets need it when that group is gone or does not answer.
 
 use crate::{batch::MANIFESTS, data_file::FileName, delta::DeltaTable};
 use anyhow::{Context as _, ensure};
 use net::object_location::ObjectLocation;
 use proto::id::RegionId;
 use raft::placement::archive::Archive;
+use registry::earlier_history::HistoryFolder;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -45,6 +46,18 @@ impl RegionRecord {
         let location = locate(root, region);
         let record = location.get().await?.map(|bytes| serde_json::from_slice(&bytes)).transpose();
         record.with_context(|| format!("{} is damaged", location.url()))
+    }
+
+    /// Reads how complete some tables were at a region's last publication. No paths stand for all tables.
+    pub async fn read_complete_through(
+        folder: &HistoryFolder,
+        paths: &[String],
+    ) -> anyhow::Result<u64> {
+        let record = Self::read(&crate::open_folder(folder)?, folder.region).await?;
+        let record = record.context("the region has published nothing")?;
+        let stuck = record.stuck_tables.iter();
+        let stuck = stuck.filter(|(path, _)| paths.is_empty() || paths.contains(path));
+        Ok(stuck.map(|(_, millis)| *millis).fold(record.complete_through_millis, u64::min))
     }
 
     /// Returns the last batch that each of the region's writers has committed to a table, by the writer's id.

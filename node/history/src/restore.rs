@@ -1,5 +1,5 @@
-//! Reads the rows that a view had at a time: of the changes that were accepted until then, the winner of each cell.
-//! Backfills were never served, and erased keys stay erased.
+//! Reads the rows that a view had at a time: of the changes that were accepted until then, the winner of each cell
+//! and the last deletion. Backfills were never served, and erased keys stay erased.
 
 use crate::{
     History,
@@ -250,6 +250,9 @@ fn to_row(
     let event_micros = times(batch, EVENT_TIME).expect("the table of a view has it")[index];
     let event_time = EventTime::saturating(event_micros.cast_unsigned());
     let version = CellVersion { event_time, write_time: Hlc::ZERO, origin: RegionId(0) };
+    row.deletion = winner.deletion_micros.and_then(|micros| {
+        Some(CellVersion { event_time: EventTime::saturating(micros.try_into().ok()?), ..version })
+    });
     let features = columns.iter().zip(&batch.columns()[batch.num_columns() - columns.len()..]);
     for (id, (column, values)) in
         (0..).zip(features).filter(|(id, _)| winner.decides(usize::from(*id)))

@@ -22,7 +22,7 @@ use gateway::{
     admin::{AdminCallHandler, AdminContext},
 };
 use history::{
-    BackfillError, History, WORKER_PREFIX,
+    BackfillError, History, RegionRecord, WORKER_PREFIX,
     table::{list_paths_to_read, project_of_path, view_path},
 };
 use metadata::registry_client::outcome_to_revision;
@@ -58,6 +58,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const ERROR_AGE_SECONDS: f64 = 300.0;
 /// How long a restore waits for the history.
 const COMPLETE_WAIT: Duration = Duration::from_mins(1);
+/// How long an evacuation waits for the history. It must not depend on an object store that may be
+/// failing along with the region.
+const LAST_WRITES_WAIT: Duration = Duration::from_secs(30);
 const FLUSH_PAUSE: Duration = Duration::from_millis(200);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const NO_OBJECT_STORE: &str =
@@ -191,7 +194,8 @@ impl Handler<ReportArchive> for ArchiveReporter {
 impl Handler<ArchiveLookups> for ArchiveReporter {
     async fn call(&self, _: NodeId, _: ArchiveLookups) -> Result<(), PeerHandlerError> {
         let node = self.0.upgrade().ok_or_else(|| PeerHandlerError("it is stopping".into()))?;
-        node.archive_own_lookups().await.map_err(|error| PeerHandlerError(format!("{error:#}")))
+        let archived = node.history.archive_lookups(LOOKUPS_WAIT).await;
+        archived.map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
 
@@ -346,17 +350,11 @@ impl Node {
                 Ok(()) | Err(_) => Ok(()),
             }
         };
-        tokio::try_join!(self.archive_own_lookups(), try_join_all(others.map(ask)))?;
+        tokio::try_join!(
+            self.history.archive_lookups(LOOKUPS_WAIT),
+            try_join_all(others.map(ask))
+        )?;
         history.flush(self.clock().now().wall_millis() + 1, tables, FLUSH_WAIT).await
-    }
-
-    /// The work continues if the caller gives up, because the lookups have left their buffer by then.
-    async fn archive_own_lookups(&self) -> anyhow::Result<()> {
-        let Some(history) = self.history.current() else { return Ok(()) };
-        let task = tokio::spawn(async move { history::lookups::archive_buffered(&history).await });
-        timeout(LOOKUPS_WAIT, task)
-            .await
-            .context("its logged lookups are still being archived")??
     }
 
     /// The newest error of a worker of the history, on any node of the region.
@@ -378,7 +376,7 @@ impl Node {
         caller: &Caller,
     ) -> Result<Vec<ObjectLocation>, ApiError> {
         let catalog = self.global.catalog();
-        let started = Instant::now();
+        let deadline = Instant::now() + COMPLETE_WAIT;
         let mut roots = vec![own.clone()];
         let lead =
             if self.is_only_node() { Duration::from_millis(1) } else { catalog.max_offset() };
@@ -396,21 +394,18 @@ impl Node {
                 );
                 ApiError::new(ErrorReason::NotReady, message)
             };
-            let report = loop {
-                let report = self.fetch_archive_report(region, &request, RESPONSE_TIMEOUT).await;
-                let is_late = region.state.is_required_for_operations()
-                    && report.complete_through_millis < through_millis;
-                if !is_late || report.url.is_empty() {
-                    break report;
-                }
-                if started.elapsed() > COMPLETE_WAIT {
+            let report = if region.state.is_required_for_operations() {
+                let report = self.flush_region(region, &request, deadline).await;
+                if report.complete_through_millis < through_millis && !report.url.is_empty() {
                     return Err(unusable(if report.problem.text.is_empty() {
                         "it is still being written; try again"
                     } else {
                         report.problem.describe_to(caller)
                     }));
                 }
-                sleep(FLUSH_PAUSE).await;
+                report
+            } else {
+                self.fetch_archive_report(region, &request, RESPONSE_TIMEOUT).await
             };
             let folder = HistoryFolder::of_region(region, self.cluster);
             let Some(root) = folder.and_then(|folder| history::open_folder(&folder).ok()) else {
@@ -425,31 +420,70 @@ impl Node {
         Ok(roots)
     }
 
+    /// Flushes a region whose writes have ended. Returns whether its history contains all of them.
+    pub(crate) async fn archive_last_writes(&self, region: &Region) -> bool {
+        if region.settings.objects.is_none() {
+            return false;
+        }
+        // The clocks of this node and of the archivers may each be off.
+        let lead = 2 * self.global.catalog().max_offset();
+        let through_millis = self.clock().now().wall_millis() + lead.as_millis() as u64;
+        sleep(lead).await;
+        let request =
+            ReportArchive { flush_through_millis: Some(through_millis), tables: Vec::new() };
+        let report = self.flush_region(region, &request, Instant::now() + LAST_WRITES_WAIT).await;
+        report.complete_through_millis >= through_millis
+    }
+
+    /// Repeats a flush until it is complete, the region turns out to have no history, or `deadline` passes.
+    async fn flush_region(
+        &self,
+        region: &Region,
+        request: &ReportArchive,
+        deadline: Instant,
+    ) -> ArchiveReport {
+        loop {
+            let report = self.fetch_archive_report(region, request, RESPONSE_TIMEOUT).await;
+            let is_complete = Some(report.complete_through_millis) >= request.flush_through_millis;
+            if is_complete || report.url.is_empty() || Instant::now() > deadline {
+                return report;
+            }
+            sleep(FLUSH_PAUSE).await;
+        }
+    }
+
     async fn fetch_archive_report(
         &self,
         region: &Region,
         request: &ReportArchive,
-        timeout: Duration,
+        max_wait: Duration,
     ) -> ArchiveReport {
         if region.id == self.region.id() {
             return self.report_archive(request).await;
         }
-        // The tables of a region that has stopped for good are still part of the history.
-        let url = HistoryFolder::of_region(region, self.cluster).map(|folder| folder.url);
-        let unreachable = |problem| ArchiveReport {
-            url: url.unwrap_or_default(),
-            ..ArchiveReport::with_problem(problem)
+        let problem = if region.state.is_lost_or_removed() {
+            "the region is lost or decommissioned, so its last writes may not be archived"
+        } else {
+            let flush_wait = request.flush_through_millis.map_or(Duration::ZERO, |_| FLUSH_WAIT);
+            if let Some(report) = self.call_region(region.id, request, max_wait + flush_wait).await
+            {
+                return report;
+            }
+            "no node of the region answers; see `atoll region list`"
         };
-        if region.state.is_lost_or_removed() {
-            return unreachable(
-                "the region is lost or decommissioned, so its last writes may not be archived",
-            );
+        // The tables of a region that has stopped are still part of the history.
+        let mut report = ArchiveReport::with_problem(problem);
+        if let Some(folder) = HistoryFolder::of_region(region, self.cluster) {
+            if region.state.holds_data() {
+                let read = RegionRecord::read_complete_through(&folder, &request.tables);
+                // If the store cannot be read from here, the time stays unknown.
+                if let Ok(Ok(millis)) = timeout(max_wait, read).await {
+                    report.complete_through_millis = millis;
+                }
+            }
+            report.url = folder.url;
         }
-        let wait = timeout + request.flush_through_millis.map_or(Duration::ZERO, |_| FLUSH_WAIT);
-        let report = self.call_region(region.id, request, wait).await;
-        report.unwrap_or_else(|| {
-            unreachable("no node of the region answers; see `atoll region list`")
-        })
+        report
     }
 }
 
@@ -566,7 +600,9 @@ impl HistoryHandler {
                 .filter(|micros| *micros > 0),
             problem: report.problem.describe_to(caller).to_owned(),
             is_copying: report.is_copying,
-            is_fully_archived: regions[&id].fully_archived_at.is_some(),
+            // Without a time, its tables may be out of reach, and must not be taken for empty.
+            is_fully_archived: regions[&id].fully_archived_at.is_some()
+                && report.complete_through_millis > 0,
             store_epoch: regions[&id].store_epoch,
             arrived_through_us: arrived_through(regions[&id].settings.name.as_str()),
         };

@@ -6,14 +6,15 @@
 //! [`registry::regions`] decides whether the conditions are met. This module collects the reports and
 //! executes the decisions.
 
+use crate::node::Node;
 use async_trait::async_trait;
 use futures::future::join_all;
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
-use peer::{Call, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass};
+use peer::{Call, Handler, Json, Mesh, PeerHandlerError, TrafficClass};
 use proto::id::{NodeId, RegionId};
 use registry::{
     RegistryOutcome, RegistryRequest,
-    region::Region,
+    region::{Region, RegionState},
     regions::{
         NodeStreamReport, OperationProgress, RegionStreamReport, StreamCopyRequest,
         evaluate_progress,
@@ -25,7 +26,11 @@ use runtime::{
 };
 use serde::{Deserialize, Serialize};
 use shards::{region_link::RegionLinkEvent, shard::LogThreadEvent};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
@@ -39,6 +44,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Drives the operations on regions. Clones share their state.
 #[derive(Clone)]
 pub struct RegionOperationDriver {
+    node: Weak<Node>,
     global: Arc<RegistryClient>,
     region_directory: RegionDirectory,
     mesh: Arc<Mesh>,
@@ -120,17 +126,12 @@ async fn collect_own_report(
 impl RegionOperationDriver {
     /// Registers the handlers for other nodes, and drives operations while this node leads the
     /// global group.
-    pub fn start(
-        global: &Arc<RegistryClient>,
-        region_directory: &RegionDirectory,
-        mesh: &Arc<Mesh>,
-        peers: &Dispatcher,
-        shard_events: &mpsc::Sender<LogThreadEvent>,
-        workers: &Workers,
-    ) -> Self {
+    pub fn start(node: &Arc<Node>, workers: &Workers) -> Self {
+        let Node { global, region_directory, mesh, peers, shard_events, .. } = &**node;
         peers.register(ReplicationStatusHandler(shard_events.clone()));
         peers.register(RegionCopyHandler(shard_events.clone()));
         let driver = Self {
+            node: Arc::downgrade(node),
             global: Arc::clone(global),
             region_directory: region_directory.clone(),
             mesh: Arc::clone(mesh),
@@ -159,6 +160,9 @@ impl RegionOperationDriver {
         let Some(order) = region.operation.as_ref().filter(|_| blockers.is_empty()) else {
             return;
         };
+        if order.target_state == RegionState::Evacuated && region.fully_archived_at.is_none() {
+            self.complete_history(region).await;
+        }
         let request = RegistryRequest::CompleteRegionOperation {
             region: region.id,
             state_revision: region.state_revision,
@@ -177,6 +181,24 @@ impl RegionOperationDriver {
                 tracing::info!(%name, target, %error, "an operation on a region could not be completed yet; retrying");
                 record_error(error);
             }
+        }
+    }
+
+    /// Archives the last writes of a drained region, and records that its history is complete. If that
+    /// fails, the evacuation goes on, and the time until the region is removed becomes a gap.
+    async fn complete_history(&self, region: &Region) {
+        let Some(node) = self.node.upgrade() else { return };
+        if !self.global.catalog().registry().has_safe_defaults()
+            || !node.archive_last_writes(region).await
+        {
+            return;
+        }
+        let request = RegistryRequest::RecordFinalArchive {
+            region: region.id,
+            state_revision: region.state_revision,
+        };
+        if let Err(error) = self.global.propose("atoll", None, request).await {
+            record_error(error);
         }
     }
 

@@ -122,8 +122,7 @@ pub(super) fn start(
         shard_events.clone(),
         components.blocking,
     ));
-    let region_operation_driver =
-        RegionOperationDriver::start(global, region_directory, mesh, peers, shard_events, workers);
+    let region_operation_driver = RegionOperationDriver::start(node, workers);
     peers.register(RestoreHandler(restore_writer.clone()));
     peers.register(row_explainer.clone());
     peers.register(position_collector.clone());

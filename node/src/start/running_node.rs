@@ -8,6 +8,7 @@ use crate::{
 };
 use futures::future::join;
 use gateway::Readiness;
+use history::RegionHistory;
 use metadata::MetadataGroups;
 use peer::security::RemovedNodeSet;
 use raft::placement::RegisteredNode;
@@ -29,6 +30,8 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a stop waits until other nodes lead the metadata groups. Their voters accept another
 /// leader after the lease of the present one.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stop waits until the regional group has accepted the logged lookups.
+const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a node has to stop.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +62,7 @@ pub struct RunningNode {
     pub(crate) safe_stop: SafeStop,
     pub(crate) stateful_set: Option<StatefulSet>,
     pub(crate) removed_nodes: RemovedNodeSet,
+    pub(crate) history: Arc<RegionHistory>,
     pub(crate) workers: Workers,
     pub(crate) groups: MetadataGroups,
     pub(crate) storage: Arc<dyn NodeStorage>,
@@ -118,6 +122,8 @@ impl RunningNode {
     /// Keeps serving until the region can do without this node, for at most `node.stop_within`. A pod
     /// that its `StatefulSet` no longer wants is drained first.
     pub async fn wait_until_dispensable(&self) {
+        // If all nodes of the region are stopping, its group has no quorum by the time of `stop`.
+        self.archive_lookups().await;
         let wait = async {
             match &self.stateful_set {
                 Some(set) => set.prepare_stop(&self.member, &self.groups, &self.safe_stop).await,
@@ -130,6 +136,12 @@ impl RunningNode {
             );
         }
         self.safe_stop.mark_as_leaving();
+    }
+
+    async fn archive_lookups(&self) {
+        if let Err(error) = self.history.archive_lookups(LOOKUPS_TIMEOUT).await {
+            tracing::warn!("this node may lose its last logged lookups: {error:#}");
+        }
     }
 
     /// Hands over this node's shards to other primaries, and then the metadata groups that it leads
@@ -184,7 +196,9 @@ impl RunningNode {
 
     /// Stops the node: accepts no new calls, completes and syncs the running ones, and closes the
     /// files.
-    pub async fn stop(self) {
+    pub async fn stop(mut self) {
+        self.workers.stop_servers().await;
+        self.archive_lookups().await;
         self.workers.stop().await;
         if self.member.is_stateless() && *self.is_stopping.borrow() {
             // If this fails, the region's leader drops the gateway after a while.

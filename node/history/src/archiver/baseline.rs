@@ -28,6 +28,8 @@ const NO_SPACE: &str = "the history had no space in the data directory";
 const LOST_FILES: &str = "the history of the view was off, or its files were lost";
 pub(crate) const REMOVED_REGION: &str =
     "a region was removed, and may not have archived its last writes";
+/// Readers of the region's own tables lack nothing in such a gap. The Python client recognizes this text.
+pub(crate) const EVACUATED_REGION: &str = "a region was removed after it had archived all writes";
 
 /// What one batch adds for a shard besides its log.
 pub(super) struct Repair<'a> {
@@ -264,8 +266,7 @@ impl<'a> Repair<'a> {
             };
             write_baseline(history, &self.collector, origin, &views | &held, batch, rows).await?;
             for view in held.iter().filter_map(|generation| catalog.view(*generation)) {
-                rows.gaps
-                    .push(Gap { start_millis: None, ..self.new_gap(view, origin, REMOVED_REGION) });
+                rows.gaps.extend(self.find_gap_of_removal(view, origin));
             }
         }
         for (generation, lack) in mem::take(&mut self.incomplete) {
@@ -283,6 +284,17 @@ impl<'a> Repair<'a> {
             recovering_views: self.recovering_views,
             baseline_micros: self.collector.baseline_micros,
         })
+    }
+
+    /// Returns the gap that begins where the tables of a removed region end. A view that was created
+    /// after the region's evacuation has none.
+    fn find_gap_of_removal(&self, view: &CatalogView, removed: RegionId) -> Option<Gap> {
+        let reason = match self.collector.catalog.registry().regions[&removed].fully_archived_at {
+            Some(revision) if view.definition.revisions.created > revision => return None,
+            Some(_) => EVACUATED_REGION,
+            None => REMOVED_REGION,
+        };
+        Some(Gap { start_millis: None, ..self.new_gap(view, removed, reason) })
     }
 
     /// Chunks stay until they are archived, so a baseline normally contains all that a missing log did.
@@ -336,7 +348,7 @@ impl<'a> Repair<'a> {
     fn find_missing_copies(&self, view: &CatalogView, removed: RegionId) -> Option<Gap> {
         let stream = view.definition.stream.as_ref().filter(|_| self.is_heir(view, removed))?;
         let region = self.history.region;
-        let gap = Gap { start_millis: None, ..self.new_gap(view, removed, REMOVED_REGION) };
+        let gap = self.find_gap_of_removal(view, removed)?;
         let copying_since = if stream.complete_archives.contains(&region) {
             // Imported events have no copies.
             let converted = self.collector.catalog.registry().converted_view_of(&view.definition);

@@ -267,12 +267,18 @@ struct FoldedRow {
     value_region: Option<i32>,
     /// An erasure always is.
     is_needed: bool,
+    /// See [`Winner::deletion_micros`].
+    deletion_micros: Option<i64>,
     features: FeatureSet,
     file: usize,
     row: usize,
 }
 
 impl FoldedRow {
+    fn has_features(&self) -> bool {
+        self.features.iter().any(|bits| *bits != 0)
+    }
+
     /// The order in which rows win. Among backfills, the known time counts first, and then the later backfill.
     const fn precedence(&self) -> (i64, i64, Option<i64>, Version) {
         let (_, is_backfill, _) = self.group;
@@ -298,10 +304,12 @@ fn apply_replacements(rows: &mut [FoldedRow]) {
     }
 }
 
-/// A row that decides the values of some features.
+/// A row that decides the values of some features, or is the last deletion of its key.
 pub(crate) struct Winner {
     pub file: usize,
     pub row: usize,
+    /// For that deletion: the latest event time that it covers, and that no value of its key has.
+    pub deletion_micros: Option<i64>,
     features: FeatureSet,
 }
 
@@ -390,6 +398,7 @@ impl Fold {
                     replaces: replaces.is_valid(row) && replaces.value(row),
                     value_region: value_regions.is_valid(row).then(|| value_regions.value(row)),
                     is_needed: erased.value(row),
+                    deletion_micros: None,
                     features: self.find_set_features(batch, row),
                     file,
                     row: first_row + row,
@@ -421,12 +430,17 @@ impl Fold {
         self
     }
 
-    /// Ends a pass, and returns its rows that decide a value, in the order of the files.
+    /// Ends a pass, and returns its winners, in the order of the files.
     pub fn take_winners(&mut self) -> Vec<Winner> {
-        let rows =
-            self.decide_rows().into_iter().filter(|row| row.features.iter().any(|bits| *bits != 0));
+        let rows = self.decide_rows().into_iter();
+        let rows = rows.filter(|row| row.has_features() || row.deletion_micros.is_some());
         let mut winners: Vec<_> = rows
-            .map(|winner| Winner { file: winner.file, row: winner.row, features: winner.features })
+            .map(|winner| Winner {
+                file: winner.file,
+                row: winner.row,
+                deletion_micros: winner.deletion_micros,
+                features: winner.features,
+            })
             .collect();
         winners.sort_unstable_by_key(|winner| (winner.file, winner.row));
         winners
@@ -443,16 +457,23 @@ impl Fold {
                 .for_each(apply_replacements);
             let mut decided = BTreeMap::<Option<i32>, FeatureSet>::new();
             let mut is_deleted = false;
+            let mut oldest_value_micros = i64::MAX;
             let last_visible_micros = group.iter().map(|row| row.visible_micros).max().unwrap_or(0);
             for row in group {
                 let decided = decided
                     .entry(row.value_region)
                     .or_insert_with(|| smallvec![0; row.features.len()]);
-                row.is_needed |= row.version.3 && !is_deleted;
                 for (decided, set) in decided.iter_mut().zip(&mut row.features) {
                     *set &= if is_deleted { 0 } else { !*decided };
                     *decided |= *set;
                     row.is_needed |= *set != 0;
+                }
+                if row.has_features() {
+                    oldest_value_micros = row.version.0;
+                }
+                if row.version.3 && !is_deleted {
+                    row.is_needed = true;
+                    row.deletion_micros = Some(row.version.0.min(oldest_value_micros - 1));
                 }
                 row.visible_micros = last_visible_micros;
                 is_deleted |= row.version.3;

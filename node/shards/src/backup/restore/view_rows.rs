@@ -1,6 +1,6 @@
 //! Writes earlier rows of one view to a replacement, while the cluster runs.
 //!
-//! The cells keep their event times, and get new write times. With old ones, a region that has not received them yet
+//! The cells and deletions keep their event times, and get new write times. With old ones, a region that has not received them yet
 //! would seem to have deleted them.
 
 use super::{RestoreWriter, row_routing::route_row};
@@ -21,7 +21,9 @@ use proto::{
     record::{RecordKind, RecordView, UNKNOWN_WRITE_TIME, encode, seal},
     row::{Cell, Row},
     schema::RowSchema,
+    time::EventTime,
     value::widen,
+    version::CellVersion,
 };
 use registry::{
     catalog::CatalogView,
@@ -65,8 +67,11 @@ impl BackedUpView {
             let stored = schemas.iter().find(|schema| schema.version() == record.schema_version());
             let stored =
                 stored.ok_or_else(|| refuse(target, "a row has a schema that the backup lacks"))?;
-            let cells = record.to_row(stored).map_err(malformed)?.widened(stored, &widened).cells;
-            let mut row = Row::default();
+            let Row { deletion, cells, .. } =
+                record.to_row(stored).map_err(malformed)?.widened(stored, &widened);
+            // The erasure list takes the place of an erasure's tombstone, which contains the key.
+            let deletion = deletion.filter(|_| !record.is_erasure());
+            let mut row = Row { deletion, ..Row::default() };
             for (cell, id) in
                 cells.into_iter().zip(&features).filter_map(|(cell, id)| Some((cell?, *id)))
             {
@@ -122,9 +127,26 @@ fn refuse(target: &CatalogView, problem: &str) -> ApiError {
     ApiError::new(ErrorReason::IncompatibleChange, message)
 }
 
+/// Leaves the write times of a row to its primary. The row keeps its deletion, without which a replay of an older write
+/// would bring the key back.
+fn without_write_times(row: &Row) -> Row {
+    // With equal write times, the deletion would hide the values that were written after it with the same event time.
+    let oldest_value = row.cells.iter().flatten().map(|cell| cell.version().event_time).min();
+    let deletion = row.deletion.and_then(|deletion| {
+        let event_time = match oldest_value {
+            Some(oldest) if oldest <= deletion.event_time => {
+                EventTime::saturating(oldest.micros().checked_sub(1)?)
+            }
+            Some(_) | None => deletion.event_time,
+        };
+        Some(CellVersion { event_time, write_time: UNKNOWN_WRITE_TIME, ..deletion })
+    });
+    Row { deletion, ..row.clone().cells_written_at(UNKNOWN_WRITE_TIME) }
+}
+
 impl RestoreWriter {
-    /// Writes the cells of rows that have the newest schema of `view`, and returns the number of rows with any. Repeating
-    /// it changes no value.
+    /// Writes rows that have the newest schema of `view`, and returns the number of those with cells. Repeating it
+    /// changes no value.
     pub async fn write_to_replacement(
         &self,
         view: &CatalogView,
@@ -174,8 +196,8 @@ impl RestoreWriter {
             self.global.catalog().cluster_settings().expect("the cluster has a view").sharding;
         let invalid = |message: String| ApiError::new(ErrorReason::InvalidRequest, message);
         let mut routed = Vec::with_capacity(rows.len());
-        for (key, row) in rows.iter().filter(|(_, row)| row.has_cells()) {
-            let row = row.clone().cells_written_at(UNKNOWN_WRITE_TIME);
+        for (key, row) in rows.iter().filter(|(_, row)| !row.is_empty()) {
+            let row = without_write_times(row);
             let record =
                 encode(&row, RecordKind::ImageAndDelta, key.as_bytes(), view.newest_schema());
             let mut record = record.map_err(|error| invalid(error.to_string()))?;
@@ -185,7 +207,7 @@ impl RestoreWriter {
             row.row.row = routed.len() as u32;
             routed.push(row);
         }
-        let count = routed.len() as u64;
+        let count = rows.iter().filter(|(_, row)| row.has_cells()).count() as u64;
         self.write_project(view.definition.project, routed, kind).await.map(|()| count)
     }
 }
