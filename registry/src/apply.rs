@@ -50,6 +50,7 @@ impl Registry {
             command.request,
             RegistryRequest::RecordRestoreProgress { .. }
                 | RegistryRequest::RecordBackup { .. }
+                | RegistryRequest::RecordTopicFact { .. }
                 | RegistryRequest::ChangeModel { change: ModelChange::RecordSkewReport { .. } }
                 | RegistryRequest::ChangeBuild {
                     change: BuildChange::FinishSlices { .. } | BuildChange::ReportProblem { .. },
@@ -78,6 +79,7 @@ impl Registry {
                     next.forget_removed_services();
                     next.add_erasure_lists(self.next_ids.entity);
                     next.record_changed_settings(self, command.at_millis);
+                    next.separate_kafka_names();
                     let sources = next.sources.values_mut();
                     for source in sources.filter(|source| source.topic_since_millis.is_none()) {
                         Arc::make_mut(source).topic_since_millis = Some(command.at_millis);
@@ -227,6 +229,9 @@ impl Registry {
             }
             RegistryRequest::ChangeBuild { view, generation, change } => {
                 Ok(self.change_build(view, generation, change, at_millis).into_iter().collect())
+            }
+            RegistryRequest::RecordTopicFact { source, topic_id, fact } => {
+                Ok(self.record_topic_fact(source, topic_id, fact))
             }
             RegistryRequest::ChangeModel { change } => self.change_model(change),
             RegistryRequest::ConvertView(_)

@@ -13,13 +13,14 @@ use super::{
     quota::Quota,
     region::{ClusterSettings, RegionConfig, RegionState},
     restore::RestoreSource,
+    source::positions::TopicFact,
     state::Registry,
     store_change::StoreChange,
     stream::{StreamChange, build::BuildChange},
 };
 use proto::{
     format::ClusterFormat,
-    id::{NodeId, RegionId, Revision, RowSetId, TokenId, ViewId},
+    id::{NodeId, RegionId, Revision, RowSetId, SourceId, TokenId, ViewId},
     name::Name,
     reason::RequestError,
     state_machine::{self, IdempotencyKey},
@@ -251,6 +252,13 @@ pub enum RegistryRequest {
         /// The command is refused if the region has entered another state since.
         state_revision: Revision,
     },
+    /// Records where a source began in its topic, or accepts that Kafka has lost records. Since
+    /// version 14.
+    RecordTopicFact {
+        source: SourceId,
+        topic_id: String,
+        fact: TopicFact,
+    },
     /// This request and those after it are about old data. Only the crate `migrate` reads them.
     ConvertView(Value),
     #[serde(rename = "record_backfill")]
@@ -287,6 +295,7 @@ impl RegistryRequest {
             | Self::RecordInheritedDeletions(_)
             | Self::ChangeStore { .. }
             | Self::RecordBackup { .. }
+            | Self::RecordTopicFact { .. }
             | Self::RecordEventLoad(_)
             | Self::RecordWindowBuild(_)
             | Self::RecordReplacedBackfill { .. }
@@ -367,7 +376,8 @@ impl state_machine::VersionedCommand for RegistryCommand {
             {
                 ClusterFormat::SAFE_DEFAULTS
             }
-            RegistryRequest::RecordFinalArchive { .. } => ClusterFormat::SAFE_DEFAULTS,
+            RegistryRequest::RecordTopicFact { .. }
+            | RegistryRequest::RecordFinalArchive { .. } => ClusterFormat::SAFE_DEFAULTS,
             RegistryRequest::ChangeBuild {
                 change: BuildChange::Suspend { .. } | BuildChange::Resume,
                 ..
@@ -403,7 +413,11 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
             .iter()
             .flat_map(|earlier| &earlier.related)
             .any(|folder| folder.scope.is_some())
-        || registry.sources.values().any(|source| source.requires_time_zone)
+        || registry.sources.values().any(|source| {
+            source.requires_time_zone
+                || source.qualified_name.is_some()
+                || !source.positions.is_empty()
+        })
     {
         return ClusterFormat::SAFE_DEFAULTS;
     }

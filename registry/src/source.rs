@@ -4,8 +4,11 @@
 //! fields of the records it takes. Only nodes know brokers and passwords, by the names that are
 //! given here.
 
-use super::{object::ObjectRevisions, schema, state::View};
+pub mod positions;
+
+use super::{Registry, object::ObjectRevisions, schema, state::View};
 use jiff::Timestamp;
+use positions::TopicPositions;
 use proto::{
     id::{ProjectId, RegionId, SourceId},
     name::Name,
@@ -16,7 +19,13 @@ use proto::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, path::Path, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::Path,
+    str::FromStr,
+    sync::Arc,
+};
 
 /// A Kafka topic that feeds views.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -137,7 +146,7 @@ pub enum SourceStart {
     Earliest,
     /// At the first record after the source was applied.
     Latest,
-    /// At the first record of this time or later.
+    /// At this time. Records with an earlier timestamp are skipped, wherever they are.
     At(Timestamp),
 }
 
@@ -202,10 +211,20 @@ pub struct Source {
     pub requires_time_zone: bool,
     /// When the source was given its topic, in milliseconds since 1970. `None` only in a plan.
     pub topic_since_millis: Option<u64>,
+    /// Set if an older source of another project had the same name. See [`Self::kafka_name`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub qualified_name: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub positions: Vec<TopicPositions>,
     pub revisions: ObjectRevisions,
 }
 
 impl Source {
+    /// What the source is called in the names of its consumer group and its dead-letter topic.
+    pub fn kafka_name(&self) -> &str {
+        self.qualified_name.as_deref().unwrap_or(self.name.as_str())
+    }
+
     /// The IANA name of the zone of times that have none. `None` if such times are refused.
     pub fn time_zone(&self) -> Option<&str> {
         let default = if self.requires_time_zone { None } else { Some("UTC") };
@@ -220,6 +239,23 @@ impl Source {
             SourceStart::Earliest => None,
             SourceStart::Latest => self.topic_since_millis,
             SourceStart::At(time) => u64::try_from(time.as_millisecond()).ok(),
+        }
+    }
+}
+
+impl Registry {
+    /// Adds the project to the Kafka name of each source whose name an older source uses. It is a
+    /// suffix, so that ACLs for the prefix still apply. No name contains a hyphen.
+    pub(super) fn separate_kafka_names(&mut self) {
+        if !self.has_safe_defaults() {
+            return;
+        }
+        let mut used = BTreeSet::new();
+        for source in self.sources.values_mut() {
+            if !used.insert(source.kafka_name().to_owned()) {
+                let name = format!("{}-{}", source.name, self.projects[&source.project]);
+                Arc::make_mut(source).qualified_name = Some(name);
+            }
         }
     }
 }

@@ -421,6 +421,7 @@ mod tests {
 
     fn checkpoint(topic_id: &str, known_partitions: u32) -> SourceCheckpoint {
         SourceCheckpoint {
+            read_mark: None,
             key_checks: Default::default(),
             seen_features: Default::default(),
             whole_rows: Default::default(),

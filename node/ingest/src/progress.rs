@@ -497,6 +497,7 @@ impl SourceProgress {
                         seen_features: observations.seen_features.clone(),
                         whole_rows: observations.whole_rows.clone(),
                         events: events.clone(),
+                        read_mark: None,
                     },
                 })
             },

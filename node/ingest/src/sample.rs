@@ -108,6 +108,7 @@ mod tests {
         let topic = topics.open(config).unwrap();
         let identity = topic.describe().await.unwrap().identity;
         let checkpoint = |next_offset| SourceCheckpoint {
+            read_mark: None,
             key_checks: Default::default(),
             seen_features: Default::default(),
             whole_rows: Default::default(),

@@ -261,13 +261,20 @@ pub enum PlacementError {
 }
 
 impl state_machine::VersionedCommand for PlacementCommand {
-    const VERSION: u8 = 7;
+    const VERSION: u8 = 8;
 
     fn required_format(&self) -> ClusterFormat {
-        ClusterFormat::EVENT_STREAMS
+        match self {
+            Self::SaveCheckpoints { checkpoints }
+                if checkpoints.iter().any(|update| update.checkpoint.read_mark.is_some()) =>
+            {
+                ClusterFormat::SAFE_DEFAULTS
+            }
+            _ => ClusterFormat::EVENT_STREAMS,
+        }
     }
 
     fn version(&self) -> u8 {
-        Self::VERSION
+        if self.required_format() >= ClusterFormat::SAFE_DEFAULTS { Self::VERSION } else { 7 }
     }
 }

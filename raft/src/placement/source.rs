@@ -32,11 +32,9 @@ pub struct SourceState {
 pub enum SourcePause {
     /// An operator paused it.
     Requested,
-    /// A reader stopped, because it could use none of many successive records.
-    Refused {
-        /// The refusal of the last record.
-        reason: String,
-    },
+    /// A reader stopped, because it could use none of many successive records, or because Kafka
+    /// has lost records.
+    Refused { reason: String },
 }
 
 /// A request to read the records since a point in time again.
@@ -54,7 +52,7 @@ pub struct SourceReplay {
 #[serde(deny_unknown_fields)]
 pub struct SourceCheckpoint {
     pub topic: TopicIdentity,
-    /// The offset of the next record.
+    /// The position of the next record. That is its offset, unless Kafka has truncated the partition.
     pub next_offset: u64,
     /// The last replay that the partition began; 0 for none.
     #[serde(default)]
@@ -76,6 +74,20 @@ pub struct SourceCheckpoint {
     /// Set if the records were read as events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<EventPass>,
+    /// Since version 8 of the commands.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_mark: Option<ReadMark>,
+}
+
+/// How far a partition was read, also before a replay. It shows whether Kafka has truncated it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReadMark {
+    pub next_position: u64,
+    /// No record before `next_position` was written by a later leader of the partition.
+    pub leader_epoch: Option<i32>,
+    /// The timestamp of the last record that Atoll has written. A gap would begin there.
+    pub written_millis: Option<u64>,
 }
 
 /// For which aggregate views a partition is read, and since which data loss.

@@ -112,6 +112,8 @@ impl PlanDraft {
             settings,
             requires_time_zone: self.registry.has_safe_defaults(),
             topic_since_millis: None,
+            qualified_name: None,
+            positions: Vec::new(),
             revisions: Default::default(),
         };
         self.registry.sources.insert(id, Arc::new(source));
@@ -129,6 +131,7 @@ impl PlanDraft {
         let source = Source {
             region,
             topic_since_millis: present.topic_since_millis.filter(|_| has_same_topic),
+            positions: if has_same_topic { present.positions.clone() } else { Vec::new() },
             settings,
             ..Source::clone(present)
         };

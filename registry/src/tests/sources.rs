@@ -133,3 +133,21 @@ fn source_from_before_format_7_keeps_utc() {
         assert_eq!(time_zone(&registry), Some("UTC"));
     }
 }
+
+#[test]
+fn only_the_newer_of_two_sources_with_one_name_gets_another_name_in_kafka() {
+    let names = |registry: &Registry| -> Vec<String> {
+        registry.sources.values().map(|source| source.kafka_name().to_owned()).collect()
+    };
+    let of_project =
+        |project: &str| fed_shop().replace("project: shop", &format!("project: {project}"));
+    let mut registry = registry_in_format(ClusterFormat::EVENT_STREAMS);
+    apply(&mut registry, &fed_shop()).unwrap();
+    apply(&mut registry, &of_project("ads")).unwrap();
+    assert_eq!(names(&registry), ["activity", "activity"]);
+    raise_format(&mut registry, ClusterFormat::SAFE_DEFAULTS);
+    apply(&mut registry, &of_project("news")).unwrap();
+    assert_eq!(names(&registry), ["activity", "activity-ads", "activity-news"]);
+    apply_with(&mut registry, SHOP, true).unwrap();
+    assert_eq!(names(&registry), ["activity-ads", "activity-news"]);
+}

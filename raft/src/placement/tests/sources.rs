@@ -44,6 +44,7 @@ fn save(placement: &mut Placement, epoch: Epoch, next_offset: u64) {
         partition: PARTITION,
         fence: (INCARNATION, epoch),
         checkpoint: SourceCheckpoint {
+            read_mark: None,
             key_checks: Default::default(),
             seen_features: Default::default(),
             whole_rows: Default::default(),

@@ -1,0 +1,170 @@
+//! What a source has found out about its topic: where it began, and which records Kafka has lost.
+//! Checkpoints belong to a region, but these facts must survive a restore and a move of the source.
+//!
+//! If Kafka truncates a partition, other records get the offsets of the lost ones, and everything
+//! that recognizes a repeated record would skip them. Atoll therefore identifies a record by its
+//! *position*: its offset, plus 10^15 for each truncation up to the one after which it was written.
+
+use super::{Source, SourceStart};
+use crate::Registry;
+use proto::id::{SourceId, SourcePartition};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// More than any partition has offsets. A power of ten leaves the offset readable in a position.
+const POSITIONS_PER_TRUNCATION: u64 = 1_000_000_000_000_000;
+/// How many topics of one name a source remembers. A lagging node may still report on a deleted one.
+const MAX_TOPICS: usize = 4;
+
+/// The offset that the record at this position has, or had before Kafka lost it.
+pub const fn kafka_offset(position: u64) -> u64 {
+    position % POSITIONS_PER_TRUNCATION
+}
+
+/// The facts about one topic.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct TopicPositions {
+    topic_id: String,
+    /// For `start: latest`. A partition that is not listed was added later.
+    first_offsets: Option<BTreeMap<SourcePartition, u64>>,
+    losses: BTreeMap<SourcePartition, PartitionLosses>,
+}
+
+/// The losses of one partition that an operator has accepted.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PartitionLosses {
+    /// A reader may skip deleted records if it has not reached this position.
+    pub deleted_before: u64,
+    /// The first offset that each truncation has removed, the oldest truncation first.
+    pub truncations: Vec<u64>,
+}
+
+/// Records of a partition that Kafka has lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum RecordLoss {
+    /// The records before this position were deleted, and some of them were not read.
+    Deleted { before: u64 },
+    /// The records from this position on were removed, and their offsets are used again.
+    Truncated { at: u64 },
+}
+
+/// A new fact about the topic of a source.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum TopicFact {
+    /// Only the first report counts.
+    FirstOffsets(BTreeMap<SourcePartition, u64>),
+    Losses(BTreeMap<SourcePartition, RecordLoss>),
+}
+
+impl PartitionLosses {
+    /// The position of the record that has this offset today.
+    pub fn position_of(&self, offset: u64) -> u64 {
+        let last = self.truncations.iter().rposition(|first| *first <= offset);
+        last.map_or(0, |index| index as u64 + 1) * POSITIONS_PER_TRUNCATION + offset
+    }
+
+    /// The offset of the first record at or after this position.
+    pub fn offset_of(&self, position: u64) -> u64 {
+        let later = self.truncations.iter().skip((position / POSITIONS_PER_TRUNCATION) as usize);
+        later.copied().fold(kafka_offset(position), u64::min)
+    }
+
+    /// Describes a further truncation that begins at this offset.
+    pub fn truncation_at(&self, offset: u64) -> RecordLoss {
+        let earlier = self.truncations.len() as u64;
+        RecordLoss::Truncated { at: earlier * POSITIONS_PER_TRUNCATION + offset }
+    }
+
+    /// A loss that is reported twice counts once.
+    pub fn accept(&mut self, loss: RecordLoss) {
+        match loss {
+            RecordLoss::Deleted { before } => self.deleted_before = self.deleted_before.max(before),
+            RecordLoss::Truncated { at } => {
+                if loss == self.truncation_at(kafka_offset(at)) {
+                    self.truncations.push(kafka_offset(at));
+                }
+            }
+        }
+    }
+}
+
+impl Source {
+    /// Whether the source has `start: latest`, and nobody has recorded which offsets that means.
+    pub fn lacks_first_offsets(&self) -> bool {
+        self.settings.start == SourceStart::Latest
+            && self.positions.iter().all(|topic| topic.first_offsets.is_none())
+    }
+
+    /// The position of the first record of a source with `start: latest`.
+    pub fn first_position(&self, topic_id: &str, partition: SourcePartition) -> Option<u64> {
+        if self.settings.start != SourceStart::Latest {
+            return None;
+        }
+        let offsets = self.find_topic(topic_id)?.first_offsets.as_ref()?;
+        Some(offsets.get(&partition).copied().unwrap_or(0))
+    }
+
+    pub fn losses(&self, topic_id: &str, partition: SourcePartition) -> PartitionLosses {
+        let losses = self.find_topic(topic_id).and_then(|topic| topic.losses.get(&partition));
+        losses.cloned().unwrap_or_default()
+    }
+
+    fn find_topic(&self, id: &str) -> Option<&TopicPositions> {
+        self.positions.iter().find(|topic| topic.topic_id == id)
+    }
+}
+
+impl Registry {
+    pub(crate) fn record_topic_fact(
+        &mut self,
+        id: SourceId,
+        topic_id: String,
+        fact: TopicFact,
+    ) -> Vec<String> {
+        let Some(source) = self.sources.get_mut(&id) else { return Vec::new() };
+        let mut topics = source.positions.clone();
+        let known = topics.iter().position(|topic| topic.topic_id == topic_id);
+        let index = known.unwrap_or_else(|| {
+            topics.drain(..(topics.len() + 1).saturating_sub(MAX_TOPICS));
+            topics.push(TopicPositions { topic_id, ..TopicPositions::default() });
+            topics.len() - 1
+        });
+        let topic = &mut topics[index];
+        match fact {
+            TopicFact::FirstOffsets(offsets) => {
+                topic.first_offsets.get_or_insert(offsets);
+            }
+            TopicFact::Losses(losses) => {
+                for (partition, loss) in losses {
+                    topic.losses.entry(partition).or_default().accept(loss);
+                }
+            }
+        }
+        if topics == source.positions {
+            return Vec::new();
+        }
+        Arc::make_mut(source).positions = topics;
+        vec![format!("record offsets of source {}", source.name)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_at_reused_offsets_follow_all_that_were_lost() {
+        const ONE: u64 = POSITIONS_PER_TRUNCATION;
+        let mut losses = PartitionLosses::default();
+        let first = losses.truncation_at(50);
+        losses.accept(first);
+        losses.accept(first);
+        assert_eq!([49, 50].map(|offset| losses.position_of(offset)), [49, ONE + 50]);
+        assert_eq!([49, 100, ONE + 70].map(|position| losses.offset_of(position)), [49, 50, 70]);
+        losses.accept(losses.truncation_at(30));
+        assert_eq!([29, 60].map(|offset| losses.position_of(offset)), [29, 2 * ONE + 60]);
+        assert_eq!([49, ONE + 70].map(|position| losses.offset_of(position)), [30, 30]);
+    }
+}
