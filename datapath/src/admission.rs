@@ -85,11 +85,14 @@ pub enum RequestClass {
     Write,
     /// Writes of a bulk load, which yield to lookups and other writes.
     Bulk,
+    /// Old records of a Kafka source. They have fewer permits than other writes, but never pause:
+    /// a source that is slower than its topic would stay behind for ever.
+    CatchUp,
 }
 
 impl RequestClass {
     /// All classes.
-    pub const ALL: [Self; 3] = [Self::Lookup, Self::Write, Self::Bulk];
+    pub const ALL: [Self; 4] = [Self::Lookup, Self::Write, Self::Bulk, Self::CatchUp];
 
     /// Returns the name in metrics and messages.
     pub const fn as_str(self) -> &'static str {
@@ -97,6 +100,7 @@ impl RequestClass {
             Self::Lookup => "lookup",
             Self::Write => "write",
             Self::Bulk => BULK_CLASS,
+            Self::CatchUp => "catch_up",
         }
     }
 
@@ -186,8 +190,6 @@ pub struct AdmissionController {
     scans: ScanLimiter,
     /// When the last lookup or write arrived.
     last_foreground_micros: AtomicU64,
-    /// When a Kafka source last wrote old records.
-    last_catch_up_micros: AtomicU64,
     load_pause_percent: AtomicU64,
     clock: Arc<dyn Clock>,
     rejections: RejectionMetrics,
@@ -232,7 +234,7 @@ impl AdmissionController {
             Mutex::new(AdmissionQueue::new(match class {
                 RequestClass::Lookup => LOOKUP_QUEUE_CONFIG,
                 RequestClass::Write => WRITE_QUEUE_CONFIG,
-                RequestClass::Bulk => BULK_QUEUE_CONFIG,
+                RequestClass::Bulk | RequestClass::CatchUp => BULK_QUEUE_CONFIG,
             }))
         };
         Arc::new(Self {
@@ -242,7 +244,6 @@ impl AdmissionController {
             pending_responses: memory.responses,
             scans: ScanLimiter::new(memory.max_scans),
             last_foreground_micros: AtomicU64::new(0),
-            last_catch_up_micros: AtomicU64::new(0),
             load_pause_percent: AtomicU64::new(0),
             clock,
             rejections,
@@ -293,6 +294,7 @@ impl AdmissionController {
                 queue.set_concurrency_cap(yielding_bulk_limit());
             }
             RequestClass::Bulk => queue.set_concurrency_cap(usize::MAX),
+            RequestClass::CatchUp => {}
         }
         let decision = queue.request_admission(now_micros, deadline_micros, create_sender);
         drop(queue);
@@ -357,12 +359,6 @@ impl AdmissionController {
         self.load_pause_percent.store(percent, Ordering::Relaxed);
     }
 
-    /// Suspends the pauses for disks while a Kafka source catches up through the bulk queue. With
-    /// them, the source could be slower than its topic, and its features would stay stale.
-    pub fn record_catch_up(&self) {
-        self.last_catch_up_micros.store(self.now_micros(), Ordering::Relaxed);
-    }
-
     fn reject(&self, class: RequestClass, failure: ApiError) -> AdmissionDecision {
         self.record_rejection(class, failure.reason);
         AdmissionDecision::Rejected(failure)
@@ -371,7 +367,7 @@ impl AdmissionController {
     fn record_rejection(&self, class: RequestClass, reason: ErrorReason) {
         let method = match class {
             RequestClass::Lookup => ApiMethod::Lookup,
-            RequestClass::Write | RequestClass::Bulk => ApiMethod::Write,
+            RequestClass::Write | RequestClass::Bulk | RequestClass::CatchUp => ApiMethod::Write,
         };
         self.rejections.record_rejection(method, reason);
     }
@@ -425,14 +421,10 @@ impl AdmissionController {
 
     /// Returns whether bulk loads must yield to recent lookups or writes, or to a node's disk.
     fn must_loads_yield(&self, now_micros: u64) -> bool {
-        is_recent(&self.last_foreground_micros, now_micros)
-            || self.disk_pause_percent(now_micros) > 0
+        is_recent(&self.last_foreground_micros, now_micros) || self.disk_pause_percent() > 0
     }
 
-    fn disk_pause_percent(&self, now_micros: u64) -> u64 {
-        if is_recent(&self.last_catch_up_micros, now_micros) {
-            return 0;
-        }
+    fn disk_pause_percent(&self) -> u64 {
         self.load_pause_percent.load(Ordering::Relaxed)
     }
 
@@ -444,7 +436,7 @@ impl AdmissionController {
         } else {
             0
         };
-        let for_disks = duration_micros.saturating_mul(self.disk_pause_percent(now_micros)) / 100;
+        let for_disks = duration_micros.saturating_mul(self.disk_pause_percent()) / 100;
         Duration::from_micros(for_calls.max(for_disks.min(MAX_DISK_PAUSE_MICROS)))
     }
 

@@ -211,7 +211,12 @@ impl LookupExecutor {
         let (mut assembler, mut fetch_response) =
             reader.read_all(start.monotonic_micros(), age_sample).await?;
         let RoundReader { mut profile, logged_keys, .. } = reader;
-        staleness::add_lag_of_sources(&self.source_watermarks, &selection, &mut fetch_response);
+        staleness::add_lag_of_sources(
+            &self.source_watermarks,
+            &selection.kafka_sources,
+            catalog.registry(),
+            &mut fetch_response.complete_as_of,
+        );
         fetch_response.is_stale |= missed_switch.is_some();
         if let Some(switch) = catalog.last_switch_in(selection.project) {
             fetch_response.token.record_switch(switch.revision);
@@ -241,7 +246,7 @@ impl LookupExecutor {
             revision: selection.revision,
             row_count: plan.row_count,
             max_staleness: request.max_staleness_us.map(Duration::from_micros),
-            has_event_sources: !selection.event_sources.is_empty(),
+            has_kafka_sources: !selection.kafka_sources.is_empty(),
             awaits_recovery: staleness::awaits_recovery(&self.source_watermarks, &selection),
             now_micros: end_micros,
         };
@@ -338,7 +343,7 @@ struct ResponseContext<'a> {
     /// The staleness limit of the request.
     max_staleness: Option<Duration>,
     /// Whether the staleness includes the lag of sources.
-    has_event_sources: bool,
+    has_kafka_sources: bool,
     /// See [`staleness::awaits_recovery`].
     awaits_recovery: bool,
     /// The current time of the monotonic clock, to which the instants in [`FetchResponse`] refer.

@@ -36,7 +36,7 @@ async fn bulk_load_runs_one_call_half_of_the_time_while_others_are_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn load_pauses_for_the_disk_of_a_node_unless_a_source_catches_up() {
+async fn load_pauses_for_the_disk_of_a_node() {
     let clock = Arc::<SteppedClock>::default();
     let controller =
         AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
@@ -54,9 +54,26 @@ async fn load_pauses_for_the_disk_of_a_node_unless_a_source_catches_up() {
         assert!(timeout(Duration::from_millis(pause_millis - 1), &mut next).await.is_err());
         timeout(Duration::from_millis(2), next).await.unwrap().unwrap();
     }
-    controller.record_catch_up();
-    run_call(10_000).await;
-    timeout(Duration::from_millis(1), admit()).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_that_catches_up_keeps_its_permits_beside_lookups_loads_and_busy_disks() {
+    let clock = Arc::<SteppedClock>::default();
+    let controller =
+        AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
+    clock.0.store(1, Ordering::Relaxed);
+    controller.set_load_pause_percent(700);
+    let admit = |class| match controller.request_admission(class, Duration::from_secs(10)) {
+        AdmissionDecision::Admitted(permit) => permit,
+        _ => panic!("{class:?} was not admitted at once"),
+    };
+    let _load = admit(RequestClass::Bulk);
+    for _ in 0..100 {
+        drop(admit(RequestClass::Lookup));
+        let batches = [RequestClass::CatchUp; 4].map(admit);
+        clock.0.fetch_add(200_000, Ordering::Relaxed);
+        drop(batches);
+    }
 }
 
 #[test]

@@ -61,8 +61,8 @@ pub struct FeatureSelection {
     pub log: Percentage,
     /// The [`CatalogView::complete_at_millis`] of each view that was replaced.
     pub complete_at_millis: BTreeMap<RowSetId, u64>,
-    /// The sources of the aggregate views, each with the name of the region that reads it.
-    pub event_sources: BTreeMap<SourceId, Name>,
+    /// The Kafka sources of the views, each with the name of the region that reads it.
+    pub kafka_sources: BTreeMap<SourceId, Name>,
     /// The views of streams that are read, by their generation.
     pub(super) stream_views: BTreeMap<RowSetId, Arc<CatalogView>>,
     /// Whether one of these views waits for a recovery of its stream, or for the build after it.
@@ -269,8 +269,9 @@ impl FeatureSelection {
             complete_at_millis: views()
                 .filter_map(|view| Some((view.row_set, view.complete_at_millis()?)))
                 .collect(),
-            event_sources: views()
-                .filter(|view| view.as_aggregate().is_some())
+            kafka_sources: views()
+                // Before format 7, the reading node may report only on sources of events.
+                .filter(|view| view.as_aggregate().is_some() || registry.has_safe_defaults())
                 .flat_map(|view| {
                     view.feed().map_or(&view.definition, |feed| &feed.stream).sources()
                 })

@@ -1,5 +1,5 @@
-//! As of when the sources of aggregate views are written. Without that, a stalled source would look like
-//! silence: counts would fall, and the response would claim to be fresh.
+//! As of when the records of Kafka sources are written. Without that, a stalled source would look like
+//! silence: values would age and counts would fall, and the response would claim to be fresh.
 
 use crate::deadline::MonotonicInstant;
 use parking_lot::RwLock;

@@ -10,11 +10,12 @@ use super::{
 use crate::{deadline::MonotonicInstant, error::ApiError};
 use proto::{
     duration::format_seconds,
-    id::{RegionId, ShardId},
+    id::{RegionId, ShardId, SourceId},
+    name::Name,
     reason::{ErrorReason, RequestError},
 };
 use registry::{Registry, catalog::CatalogView};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 use wire::packed;
 
 /// Whether the totals of a stream's view may lack events until a recovery and a build have ended.
@@ -41,19 +42,29 @@ pub(super) fn awaits_recovery(watermarks: &SourceWatermarks, selection: &Feature
         })
 }
 
-/// Makes each origin as stale as the sources that it reads for the views of a lookup.
+/// Makes each origin as stale as the sources that it reads for the views of a lookup. Nobody reads
+/// the sources of a region that is evacuated, lost or removed, so their staleness is unknown.
 pub(super) fn add_lag_of_sources(
     watermarks: &SourceWatermarks,
-    selection: &FeatureSelection,
-    response: &mut FetchResponse,
+    sources: &BTreeMap<SourceId, Name>,
+    registry: &Registry,
+    complete_as_of: &mut Vec<(String, Option<MonotonicInstant>)>,
 ) {
-    for (origin, moment) in &mut response.complete_as_of {
-        let sources = selection.event_sources.iter();
+    for (origin, moment) in &mut *complete_as_of {
         let writes_as_of = *moment;
-        for (source, _) in sources.filter(|(_, region)| region.as_str() == origin) {
+        for (source, _) in sources.iter().filter(|(_, region)| region.as_str() == origin) {
             *moment = writes_as_of
                 .and_then(|as_of| watermarks.complete_as_of(*source, as_of))
                 .min(*moment);
+        }
+    }
+    let is_absent = |name: &Name| {
+        let mut named = registry.regions.values().filter(|region| region.settings.name == *name);
+        !named.any(|region| region.state.can_have_unreplicated_writes())
+    };
+    for region in sources.values() {
+        if complete_as_of.iter().all(|(origin, _)| origin != region.as_str()) && is_absent(region) {
+            complete_as_of.push((region.to_string(), None));
         }
     }
 }
@@ -88,8 +99,8 @@ pub(super) fn apply_limit(
             error
                 .message
                 .push_str("; a view may lack events until it has recovered and is built again");
-        } else if context.has_event_sources && fetch_response.failed_shards.is_empty() {
-            error.message.push_str("; if a source of events lags, `atoll ingest status` says why");
+        } else if context.has_kafka_sources && fetch_response.failed_shards.is_empty() {
+            error.message.push_str("; if a Kafka source lags, `atoll ingest status` says why");
         }
         return Err(error);
     }
@@ -137,4 +148,29 @@ fn stale_error(stale_origins: &[String], failed_shards: &[(ShardId, RequestError
          deadline{details}; use a longer deadline, or on_stale: serve"
     );
     ApiError::new(ErrorReason::Stale, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::source_watermarks::SourceWatermark, *};
+    use registry::{region::RegionState, testing::catalog_with};
+    use std::sync::Arc;
+
+    #[test]
+    fn origin_is_as_stale_as_its_source_and_unknown_if_its_region_is_absent() {
+        let mut registry = catalog_with(&["eu", "us"], "project: shop").registry().clone();
+        let sources: BTreeMap<_, _> = [(1, "eu"), (2, "us")]
+            .map(|(id, region)| (SourceId(id), Name::new(region).unwrap()))
+            .into();
+        let watermarks = SourceWatermarks::default();
+        let complete_as_of = MonotonicInstant(10);
+        let known_at = MonotonicInstant(12);
+        watermarks
+            .record(SourceId(1), SourceWatermark { complete_as_of, known_at, incarnations: 0 });
+        let us = registry.regions.values_mut().find(|region| region.settings.name.as_str() == "us");
+        Arc::make_mut(us.unwrap()).state = RegionState::Evacuated;
+        let mut origins = vec![("eu".to_owned(), Some(MonotonicInstant(900)))];
+        add_lag_of_sources(&watermarks, &sources, &registry, &mut origins);
+        assert_eq!(origins, [("eu".to_owned(), Some(complete_as_of)), ("us".to_owned(), None)]);
+    }
 }

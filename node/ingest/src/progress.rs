@@ -426,14 +426,19 @@ impl SourceProgress {
         }
     }
 
-    /// The partitions whose events are written as of some time.
-    pub fn watermarks(&self, now_micros: u64) -> Vec<PartitionWatermark> {
+    /// The partitions whose records are written as of some time. `incarnations` are the region's
+    /// present ones: only events are read again after a data loss.
+    pub fn watermarks(&self, now_micros: u64, incarnations: u64) -> Vec<PartitionWatermark> {
         let partitions = self.partitions.lock();
         let watermarks = partitions.iter().filter_map(|(partition, progress)| {
             Some(PartitionWatermark {
                 partition: *partition,
                 topic_partitions: progress.topic_partitions,
-                incarnations: progress.assignment.events.as_ref()?.incarnations,
+                incarnations: progress
+                    .assignment
+                    .events
+                    .as_ref()
+                    .map_or(incarnations, |pass| pass.incarnations),
                 age: progress.ends.complete_as_of?.age(now_micros),
             })
         });

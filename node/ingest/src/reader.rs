@@ -57,8 +57,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a failure.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// Records that are older than this are written as a bulk load, which yields to lookups and to other
-/// writes.
+/// Records that are older than this are admitted in a class of their own, which leaves room for
+/// lookups and other writes.
 const CATCH_UP_AGE: Duration = Duration::from_secs(10);
 /// Events are written this often, unless a batch is full. Each write rewrites the overlays of its keys.
 const COLLECT_MICROS: u64 = 1_000_000;
@@ -560,9 +560,6 @@ impl PartitionReader {
 
     async fn admit(&self, class: RequestClass, offset: u64) -> AdmissionPermit {
         loop {
-            if class == RequestClass::Bulk {
-                self.environment.admission.record_catch_up();
-            }
             match self.environment.admission.admit(class, ADMISSION_TIMEOUT).await {
                 Ok(permit) => return permit,
                 Err(error) => {
@@ -696,11 +693,10 @@ impl PartitionReader {
     }
 }
 
-/// Records older than `CATCH_UP_AGE` are written as a bulk load.
 fn request_class(records: &[TopicRecord], now_millis: u64) -> RequestClass {
     let age = first_timestamp(records).map_or(0, |timestamp| now_millis.saturating_sub(timestamp));
     if u128::from(age) > CATCH_UP_AGE.as_millis() {
-        RequestClass::Bulk
+        RequestClass::CatchUp
     } else {
         RequestClass::Write
     }
@@ -717,9 +713,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reader_that_catches_up_writes_a_bulk_load() {
+    fn old_records_are_admitted_in_their_own_class() {
         for (timestamp_millis, class) in [
-            (Some(49_999), RequestClass::Bulk),
+            (Some(49_999), RequestClass::CatchUp),
             (Some(50_000), RequestClass::Write),
             (Some(70_000), RequestClass::Write),
             (None, RequestClass::Write),

@@ -35,10 +35,13 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-/// How often to check whether the topic was recreated, and to fetch its end offsets.
-const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The same for events. Lookups report the age of the last end that was reached.
-const EVENT_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check whether the topic was recreated, and to fetch its end offsets. Lookups report
+/// the age of the last end that was reached.
+const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a source could not be opened.
+const OPEN_BACKOFF: Duration = Duration::from_secs(5);
+/// How long to wait until the placement shows that a source is stopped.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -61,7 +64,7 @@ pub async fn supervise_source(service: Arc<IngestService>, mut plans: SourcePlan
                 service.report_error(&progress, &error.to_string());
                 tokio::select! {
                     _ = plans.changed() => {}
-                    () = sleep(TOPIC_CHECK_INTERVAL) => {}
+                    () = sleep(OPEN_BACKOFF) => {}
                 }
             }
         }
@@ -153,7 +156,7 @@ impl SourceSupervisor {
                     if self.credentials.has_changed() || self.check_topic().await == TopicCheck::Recreated {
                         break;
                     }
-                    next_check = Instant::now() + if self.plan.has_events() { EVENT_TOPIC_CHECK_INTERVAL } else { TOPIC_CHECK_INTERVAL };
+                    next_check = Instant::now() + TOPIC_CHECK_INTERVAL;
                 }
                 Some(ended) = self.tasks.join_next() => {
                     // A reader that was aborted has no result. `update_readers` removes it once its
@@ -372,7 +375,7 @@ impl SourceSupervisor {
             }
             self.service.report_error(&self.progress, &error.to_string());
         }
-        let _ = timeout(TOPIC_CHECK_INTERVAL, placements.wait_for(has_ended)).await;
+        let _ = timeout(STOP_TIMEOUT, placements.wait_for(has_ended)).await;
     }
 }
 

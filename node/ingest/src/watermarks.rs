@@ -1,4 +1,4 @@
-//! Finds out as of when each source of events is written, so that lookups can report it.
+//! Finds out as of when each source is written, so that lookups can report it.
 //!
 //! The node that reads a source's first partition asks the other readers. The other nodes of its region ask that
 //! node, and those of other regions ask any node of this one. Only ages travel, and each node counts them from
@@ -36,7 +36,7 @@ use tokio::sync::watch;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long ago a partition had only events that are written now.
+/// How long ago a partition had only records that are written now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionWatermark {
     pub partition: SourcePartition,
@@ -83,7 +83,9 @@ impl WatermarkReporter {
         let incarnations = self.placements.borrow().incarnations();
         WatermarkReport {
             incarnations,
-            partitions: progress.map(|(_, progress)| progress.watermarks(now)).unwrap_or_default(),
+            partitions: progress
+                .map(|(_, progress)| progress.watermarks(now, incarnations))
+                .unwrap_or_default(),
             source: self
                 .watermarks
                 .newest(source)
@@ -145,8 +147,8 @@ impl WatermarkPoller {
         loop {
             let catalog = Arc::clone(&catalogs.borrow_and_update());
             let registry = catalog.registry();
-            let with_events = registry.views.values().filter(|view| view.events().is_some());
-            let sources: BTreeSet<_> = with_events.flat_map(|view| view.sources()).collect();
+            let sources: BTreeSet<_> =
+                registry.views.values().flat_map(|view| view.sources()).collect();
             self.reporter.watermarks.retain(&sources);
             failures.retain(|source, _| sources.contains(source));
             if sources.is_empty() && catalogs.changed().await.is_err() {
