@@ -2,7 +2,11 @@
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value as Json, json};
-use test_harness::{process::CommandOutput, single_node::SingleNode};
+use std::process::Command;
+use test_harness::{
+    process::{CommandOutput, wait_for},
+    single_node::SingleNode,
+};
 
 const DEFINITIONS: &str = "
 project: lab
@@ -235,4 +239,50 @@ views:
     assert_eq!(read_total(&node), 1.0);
     let page = node.get("/console/projects/lab/views/spending@1").unwrap();
     check_contains(&page, &["complete from"]);
+}
+
+#[test]
+fn build_that_does_not_fit_frees_its_rows_and_waits_while_events_go_on() {
+    const KEYS: u64 = 30_000;
+    let with_index = |size: &'static str| {
+        move |mut command: Command| {
+            command.env("ATOLL_STORE__INDEX_MEMORY", size);
+            command
+        }
+    };
+    // The keys take about 45 % of the index, so a second generation does not fit.
+    let mut node = SingleNode::start_with(with_index("1100KiB"));
+    node.apply(DEFINITIONS);
+    let load = |node: &SingleNode, keys: u64, days: i64, option: &str| {
+        let time = days_ago(days);
+        let rows: String = (1..=keys).map(|id| format!("{id},1,a,{time}\n")).collect();
+        node.write_file("past.csv", &format!("id,value,device,event_time\n{rows}"));
+        run(node, &format!("load --stream orders --known-after 5s --file past.csv{option}"))
+            .expect_success();
+    };
+    let index_bytes = |node: &SingleNode| node.fetch_metric::<u64>("atoll_store_index_bytes");
+    load(&node, KEYS, 3, "");
+    let one_generation = index_bytes(&node).unwrap();
+
+    load(&node, 10, 2, " --no-wait");
+    let mut total = 1;
+    let mut write_event = |node: &SingleNode| {
+        let event = json!({ "project": "lab", "view": "orders", "rows": [{ "id": 1 }] });
+        node.post_ok("/v1/write", &event);
+        total += 1;
+    };
+    wait_for("the build to free its rows and to say why", || {
+        write_event(&node);
+        let status = node.atoll(&["status"]).stdout;
+        (status.contains("no room for a second copy")
+            && index_bytes(&node)? < one_generation * 5 / 4)
+            .then_some(())
+    });
+    write_event(&node);
+    assert_eq!(read_total(&node), total);
+
+    node.terminate();
+    node.restart_with(with_index("8MiB"));
+    run(&node, "view builds orders --wait").expect_success();
+    assert_eq!(read_total(&node), total + 1);
 }
