@@ -44,6 +44,7 @@ def open_console(browser: Browser) -> Iterator[OpenConsole]:
 
     def open_page(cluster: Cluster, path: str = "", token: str | None = None, **options: Any) -> Page:
         page = browser.new_page(base_url=f"{cluster.url}/console/", **options)
+        page.set_default_timeout(DEADLINE_SECONDS * 1_000)
         pages.append(page)
         page.on("pageerror", lambda error: problems.append(error.message))
         page.on("console", lambda it: problems.append(it.text) if "Content Security" in it.text else None)

@@ -19,8 +19,8 @@ struct Suite {
     all: Arguments,
     full: Arguments,
     tools: &'static [Tool],
-    /// Whether the suite runs several of its tests at once.
-    is_parallel: bool,
+    /// Whether the suite runs several of its tests at once, or a cluster and a browser.
+    needs_all_cores: bool,
 }
 
 type Arguments = Option<&'static [&'static str]>;
@@ -30,7 +30,7 @@ const TEST_FULL: Arguments = Some(&["test", "--full"]);
 
 impl Suite {
     const fn new(folders: &'static [&'static str], tools: &'static [Tool]) -> Self {
-        Self { folders, quick: None, all: TEST, full: TEST, tools, is_parallel: false }
+        Self { folders, quick: None, all: TEST, full: TEST, tools, needs_all_cores: false }
     }
 }
 
@@ -40,14 +40,18 @@ const SUITES: &[Suite] = &[
         quick: Some(&["test-quick"]),
         all: Some(&["test-all"]),
         full: Some(&["test-full"]),
-        is_parallel: true,
+        needs_all_cores: true,
         ..Suite::new(&["clients/python", "examples"], &[PYTHON])
     },
-    Suite { full: TEST_FULL, ..Suite::new(&["console"], &[PYTHON, NPM, CHROMIUM]) },
+    Suite {
+        full: TEST_FULL,
+        needs_all_cores: true,
+        ..Suite::new(&["console"], &[PYTHON, NPM, CHROMIUM])
+    },
     // An empty selection includes the tests that are marked as long.
     Suite {
         full: Some(&["test", "-m", ""]),
-        is_parallel: true,
+        needs_all_cores: true,
         ..Suite::new(&["migrate/tests/releases", "migrate"], &[PYTHON, JAVA, MAVEN])
     },
     Suite::new(&["clients/feast-atoll"], &[PYTHON]),
@@ -91,8 +95,8 @@ pub fn select(
 }
 
 /// Whether a step keeps all cores busy by itself.
-pub fn is_parallel(step: &BackgroundStep) -> bool {
-    SUITES.iter().any(|suite| suite.is_parallel && suite.folders[0] == step.name)
+pub fn needs_all_cores(step: &BackgroundStep) -> bool {
+    SUITES.iter().any(|suite| suite.needs_all_cores && suite.folders[0] == step.name)
 }
 
 fn list_rust_documentation_steps(root: &Path) -> [BackgroundStep; 2] {

@@ -57,11 +57,11 @@ pub fn run(root: &Path, selection: Selection<'_>, names: &[&str]) -> Result<()> 
         return steps.finish();
     }
     let (suites, omitted_suites) = suites::select(root, selection, &atoll);
-    // Many clusters at once would starve each other until their calls time out. So a parallel suite
-    // shares the cores only with the quick Rust tests, which start few of them.
+    // Many clusters at once would starve each other until their calls time out. So a suite that
+    // needs all cores shares them only with the quick Rust tests, which start few of them.
     let (alone, beside): (Vec<_>, Vec<_>) = suites
         .into_iter()
-        .partition(|step| rust_level > TestLevel::Quick && suites::is_parallel(step));
+        .partition(|step| rust_level > TestLevel::Quick && suites::needs_all_cores(step));
     if level == TestLevel::Full {
         // The fault scenarios observe how a cluster reacts to a slow node, so nothing else may slow it down.
         test_rust();
