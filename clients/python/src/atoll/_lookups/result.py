@@ -230,6 +230,8 @@ class LookupResult(Features):
     def event_times(self) -> npt.NDArray[np.datetime64]:
         """Each value's event time in UTC, or NaT, as an array of shape (rows, features).
 
+        Aggregates have no event time. A computed feature has the time of the lookup.
+
         Raises:
             InvalidArgument: The lookup was made without `event_times=True`.
         """
