@@ -11,7 +11,7 @@ use rdkafka::{
     admin::{AdminClient, AdminOptions, ResourceSpecifier},
     error::KafkaError,
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// How many times the topic is described until a change is visible.
@@ -26,8 +26,8 @@ pub(super) async fn limit(
     retention: TopicRetention,
 ) -> Result<bool, SourceTopicError> {
     let to_error = |error: KafkaError| SourceTopicError(format!("topic {topic}: {error}"));
-    let admin: AdminClient<KafkaLogContext> =
-        brokers.config().create_with_context(KafkaLogContext).map_err(to_error)?;
+    let admin: Arc<AdminClient<_>> =
+        brokers.connect(&brokers.config(), KafkaLogContext).map_err(to_error)?;
     let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
     let mut missing = Vec::new();
     for attempt in 0..CHECK_COUNT {

@@ -5,13 +5,12 @@
 //! fenced all earlier producers, and leaves out the letters before it.
 
 use super::{DeadLetter, TopicPass};
-use kafka::{BrokerConfig, retention::TopicRetention};
+use kafka::{BrokerConfig, KafkaLogContext, retention::TopicRetention};
 use parking_lot::Mutex;
 use proto::{environment::Clock as _, id::SourcePartition};
 use rdkafka::{
     ClientContext, Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
-    client::DefaultClientContext,
     consumer::{BaseConsumer, Consumer as _},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
     message::{Header, OwnedHeaders},
@@ -19,7 +18,7 @@ use rdkafka::{
 };
 use runtime::clock::SystemClock;
 use serde::{Deserialize, Serialize};
-use std::{collections::VecDeque, thread, time::Duration};
+use std::{collections::VecDeque, sync::Arc, thread, time::Duration};
 
 /// The timeout of requests to a broker.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,17 +39,19 @@ pub(super) struct DeadLetterWriter {
     source_topic: String,
     /// The topic for the letters.
     topic: String,
+    /// Why the brokers did not create that topic. It may exist nevertheless.
+    pub(super) topic_refusal: Option<RDKafkaErrorCode>,
     /// The consumer group that stores the marks. The transactional ids begin with it too.
     group_id: String,
     /// Reads marks. It never joins the group.
-    group: BaseConsumer,
+    group: Arc<BaseConsumer<KafkaLogContext>>,
     /// The producers that are not in use, the most recently used one last.
     idle_producers: Mutex<VecDeque<PartitionProducer>>,
 }
 
 struct PartitionProducer {
     partition: SourcePartition,
-    producer: BaseProducer<FailedDeliveries>,
+    producer: Arc<BaseProducer<FailedDeliveries>>,
     /// The partition's mark. No other producer can change it without fencing this one.
     mark: Option<SentMark>,
 }
@@ -119,17 +120,10 @@ impl DeadLetterWriter {
         retention: TopicRetention,
     ) -> KafkaResult<Self> {
         let mut config = brokers.config();
-        let admin: AdminClient<DefaultClientContext> = config.create()?;
-        let settings = retention.settings();
-        // -1 means the default of the brokers.
-        let mut topic = NewTopic::new(name, 1, TopicReplication::Fixed(-1))
-            .set("max.message.bytes", MAX_LETTER_BYTES);
-        for (key, value) in &settings {
-            topic = topic.set(key, value);
-        }
-        let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
+        let admin: Arc<AdminClient<_>> = brokers.connect(&config, KafkaLogContext)?;
+        let create = |settings| request_topic(&admin, name, settings);
         // If the topic can neither be found nor created, the first letter fails.
-        admin.create_topics(&[topic], &options).await?;
+        let topic_refusal = create_topic(retention.settings(), create).await?;
         let group_id = format!("{name}.{owner}");
         config
             .set("group.id", &group_id)
@@ -140,8 +134,9 @@ impl DeadLetterWriter {
             brokers: brokers.clone(),
             source_topic: source_topic.to_owned(),
             topic: name.to_owned(),
+            topic_refusal,
             group_id,
-            group: config.create()?,
+            group: brokers.connect(&config, KafkaLogContext)?,
             idle_producers: Mutex::default(),
         })
     }
@@ -182,9 +177,10 @@ impl DeadLetterWriter {
             .set("linger.ms", "1")
             // A broker refuses a whole batch as too large, so a large letter must be alone in it.
             .set("batch.size", "16384")
-            .set("compression.type", "lz4")
+            .set("compression.type", self.brokers.compression.name())
             .set("message.max.bytes", MAX_LETTER_BYTES);
-        let producer: BaseProducer<_> = config.create_with_context(FailedDeliveries::default())?;
+        let producer: Arc<BaseProducer<_>> =
+            self.brokers.connect(&config, FailedDeliveries::default())?;
         producer.init_transactions(TRANSACTION_STEP_TIMEOUT)?;
         Ok(PartitionProducer { partition, producer, mark: self.read_mark(partition)? })
     }
@@ -299,6 +295,37 @@ impl DeadLetterWriter {
     }
 }
 
+/// Creates the topic for the letters with `request`, and returns the brokers' refusal, if any. Managed
+/// services limit the size of records, so a second attempt accepts their default size.
+async fn create_topic<F: Future<Output = KafkaResult<Option<RDKafkaErrorCode>>>>(
+    settings: Vec<(&'static str, String)>,
+    request: impl Fn(Vec<(&'static str, String)>) -> F,
+) -> KafkaResult<Option<RDKafkaErrorCode>> {
+    let mut with_large_records = settings.clone();
+    with_large_records.push(("max.message.bytes", MAX_LETTER_BYTES.to_owned()));
+    if request(with_large_records).await?.is_none() {
+        return Ok(None);
+    }
+    request(settings).await
+}
+
+/// Creates a topic unless it exists, and returns the brokers' refusal, if any.
+async fn request_topic(
+    admin: &AdminClient<KafkaLogContext>,
+    name: &str,
+    settings: Vec<(&'static str, String)>,
+) -> KafkaResult<Option<RDKafkaErrorCode>> {
+    // -1 means the default of the brokers.
+    let mut topic = NewTopic::new(name, 1, TopicReplication::Fixed(-1));
+    for (key, value) in &settings {
+        topic = topic.set(key, value);
+    }
+    let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
+    let results = admin.create_topics(&[topic], &options).await?;
+    let refusal = results.into_iter().find_map(Result::err).map(|(_, code)| code);
+    Ok(refusal.filter(|code| *code != RDKafkaErrorCode::TopicAlreadyExists))
+}
+
 pub(super) fn partition_number(partition: SourcePartition) -> i32 {
     i32::try_from(partition.0).unwrap_or(i32::MAX)
 }
@@ -341,6 +368,26 @@ mod tests {
             (pass("a", 0), letter(9, 900), true),
         ] {
             assert_eq!(mark.covers(&pass, &letter), is_covered, "{pass:?} {letter:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn topic_gets_the_default_size_if_the_brokers_refuse_a_larger_one() {
+        let policy = Some(RDKafkaErrorCode::PolicyViolation);
+        for (forbidden, expected_requests, expected_refusal) in [
+            ("nothing", vec!["retention.ms max.message.bytes"], None),
+            ("max.message.bytes", vec!["retention.ms max.message.bytes", "retention.ms"], None),
+            ("retention.ms", vec!["retention.ms max.message.bytes", "retention.ms"], policy),
+        ] {
+            let requests = Mutex::new(Vec::new());
+            let request = |settings: Vec<(&'static str, String)>| {
+                let keys: Vec<_> = settings.iter().map(|(key, _)| *key).collect();
+                requests.lock().push(keys.join(" "));
+                std::future::ready(Ok(if keys.contains(&forbidden) { policy } else { None }))
+            };
+            let refusal = create_topic(vec![("retention.ms", "1000".into())], request).await;
+            assert_eq!(refusal, Ok(expected_refusal));
+            assert_eq!(requests.into_inner(), expected_requests);
         }
     }
 

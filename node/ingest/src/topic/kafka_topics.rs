@@ -52,7 +52,7 @@ impl TopicProvider for KafkaTopics {
             dead_letter_retention,
             owner,
             brokers,
-            consumer: Some(Arc::new(consumer)),
+            consumer: Some(consumer),
             dead_letters: OnceCell::new(),
         }))))
     }
@@ -73,7 +73,10 @@ struct TopicClients {
     dead_letters: OnceCell<DeadLetterWriter>,
 }
 
-fn open_consumer(brokers: &BrokerConfig, group: &str) -> KafkaResult<StreamConsumer<LastError>> {
+fn open_consumer(
+    brokers: &BrokerConfig,
+    group: &str,
+) -> KafkaResult<Arc<StreamConsumer<LastError>>> {
     let mut config = brokers.config();
     config
         .set("group.id", group)
@@ -86,7 +89,7 @@ fn open_consumer(brokers: &BrokerConfig, group: &str) -> KafkaResult<StreamConsu
         .set("queued.max.messages.kbytes", "1024")
         // A full queue would otherwise delay the next request by a second.
         .set("fetch.queue.backoff.ms", "20");
-    config.create_with_context(LastError::default())
+    brokers.connect(&config, LastError::default())
 }
 
 impl TopicClients {
@@ -292,7 +295,7 @@ impl SourceTopic for KafkaTopic {
             )
         };
         let opened = clients.dead_letters.get_or_try_init(open).await;
-        opened.map_err(to_topic_error)?;
+        let refusal = opened.map_err(to_topic_error)?.topic_refusal;
         // A process that stops would wait for a task of `spawn_blocking`, and so for the brokers.
         let clients = Arc::clone(clients);
         let (reply, result) = oneshot::channel();
@@ -305,8 +308,11 @@ impl SourceTopic for KafkaTopic {
         sender.spawn(send).map_err(|error| SourceTopicError(error.to_string()))?;
         let result = result.await.unwrap_or(Err(KafkaError::Canceled));
         result.map_err(|error| {
+            let refusal = refusal.map_or_else(String::new, |code| {
+                format!(", and the brokers refuse to create the topic: {code}")
+            });
             SourceTopicError(format!(
-                "records that cannot be used must go to topic {name} in a transaction, and that fails: {error}; create \
+                "records that cannot be used must go to topic {name} in a transaction, and that fails: {error}{refusal}; create \
                  the topic, and permit Atoll to use the topic, the consumer groups and the transactional ids that begin \
                  with {name}; with fewer than 3 brokers, lower their transaction.state.log.replication.factor and \
                  transaction.state.log.min.isr"
