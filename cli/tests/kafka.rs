@@ -5,7 +5,9 @@
 //! If no broker is installed, the tests report themselves as skipped.
 
 mod secured_broker;
+mod slow_link;
 mod stream;
+mod tokens;
 mod topics;
 
 use self::stream::{StreamReceiver, StreamSender};

@@ -6,7 +6,8 @@
 #   deploy/dev/kafka.sh start REGION PORT    start a broker and wait until it accepts connections; it uses PORT+1 too.
 #                                            An optional third argument is the port advertised to clients (a proxy).
 #                                            With ATOLL_KAFKA_KEYS (a PEM file with a key and its certificates) and
-#                                            ATOLL_KAFKA_PASSWORD, clients need TLS and the password of user atoll
+#                                            ATOLL_KAFKA_PASSWORD, clients need TLS and the password of user atoll or an
+#                                            unsigned OAUTHBEARER token, or a client certificate on PORT+2
 #   deploy/dev/kafka.sh forget REGION        delete all current records, as if their retention had expired
 #   deploy/dev/kafka.sh pid REGION           print the broker's process id, for tests that kill or freeze it
 #   deploy/dev/kafka.sh stop REGION          stop the broker and keep its data
@@ -26,7 +27,7 @@ host="${ATOLL_KAFKA_HOST:-127.0.0.1}"
 fail() { echo "$*" >&2; exit 1; }
 
 usage() {
-    sed -n '2,17s/^# \{0,1\}//p' "$0"
+    sed -n '2,18s/^# \{0,1\}//p' "$0"
     exit 2
 }
 
@@ -68,17 +69,18 @@ running() {
 
 # The defaults of Kafka, except for what a single broker and quick tests need.
 settings() {
-    local protocol=PLAINTEXT
+    local protocol=PLAINTEXT mutual_tls=""
     if [[ -n "${ATOLL_KAFKA_KEYS:-}" ]]; then
         protocol=SASL_SSL
+        mutual_tls=",SSL://$host:$(($2 + 2))"
         security_settings
     fi
     cat <<SETTINGS
 process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@127.0.0.1:$(($2 + 1))
-listeners=$protocol://$host:$2,CONTROLLER://127.0.0.1:$(($2 + 1))
-advertised.listeners=$protocol://$host:$3
+listeners=$protocol://$host:$2,CONTROLLER://127.0.0.1:$(($2 + 1))$mutual_tls
+advertised.listeners=$protocol://$host:$3$mutual_tls
 controller.listener.names=CONTROLLER
 log.dirs=$1/log
 offsets.topic.replication.factor=1
@@ -96,12 +98,14 @@ security_settings() {
     user="required username=\"atoll\" password=\"$ATOLL_KAFKA_PASSWORD\""
     cat <<GUARD
 inter.broker.listener.name=SASL_SSL
-sasl.enabled.mechanisms=SCRAM-SHA-512,SCRAM-SHA-256,PLAIN
+sasl.enabled.mechanisms=SCRAM-SHA-512,SCRAM-SHA-256,PLAIN,OAUTHBEARER
 sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512
-listener.security.protocol.map=SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT
+listener.security.protocol.map=SASL_SSL:SASL_SSL,SSL:SSL,CONTROLLER:PLAINTEXT
 listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=$of.scram.ScramLoginModule $user;
 listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config=$of.scram.ScramLoginModule $user;
 listener.name.sasl_ssl.plain.sasl.jaas.config=$of.plain.PlainLoginModule $user user_atoll="$ATOLL_KAFKA_PASSWORD";
+listener.name.sasl_ssl.oauthbearer.sasl.jaas.config=$of.oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";
+listener.name.ssl.ssl.client.auth=required
 ssl.keystore.type=PEM
 ssl.keystore.location=$ATOLL_KAFKA_KEYS
 # The broker also connects to itself.

@@ -444,7 +444,9 @@ fn run_and_print_region_seed(seed: u64, arguments: &RegionArguments) -> Result<R
 fn run_multi_region_seeds(arguments: &RegionsArguments) -> Result<()> {
     if arguments.show {
         for seed in arguments.seed..arguments.seed + arguments.seeds {
-            println!("seed {seed}\n{}", build_multi_region_scenario(seed, arguments).schedule());
+            let scenario = build_multi_region_scenario(seed, arguments);
+            println!("seed {seed}\n{}", scenario.schedule());
+            scenario.broker_faults().iter().for_each(|fault| println!("{fault:?}"));
         }
         return Ok(());
     }

@@ -48,6 +48,8 @@ pub struct BrokerOptions {
     /// The file with the broker's key and certificates, and the password of user `atoll`. `None` if
     /// clients connect without TLS and password.
     pub tls_and_password: Option<(PathBuf, &'static str)>,
+    /// The port of a proxy that clients are sent to.
+    pub proxy_port: Option<u16>,
 }
 
 /// A running broker. Dropping it stops the broker and deletes its data.
@@ -80,6 +82,12 @@ impl KafkaBroker {
         Self::start_for_test(region, options)
     }
 
+    /// Like [`Self::start`], for a broker that sends its clients to a proxy.
+    pub fn start_behind_proxy(region: &str, port: u16) -> Option<Self> {
+        let options = BrokerOptions { proxy_port: Some(port), ..BrokerOptions::default() };
+        Self::start_for_test(region, options)
+    }
+
     fn start_for_test(region: &str, options: BrokerOptions) -> Option<Self> {
         if !is_kafka_installed().unwrap() {
             let reason = "no Kafka is installed: run deploy/dev/kafka.sh install, which needs Java and Maven";
@@ -94,8 +102,8 @@ impl KafkaBroker {
         let broker = Self {
             region: region.to_owned(),
             folder: tempfile::tempdir()?,
-            // The next port is that of its controller.
-            port: find_free_ports(2)?,
+            // The next ports are for its controller and for mutual TLS.
+            port: find_free_ports(3)?,
             options,
         };
         broker.restart()?;
@@ -106,6 +114,12 @@ impl KafkaBroker {
     pub fn address(&self) -> String {
         let address = self.options.address.unwrap_or(Ipv4Addr::LOCALHOST);
         format!("{address}:{}", self.port)
+    }
+
+    /// The address at which a secured broker requires a client certificate instead of SASL.
+    pub fn mutual_tls_address(&self) -> String {
+        let address = self.options.address.unwrap_or(Ipv4Addr::LOCALHOST);
+        format!("{address}:{}", self.port + 2)
     }
 
     /// The id of the broker's process.
@@ -135,7 +149,8 @@ impl KafkaBroker {
 
     /// Starts the broker at the same address and with the same data as before.
     pub fn restart(&self) -> Result<()> {
-        self.run(&["start", &self.region, &self.port.to_string()]).map(drop)
+        let advertised_port = self.options.proxy_port.unwrap_or(self.port).to_string();
+        self.run(&["start", &self.region, &self.port.to_string(), &advertised_port]).map(drop)
     }
 
     /// Deletes the broker's data and starts it again.

@@ -1,26 +1,34 @@
-//! A broker that requires TLS and a password.
+//! A broker that requires TLS, and a password, a token or a client certificate.
 
 use super::{
-    collect_delivery_reports, encode_number, ensure_topic, read_numbers, topic_config, wait_until,
+    collect_delivery_reports, encode_number, ensure_topic, read_numbers,
+    tokens::{CLIENT_SECRET, SCOPE, TokenServer, create_token},
+    topic_config, wait_until,
 };
-use kafka::{BrokerConfig, BrokerCredentials, BrokerSecurity, BrokerTls, SaslMechanism, Secret};
+use kafka::{
+    BrokerConfig, BrokerCredentials, BrokerSecurity, BrokerTls, ClientCertificate,
+    ClientCredentials, KafkaCompression, SaslMechanism, Secret, TokenLogin, TokenSource,
+};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use replication::link::ReadStart;
 use shards::region_log::{
-    LogPartition, RecordTag, RegionLogReader as _, RegionLogWriter as _,
+    LogPartition, LogReadEvent, RecordTag, RegionLogReader as _, RegionLogWriter as _,
     kafka::{KafkaReader, KafkaWriter},
 };
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    thread,
+    time::Duration,
 };
 use test_harness::{broker::KafkaBroker, process::wait_for, single_node::SingleNode};
 
 const PASSWORD: &str = "s3cret-of-eu";
 
 /// Creates a certificate authority and a key for this machine with a certificate of that authority.
-/// Returns the path of the authority's certificate and the path of the key with its certificates.
+/// Returns the path of the authority's certificate and the path of the key with its certificates. Also
+/// writes `client.pem` and `client.key`.
 fn create_certificates(folder: &Path) -> (PathBuf, PathBuf) {
     let authority_key = KeyPair::generate().unwrap();
     let mut authority_params = CertificateParams::new(Vec::new()).unwrap();
@@ -33,6 +41,11 @@ fn create_certificates(folder: &Path) -> (PathBuf, PathBuf) {
     let broker_key = KeyPair::generate().unwrap();
     let broker_certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     let broker_certificate = broker_certificate.signed_by(&broker_key, &issuer).unwrap();
+    let client_key = KeyPair::generate().unwrap();
+    let client_certificate = CertificateParams::new(vec!["atoll".to_owned()]).unwrap();
+    let client_certificate = client_certificate.signed_by(&client_key, &issuer).unwrap();
+    fs::write(folder.join("client.pem"), client_certificate.pem()).unwrap();
+    fs::write(folder.join("client.key"), client_key.serialize_pem()).unwrap();
     let authority_file = folder.join("ca.pem");
     let keys_file = folder.join("broker.pem");
     fs::write(&authority_file, authority_certificate.pem()).unwrap();
@@ -73,49 +86,155 @@ fn start_broker(name: &str, folder: &Path) -> Option<(KafkaBroker, PathBuf)> {
     Some((broker, authority_file))
 }
 
+/// Creates a topic, writes a record and reads it.
+fn check_round_trip(name: &str, brokers: &BrokerConfig) {
+    let topic = topic_config(name);
+    ensure_topic(&topic, brokers).unwrap();
+    let mut writer = KafkaWriter::open(brokers, &topic.name).unwrap();
+    writer.send(LogPartition(1), RecordTag(7), &encode_number(7)).unwrap();
+    let mut delivered = BTreeSet::new();
+    wait_until("the record to be delivered", || {
+        collect_delivery_reports(&mut writer, &mut delivered);
+        delivered.len() == 1
+    });
+    let mut reader = KafkaReader::open(brokers, &topic.name).unwrap();
+    reader.read(LogPartition(1), ReadStart::Beginning).unwrap();
+    assert_eq!(read_numbers(&mut reader, 1), [7]);
+}
+
 #[test]
-fn records_are_delivered_over_a_broker_with_tls_and_password() {
+fn records_are_delivered_with_passwords_tokens_and_certificates() {
     let folder = tempfile::tempdir().unwrap();
-    let Some((broker, authority_file)) = start_broker("guarded", folder.path()) else {
+    let folder = folder.path();
+    let Some((broker, authority_file)) = start_broker("guarded", folder) else {
         return;
     };
-    let mechanisms = [
-        ("plain", SaslMechanism::Plain),
-        ("scram-256", SaslMechanism::ScramSha256),
-        ("scram-512", SaslMechanism::ScramSha512),
-    ];
-    for (name, mechanism) in mechanisms {
-        let brokers = broker_config(&broker, &authority_file, mechanism, PASSWORD);
-        let topic = topic_config(name);
-        ensure_topic(&topic, &brokers).unwrap();
-        let mut writer = KafkaWriter::open(&brokers, &topic.name).unwrap();
-        writer.send(LogPartition(1), RecordTag(7), &encode_number(7)).unwrap();
-        let mut delivered = BTreeSet::new();
-        wait_until("the record to be delivered", || {
-            collect_delivery_reports(&mut writer, &mut delivered);
-            delivered.len() == 1
-        });
-        let mut reader = KafkaReader::open(&brokers, &topic.name).unwrap();
-        reader.read(LogPartition(1), ReadStart::Beginning).unwrap();
-        assert_eq!(read_numbers(&mut reader, 1), [7]);
+    let with_password = |mechanism| broker_config(&broker, &authority_file, mechanism, PASSWORD);
+    let tls = BrokerTls { ca_file: Some(authority_file.clone()), client_certificate: None };
+    let with_token = |source| {
+        let login = TokenLogin { source, extensions: vec![("pool".into(), "eu".into())] };
+        let credentials = BrokerCredentials::Token(Box::new(login));
+        let security = BrokerSecurity::SaslSsl(tls.clone(), credentials);
+        BrokerConfig { security, ..BrokerConfig::plaintext(broker.address()) }
+    };
+    let with_token_file = |name: &str, token: &str| {
+        fs::write(folder.join(name), format!("{token}\n")).unwrap();
+        with_token(TokenSource::File(folder.join(name)))
+    };
+    let token_server = TokenServer::start();
+    let with_client_secret = |secret: &str| {
+        with_token(TokenSource::ClientCredentials(ClientCredentials {
+            token_url: token_server.url.clone(),
+            client_id: "atoll".into(),
+            client_secret: Secret(secret.into()),
+            scope: Some(SCOPE.into()),
+            ca_file: None,
+        }))
+    };
+    let with_certificate = |client_certificate| BrokerConfig {
+        security: BrokerSecurity::Ssl(BrokerTls { client_certificate, ..tls.clone() }),
+        ..BrokerConfig::plaintext(broker.mutual_tls_address())
+    };
+    let certificate = ClientCertificate {
+        certificate_file: folder.join("client.pem"),
+        key_file: folder.join("client.key"),
+    };
+    let compression = KafkaCompression::Gzip;
+    for (name, brokers) in [
+        ("plain", BrokerConfig { compression, ..with_password(SaslMechanism::Plain) }),
+        ("scram-256", with_password(SaslMechanism::ScramSha256)),
+        ("scram-512", with_password(SaslMechanism::ScramSha512)),
+        ("certificate", with_certificate(Some(certificate))),
+        ("token-file", with_token_file("valid", &create_token(3_600))),
+        ("client-credentials", with_client_secret(CLIENT_SECRET)),
+    ] {
+        check_round_trip(name, &brokers);
     }
+
+    // A client renews its token although nothing polls it.
+    let issued = token_server.issued_count();
+    let idle_reader = KafkaReader::open(&with_client_secret(CLIENT_SECRET), "none").unwrap();
+    wait_for("renewed tokens", || (token_server.issued_count() >= issued + 3).then_some(()));
+    drop(idle_reader);
+
     let other_folder = tempfile::tempdir().unwrap();
     let (other_authority, _) = create_certificates(other_folder.path());
+    let expired_token = create_token(-3_600);
+    let scram = SaslMechanism::ScramSha512;
     let refused = [
-        (
-            broker_config(&broker, &authority_file, SaslMechanism::ScramSha512, "another"),
-            "invalid credentials",
-        ),
-        (
-            broker_config(&broker, &other_authority, SaslMechanism::ScramSha512, PASSWORD),
-            "certificate verify failed",
-        ),
+        (broker_config(&broker, &authority_file, scram, "an0ther"), "invalid credentials"),
+        (broker_config(&broker, &other_authority, scram, PASSWORD), "certificate verify failed"),
         (BrokerConfig::plaintext(broker.address()), "brokers are down"),
+        (with_certificate(None), "certificate"),
+        (with_token_file("expired", &expired_token), "invalid_token"),
+        (with_token_file("damaged", "an0ther\u{e9}"), "a character that Kafka does not allow"),
+        (with_client_secret("an0ther"), "401 Unauthorized with invalid_client"),
     ];
-    for (brokers, reason) in refused {
-        let error = ensure_topic(&topic_config("refused"), &brokers).unwrap_err().to_string();
-        println!("{error}");
-        assert!(error.contains(reason) && !error.contains(PASSWORD), "{error}");
+    let secrets = [PASSWORD, "an0ther", &expired_token];
+    thread::scope(|scope| {
+        for (brokers, reason) in &refused {
+            scope.spawn(move || {
+                let error = ensure_topic(&topic_config("refused"), brokers).unwrap_err();
+                let text = format!("{error} {brokers:?}");
+                assert!(error.to_string().contains(reason), "{text}");
+                assert!(!secrets.iter().any(|secret| text.contains(secret)), "{text}");
+            });
+        }
+        check_sources(&broker, folder, &with_password(scram));
+    });
+}
+
+/// Sources read records and write dead letters with a token and with a certificate.
+fn check_sources(broker: &KafkaBroker, folder: &Path, brokers: &BrokerConfig) {
+    let topic = topic_config("sources");
+    ensure_topic(&topic, brokers).unwrap();
+    let mut writer = KafkaWriter::open(brokers, &topic.name).unwrap();
+    for record in [r#"{"id": 1, "n": "seven"}"#, r#"{"id": 2, "n": 7}"#] {
+        writer.send(LogPartition(1), RecordTag(7), &record.into()).unwrap();
+    }
+    let token_file = folder.join("of-source");
+    fs::write(&token_file, create_token(-3_600)).unwrap();
+    let node = SingleNode::start_with(|mut command| {
+        command
+            .env("ATOLL_KAFKA__TOKEN__BROKERS", format!("[\"{}\"]", broker.address()))
+            .env("ATOLL_KAFKA__TOKEN__SECURITY", "sasl_ssl")
+            .env("ATOLL_KAFKA__TOKEN__MECHANISM", "OAUTHBEARER")
+            .env("ATOLL_KAFKA__TOKEN__COMPRESSION", "gzip")
+            .env("ATOLL_KAFKA__TOKEN__CREDENTIALS", "lab")
+            .env("ATOLL_KAFKA__MUTUAL__BROKERS", format!("[\"{}\"]", broker.mutual_tls_address()))
+            .env("ATOLL_KAFKA__MUTUAL__SECURITY", "ssl")
+            .env("ATOLL_KAFKA__MUTUAL__CREDENTIALS", "lab")
+            .env("ATOLL_CREDENTIALS__LAB__TOKEN_FILE", &token_file)
+            .env("ATOLL_CREDENTIALS__LAB__CERTIFICATE_FILE", folder.join("client.pem"))
+            .env("ATOLL_CREDENTIALS__LAB__KEY_FILE", folder.join("client.key"))
+            .env("ATOLL_CREDENTIALS__LAB__CA_FILE", folder.join("ca.pem"));
+        command
+    });
+    node.apply(&format!(
+        "
+project: lab
+entities: [{{ name: thing, keys: [{{ name: id, type: int64 }}] }}]
+sources:
+  - {{ name: token, topic: {0}, brokers: token }}
+  - {{ name: mutual, topic: {0}, brokers: mutual }}
+views:
+  - {{ name: token, entity: thing, from: {{ source: token }}, features: [{{ name: n, type: int64 }}] }}
+  - {{ name: mutual, entity: thing, from: {{ source: mutual }}, features: [{{ name: n, type: int64 }}] }}
+",
+        topic.name
+    ));
+    let status = |source| node.atoll(&["ingest", "status", source]).expect_success();
+    wait_for("the expired token", || status("token").contains("invalid_token").then_some(()));
+    fs::write(&token_file, create_token(3_600)).unwrap();
+    for source in ["token", "mutual"] {
+        wait_for("the row", || (node.row(source, 2)["n"][0] == 7).then_some(()));
+        let letters = format!("atoll.dead.{source}");
+        let mut reader = KafkaReader::open(brokers, &letters).unwrap();
+        reader.read(LogPartition(0), ReadStart::Beginning).unwrap();
+        wait_until("the dead letter", || {
+            let events = reader.poll(Duration::from_millis(100));
+            events.iter().any(|event| matches!(event, LogReadEvent::Record { .. }))
+        });
     }
 }
 
