@@ -15,6 +15,7 @@ from deltalake import DeltaTable, write_deltalake
 from test_aggregate_sql import VALUES, look_up, write_stream_table
 from test_training_sql import REGION, REGIONS, SECOND, START, run_on_duckdb, to_plan
 
+from atoll import HistoryWarning
 from atoll import _messages as messages
 from atoll._data.features import NEVER
 from atoll._history.access import HistoryTable
@@ -31,6 +32,7 @@ from atoll._queries.stream_timeline import (
 )
 from atoll._queries.training_sql import Known, ViewRead
 from atoll._training.manifest import Manifest
+from atoll._training.outages import find_outages, warn_of_outages
 from atoll.errors import InvalidArgument
 
 KEY_COUNT = 12
@@ -192,6 +194,15 @@ def test_duckdb_equals_the_plain_count(
 ) -> None:
     monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
     histories.check(run_on_duckdb(histories.examples, new_read(known), histories.history), known)
+
+
+def test_examples_during_a_long_delay_cause_a_warning(histories: StreamHistories) -> None:
+    read = new_read("available")
+    outages = find_outages(read, histories.history, (at(1100), at(1700)))
+    assert outages == [(at(950), at(1201)), (at(1220), at(1400))]
+    with pytest.warns(HistoryWarning, match="and in 1 later period.* 5 examples may lack"):
+        warn_of_outages("clicks", outages, lambda periods: [2, 3])
+    assert find_outages(read, histories.history, (at(1500), at(1700))) == []
 
 
 def test_hidden_loads_and_needless_copies_are_not_read(histories: StreamHistories) -> None:

@@ -31,6 +31,7 @@ from ..errors import IncompleteHistory, InvalidArgument, NotFound, warn
 from .duckdb_engine import DuckDbEngine, open_database
 from .examples import Examples
 from .manifest import Manifest
+from .outages import find_outages, warn_of_outages
 from .skipped_events import warn_of_long_texts, warn_of_unmatched_filters
 from .spark_engine import SparkEngine, is_spark_frame
 from .training_set import TrainingSet
@@ -344,6 +345,8 @@ class TrainingJob:
             pending = [rule for rule in list_erasure_rules(read) if sources["erasures"].list_files()]
             erased_fields = {field for rule in pending for field in rule.blanked_fields}
             warn_of_unmatched_filters(read, select_row, erased_fields)
+            outages = find_outages(read, history, engine.period)
+            warn_of_outages(read.view.name, outages, engine.count_examples)
             # For a list that is applied, the plan and the build have said so.
             if self.definitions:
                 warn_of_long_texts(read, select_row)
