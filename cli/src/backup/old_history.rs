@@ -1,8 +1,8 @@
 //! Reads what a restore needs from the history of the backup's cluster: the erasures that were made after the backup, and
 //! the facts with which the new cluster copies the old tables.
 //!
-//! Erasures can also be in the histories of the clusters that were restored from the old one since. So each restore
-//! leaves the address of its new history in the old one.
+//! Erasures can also be in the histories of the clusters that have replaced the old one since. So a restore with
+//! `--replaces-original` leaves the address of its new history in the old one.
 
 use super::{last_events, open::Backup};
 use anyhow::{bail, ensure};
@@ -32,7 +32,7 @@ use std::{
 use tokio::time::sleep;
 use wire::v1;
 
-/// Enough for a restore drill every day for more than twenty years.
+/// Far more than the replacements of any cluster.
 const MAX_HISTORIES: usize = 10_000;
 
 /// How long the command waits for the copy of the old tables. The cluster serves meanwhile, and goes on without it.
@@ -157,7 +157,7 @@ pub(super) struct ListFile {
 }
 
 impl OldHistory {
-    /// Fails if the backup's cluster had a history, and errors prevent reading it in every region.
+    /// Fails if a history with later erasures is known to exist, and cannot be read.
     pub async fn find(backup: &Backup, moves: &[MovedHistory]) -> anyhow::Result<Self> {
         let old_urls: BTreeSet<_> = moves.iter().map(|moved| &moved.from).collect();
         ensure!(old_urls.len() == moves.len(), "name each old URL of --moved-history only once");
@@ -200,30 +200,48 @@ impl OldHistory {
         for moved in moves {
             moved.check(&original_places).await?;
         }
+        found.check_erasures_were_found(&own, &registry)?;
         if found.roots.is_empty() {
-            if let Some(problem) = found.warnings.first() {
-                bail!(
-                    "{problem}; without it, the restore brings back the people who were erased after the backup; give \
-                     this command access to that store, name a copy of it with --moved-history, or \
-                     add --skip-old-history and repeat these erasures"
-                );
-            }
-            let place = own.first().map(|folder| format!(" in {}", folder.url)).unwrap_or_default();
-            found.warnings.push(format!(
-                "the old cluster has no history{place}, so erasures that were made after the backup are NOT restored; repeat them. \
-                 Training sets begin at the restore, and for an aggregate view one window later. If the history \
-                 is now in another place, restore into a new cluster with --moved-history"
-            ));
+            found.warnings.push(
+                "the backup names no history, so erasures that were made after the backup are NOT \
+                 restored; repeat them. Training sets begin at the restore, and for an aggregate \
+                 view one window later"
+                    .into(),
+            );
         } else {
-            found.warn_of_missing_successors(&(&seen - &own));
+            found.check_successors_were_found(&(&seen - &own))?;
             found.warn_of_missing_parts(own);
             found.earlier.last_events = last_events::list(backup, &catalog).await?;
         }
         Ok(found)
     }
 
-    /// Each region archives all erasures of its cluster, so one folder of a cluster is enough.
-    fn warn_of_missing_successors(&mut self, successors: &BTreeSet<HistoryFolder>) {
+    /// Each region archives all erasures of its cluster, so one folder is enough, unless its region had stopped.
+    fn check_erasures_were_found(
+        &self,
+        own: &BTreeSet<HistoryFolder>,
+        registry: &Registry,
+    ) -> anyhow::Result<()> {
+        let was_running = |folder: &&HistoryFolder| {
+            registry.regions[&folder.region].state.is_required_for_operations()
+        };
+        let named: BTreeSet<_> = own.iter().filter(was_running).cloned().collect();
+        if named.is_empty() || named.iter().any(|folder| self.roots.contains_key(&folder.url)) {
+            return Ok(());
+        }
+        let missing = format!("the old cluster's history is missing from {}", join_urls(&named));
+        bail!(
+            "{}; without it, the restore brings back the people who were erased after the backup; \
+             give this command access to that store, name a copy of it with --moved-history, or add \
+             --skip-old-history and repeat these erasures",
+            self.warnings.first().unwrap_or(&missing)
+        )
+    }
+
+    fn check_successors_were_found(
+        &self,
+        successors: &BTreeSet<HistoryFolder>,
+    ) -> anyhow::Result<()> {
         fn cluster_of(folder: &HistoryFolder) -> Option<&str> {
             folder.url.rsplit('/').next()
         }
@@ -233,15 +251,16 @@ impl OldHistory {
             .filter(|folder| !found.contains(&cluster_of(folder)))
             .cloned()
             .collect();
-        if !missing.is_empty() {
-            self.warnings.push(format!(
-                "an earlier restore had its history in {}, which was not found, so the erasures that were made in that \
-                 cluster are NOT restored; repeat them, or restore into a new cluster with --moved-history. If that was \
-                 only a drill, delete its entry from the folder {} of the old history",
-                join_urls(&missing),
-                successors::FOLDER
-            ));
-        }
+        ensure!(
+            missing.is_empty(),
+            "a cluster that replaced the old one had its history in {}, which was not found; without \
+             it, the restore brings back the people who were erased in that cluster; name a copy of \
+             it with --moved-history, or delete its entry from the folder {} of the old history and \
+             repeat these erasures",
+            join_urls(&missing),
+            successors::FOLDER
+        );
+        Ok(())
     }
 
     fn warn_of_missing_parts(&mut self, own: BTreeSet<HistoryFolder>) {
@@ -507,14 +526,16 @@ fn describe_backup(backup: &Backup, registry: &Registry) -> EarlierHistory {
         stuck_tables: BTreeMap::new(),
     };
     let previous = registry.earlier_history.as_deref();
+    // Whatever replaces a copy must leave the copy's original alone too.
+    let replaced = if registry.is_copy { None } else { previous };
     EarlierHistory {
         regions: registry
             .regions
             .iter()
             .map(|(id, region)| (*id, describe_region(region)))
             .collect(),
-        related: previous.map(|previous| previous.related.clone()).unwrap_or_default(),
-        missing_urls: previous.map(|previous| previous.missing_urls.clone()).unwrap_or_default(),
+        related: replaced.map(|replaced| replaced.related.clone()).unwrap_or_default(),
+        missing_urls: replaced.map(|replaced| replaced.missing_urls.clone()).unwrap_or_default(),
         backup_began_millis: backup.manifest.began_at_us / 1_000,
         previous_restore_millis: previous
             .and_then(|previous| previous.restored_at_millis)

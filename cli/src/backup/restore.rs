@@ -66,6 +66,17 @@ pub enum RestoreError {
     Erasures(anyhow::Error),
 }
 
+/// How a backup is restored.
+#[derive(Debug, Clone, Copy)]
+pub struct RestoreOptions {
+    /// The number of shards that the cluster must have.
+    pub shards: Option<u32>,
+    /// Whether the backup's cluster is gone for good.
+    pub replaces_original: bool,
+    /// How long the cluster may take until it responds.
+    pub timeout: Duration,
+}
+
 /// The result of [`restore`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct RestoreSummary {
@@ -81,11 +92,10 @@ pub async fn restore(
     backup: &Backup,
     old_history: &OldHistory,
     gateways: &GatewayClient,
-    shards: Option<u32>,
-    timeout: Duration,
+    options: RestoreOptions,
     mut progress: impl FnMut(usize, usize, u64),
 ) -> Result<RestoreSummary, RestoreError> {
-    let mut state = begin_restore(backup, old_history, gateways, shards, timeout).await?;
+    let mut state = begin_restore(backup, old_history, gateways, options).await?;
     let parts = &backup.manifest.parts;
     let resumed_parts = state.loaded_parts as usize;
     // They come first, so the erased rows of the backup are never stored.
@@ -118,8 +128,7 @@ async fn begin_restore(
     backup: &Backup,
     old_history: &OldHistory,
     gateways: &GatewayClient,
-    shards: Option<u32>,
-    timeout: Duration,
+    options: RestoreOptions,
 ) -> Result<v1::RestoreState, RestoreError> {
     let (mut registry, mut definitions) = backup.definitions().await?;
     if old_history.complete_definitions(&mut definitions) {
@@ -130,12 +139,12 @@ async fn begin_restore(
         parts: backup.manifest.parts.len() as u32,
         latest_hlc: backup.manifest.latest_hlc,
         registry,
-        shards,
+        shards: options.shards,
         request_id: request_id::to_bytes(request_id::new_request_id()),
-        replaces_original: false,
+        replaces_original: options.replaces_original,
     };
     let send = || gateways.begin_restore(request.clone(), CHANGE_DEADLINE);
-    Ok(retry(timeout, send).await?)
+    Ok(retry(options.timeout, send).await?)
 }
 
 /// Loads a part. Returns the number of its rows.

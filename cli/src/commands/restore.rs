@@ -9,7 +9,7 @@ use crate::{
     backup::{
         old_history::{MovedHistory, OldHistory},
         open::Backup,
-        restore,
+        restore::{self, RestoreOptions},
     },
     commands::apply::confirm,
     output::PartProgress,
@@ -67,6 +67,13 @@ pub struct RestoreArguments {
     /// and regions that are recorded in the backup
     #[arg(long, value_name = "FILE", requires = "at")]
     pub config: Option<PathBuf>,
+
+    /// Declare that the backup's cluster is gone for good. The new cluster takes over its Kafka
+    /// consumer groups and topics and erases people from its history, and later restores of its
+    /// backups repeat those erasures. Without this option, the new cluster is a copy that changes
+    /// nothing of the original
+    #[arg(long)]
+    pub replaces_original: bool,
 
     /// Restore without the old cluster's history. Data that was erased after the backup comes back,
     /// and training sets only cover the time since the restore. Erasures in the new cluster are not
@@ -130,15 +137,16 @@ pub async fn run(
         None => Arc::clone(&context.gateways),
     };
     let mut progress = PartProgress::new(context.output, "parts");
-    let restored = restore::restore(
-        &backup,
-        &old_history,
-        &gateways,
-        arguments.shards.map(u32::from),
+    let options = RestoreOptions {
+        shards: arguments.shards.map(u32::from),
+        replaces_original: arguments.replaces_original,
         timeout,
-        |completed, total, rows| progress.show(completed as u64, total as u64, rows),
-    )
-    .await;
+    };
+    let restored =
+        restore::restore(&backup, &old_history, &gateways, options, |completed, total, rows| {
+            progress.show(completed as u64, total as u64, rows)
+        })
+        .await;
     progress.end();
     let restored = restored.map_err(|error| match &secure_cluster {
         Some(secure_cluster) => {
@@ -149,7 +157,9 @@ pub async fn run(
     })?;
     let mut warnings = old_history.warnings.clone();
     warnings.extend(stream_warning);
-    if let Err(error) = old_history.record_successor(&gateways).await {
+    if arguments.replaces_original
+        && let Err(error) = old_history.record_successor(&gateways).await
+    {
         warnings.push(format!(
             "could not link the old history to the new cluster, so if this backup is restored \
              again, it will lack the erasures of the new cluster: {error:#}"
@@ -184,6 +194,12 @@ pub async fn run(
                 "\nthat history ends at {end}; repeat any erasure that was made later"
             ));
         }
+        if !arguments.replaces_original {
+            text.push_str(
+                "\nthis cluster is a copy, so erasures do not pass between it and the original; \
+                 after a disaster, restore with --replaces-original",
+            );
+        }
         for warning in &warnings {
             text.push_str(&format!("\nwarning: {warning}"));
         }
@@ -213,8 +229,8 @@ pub async fn run(
     Ok(())
 }
 
-/// The restore cannot be repeated in this cluster. Scripts go on, because after a disaster the
-/// history may be lost.
+/// The restore cannot be repeated in this cluster. Scripts go on, because no other attempt could
+/// find more erasures.
 fn confirm_warnings(warnings: &[String]) -> anyhow::Result<()> {
     if !warnings.is_empty() && io::stdin().is_terminal() && io::stderr().is_terminal() {
         confirm(&format!("warning: {}\nRestore anyway?", warnings.join("\nwarning: ")))?;
@@ -239,13 +255,18 @@ async fn initialize_cluster(
     peer_address: &str,
     arguments: &RestoreArguments,
 ) -> anyhow::Result<Option<InitializedCluster>> {
+    let (_, registry) = backup.definitions().await?;
     let mut config: ClusterConfig = match &arguments.config {
         Some(file) => config::load(file, std::iter::empty())?.0,
-        None => {
-            let (_, registry) = backup.definitions().await?;
-            restore::template_from_registry(&registry)?
-        }
+        None => restore::template_from_registry(&registry)?,
     };
+    // The new cluster checks this too, but it opens its topics before that.
+    if !arguments.replaces_original {
+        let kafka = config.regions.iter().filter_map(|region| region.kafka.as_ref());
+        let brokers = kafka.flat_map(|kafka| &kafka.brokers);
+        let cluster = &config.cluster;
+        registry.check_copy_has_own_topics(&cluster.name, cluster.transport, brokers)?;
+    }
     if let Some(shards) = arguments.shards {
         config.cluster.shards = shards;
     }
@@ -345,6 +366,9 @@ impl SecureCluster {
         for moved in &arguments.moved_history {
             options += &format!(" --moved-history {}", quote_for_shell(&moved.to_string()));
         }
+        if arguments.replaces_original {
+            options += " --replaces-original";
+        }
         if arguments.skip_old_history {
             options += " --skip-old-history";
         }
@@ -365,7 +389,9 @@ mod tests {
     fn suggested_command_keeps_the_options_for_the_old_history() {
         let cluster =
             SecureCluster { gateway: "https://eu:6570".into(), secrets: "secrets".into() };
-        for options in ["--skip-old-history", "--moved-history s3://lost=s3://replica"] {
+        for options in
+            ["--replaces-original --skip-old-history", "--moved-history s3://lost=s3://replica"]
+        {
             let line = format!("restore --from s3://backups/1 {options}");
             let parser = RestoreArguments::augment_args(clap::Command::new("restore"));
             let arguments =

@@ -1,12 +1,12 @@
-//! Each restore leaves the address of its new history in the old one. Later restores find the new cluster's erasures by
-//! it, and the old cluster finds the copy of its tables that a drill has left behind.
+//! A cluster that replaces another one leaves the address of its history in the old one. Later restores find the new
+//! cluster's erasures by it.
 
 use anyhow::Context as _;
 use net::object_location::ObjectLocation;
 use registry::earlier_history::HistoryFolder;
 use std::collections::BTreeSet;
 
-/// The folder with one object for each cluster that was restored from a backup of this one.
+/// The folder with one object for each cluster that has replaced this one.
 pub const FOLDER: &str = "restored-into";
 
 pub async fn add(

@@ -17,6 +17,7 @@ use std::sync::Arc;
 pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
 pub(crate) const LOOKUP_ID: &str = "_lookup_id";
 pub(crate) const LOOKUP_ROW: &str = "_row";
+pub(crate) const LOOKUP_REGION: &str = "_region";
 pub(crate) const REQUEST: &str = "_request";
 pub(crate) const REQUEST_ID: &str = "_request_id";
 pub(crate) const WRITE_TIME: &str = "_write_time";
@@ -225,7 +226,7 @@ impl TableDefinition {
             (LOOKUP_ROW, DataType::Int32),
             ("_service", DataType::Utf8),
             ("_role", DataType::Utf8),
-            ("_region", DataType::Int32),
+            (LOOKUP_REGION, DataType::Int32),
             (REVISION, DataType::Int64),
             ("_staleness_us", DataType::Int64),
             ("_ttl_us", DataType::Int64),

@@ -4,6 +4,7 @@
 //! One commit adds all files that one old region had in a table, together with a transaction that says so. Training sets
 //! look for that transaction. The copy is a step of the maintenance, so no erasure is applied to a table meanwhile.
 
+mod lookups;
 mod stream;
 mod translation;
 
@@ -23,7 +24,7 @@ use crate::{
     reading::read_gaps,
     run_in_background,
     store_move::open_present_folder,
-    table::{TableDefinition, list_paths_to_read},
+    table::{TableDefinition, TableId, list_paths_to_read},
     view_record::read_cutover,
 };
 use anyhow::{Context as _, bail, ensure};
@@ -77,18 +78,29 @@ pub(super) async fn copy_tables(history: &History, pause_at: Instant) -> anyhow:
                 Ok(true) if Instant::now() > pause_at => return Ok(()),
                 Ok(_) => {}
                 Err(error) => {
-                    let problem = format!(
-                        "the history of view {} from before the restore cannot be copied: {error:#}",
-                        view.definition.label()
-                    );
-                    tracing::warn!("{problem}");
-                    state = CopyState::Failed(problem);
+                    let what = format!("the history of view {}", view.definition.label());
+                    state = report_failure(&what, &error);
                 }
             }
         }
     }
+    match lookups::copy_all(history, &catalog, earlier, restored_at_millis, pause_at).await {
+        Ok(lookups::Progress::Complete) => {}
+        Ok(lookups::Progress::Paused) => return Ok(()),
+        Err(error) if state == CopyState::Complete => {
+            state = report_failure("the logged lookups", &error);
+        }
+        // The failure of a view's changes matters more, and probably has the same cause.
+        Err(_) => {}
+    }
     history.propose(ArchiveCommand::RecordCopy(state)).await??;
     Ok(())
+}
+
+fn report_failure(what: &str, error: &anyhow::Error) -> CopyState {
+    let problem = format!("{what} from before the restore cannot be copied: {error:#}");
+    tracing::warn!("{problem}");
+    CopyState::Failed(problem)
 }
 
 /// The copy of one old region's files of one view.
@@ -260,16 +272,7 @@ impl TableCopy<'_> {
         while !lists.is_empty() {
             let erasures = read_next_erasures(self.history, &mut lists, &definition).await?;
             let filter: RowFilter = Arc::new(move |_, _, batch| erasures.find_remaining(batch));
-            for file in std::mem::take(copies) {
-                if target.would_lose_rows(&file, &filter).await? {
-                    let (_, remaining) =
-                        target.rewrite(std::slice::from_ref(&file), Some(&filter)).await?;
-                    copies.extend(remaining);
-                    target.table.folder.join(&file.path).delete().await?;
-                } else {
-                    copies.push(file);
-                }
-            }
+            remove_rows(target, copies, &filter).await?;
         }
         Ok(last_deletion_millis)
     }
@@ -480,13 +483,21 @@ impl TableCopy<'_> {
             if snapshot.transactions.contains_key(&app_id) {
                 return Ok(());
             }
+            // Only a table of logged lookups begins with its first rows.
+            let is_new =
+                snapshot.version.is_none() && matches!(target.definition.id, TableId::Lookups(_));
             ensure!(
-                snapshot.version.is_some()
+                (snapshot.version.is_some() || is_new)
                     && began.began_at_millis >= target.owner.fence(snapshot)
                     && applied == AppliedErasures::read(&scope, snapshot),
                 "the table has changed meanwhile"
             );
             let mut actions: Vec<_> = copies.iter().cloned().map(Action::Add).collect();
+            if is_new {
+                let id = self.history.entropy.bits();
+                let metadata = Metadata::new(&target.definition, id, self.history.now_millis());
+                actions.insert(0, Action::MetaData(metadata));
+            }
             actions.push(Action::Txn(Transaction { app_id: app_id.clone(), version: 1 }));
             if target.table.commit("WRITE", actions, self.history.now_millis()).await? {
                 return Ok(());
@@ -494,6 +505,24 @@ impl TableCopy<'_> {
         }
         bail!("other writers keep committing to {}", target.table.folder.url())
     }
+}
+
+/// Rewrites uploaded copies that no commit lists yet.
+async fn remove_rows(
+    target: &mut TableMaintenance,
+    copies: &mut Vec<AddFile>,
+    filter: &RowFilter,
+) -> anyhow::Result<()> {
+    for file in std::mem::take(copies) {
+        if target.would_lose_rows(&file, filter).await? {
+            let (_, remaining) = target.rewrite(std::slice::from_ref(&file), Some(filter)).await?;
+            copies.extend(remaining);
+            target.table.folder.join(&file.path).delete().await?;
+        } else {
+            copies.push(file);
+        }
+    }
+    Ok(())
 }
 
 async fn download(source: &Source, file: &AddFile) -> anyhow::Result<Bytes> {

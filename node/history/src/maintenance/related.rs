@@ -1,7 +1,7 @@
-//! Finds the tables that a cluster erases in besides its own: those of the clusters that it was restored from, and of
-//! those that were restored from it. Once such a cluster has stopped, nobody else would remove a person from them.
+//! Finds the tables that a cluster erases in besides its own: those of the clusters that it has replaced, and of those
+//! that have replaced it. Once such a cluster has stopped, nobody else would remove a person from them.
 //!
-//! A restore can also be a drill, or a copy for tests. Then the original keeps running, and its tables are left alone.
+//! A copy has replaced no cluster. The tables of a cluster that still runs are left alone, whatever a restore has declared.
 
 use super::to_millis;
 use crate::{History, RegionRecord, ViewRecord, batch::MANIFESTS, data_file::FileName};
@@ -34,9 +34,9 @@ pub(super) fn list_assigned(
         let namesake = holders().find(|region| region.settings.name == folder.region_name);
         namesake.or_else(|| holders().next()).is_some_and(|region| region.id == own)
     };
-    registry
-        .earlier_history
-        .iter()
+    let replaced = if registry.is_copy { None } else { registry.earlier_history.as_deref() };
+    replaced
+        .into_iter()
         .flat_map(|earlier| &earlier.related)
         .chain(successors)
         .filter(is_assigned)

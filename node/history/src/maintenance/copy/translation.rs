@@ -225,7 +225,7 @@ fn widen(field: &Field) -> Field {
 }
 
 /// Undoes a widening. That loses nothing, because only the rows from before it are copied.
-fn narrow(column: &ArrayRef, field: &Field) -> Option<ArrayRef> {
+pub(super) fn narrow(column: &ArrayRef, field: &Field) -> Option<ArrayRef> {
     match (column.data_type(), field.data_type()) {
         (DataType::Int64, DataType::Int32) => Some(Arc::new(
             column.as_primitive::<Int64Type>().unary::<_, Int32Type>(|value| value as i32),
