@@ -161,6 +161,8 @@ pub struct DataFileWriter {
     rows: u64,
     /// The smallest and the largest value of each column with statistics.
     ranges: BTreeMap<&'static str, (i64, i64)>,
+    /// Without these, a reader may assume that a column with a range has no nulls.
+    null_counts: BTreeMap<&'static str, usize>,
     first_erasure_micros: Option<i64>,
     /// By origin and schema version.
     last_event_micros: BTreeMap<(i32, i32), i64>,
@@ -270,6 +272,7 @@ impl DataFileWriter {
             schema_version: table.schema_version,
             rows: 0,
             ranges: BTreeMap::new(),
+            null_counts: BTreeMap::new(),
             first_erasure_micros: None,
             last_event_micros: BTreeMap::new(),
             event_class: None,
@@ -289,6 +292,12 @@ impl DataFileWriter {
                 let (min, max) = self.ranges.entry(name).or_insert((*time, *time));
                 *min = *time.min(min);
                 *max = *time.max(max);
+            }
+        }
+        for name in COLUMNS_WITH_STATISTICS.into_iter().chain([ORIGIN, ARCHIVED_BY, IS_COPY, LOAD])
+        {
+            if let Some(column) = batch.column_by_name(name) {
+                *self.null_counts.entry(name).or_default() += column.null_count();
             }
         }
         if let Some((erased, known)) = batch.column_by_name(ERASED).zip(times(batch, KNOWN_TIME)) {
@@ -340,13 +349,15 @@ impl DataFileWriter {
             class.add_statistics(&mut minima);
             class.add_statistics(&mut maxima);
         }
+        let mut null_counts = self.null_counts;
+        null_counts.retain(|column, _| minima.get(*column).is_some());
         let bytes = Bytes::from(writer.into_inner()?);
         let mut add = AddFile {
             path: format!("{name}.parquet"),
             size: bytes.len() as u64,
             modification_time: name.began_at_millis,
             data_change: true,
-            stats: json!({ "numRecords": self.rows, "minValues": minima, "maxValues": maxima })
+            stats: json!({ "numRecords": self.rows, "minValues": minima, "maxValues": maxima, "nullCount": null_counts })
                 .to_string(),
             ..AddFile::default()
         };

@@ -185,6 +185,8 @@ pub struct History {
     pub erasure_cache: stream_erasure::ErasureCache,
     /// The result of the last maintenance on this node that reached all tables.
     pub erasure_progress: watch::Sender<Option<ErasureProgress>>,
+    /// Why the last maintenance on this node has failed, if it has.
+    pub maintenance_problem: watch::Sender<Option<String>>,
     pub counters: HistoryCounters,
     pub encode_event_table: EventTableEncoder,
     pub injected_bug: BugInjection,

@@ -19,6 +19,7 @@ pub mod rows;
 #[cfg(test)]
 mod tests;
 mod vacuum;
+mod widening;
 
 use crate::{
     ErasureFile, History, HistoryConfig,
@@ -66,6 +67,7 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let mut next_copy = Instant::now();
     let mut copy_backoff = Backoff::new(CHECK_INTERVAL, period);
     let mut recorded_revision = Revision(0);
+    let mut widened_count = widening::count_widened_features(&history.shards.catalog());
     loop {
         sleep(next_round.saturating_duration_since(Instant::now()).min(CHECK_INTERVAL)).await;
         // Files are deleted by their age, so only a clock that agrees with the region's counts.
@@ -78,8 +80,14 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
             copy::copy_tables(&history, Instant::now() + period).await?;
             next_copy = Instant::now() + copy_backoff.next_pause();
         }
-        if Instant::now() >= next_round {
-            maintain_tables(&history, &mut recorded_revision).await?;
+        // Other programs can misread a table until its older files have the wider type.
+        let previous_count = widened_count;
+        widened_count = widening::count_widened_features(&history.shards.catalog());
+        if Instant::now() >= next_round || widened_count > previous_count {
+            if let Err(error) = maintain_tables(&history, &mut recorded_revision).await {
+                history.maintenance_problem.send_replace(Some(format!("{error:#}")));
+                return Err(error);
+            }
             next_round = Instant::now() + period;
         }
     }

@@ -56,6 +56,7 @@ fn open(node: &Node, region: &Region) -> Option<History> {
         started_at_millis: components.clock.now().wall_millis(),
         lookup_log: Arc::clone(&node.history.lookup_log),
         erasure_progress: Default::default(),
+        maintenance_problem: Default::default(),
         counters: Default::default(),
         encode_event_table: migrate::events::encode_logged_events,
         injected_bug: components.injected_bug,

@@ -10,6 +10,7 @@ use super::{
     related::{self, Activity},
     retention::{self, RetentionPolicy},
     rows::{Erasures, find_other_lookups},
+    widening,
 };
 use crate::{
     ErasureFile, History,
@@ -51,6 +52,8 @@ struct Round<'a> {
     blanked_streams: BTreeSet<ViewId>,
     /// `None` once a step has failed, because its table may then still have any key.
     progress: Option<ErasureProgress>,
+    /// The first error of this round.
+    problem: Option<String>,
 }
 
 /// The tables of one region in one history.
@@ -82,6 +85,7 @@ pub(super) async fn maintain_all(
         settled_before,
         lists: BTreeMap::new(),
         blanked_streams: BTreeSet::new(),
+        problem: None,
         progress: Some(ErasureProgress::new(archive, history.started_at_millis)),
     };
     let mut own = Tables { related: None, views: Vec::new() };
@@ -123,6 +127,7 @@ pub(super) async fn maintain_all(
             round.report(&path, error);
         }
     }
+    history.maintenance_problem.send_replace(round.problem);
     sizes
 }
 
@@ -130,6 +135,7 @@ impl Round<'_> {
     fn report(&mut self, path: &str, error: anyhow::Error) {
         self.progress = None;
         tracing::warn!(path, "the maintenance of a table of the history failed: {error:#}");
+        self.problem.get_or_insert_with(|| format!("{path}: {error:#}"));
         record_error(error.context(format!("maintain {path}")));
     }
 
@@ -180,12 +186,15 @@ impl Round<'_> {
     }
 
     /// Runs all steps on the two tables of a view, and returns their size. Those of a dropped view only lose their
-    /// erased keys.
+    /// erased keys, and get the wider types.
     async fn maintain_view(&mut self, own: &Tables, view: &CatalogView) -> anyhow::Result<u64> {
         let mut tables = self.erase(own, view).await?;
         if self.catalog.current_view(view.definition.id).is_some() {
             self.expire_and_compact(view, &mut tables).await?;
         }
+        let narrow_versions = widening::list_narrow_versions(&view.definition);
+        tables.changes.widen(&narrow_versions).await?;
+        tables.lookups.widen(&narrow_versions).await?;
         Ok(tables.changes.own_bytes() + tables.lookups.own_bytes())
     }
 

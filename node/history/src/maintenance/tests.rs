@@ -110,6 +110,45 @@ impl Fixture {
 }
 
 #[tokio::test]
+async fn each_column_with_a_range_has_a_null_count() {
+    let rows = [change(7, 1, json!({})), change(8, 2, json!({ "event_time": null }))];
+    let file = Fixture::new().await.upload(1, 0, &rows).await;
+    let stats: Value = serde_json::from_str(&file.stats).unwrap();
+    assert_eq!(stats["nullCount"], json!({ "event_time": 1, "_known_time": 0 }));
+}
+
+#[tokio::test]
+async fn widening_rewrites_each_file_with_the_narrower_type_once() {
+    use arrow_schema::{DataType, Field, Schema};
+    use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+
+    // Version 2 adds the feature, and version 3 widens it.
+    let mut fixture = Fixture::new().await;
+    for (version, ty) in [(1, None), (2, Some(DataType::Int32)), (3, Some(DataType::Int64))] {
+        let table = view_table();
+        let mut fields = table.schema.fields().to_vec();
+        fields.extend(ty.map(|ty| Arc::new(Field::new("c", ty, true))));
+        let schema = Arc::new(Schema::new(fields));
+        fixture.definition = Arc::new(TableDefinition { schema, schema_version: version, ..table });
+        let row = if version == 1 { json!({}) } else { json!({ "c": version }) };
+        fixture.add(1, 0, &[change(version.into(), 1, row)]).await;
+    }
+    let narrow_versions = 2..3;
+    for day in [1, 2] {
+        let mut maintenance = fixture.on_day(day).await;
+        maintenance.widen(std::slice::from_ref(&narrow_versions)).await.unwrap();
+        assert_eq!(maintenance.table.snapshot.removed.len(), 1);
+        for file in maintenance.own_files() {
+            let bytes = maintenance.download(&file).await.unwrap();
+            let reader = ParquetRecordBatchReaderBuilder::try_new(bytes).unwrap();
+            let column = reader.schema().field_with_name("c");
+            assert!(column.ok().is_none_or(|column| *column.data_type() == DataType::Int64));
+        }
+    }
+    assert_eq!(fixture.table_rows().await, [(1, 1), (2, 1), (3, 1)]);
+}
+
+#[tokio::test]
 async fn erasure_removes_the_key_from_all_files_of_the_region_but_not_what_was_written_later() {
     let fixture = Fixture::new().await;
     let a = || json!({ "a": 1 });
