@@ -97,6 +97,12 @@ fn format_status(status: &HistoryStatusResponse) -> String {
         ["region", "complete through", "problem"],
         status.regions.iter().map(region),
     )];
+    for region in status.regions.iter().filter(|region| !region.maintenance_problem.is_empty()) {
+        parts.push(format!(
+            "the last maintenance in region {} failed: {}",
+            region.name, region.maintenance_problem
+        ));
+    }
     if !status.tables.is_empty() {
         parts.push(format_table(
             ["project", "view", "regions", "Delta table"],

@@ -1,6 +1,7 @@
 //! Reports and flushes the history of all regions, and adds backfills to it.
 
 mod flush_limit;
+pub mod maintenance;
 pub mod object_store;
 pub mod sharing;
 
@@ -501,7 +502,15 @@ impl AdminCallHandler<v1::HistoryStatusRequest> for HistoryHandler {
         context: &AdminContext,
         request: v1::HistoryStatusRequest,
     ) -> Result<v1::HistoryStatusResponse, ApiError> {
-        self.report_history(context, &request.project, None, Vec::new()).await
+        let (status, mut problems) = tokio::join!(
+            self.report_history(context, &request.project, None, Vec::new()),
+            self.node.list_maintenance_problems(&context.caller)
+        );
+        let mut status = status?;
+        for region in &mut status.regions {
+            region.maintenance_problem = problems.remove(&region.name).unwrap_or_default();
+        }
+        Ok(status)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
         erasures::{CheckErasedFiles, ErasureHandler, FindListEntries, ReportErasures},
         history::{
             ArchiveLookups, ArchiveReporter, ErasureFinder, HistoryHandler, ReportArchive,
+            maintenance::ReportMaintenance,
             object_store::{ObjectStoreHandler, ProbeStore},
             sharing::{AccessTable, SharingHandler},
         },
@@ -388,6 +389,7 @@ fn answer_other_nodes(peers: &Dispatcher, handlers: &CallHandlers) {
 fn answer_about_history(node: &Arc<Node>) {
     node.peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
     node.peers.register::<ArchiveLookups>(ArchiveReporter(Arc::downgrade(node)));
+    node.peers.register::<ReportMaintenance>(ArchiveReporter(Arc::downgrade(node)));
     node.peers.register(ErasureFinder(Arc::downgrade(node)));
 }
 
