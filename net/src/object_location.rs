@@ -38,6 +38,8 @@ use std::{
 const PART_BYTES: usize = 8 << 20;
 /// How many parts of one object are transferred at once.
 const PARTS_IN_FLIGHT: usize = 4;
+/// How often a conditional write is tried while the store reports concurrent writes.
+const MAX_CONFLICTS: usize = 5;
 /// Without a private key, each signature for Google's store is a request. Azure needs one request
 /// for each group of URLs.
 const URLS_SIGNED_IN_SEQUENCE: usize = 10;
@@ -70,6 +72,9 @@ pub enum ObjectStoreError {
     /// The object store returned an error, or its configuration in the environment is invalid.
     #[error("cannot use {url}: {}{}", describe(.cause), settings_hint(.url))]
     Store { url: String, cause: object_store::Error },
+    /// The store keeps refusing a new object, although no object with its name exists.
+    #[error("cannot create {0}, because the store reports concurrent writes; try again")]
+    Conflict(String),
     /// The environment has a key for S3 that would not be used.
     #[error("{key} is set, and would be ignored; also set AWS_SERVER_SIDE_ENCRYPTION={kind}")]
     UnusedKey { key: &'static str, kind: &'static str },
@@ -300,11 +305,24 @@ impl ObjectLocation {
     /// Writes the object unless it exists. Returns false if it did, which may be the work of a retry
     /// of this very call.
     pub async fn put_if_absent(&self, bytes: Bytes) -> Result<bool, ObjectStoreError> {
-        match self.store.put_opts(&self.path, bytes.into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(self.store_error(error)),
+        for _ in 0..MAX_CONFLICTS {
+            match self
+                .store
+                .put_opts(&self.path, bytes.clone().into(), PutMode::Create.into())
+                .await
+            {
+                Ok(_) => return Ok(true),
+                Err(object_store::Error::AlreadyExists { .. }) => {}
+                Err(error) => return Err(self.store_error(error)),
+            }
+            // The library reports the same error if S3 asks for a retry because of a concurrent write.
+            match self.store.head(&self.path).await {
+                Ok(_) => return Ok(false),
+                Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(self.store_error(error)),
+            }
         }
+        Err(ObjectStoreError::Conflict(self.url.clone()))
     }
 
     /// Reads the object into memory, or returns `None` if it does not exist. Meant for small
