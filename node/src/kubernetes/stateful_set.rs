@@ -30,7 +30,7 @@ use std::{
 };
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use wire::v1::SetObjectStoreRequest;
 
@@ -42,6 +42,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long a stop waits for the API server before it assumes that the pod is only restarted.
 const STOP_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a stop waits for a 401 to pass. The API server also answers 401 if it merely fails to
+/// look up the service account.
+const UNAUTHORIZED_PATIENCE: Duration = Duration::from_secs(20);
 
 /// A pod without a cluster, and what it needs to create one.
 pub struct Founder {
@@ -246,13 +250,7 @@ impl StatefulSet {
             Ok(set) if set["metadata"]["deletionTimestamp"].is_null() => {
                 Ok(set["spec"]["replicas"].as_u64().unwrap_or(0))
             }
-            // An uninstall also deletes the service account.
-            Err(error)
-                if !error.has_status(StatusCode::NOT_FOUND)
-                    && !error.has_status(StatusCode::UNAUTHORIZED) =>
-            {
-                Err(error)
-            }
+            Err(error) if !error.has_status(StatusCode::NOT_FOUND) => Err(error),
             Ok(_) | Err(_) => Ok(0),
         }
     }
@@ -272,7 +270,7 @@ impl StatefulSet {
             safe_stop.wait_until_safe().await;
         };
         let stop_together = async {
-            while !matches!(self.count_replicas().await, Ok(0)) {
+            while count_for_stop(|| self.count_replicas()).await != Some(0) {
                 sleep(CHECK_INTERVAL).await;
             }
             tracing::info!("the StatefulSet wants no pods, so this one waits for no other");
@@ -284,9 +282,25 @@ impl StatefulSet {
     }
 
     async fn is_surplus_now(&self, me: &RegisteredNode) -> bool {
-        let replicas = timeout(STOP_QUERY_TIMEOUT, self.count_replicas()).await;
-        matches!(replicas, Ok(Ok(replicas)) if self.is_surplus(me, replicas))
+        let replicas = count_for_stop(|| self.count_replicas()).await;
+        replicas.is_some_and(|replicas| self.is_surplus(me, replicas))
     }
+}
+
+/// Returns the number of wanted pods, or `None` if the API server does not say. An uninstall also
+/// deletes the service account, so a lasting 401 counts as 0.
+async fn count_for_stop<Count: Future<Output = Result<u64, ApiServerError>>>(
+    count_replicas: impl Fn() -> Count,
+) -> Option<u64> {
+    let started = Instant::now();
+    while started.elapsed() < UNAUTHORIZED_PATIENCE {
+        match timeout(STOP_QUERY_TIMEOUT, count_replicas()).await.ok()? {
+            Err(error) if error.has_status(StatusCode::UNAUTHORIZED) => {}
+            result => return result.ok(),
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    Some(0)
 }
 
 /// Begins the drain of this node unless it has begun. Returns whether it is complete.
@@ -325,5 +339,24 @@ async fn end_drain(regional: MetadataGroup<Placement>, me: peer::LocalNode) {
     while let Err(error) = departures::propose(&regional, &command).await {
         record_error(error);
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_lasting_401_means_that_the_region_was_uninstalled() {
+        for (refused_seconds, expected) in [(10, 3), (3_600, 0)] {
+            let started = Instant::now();
+            let count_replicas = || async move {
+                if started.elapsed().as_secs() < refused_seconds {
+                    return Err(ApiServerError::Refused(StatusCode::UNAUTHORIZED, String::new()));
+                }
+                Ok(3)
+            };
+            assert_eq!(count_for_stop(count_replicas).await, Some(expected));
+        }
     }
 }
