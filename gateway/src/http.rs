@@ -31,7 +31,7 @@ mod write;
 pub use access_control::check_origin;
 pub use endpoints::document;
 pub use local_hosts::accept_only_local_hosts;
-pub use server::serve;
+pub use server::{DEFAULT_IDLE_TIMEOUT, serve};
 
 use crate::{
     Gateway, Readiness,

@@ -102,11 +102,14 @@ impl SharedListener {
         &self,
         router: Router,
         max_connections: usize,
+        idle_timeout: std::time::Duration,
         stop: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, ()> {
         let listener = HttpListener(self.clone());
         Box::pin(async move {
-            if let Err(error) = crate::http::serve(router, listener, max_connections, stop).await {
+            if let Err(error) =
+                crate::http::serve(router, listener, max_connections, idle_timeout, stop).await
+            {
                 tracing::error!(%error, "the HTTP server failed; clients can no longer connect to it");
             }
         })

@@ -8,7 +8,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use net::connection_limits::{
-    ConnectionSlot, ConnectionTasks, OPEN_TIMEOUT, OpenTimeoutConnection, WriteTimeoutConnection,
+    ConnectionSlot, ConnectionTasks, OpenTimeoutConnection, WriteTimeoutConnection,
 };
 use std::{fmt::Debug, future::Future, io, pin::pin, sync::Arc, time::Duration};
 use tokio::{
@@ -17,9 +17,9 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a client may take to send the headers of a request, and how long an idle connection may
-/// wait for the next one.
-const HEADER_TIMEOUT: Duration = OPEN_TIMEOUT;
+/// How long an idle HTTP/1 connection waits for the headers of the next request. AWS's load balancer
+/// and nginx keep theirs for 60 seconds, and a request fails if the server closes just then.
+pub const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// The interval of pings on an idle HTTP/2 connection, and the time that the client has to answer
 /// one.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -37,6 +37,7 @@ pub async fn serve<L>(
     router: Router,
     mut listener: L,
     max_connections: usize,
+    idle_timeout: Duration,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()>
 where
@@ -63,7 +64,7 @@ where
         };
         let router = router.clone();
         let stop_receiver = stop_receiver.clone();
-        slot.spawn(|slot| serve_connection(router, connection, slot, stop_receiver));
+        slot.spawn(|slot| serve_connection(router, connection, slot, idle_timeout, stop_receiver));
     }
     drop((listener, stop_receiver));
     // Each connection holds a receiver. When the last receiver is dropped, all calls are complete.
@@ -76,12 +77,13 @@ async fn serve_connection<C>(
     router: Router,
     connection: C,
     slot: Arc<ConnectionSlot>,
+    idle_timeout: Duration,
     mut stop_receiver: watch::Receiver<()>,
 ) where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(idle_timeout);
     builder
         .http2()
         .timer(TokioTimer::new())

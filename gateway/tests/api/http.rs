@@ -489,7 +489,8 @@ async fn server_listens_on_the_given_socket_until_it_is_stopped() {
     let address = listener.local_addr().unwrap();
     let router = gateway::http::router(&harness.gateway);
     let (stop_sender, stop_receiver) = tokio::sync::oneshot::channel::<()>();
-    let server = tokio::spawn(gateway::http::serve(router, listener, 1, async {
+    let idle_timeout = gateway::http::DEFAULT_IDLE_TIMEOUT;
+    let server = tokio::spawn(gateway::http::serve(router, listener, 1, idle_timeout, async {
         stop_receiver.await.unwrap_or(());
     }));
     let mut connection = tokio::net::TcpStream::connect(address).await.unwrap();

@@ -21,6 +21,7 @@ async fn connect() -> TcpStream {
         router,
         listener,
         net::connection_limits::MAX_CONNECTIONS,
+        gateway::http::DEFAULT_IDLE_TIMEOUT,
         std::future::pending(),
     ));
     TcpStream::connect(address).await.unwrap()
@@ -38,6 +39,21 @@ async fn read_to_end(connection: &mut TcpStream) -> String {
 #[tokio::test(start_paused = true)]
 async fn silent_connection_is_closed() {
     assert_eq!(read_to_end(&mut connect().await).await, "");
+}
+
+#[tokio::test]
+async fn idle_connection_outlasts_that_of_a_load_balancer() {
+    let mut connection = connect().await;
+    let started = tokio::time::Instant::now();
+    connection.write_all(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    assert_eq!(connection.read_u8().await.unwrap(), b'H');
+    // A paused clock would jump while the request is on its way.
+    tokio::time::pause();
+    tokio::time::sleep_until(started + Duration::from_secs(61)).await;
+    tokio::time::resume();
+    let last = b"GET /healthz HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+    connection.write_all(last).await.unwrap();
+    assert_eq!(read_to_end(&mut connection).await.matches("200 OK").count(), 2);
 }
 
 #[tokio::test(start_paused = true)]

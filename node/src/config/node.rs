@@ -397,6 +397,9 @@ pub struct ListenSection {
     /// minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_connection_age: Option<ConfigDuration>,
+    /// How long an idle HTTP/1 connection stays open. Make it longer than the idle timeout of your
+    /// load balancer, which may otherwise answer 502. Google's load balancers need 620 s.
+    pub http_idle_timeout: ConfigDuration,
     /// Whether the node may listen on non-loopback addresses without TLS and access control.
     pub allow_insecure: bool,
 }
@@ -419,6 +422,7 @@ impl ListenSection {
             gossip: address_at(4),
             probes: None,
             max_connection_age: None,
+            http_idle_timeout: ConfigDuration(gateway::http::DEFAULT_IDLE_TIMEOUT),
             allow_insecure: false,
         }
     }

@@ -142,7 +142,12 @@ impl PreJoinServers {
         };
         let max_connections = listeners.limits.connections;
         let router = gateway::http::not_ready_router(readiness.subscribe());
-        let http = listeners.http.serve_http(router, max_connections, stopping());
+        let http = listeners.http.serve_http(
+            router,
+            max_connections,
+            gateway::http::DEFAULT_IDLE_TIMEOUT,
+            stopping(),
+        );
         let services = gateway::grpc::not_ready_services(&readiness.subscribe());
         let clock = Arc::clone(&components.clock);
         let admission = AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default());

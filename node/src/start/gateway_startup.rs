@@ -140,7 +140,12 @@ pub(super) fn start(
     }
     workers.spawn_server(
         "http-server",
-        http.serve_http(router, max_connections, workers.wait_for_stop()),
+        http.serve_http(
+            router,
+            max_connections,
+            node.settings.listen.http_idle_timeout.0,
+            workers.wait_for_stop(),
+        ),
     );
     Ok((readiness, region_admin))
 }
