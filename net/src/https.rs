@@ -1,6 +1,6 @@
 //! Calls of small HTTP APIs, such as those of identity providers and of Kubernetes.
 
-use reqwest::{Certificate, Client, RequestBuilder, StatusCode, redirect::Policy};
+use reqwest::{Certificate, Client, RequestBuilder, Response, StatusCode, redirect::Policy};
 use std::{error::Error, fs, iter, path::Path, time::Duration};
 
 /// How long a call may take.
@@ -45,7 +45,12 @@ pub fn read_file(file: &Path) -> Result<String, HttpsError> {
 
 /// Sends a request, and returns the status and the body of the response.
 pub async fn send(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), HttpsError> {
-    let mut response = request.send().await?;
+    let response = request.send().await?;
+    Ok((response.status(), read_body(response).await?))
+}
+
+/// Reads the body of a response, which must be small.
+pub async fn read_body(mut response: Response) -> Result<Vec<u8>, HttpsError> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
@@ -53,5 +58,5 @@ pub async fn send(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Http
             return Err(HttpsError(format!("the response of {} is too large", response.url())));
         }
     }
-    Ok((response.status(), body))
+    Ok(body)
 }

@@ -1,12 +1,14 @@
 //! Turns the gateway's sampled calls into OpenTelemetry spans, and sends them over OTLP/HTTP.
 //!
 //! `docs/how-to/monitoring.md` lists the spans. A batch that the collector does not take is
-//! dropped and counted, because traces must never hold up or fill up a gateway.
+//! dropped and counted, because traces must never hold up or fill up a gateway. The next batch
+//! then waits, so that an overloaded collector can recover.
 
 use crate::{config::TracingSection, node::Node};
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use datapath::lookup::LookupProfile;
 use gateway::traces::{CallOutcome, CallTraces, TracedCall};
+use net::https::{self, HttpsError};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse},
     common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
@@ -14,9 +16,12 @@ use opentelemetry_proto::tonic::{
     trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span::SpanKind, status::StatusCode},
 };
 use prost::Message as _;
-use proto::{environment::Entropy, id::NodeId};
+use proto::{backoff::Backoff, environment::Entropy, id::NodeId};
 use raft::placement::Placement;
-use reqwest::{Client, Url, header::CONTENT_TYPE};
+use reqwest::{
+    Client, Url,
+    header::{CONTENT_TYPE, RETRY_AFTER},
+};
 use runtime::workers::record_error;
 use std::{
     ops::Range,
@@ -24,9 +29,37 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
+use tokio::time::{sleep, timeout};
 
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest pause after failures, unless the collector asks for a longer one.
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(5);
+
+#[derive(Debug, thiserror::Error)]
+enum ExportError {
+    #[error(transparent)]
+    Unreachable(#[from] HttpsError),
+    #[error("the collector answered with the status {status}")]
+    Refused { status: reqwest::StatusCode, retry_after: Duration },
+}
+
+impl ExportError {
+    /// `Retry-After` may also be a date, which collectors do not send.
+    fn refused(status: reqwest::StatusCode, headers: &reqwest::header::HeaderMap) -> Self {
+        let seconds = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let retry_after = Duration::from_secs(seconds.unwrap_or(0)).min(MAX_RETRY_AFTER);
+        Self::Refused { status, retry_after }
+    }
+
+    fn choose_pause(&self, backoff: &mut Backoff) -> Duration {
+        match self {
+            Self::Unreachable(_) => backoff.next_pause(),
+            Self::Refused { retry_after, .. } => backoff.next_pause().max(*retry_after),
+        }
+    }
+}
 
 pub struct SpanExporter {
     node: Arc<Node>,
@@ -40,8 +73,7 @@ impl SpanExporter {
         Ok(Self {
             node: Arc::clone(node),
             traces: Arc::new(CallTraces::new(settings.sample)),
-            client: net::https::new_client(settings.ca_file.as_deref())
-                .context("tracing.ca_file")?,
+            client: https::new_client(settings.ca_file.as_deref()).context("tracing.ca_file")?,
             url: settings.traces_url()?,
         })
     }
@@ -51,11 +83,12 @@ impl SpanExporter {
         let mut stop = pin!(stop);
         let mut is_stopping = false;
         let mut is_failing = false;
+        let mut backoff = Backoff::new(EXPORT_INTERVAL, MAX_BACKOFF);
         while !is_stopping {
             tokio::select! {
                 () = &mut stop => is_stopping = true,
                 () = self.traces.wait_until_half_full() => {}
-                () = tokio::time::sleep(EXPORT_INTERVAL) => {}
+                () = sleep(EXPORT_INTERVAL) => {}
             }
             let calls = self.traces.take();
             let count = calls.len() as u64;
@@ -74,18 +107,28 @@ impl SpanExporter {
                     tracing::warn!("{message}");
                 }
                 record_error(message);
+                if !is_stopping {
+                    // After a stop, a collector that has asked for a pause gets no last batch.
+                    is_stopping =
+                        timeout(error.choose_pause(&mut backoff), &mut stop).await.is_ok();
+                }
+            } else {
+                backoff.reset();
             }
             is_failing = result.is_err();
         }
     }
 
-    async fn export(&self, calls: Vec<TracedCall>) -> anyhow::Result<()> {
+    async fn export(&self, calls: Vec<TracedCall>) -> Result<(), ExportError> {
         let node = Arc::clone(&self.node);
         let body = self.node.components.blocking.run(move || encode(&node, &calls)).await;
         let request = self.client.post(self.url.clone()).timeout(EXPORT_TIMEOUT);
         let request = request.header(CONTENT_TYPE, "application/x-protobuf").body(body);
-        let (status, body) = net::https::send(request).await?;
-        ensure!(status.is_success(), "the collector answered with the status {status}");
+        let response = request.send().await.map_err(HttpsError::from)?;
+        if !response.status().is_success() {
+            return Err(ExportError::refused(response.status(), response.headers()));
+        }
+        let body = https::read_body(response).await?;
         let response = ExportTraceServiceResponse::decode(&*body).unwrap_or_default();
         if let Some(partial) = response.partial_success.filter(|partial| partial.rejected_spans > 0)
         {
@@ -260,5 +303,21 @@ fn attribute(key: &str, value: Value) -> KeyValue {
         key: key.to_owned(),
         value: Some(AnyValue { value: Some(value) }),
         ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_grows_with_each_failure_and_obeys_the_collector() {
+        let mut backoff = Backoff::new(EXPORT_INTERVAL, MAX_BACKOFF);
+        let pauses = ["", "soon", "30", "1", "86400"].map(|retry_after| {
+            let headers = [(RETRY_AFTER, retry_after.parse().unwrap())].into_iter().collect();
+            let error = ExportError::refused(reqwest::StatusCode::TOO_MANY_REQUESTS, &headers);
+            error.choose_pause(&mut backoff).as_secs()
+        });
+        assert_eq!(pauses, [1, 2, 30, 8, 300]);
     }
 }
