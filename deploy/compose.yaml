@@ -2,7 +2,7 @@
 #
 #   docker compose -f deploy/compose.yaml up -d --build
 #   export ATOLL_TOKEN="$(docker compose -f deploy/compose.yaml exec -T eu-1 cat /var/lib/atoll/secrets/first-admin-token)"
-#   docker compose -f deploy/compose.yaml exec -e ATOLL_TOKEN eu-1 atoll --gateway 172.30.57.11:6570 status
+#   docker compose -f deploy/compose.yaml exec -e ATOLL_TOKEN eu-1 atoll --gateway http://172.30.57.11:6570 status
 #
 # The service `setup` creates the cluster and gives the other nodes their join tokens. A test runs the same commands
 # with these settings as plain processes; the containers themselves were never run.
@@ -75,7 +75,8 @@ services:
     entrypoint: [sh, /etc/atoll/setup.sh, "172.30.57.11:6572", "172.30.57.11:6570", /eu-1, /var/lib/atoll]
     command: []
     depends_on: [eu-1]
-    networks: [region]
+    # An empty node accepts `atoll init` only from its own machine.
+    network_mode: service:eu-1
     volumes: ["./compose:/etc/atoll:ro", "eu-1:/eu-1:ro", "join:/var/lib/atoll"]
 
 networks:

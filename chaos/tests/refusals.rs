@@ -67,6 +67,29 @@ fn init_is_refused_if_a_seed_belongs_to_a_cluster_that_the_node_cannot_join() {
 }
 
 #[test]
+fn init_is_refused_while_a_seed_is_silent_and_a_member_does_not_advise_it() {
+    let mut cluster = start_single_node();
+    let seed = cluster[0].peer_address();
+    let (mut node, config) = create_node();
+    node.configure("node = { name = 'eu-1', roles = ['gateway'] }");
+    node.set_seeds(std::slice::from_ref(&seed));
+    node.start().unwrap();
+    node.wait_until_ready(DEADLINE).unwrap();
+    cluster[0].kill();
+    node.kill();
+    node.start().unwrap();
+    let reason = node.wait_for_not_ready_reason("waits until one of its seeds answers");
+    assert!(!reason.contains("atoll init"), "{reason}");
+
+    let (mut wiped, _) = create_node();
+    wiped.set_seeds(std::slice::from_ref(&seed));
+    wiped.start().unwrap();
+    wiped.wait_for_not_ready_reason("no seed lets this node join yet");
+    wiped.init(&config).unwrap().expect_failure(1, &[&seed, "--ignore-silent-seeds"]);
+    assert!(!wiped.data_dir.join("cluster-id").exists());
+}
+
+#[test]
 fn init_at_all_nodes_at_once_creates_one_cluster() {
     let mut cluster = ClusterShape { node_count: 3, ..SINGLE_NODE }.build().unwrap();
     for node in cluster.iter_mut() {

@@ -11,11 +11,12 @@ cluster="$(dirname "$0")/cluster.toml"
 for node in eu-2 eu-3; do
     [ -s "$join_dir/$node" ] && continue
     until [ -s "$first_token" ]; do
-        atoll init --config "$cluster" --at "$peer" || true
+        # The other nodes start only when this script has ended.
+        atoll init --config "$cluster" --at "$peer" --ignore-silent-seeds || true
         [ -s "$first_token" ] || sleep 1
     done
     ATOLL_TOKEN="$(cat "$first_token")"
     export ATOLL_TOKEN
-    until atoll --gateway "$gateway" token create --role join --quiet > "$join_dir/$node.new"; do sleep 1; done
+    until atoll --gateway "http://$gateway" token create --role join --quiet > "$join_dir/$node.new"; do sleep 1; done
     mv "$join_dir/$node.new" "$join_dir/$node"
 done

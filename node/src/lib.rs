@@ -18,7 +18,9 @@ mod start_error;
 pub mod storage;
 
 pub use config::single;
-pub use membership::cluster_init::{InitError, InitOptions, InitializedCluster, init};
+pub use membership::cluster_init::{
+    InitError, InitOptions, InitOverrides, InitializedCluster, init,
+};
 pub use monitoring::{Subject, SummaryFiles};
 pub use start::{
     check_settings,

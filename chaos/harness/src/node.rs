@@ -181,12 +181,19 @@ impl NodeProcess {
         self.file(name)
     }
 
-    /// Writes the settings file, and returns the command that starts the node.
-    pub fn serve_command(&self) -> Command {
+    /// Returns the `atoll` command as it runs on the node's machine.
+    fn command_on_machine(&self) -> Command {
         let words = self.prefix.iter().map(Path::new).chain([self.program.as_path()]);
         let words: Vec<&Path> = words.collect();
         let mut command = command_without_settings(words[0]);
-        command.args(&words[1..]).arg("serve").envs(&self.environment);
+        command.args(&words[1..]);
+        command
+    }
+
+    /// Writes the settings file, and returns the command that starts the node.
+    pub fn serve_command(&self) -> Command {
+        let mut command = self.command_on_machine();
+        command.arg("serve").envs(&self.environment);
         match &self.region {
             Some(region) => {
                 let file = self.write_file("node.toml", &self.format_settings(region));
@@ -344,7 +351,8 @@ impl NodeProcess {
 
     /// Runs `atoll init` once, with these settings of the cluster.
     pub fn init(&self, config: &str) -> Result<CommandOutput> {
-        let mut command = self.command(&["init", "--at", &self.peer_address(), "--config"]);
+        let mut command = self.command_on_machine();
+        command.args(["init", "--at", &self.peer_address(), "--config"]);
         run_with_timeout(command.arg(self.write_file("cluster.toml", config)), COMMAND_TIMEOUT)
     }
 

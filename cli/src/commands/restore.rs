@@ -87,6 +87,9 @@ pub struct RestoreArguments {
     pub moved_history: Vec<MovedHistory>,
 
     #[command(flatten)]
+    pub overrides: super::init::InitOverrideArguments,
+
+    #[command(flatten)]
     pub access: AccessArguments,
 }
 
@@ -272,6 +275,7 @@ async fn initialize_cluster(
     }
     let options = InitOptions {
         config,
+        overrides: arguments.overrides.read()?,
         restore: Some(RestoreSource {
             id: backup.id.clone(),
             part_count: backup.manifest.parts.len() as u32,

@@ -130,7 +130,9 @@ fn create_cluster(runbook: &mut Runbook) {
         output.stderr.contains("no seed lets this node join yet").then_some(())
     };
     wait_for("the node to wait for a cluster", waiting);
-    runbook.run_block("create-a-cluster", "atoll init --config cluster.toml", &[]);
+    // The other machines start later here.
+    let only_one_node = [("atoll init", "atoll init --ignore-silent-seeds")];
+    runbook.run_block("create-a-cluster", "atoll init --config cluster.toml", &only_one_node);
     for secret in ["first-admin-token", "authority.pem"] {
         let file = runbook.machines.file("eu-1", &format!("data/secrets/{secret}"));
         fs::copy(file, work.join(secret)).unwrap();

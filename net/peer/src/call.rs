@@ -51,6 +51,7 @@ pub(super) fn decode_response<C: Call>(bytes: Bytes) -> Result<C::Response, Peer
 type ConnectionObserver = Box<dyn Fn(NodeId, ConnectionEvent) + Send + Sync>;
 type ErasedHandler =
     Box<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Result<Bytes, PeerHandlerError>> + Send + Sync>;
+type RemoteCheck = Box<dyn Fn(Bytes) -> Result<(), PeerHandlerError> + Send + Sync>;
 
 struct Route {
     call: &'static str,
@@ -64,6 +65,7 @@ pub struct Dispatcher {
     routes: RwLock<BTreeMap<u8, Route>>,
     /// The calls that are not only for members, each with the least trusted caller.
     open_calls: RwLock<BTreeMap<u8, NonMember>>,
+    remote_checks: RwLock<BTreeMap<u8, RemoteCheck>>,
     observers: RwLock<Vec<(TrafficClass, ConnectionObserver)>>,
 }
 
@@ -91,6 +93,18 @@ impl Dispatcher {
     /// Accepts `C` from callers that belong to no cluster. All other calls are only for members.
     pub fn open_to<C: Call>(&self, callers: NonMember) {
         self.open_calls.write().insert(C::NUMBER, callers);
+    }
+
+    /// Lets `check` refuse the calls `C` of programs that belong to no cluster and run on another machine.
+    pub fn check_remote_calls<C: Call>(
+        &self,
+        check: impl Fn(&C) -> Result<(), PeerHandlerError> + Send + Sync + 'static,
+    ) {
+        let check: RemoteCheck = Box::new(move |payload| {
+            let call: C = C::Encoding::decode(payload)?;
+            check(&call)
+        });
+        self.remote_checks.write().insert(C::NUMBER, check);
     }
 
     /// Reports what happens to this node's connections of a class. The observer must not wait.
@@ -150,6 +164,10 @@ impl FrameHandler for Dispatcher {
             ))
         };
         self.start(from, method, payload).ok_or_else(unhandled)?.await
+    }
+
+    fn check_remote_call(&self, method: u8, payload: &Bytes) -> Result<(), PeerHandlerError> {
+        self.remote_checks.read().get(&method).map_or(Ok(()), |check| check(payload.clone()))
     }
 
     fn is_short_call(&self, method: u8) -> bool {

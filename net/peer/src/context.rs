@@ -54,6 +54,11 @@ pub trait FrameHandler: Send + Sync {
     /// initialize one on this node.
     fn accepts_non_member(&self, non_member: NonMember, method: u8) -> bool;
 
+    /// Checks the call of a program that belongs to no cluster and runs on another machine.
+    fn check_remote_call(&self, _method: u8, _payload: &Bytes) -> Result<(), PeerHandlerError> {
+        Ok(())
+    }
+
     /// Whether a call of `method` with a small payload is so short that moving it to another thread
     /// would add much to its cost. The task of the connection then starts it itself.
     fn is_short_call(&self, _method: u8) -> bool {

@@ -2,7 +2,7 @@
 
 use super::{
     context::{FrameHandler, LocalNode, NonMember},
-    frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES, TrafficClass},
+    frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES, PeerHandlerError, TrafficClass},
     frame_io::{
         ConnectionReader, ConnectionWriter, read_frame_limited, split_connection, write_frame,
         write_queued_frames,
@@ -11,13 +11,14 @@ use super::{
 };
 use crate::security::{AcceptedPeerConnection, ConnectedRun, PeerProof, RemovedNodeSet};
 use anyhow::bail;
+use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use net::{
     connection_limits::ConnectionTasks,
     network::{Connection, Listener, accept_next},
 };
 use proto::id::{ClusterId, NodeId};
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,
@@ -60,6 +61,7 @@ pub fn serve(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let handshakes = ConnectionTasks::new(max_handshakes);
+        let own_ip = listener.address().ok().map(|address| address.ip());
         loop {
             let (connection, from) = accept_next(&mut *listener).await;
             let Some(slot) = handshakes.reserve() else {
@@ -73,8 +75,9 @@ pub fn serve(
                         tracing::debug!(%from, %error, "connection from a node ended");
                     }
                 };
+                let origin = Origin::new(from.ip(), own_ip);
                 let handshake =
-                    timeout(HANDSHAKE_TIMEOUT, complete_handshake(connection, &local_node));
+                    timeout(HANDSHAKE_TIMEOUT, complete_handshake(connection, origin, &local_node));
                 match handshake.await.unwrap_or_else(|late| Err(late.into())) {
                     Ok(Some(session)) if matches!(session.peer, ConnectingPeer::Member) => {
                         tokio::spawn(async move { log_end(session.serve(handler).await) });
@@ -104,6 +107,7 @@ struct PeerSession {
 /// Returns `None` if the connection was rejected.
 async fn complete_handshake(
     connection: Box<dyn Connection>,
+    origin: Origin,
     local_node: &LocalNode,
 ) -> io::Result<Option<PeerSession>> {
     let distrusted = local_node.security.wait_until_distrusted();
@@ -119,7 +123,7 @@ async fn complete_handshake(
     };
     let (mut reader, mut writer) = split_connection(connection);
     let first = read_first_frame(&mut reader).await?;
-    let (hello, peer) = match admit(&first, local_node, &proof) {
+    let (hello, peer) = match admit(&first, origin, local_node, &proof) {
         Ok(admitted) => admitted,
         Err(error) => {
             reject(&mut writer, error.to_string()).await?;
@@ -174,18 +178,39 @@ async fn reject(writer: &mut ConnectionWriter, reason: String) -> io::Result<()>
     write_frame(writer, &rejection).await
 }
 
+/// Where a caller runs.
+#[derive(Clone, Copy)]
+enum Origin {
+    ThisMachine,
+    OtherMachine,
+}
+
+impl Origin {
+    /// A listener on one particular address is out of reach for 127.0.0.1. The programs of its machine
+    /// connect from that same address, also over the loopback interface.
+    fn new(caller: IpAddr, listener: Option<IpAddr>) -> Self {
+        if caller.to_canonical().is_loopback() || Some(caller) == listener {
+            Self::ThisMachine
+        } else {
+            Self::OtherMachine
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 enum ConnectingPeer {
     Member,
-    NonMember(NonMember),
+    NonMember(NonMember, Origin),
 }
 
 impl ConnectingPeer {
-    fn from_hello(hello: &Hello, proof: &PeerProof) -> Self {
+    fn from_hello(hello: &Hello, proof: &PeerProof, origin: Origin) -> Self {
         match (hello.cluster, proof) {
-            (ClusterId(0), PeerProof::Missing) => Self::NonMember(NonMember::Unauthenticated),
+            (ClusterId(0), PeerProof::Missing) => {
+                Self::NonMember(NonMember::Unauthenticated, origin)
+            }
             (ClusterId(0), PeerProof::NotRequired | PeerProof::Certificate(..)) => {
-                Self::NonMember(NonMember::Authenticated)
+                Self::NonMember(NonMember::Authenticated, origin)
             }
             (_, PeerProof::NotRequired | PeerProof::Missing | PeerProof::Certificate(..)) => {
                 Self::Member
@@ -193,16 +218,29 @@ impl ConnectingPeer {
         }
     }
 
+    fn check_origin(
+        self,
+        handler: &dyn FrameHandler,
+        method: u8,
+        payload: &Bytes,
+    ) -> Result<(), PeerHandlerError> {
+        match self {
+            Self::NonMember(_, Origin::OtherMachine) => handler.check_remote_call(method, payload),
+            Self::NonMember(_, Origin::ThisMachine) | Self::Member => Ok(()),
+        }
+    }
+
     fn limits(self) -> (usize, usize) {
         match self {
             Self::Member => (MAX_FRAME_BYTES, CONCURRENT_CALLS),
-            Self::NonMember(_) => (NON_MEMBER_FRAME_BYTES, CONCURRENT_NON_MEMBER_CALLS),
+            Self::NonMember(..) => (NON_MEMBER_FRAME_BYTES, CONCURRENT_NON_MEMBER_CALLS),
         }
     }
 }
 
 fn admit(
     first: &Frame,
+    origin: Origin,
     local_node: &LocalNode,
     proof: &PeerProof,
 ) -> anyhow::Result<(Hello, ConnectingPeer)> {
@@ -223,7 +261,7 @@ fn admit(
             None => bail!("this node belongs to no cluster yet"),
         }
     }
-    let peer = ConnectingPeer::from_hello(&hello, proof);
+    let peer = ConnectingPeer::from_hello(&hello, proof, origin);
     hello.check_formats(&local_node.hello(hello.node, hello.class))?;
     if matches!(peer, ConnectingPeer::Member) && !proof.proves_node(hello.node) {
         bail!(
@@ -263,7 +301,7 @@ async fn handle_frames(
         run.inspect(|run| run.record_frame());
         let is_allowed = match peer {
             ConnectingPeer::Member => true,
-            ConnectingPeer::NonMember(non_member) => {
+            ConnectingPeer::NonMember(non_member, _) => {
                 handler.accepts_non_member(non_member, frame.method)
             }
         };
@@ -274,7 +312,13 @@ async fn handle_frames(
                     "a caller that is no member of the cluster may only join it or initialize one",
                 ));
             }
-            FrameKind::Message => handler.message(from, frame.method, frame.payload).await,
+            FrameKind::Message => {
+                // A message reaches the same handler as a call.
+                let checked = peer.check_origin(&**handler, frame.method, &frame.payload);
+                checked
+                    .map_err(|error| io::Error::new(io::ErrorKind::PermissionDenied, error.0))?;
+                handler.message(from, frame.method, frame.payload).await;
+            }
             FrameKind::Call => {
                 let permit = Arc::clone(&call_permits)
                     .acquire_owned()
@@ -287,7 +331,7 @@ async fn handle_frames(
                 let response_sender = responses.clone();
                 let handler = Arc::clone(handler);
                 let mut call = Box::pin(async move {
-                    let response = handle_call(&*handler, from, frame).await;
+                    let response = handle_call(&*handler, from, peer, frame).await;
                     // If the connection is closed, the caller notices that itself.
                     let _ = response_sender.send(response).await;
                     drop(permit);
@@ -318,8 +362,17 @@ async fn handle_frames(
     }
 }
 
-async fn handle_call(handler: &dyn FrameHandler, from: NodeId, frame: Frame) -> Frame {
-    let (kind, payload) = match handler.call(from, frame.method, frame.payload).await {
+async fn handle_call(
+    handler: &dyn FrameHandler,
+    from: NodeId,
+    peer: ConnectingPeer,
+    frame: Frame,
+) -> Frame {
+    let result = match peer.check_origin(handler, frame.method, &frame.payload) {
+        Ok(()) => handler.call(from, frame.method, frame.payload).await,
+        Err(refusal) => Err(refusal),
+    };
+    let (kind, payload) = match result {
         Ok(payload) => (FrameKind::Response, payload),
         Err(failure) => (FrameKind::Failure, failure.0.into()),
     };

@@ -8,9 +8,9 @@ use super::{
 use crate::{security::PeerSecurity, single_call::call_address_with_frame};
 use async_trait::async_trait;
 use bytes::Bytes;
-use net::network::{Network, TcpNetwork};
+use net::network::{Connection, Listener, Network, TcpNetwork};
 use proto::id::{ClusterId, NodeId, ProcessRunId};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
 mod pauses;
@@ -47,6 +47,10 @@ impl FrameHandler for Recorder {
 
     fn accepts_non_member(&self, non_member: NonMember, method: u8) -> bool {
         method == JOIN || method == AUTHENTICATED_JOIN && non_member == NonMember::Authenticated
+    }
+
+    fn check_remote_call(&self, _: u8, _: &Bytes) -> Result<(), PeerHandlerError> {
+        Err(PeerHandlerError("only for this machine".into()))
     }
 
     fn connection_changed(&self, node: NodeId, class: TrafficClass, event: ConnectionEvent) {
@@ -222,4 +226,52 @@ async fn call_may_take_longer_than_the_silence_limit() {
     )
     .await;
     assert_eq!(response.unwrap().1, Bytes::from("done"));
+}
+
+/// A listener on loopback that reports other addresses, as if it were in a network.
+struct RenamedListener {
+    inner: Box<dyn Listener>,
+    own: SocketAddr,
+    caller: SocketAddr,
+}
+
+#[async_trait]
+impl Listener for RenamedListener {
+    async fn accept(&mut self) -> io::Result<(Box<dyn Connection>, SocketAddr)> {
+        Ok((self.inner.accept().await?.0, self.caller))
+    }
+
+    fn address(&self) -> io::Result<SocketAddr> {
+        Ok(self.own)
+    }
+}
+
+#[tokio::test]
+async fn calls_of_non_members_are_checked_if_they_come_from_another_machine() {
+    for (own, caller, is_checked) in [
+        ("0.0.0.0:1", "127.0.0.1:2", false),
+        ("[::]:1", "[::ffff:127.0.0.1]:2", false),
+        ("192.0.2.1:1", "192.0.2.1:2", false),
+        ("192.0.2.1:1", "192.0.2.2:2", true),
+        ("0.0.0.0:1", "192.0.2.2:2", true),
+    ] {
+        let inner = TcpNetwork.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let address = inner.address().unwrap().to_string();
+        let listener =
+            RenamedListener { inner, own: own.parse().unwrap(), caller: caller.parse().unwrap() };
+        let handler = Arc::new(Recorder(mpsc::unbounded_channel().0));
+        tokio::spawn(serve(Box::new(listener), local_node(0, 2), handler, 16));
+        let stranger = local_node(0, 1);
+        let call =
+            call_address_with_frame(&TcpNetwork, &stranger, &address, JOIN, Bytes::new(), TIMEOUT);
+        match call.await {
+            Ok(_) => assert!(!is_checked, "{caller}"),
+            Err(error) => {
+                assert!(
+                    is_checked && error.to_string().contains("only for this machine"),
+                    "{error}"
+                );
+            }
+        }
+    }
 }

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     config::{ClusterConfig, NodeConfig, ObjectStoreSection, StatefulSetSection},
     membership::{
-        cluster_init::{InitOptions, InitRequest, check_can_init, probe},
+        cluster_init::{InitOptions, InitOverrides, InitRequest, check_can_init, probe},
         departures,
         safe_stop::SafeStop,
     },
@@ -114,7 +114,9 @@ impl StatefulSet {
                 ensure!(has_answered, "{seed} has not said yet whether it belongs to a cluster");
             }
         }
-        let options = InitOptions { config: self.cluster_config.clone(), restore: None };
+        // The other seeds are pods that the `StatefulSet` does not have.
+        let overrides = InitOverrides { ignores_silent_seeds: true, ..Default::default() };
+        let options = InitOptions { config: self.cluster_config.clone(), restore: None, overrides };
         let (reply, response) = oneshot::channel();
         // The queue is closed once the node belongs to a cluster.
         let _ = requests.send(InitRequest { options, reply }).await;

@@ -5,11 +5,11 @@ use crate::config::{
     ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
     RegionSection, TlsSection,
 };
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use async_trait::async_trait;
 use futures::future::join_all;
 use metadata::group::MetadataGroup;
-use net::network::Network;
+use net::{https::read_file, network::Network};
 use peer::{
     Call, ClusterMembership, ClusterProbeOutcome, Handler, INITIALIZING, Json, LocalNode,
     PeerCallError, PeerHandlerError, SingleCallError, TrafficClass, call_address, probe_cluster,
@@ -22,10 +22,17 @@ use proto::{
     shard::{ShardHashAlgorithm, Sharding},
 };
 use registry::{
-    Registry, RegistryRequest, access::ClusterSecurity, region, restore::RestoreSource,
+    Registry, RegistryRequest,
+    access::{ClusterSecurity, TokenHash, TokenSecret},
+    region,
+    restore::RestoreSource,
 };
 use serde::{Deserialize, Serialize};
-use std::{io, path::PathBuf, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 use tokio::{
     sync::{
         mpsc::{self, error::TrySendError},
@@ -38,6 +45,11 @@ use tokio::{
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The end of the refusal by a node that cannot compare the settings with its cluster yet.
 const STILL_STARTING: &str = "is still starting; try again when it is ready";
+/// The end of the refusal by a node with a seed that does not answer.
+const SILENT_SEED: &str =
+    "or pass --ignore-silent-seeds if you are sure that there is no cluster yet";
+/// How long such a seed has to start.
+const SEED_WAIT: Duration = Duration::from_secs(10);
 /// The unit of the pause before such a node is called again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -49,6 +61,61 @@ pub struct InitOptions {
     /// clients before that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreSource>,
+    #[serde(default)]
+    pub overrides: InitOverrides,
+}
+
+/// What lets a node initialize a cluster although it would refuse by default.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct InitOverrides {
+    /// Proves that a caller on another machine knows the token in `cluster.admin_token_file`. The
+    /// connection has no TLS yet, so the token itself is not sent.
+    pub admin_token_hash: Option<TokenHash>,
+    /// Whether the caller knows that the seeds which do not answer belong to no cluster.
+    pub ignores_silent_seeds: bool,
+}
+
+impl InitOverrides {
+    /// No cluster has this id, so the hash is worth nothing once the cluster exists.
+    const HASH_SALT: ClusterId = ClusterId(0);
+
+    pub fn hash_admin_token(token: &TokenSecret) -> TokenHash {
+        token.hash(Self::HASH_SALT)
+    }
+
+    /// Checks a caller on another machine, because whoever initializes a node controls it.
+    fn check_admin_token(&self, file: Option<&Path>) -> anyhow::Result<()> {
+        let (Some(hash), Some(file)) = (&self.admin_token_hash, file) else {
+            bail!(
+                "it creates a cluster only for a command on its own machine; run the command there, with \
+                 127.0.0.1 in --at if the node listens on all addresses, or set cluster.admin_token_file on the \
+                 node and pass the same token with --admin-token-file"
+            );
+        };
+        let token =
+            TokenSecret::parse(read_file(file)?.trim()).context("cluster.admin_token_file")?;
+        ensure!(
+            token.matches(hash, Self::HASH_SALT),
+            "--admin-token-file has another token than the node's cluster.admin_token_file"
+        );
+        Ok(())
+    }
+}
+
+/// Returns the check for calls from other machines. It passes those that cannot create a cluster.
+pub fn remote_init_check(
+    settings: &NodeConfig,
+    membership: ClusterMembership,
+) -> impl Fn(&InitOptions) -> Result<(), PeerHandlerError> + Send + Sync + use<> {
+    let token_file = settings.cluster.admin_token_file.clone();
+    let is_in_kubernetes = settings.kubernetes.is_some();
+    move |options| {
+        if is_in_kubernetes || membership.cluster().is_some() {
+            return Ok(());
+        }
+        let checked = options.overrides.check_admin_token(token_file.as_deref());
+        checked.map_err(|error| PeerHandlerError(format!("{error:#}")))
+    }
 }
 
 /// An initialized cluster.
@@ -109,13 +176,17 @@ pub async fn init(
     options: &InitOptions,
     timeout: Duration,
 ) -> Result<InitializedCluster, InitError> {
-    let deadline = Instant::now() + timeout;
+    let started = Instant::now();
+    let is_worth_waiting = |reason: &str| {
+        if reason.ends_with(SILENT_SEED) {
+            return started.elapsed() < SEED_WAIT;
+        }
+        (reason.ends_with(STILL_STARTING) || reason.contains(INITIALIZING))
+            && started.elapsed() < timeout
+    };
     loop {
         match try_init(network, entropy, address, options, timeout).await {
-            Err(InitError::Refused { reason, .. })
-                if (reason.ends_with(STILL_STARTING) || reason.contains(INITIALIZING))
-                    && Instant::now() < deadline =>
-            {
+            Err(InitError::Refused { reason, .. }) if is_worth_waiting(&reason) => {
                 // Calls that have refused each other must not meet again.
                 sleep(RETRY_INTERVAL * (1 + entropy.id() % 10) as u32).await;
             }
@@ -171,17 +242,23 @@ pub async fn probe(
     outcome.ok()?.ok()
 }
 
-/// Checks that no seed belongs to a cluster, which a new one would compete with. Seeds that do not
-/// answer pass: they may be started after the cluster is initialized.
+/// Checks that no seed belongs to a cluster, which a new one would compete with. A seed that does not
+/// answer may belong to one.
 pub async fn check_seeds(
     settings: &NodeConfig,
     network: &dyn Network,
     me: &LocalNode,
+    overrides: &InitOverrides,
 ) -> anyhow::Result<()> {
     let seeds = &settings.cluster.seeds;
+    let mut silent = Vec::new();
     let outcomes = join_all(seeds.iter().map(|seed| probe(network, me, seed))).await;
     for (seed, outcome) in seeds.iter().zip(outcomes) {
         let finding = match outcome {
+            None if *seed != settings.peer_address() => {
+                silent.push(seed.as_str());
+                continue;
+            }
             None | Some(ClusterProbeOutcome::NoCluster) => continue,
             Some(ClusterProbeOutcome::OpenCluster(cluster)) => format!(
                 "belongs to cluster {cluster}, which this node tries to join; `atoll health` says what it waits for"
@@ -197,6 +274,11 @@ pub async fn check_seeds(
             "its seed {seed} {finding}. For a separate cluster, remove that seed from cluster.seeds"
         );
     }
+    ensure!(
+        silent.is_empty() || overrides.ignores_silent_seeds,
+        "a cluster may exist already, because not all of its seeds answer ({}); start those nodes, {SILENT_SEED}",
+        silent.join(", ")
+    );
     Ok(())
 }
 
@@ -565,7 +647,11 @@ mod tests {
             security: peer::security::PeerSecurity::default(),
         };
         let handler = InitHandler { requests, is_in_kubernetes: false, me: me.clone() };
-        let options = InitOptions { config: ClusterConfig::single(), restore: None };
+        let options = InitOptions {
+            config: ClusterConfig::single(),
+            restore: None,
+            overrides: InitOverrides::default(),
+        };
 
         let call = async || handler.call(NodeId(2), options.clone()).await.unwrap_err().0;
         let initializer = async {
@@ -578,5 +664,35 @@ mod tests {
         drop(received);
         let after = call().await;
         assert!(after.contains("still starting"), "{after}");
+    }
+
+    #[test]
+    fn other_machine_initializes_a_node_only_with_its_admin_token() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut settings, config) = crate::config::single::config(folder.path(), 6570);
+        settings.cluster.join_token_file = Some(folder.path().join("missing"));
+        let token = TokenSecret::new(proto::id::TokenId(1), [1; 32]);
+        let other_token = TokenSecret::new(proto::id::TokenId(1), [2; 32]);
+        let membership = ClusterMembership::default();
+        let check = |settings: &NodeConfig, token: Option<&TokenSecret>| {
+            let admin_token_hash = token.map(InitOverrides::hash_admin_token);
+            let overrides = InitOverrides { admin_token_hash, ..Default::default() };
+            let options = InitOptions { config: config.clone(), restore: None, overrides };
+            remote_init_check(settings, membership.clone())(&options).map_err(|error| error.0)
+        };
+        for token in [None, Some(&token)] {
+            assert!(check(&settings, token).unwrap_err().contains("on its own machine"));
+        }
+
+        let file = folder.path().join("admin-token");
+        std::fs::write(&file, token.text() + "\n").unwrap();
+        settings.cluster.admin_token_file = Some(file);
+        assert!(check(&settings, None).unwrap_err().contains("on its own machine"));
+        assert!(check(&settings, Some(&other_token)).unwrap_err().contains("another token"));
+        check(&settings, Some(&token)).unwrap();
+
+        // A repeated call changes nothing.
+        membership.join(ClusterId(7));
+        check(&settings, None).unwrap();
     }
 }

@@ -50,6 +50,8 @@ pub(super) fn connect(
     peers.open_to::<EnrollmentRequest>(NonMember::Unauthenticated);
     peers.open_to::<JoinRequest>(NonMember::Authenticated);
     peers.open_to::<InitOptions>(NonMember::Authenticated);
+    let check = cluster_init::remote_init_check(settings, me.cluster.clone());
+    peers.check_remote_calls::<InitOptions>(check);
     let mesh = Arc::new(Mesh::new(me, Arc::clone(&components.network), peers.clone()));
     let exchange = Arc::new(AddressExchange::new(
         settings,

@@ -4,7 +4,7 @@ use super::{CHECK_INTERVAL, INIT_TIMEOUT, MetadataStartup, NO_CLUSTER_MESSAGE};
 use crate::{
     config::ClusterConfig,
     membership::{
-        cluster_init::{self, InitOptions, InitRequest, InitializedCluster},
+        cluster_init::{self, InitOptions, InitOverrides, InitRequest, InitializedCluster},
         cluster_join::{JoinResponse, find_groups_through_seeds},
         enrollment,
     },
@@ -53,7 +53,8 @@ impl MetadataStartup<'_> {
         }
         let mut group = None;
         if let Some(config) = self.cluster_config {
-            let options = InitOptions { config: config.clone(), restore: None };
+            let overrides = InitOverrides::default();
+            let options = InitOptions { config: config.clone(), restore: None, overrides };
             let (global, _) = self.init_cluster(&options, &mut group, &mut startup).await?;
             return Ok(global);
         }
@@ -148,7 +149,7 @@ impl MetadataStartup<'_> {
         startup: &mut GroupStartup<'_>,
     ) -> Result<StartedGlobalGroup, MetadataError> {
         let attempt = async {
-            match self.check_init_request(&options.config).await {
+            match self.check_init_request(&options).await {
                 Ok(()) => self.init_cluster(&options, group, startup).await,
                 Err(error) => Err(MetadataError::Refused {
                     operation: "initialize the cluster",
@@ -174,19 +175,20 @@ impl MetadataStartup<'_> {
         }
     }
 
-    async fn check_init_request(&self, config: &ClusterConfig) -> anyhow::Result<()> {
-        cluster_init::check_can_init(self.settings, config)?;
+    async fn check_init_request(&self, options: &InitOptions) -> anyhow::Result<()> {
+        cluster_init::check_can_init(self.settings, &options.config)?;
         // After an interrupted initialization, this node may be a seed that looks like a member.
         if AuthorityKeys::load(self.storage)?.count() > 0 && self.me.security.has_certificate() {
             return Ok(());
         }
-        cluster_init::check_seeds(self.settings, &*self.components.network, self.me).await
+        let network = &*self.components.network;
+        cluster_init::check_seeds(self.settings, network, self.me, &options.overrides).await
     }
 
     /// Initializes the cluster, or completes an interrupted initialization.
     async fn init_cluster(
         &self,
-        InitOptions { config, restore }: &InitOptions,
+        InitOptions { config, restore, .. }: &InitOptions,
         started_group: &mut StartedGlobalGroup,
         startup: &mut GroupStartup<'_>,
     ) -> Result<(MetadataGroup<Registry>, InitializedCluster), MetadataError> {
@@ -308,6 +310,9 @@ impl MetadataStartup<'_> {
         loop {
             match find_groups_through_seeds(self.settings, self.components, self.me).await {
                 Ok(join_response) => return join_response,
+                Err(reason) if self.me.cluster.cluster().is_some() => self.report_waiting(format!(
+                    "this node belongs to a cluster, and waits until one of its seeds answers: {reason}; list nodes of its own region in cluster.seeds, so that it can start while the region is cut off"
+                )),
                 Err(reason) if self.settings.kubernetes.is_some() => {
                     self.report_waiting(format!("no seed lets this node join yet: {reason}"));
                 }
