@@ -70,7 +70,7 @@ impl Registry {
     ) -> Result<Vec<String>, RequestError> {
         let revision = Revision(self.revision.0 + 1);
         let RegionTransition { expected_state, new_state, target_state, reason } = change;
-        let is_only_writable = !self.has_other_writable_region(id);
+        let writes_continue = self.check_writes_continue(id, new_state);
         let region = self.region_mut(id)?;
         let name = region.settings.name.clone();
         if region.state != expected_state {
@@ -89,11 +89,7 @@ impl Registry {
             );
             return Err(region_error(ErrorReason::IncompatibleChange, message));
         }
-        if matches!(new_state, RegionState::Draining | RegionState::Lost) && is_only_writable {
-            let message =
-                format!("only region {name} accepts writes; let another region rejoin first");
-            return Err(region_error(ErrorReason::StillNeeded, message));
-        }
+        writes_continue?;
         let is_final = matches!(new_state, RegionState::Active | RegionState::Removed);
         if expected_state == new_state && is_final {
             return Ok(Vec::new());
@@ -172,6 +168,24 @@ impl Registry {
         };
         Arc::make_mut(region).fully_archived_at = Some(revision);
         Ok(vec![format!("record that region {} has archived all its writes", region.settings.name)])
+    }
+
+    /// Refuses to drain or give up the last region that accepts writes.
+    pub(crate) fn check_writes_continue(
+        &self,
+        id: RegionId,
+        new_state: RegionState,
+    ) -> Result<(), RequestError> {
+        if matches!(new_state, RegionState::Draining | RegionState::Lost)
+            && !self.has_other_writable_region(id)
+            && let Some(region) = self.regions.get(&id)
+        {
+            let name = &region.settings.name;
+            let message =
+                format!("only region {name} accepts writes; let another region rejoin first");
+            return Err(region_error(ErrorReason::StillNeeded, message));
+        }
+        Ok(())
     }
 
     fn has_other_writable_region(&self, id: RegionId) -> bool {

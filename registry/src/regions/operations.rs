@@ -57,6 +57,7 @@ impl RegionOperation {
         reason: &str,
     ) -> Result<RegionOperationPlan, RequestError> {
         let (new_state, target_state) = self.target_states(region)?;
+        registry.check_writes_continue(region.id, new_state)?;
         let name = &region.settings.name;
         let steps = describe_steps(name.as_str(), region.state, new_state, target_state);
         let mut notes = Vec::new();

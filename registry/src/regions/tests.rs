@@ -345,3 +345,22 @@ fn added_region_waits_for_all_others_before_it_becomes_active() {
     );
     start_operation(&mut registry, RegionOperation::Remove, RegionId(4)).unwrap();
 }
+
+#[test]
+fn plan_and_registry_both_refuse_to_stop_the_last_region_that_accepts_writes() {
+    let mut registry = cluster();
+    let plan = |registry: &Registry, operation: RegionOperation| {
+        operation.plan(registry, &registry.regions[&AP], "")
+    };
+    let change = plan(&registry, RegionOperation::Drain).unwrap().change;
+    for region in [EU, US] {
+        start_operation(&mut registry, RegionOperation::Drain, region).unwrap();
+    }
+    for operation in
+        [RegionOperation::Drain, RegionOperation::Evacuate, RegionOperation::DeclareLost]
+    {
+        assert_eq!(plan(&registry, operation).unwrap_err().reason, ErrorReason::StillNeeded);
+    }
+    let planned_earlier = RegistryRequest::StartRegionOperation { region: AP, change };
+    assert_eq!(apply(&mut registry, planned_earlier), Err(ErrorReason::StillNeeded));
+}
