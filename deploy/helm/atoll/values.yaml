@@ -96,6 +96,8 @@ envFrom: []
 
 # Secrets for Kafka and schema registries, by the names that their settings use. Pods follow changes.
 #   events: { secretName: kafka-user, usernameKey: username, passwordKey: password, caKey: ca.crt }
+# Client certificates use certificateKey and privateKeyKey, and a token uses tokenKey. Put the keys
+# that are no secrets, such as token_url or aws_region, in settings.credentials.
 credentials: {}
 
 tls:

@@ -79,7 +79,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- if and (eq $v.cluster.transport "kafka") (not $v.region.kafka.brokers) }}
   {{- fail "cluster.transport is kafka; set region.kafka.brokers" }}
 {{- end }}
-{{- if and $v.region.kafka.credentials (not (hasKey $v.credentials $v.region.kafka.credentials)) }}
+{{- if and $v.region.kafka.credentials (not (hasKey $v.credentials $v.region.kafka.credentials))
+  (not (hasKey ($v.settings.credentials | default dict) $v.region.kafka.credentials)) }}
   {{- fail "region.kafka.credentials names no entry of credentials; add one" }}
 {{- end }}
 {{- if ne (empty $v.backup.schedule) (empty $v.backup.url) }}

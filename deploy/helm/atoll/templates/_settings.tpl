@@ -45,7 +45,8 @@
 
 {{- range $id, $keys := $v.credentials }}
   {{- $files := dict }}
-  {{- range $setting, $key := dict "username_file" $keys.usernameKey "password_file" $keys.passwordKey "ca_file" $keys.caKey }}
+  {{- range $setting, $key := dict "username_file" $keys.usernameKey "password_file" $keys.passwordKey "ca_file" $keys.caKey
+    "certificate_file" $keys.certificateKey "key_file" $keys.privateKeyKey "token_file" $keys.tokenKey }}
     {{- if $key }}{{ $_ := set $files $setting (printf "/etc/atoll/credentials/%s/%s" $id $key) }}{{ end }}
   {{- end }}
   {{- $_ := merge $settings (dict "credentials" (dict $id $files)) }}
