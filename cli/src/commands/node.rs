@@ -60,7 +60,7 @@ pub enum NodeCommand {
     },
     /// Permanently remove a drained or lost node from the cluster
     Remove {
-        /// The node's ID, or its name if the name is unique
+        /// The node's ID, or its name if the name is unique. A gateway that has left needs its ID
         #[arg(value_name = "ID")]
         node: String,
         /// Only show the steps, without carrying them out

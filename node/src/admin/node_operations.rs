@@ -7,7 +7,10 @@ mod node_actions;
 use super::{dry_run_suffix, members::Members};
 use crate::{membership::enrollment::has_authority_key, node::Node};
 use datapath::error::ApiError;
-use gateway::admin::{AdminCallHandler, AdminContext};
+use gateway::{
+    access::Caller,
+    admin::{AdminCallHandler, AdminContext},
+};
 use metadata::registry_client::idempotency_key;
 use node_actions::{NodeAction, NodeActionPlan, RegionSnapshot};
 use proto::{
@@ -16,6 +19,7 @@ use proto::{
     state_machine::IdempotencyKey,
 };
 use raft::placement::{PlacementCommand, PlacementOutcome};
+use registry::RegistryRequest;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use wire::v1;
@@ -68,7 +72,10 @@ impl AdminCallHandler<v1::RemoveNodeRequest> for NodeOperationHandler {
         request: v1::RemoveNodeRequest,
     ) -> Result<v1::NodeOperation, ApiError> {
         context.note.write(format!("node {}{}", request.node, dry_run_suffix(request.dry_run)));
-        self.remove_node(request).await
+        match self.find_departed_node(&request.node) {
+            Some(node) => self.remove_departed_node(node, &context.caller, &request).await,
+            None => self.remove_node(request).await,
+        }
     }
 }
 
@@ -112,6 +119,48 @@ impl NodeOperationHandler {
         }
     }
 
+    /// Returns the id in `text` if it may be that of a gateway which has left by itself. Such a gateway
+    /// is no member of any region, but can return for as long as its certificate is valid.
+    fn find_departed_node(&self, text: &str) -> Option<NodeId> {
+        let node = text.parse::<NodeId>().ok().filter(|node| node.to_string() == text)?;
+        let Node { global, region, region_directory, .. } = &*self.node;
+        let placement = region.placement();
+        let is_known =
+            placement.nodes.values().any(|member| member.node == node || member.name == text)
+                || placement.removed_nodes.contains(&node)
+                || region_directory.find_remote_node(node).is_some()
+                || global.group().voters().contains_key(&node);
+        (!is_known).then_some(node)
+    }
+
+    async fn remove_departed_node(
+        &self,
+        node: NodeId,
+        caller: &Caller,
+        request: &v1::RemoveNodeRequest,
+    ) -> Result<v1::NodeOperation, ApiError> {
+        if !self.node.region_directory.is_complete() {
+            let message = format!(
+                "node {node} may be a member of a region that has not answered yet; try again when all regions are reachable"
+            );
+            return Err(ApiError::new(ErrorReason::NotReady, message));
+        }
+        if !request.dry_run {
+            let removal = RegistryRequest::RecordNodeRemoval { node };
+            self.node.global.change(&caller.author(), None, removal).await?;
+        }
+        Ok(v1::NodeOperation {
+            id: node.to_string(),
+            name: node.to_string(),
+            steps: vec![format!("all regions refuse node {node} and its certificate")],
+            notes: vec![format!(
+                "no region lists node {node}, so Atoll cannot tell whether the id is correct"
+            )],
+            dry_run: request.dry_run,
+            regional_revision: self.node.region.placement().revision.0,
+        })
+    }
+
     /// Whether the node with this name or id is being drained.
     fn is_draining(&self, node: &str) -> bool {
         let placement = self.node.region.placement();
@@ -135,6 +184,7 @@ impl NodeOperationHandler {
             voters: self.node.regional.voters().into_keys().collect(),
             global_voters: self.node.global.group().voters().into_keys().collect(),
             alive: self.members.alive_members(&placement),
+            usages: self.members.liveness.usages(),
         };
         let found = region.find_node(node);
         // The checks below would refuse a repeated request because of its own change. A removed

@@ -1,13 +1,13 @@
 //! The administrative calls about definitions: the search, proposals, projects and quotas.
 
 use super::{RegistryHandler, list_quotas, set_quota};
+use crate::membership::gossip::usage::sum_stored_data;
 use datapath::error::ApiError;
 use gateway::{
     admin::{AdminCallHandler, AdminContext},
     registry::file_names,
 };
 use proto::id::Revision;
-use shards::shard::storage_quota::sum_projects;
 use wire::v1;
 
 impl AdminCallHandler<v1::SearchRequest> for RegistryHandler {
@@ -103,7 +103,7 @@ impl AdminCallHandler<v1::ListQuotasRequest> for RegistryHandler {
         _: &AdminContext,
         _: v1::ListQuotasRequest,
     ) -> Result<v1::ListQuotasResponse, ApiError> {
-        let stored = sum_projects(self.liveness.usages().values().map(|usage| &usage.projects));
+        let stored = sum_stored_data(&self.liveness);
         Ok(list_quotas(&self.catalog(), &stored))
     }
 }

@@ -2,7 +2,7 @@
 //! whether the command is possible and lists the steps that follow, which it gets from a dry run of
 //! the placement controller. Pure.
 
-use crate::shard_list::format_shards;
+use crate::{membership::gossip::node_info::NodeUsage, shard_list::format_shards};
 use proto::{
     id::{NodeId, ShardId},
     plural::counted,
@@ -39,6 +39,8 @@ pub struct RegionSnapshot<'a> {
     pub global_voters: BTreeSet<NodeId>,
     /// The nodes that are alive.
     pub alive: BTreeSet<NodeId>,
+    /// What the nodes report about their disks.
+    pub usages: BTreeMap<NodeId, NodeUsage>,
 }
 
 /// The command for the Raft group and the steps that it leads to.
@@ -113,6 +115,7 @@ impl RegionSnapshot<'_> {
                 "{name} is the region's only voter; first start another node with the role `voter`"
             )));
         }
+        self.check_room(node, &report.final_placement)?;
         let mut steps = self.shard_steps(node, &report);
         steps.extend(self.voter_steps(&report));
         let mut notes = Vec::new();
@@ -124,6 +127,30 @@ impl RegionSnapshot<'_> {
         notes.extend(self.warn_of_fewer_copies(&report.final_placement));
         steps.push(format!("{name} is drained: you can stop its process"));
         Ok(NodeActionPlan { preparation: None, command, steps, notes })
+    }
+
+    /// Refuses a drain that would fill the disk of another node, whose shards would then refuse
+    /// writes. Keys are hashed, so the shards of `node` are taken to have equal sizes.
+    fn check_room(&self, node: NodeId, end: &Placement) -> Result<(), RequestError> {
+        let shards: BTreeSet<ShardId> = self.placement.shards_of(node).collect();
+        let live_bytes = self.usages.get(&node).map_or(0, |usage| usage.live_bytes);
+        let shard_bytes = live_bytes / shards.len().max(1) as u64;
+        for (other, usage) in &self.usages {
+            let present: BTreeSet<ShardId> = self.placement.shards_of(*other).collect();
+            let is_moved = |shard: &ShardId| shards.contains(shard) && !present.contains(shard);
+            let needed_bytes = shard_bytes * end.shards_of(*other).filter(is_moved).count() as u64;
+            if let Some(room_bytes) = usage.room_bytes.filter(|room| *room < needed_bytes) {
+                return Err(still_needed_error(format!(
+                    "{} cannot be drained: about {} MiB of its rows would move to {}, which has room for \
+                     {} MiB; start more nodes, or enlarge that node's disk and store.max_bytes",
+                    self.name(node),
+                    needed_bytes.div_ceil(1 << 20),
+                    self.name(*other),
+                    room_bytes >> 20
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn plan_cancel_drain(&self, node: NodeId) -> NodeActionPlan {

@@ -1,7 +1,7 @@
 //! The information that a node publishes about itself, as key-value pairs for gossip. Pure.
 
 use datapath::admission::quota::{QuotaUsage, QuotaUsageMap};
-use proto::id::{NodeId, ProcessRunId, ProjectId, Revision};
+use proto::id::{NodeId, ProcessRunId, ProjectId, Revision, ShardId};
 use raft::placement::RegisteredNode;
 use registry::catalog::LastSwitch;
 use shards::shard::storage_quota::ProjectUsageMap;
@@ -16,6 +16,10 @@ const TRUE: &str = "yes";
 pub struct NodeUsage {
     /// The size of the store's files.
     pub store_bytes: u64,
+    /// The size of the live rows in those files.
+    pub live_bytes: u64,
+    /// How many more bytes of live rows fit before the node refuses writes. `None` if it does not say.
+    pub room_bytes: Option<u64>,
     /// The memory that the index uses.
     pub index_bytes: u64,
     pub index_space: IndexSpace,
@@ -32,6 +36,10 @@ pub struct NodeUsage {
     pub unreachable_nodes: BTreeSet<NodeId>,
     /// What the node stores as a primary for the projects that have a quota on it.
     pub projects: ProjectUsageMap,
+    /// The shards that `projects` counts.
+    pub counted_shards: BTreeSet<ShardId>,
+    /// The revision of the placement in which the node was the primary of those shards.
+    pub counted_at: Revision,
     /// How much of the projects' rate quotas its gateway uses.
     pub rates: QuotaUsageMap,
 }
@@ -114,6 +122,12 @@ impl NodeInfo {
             version: string("version"),
             usage: NodeUsage {
                 store_bytes: number("store_bytes").unwrap_or(0),
+                live_bytes: number("live_bytes").unwrap_or(0),
+                room_bytes: number("room_bytes"),
+                counted_shards: list("counted_shards")
+                    .filter_map(|shard| shard.parse().ok().map(ShardId))
+                    .collect(),
+                counted_at: Revision(number("counted_at").unwrap_or(0)),
                 index_bytes: number("index_bytes").unwrap_or(0),
                 index_space: match value("index_space") {
                     Some("nearly_full") => IndexSpace::NearlyFull,
@@ -136,7 +150,7 @@ impl NodeInfo {
 
 impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
-    pub fn to_pairs(&self) -> [(&'static str, String); 10] {
+    pub fn to_pairs(&self) -> [(&'static str, String); 14] {
         let staleness = self.staleness.map(|staleness| staleness.as_millis().to_string());
         let nearly_full = if self.is_nearly_full { TRUE } else { "" };
         let index_space = match self.index_space {
@@ -154,8 +168,11 @@ impl NodeUsage {
         let switch =
             self.last_switch.map(|switch| format!("{}:{}", switch.revision.0, switch.at_millis));
         let unreachable = self.unreachable_nodes.iter().map(NodeId::to_string);
+        let counted_shards = self.counted_shards.iter().map(|shard| shard.0.to_string());
         [
             ("store_bytes", self.store_bytes.to_string()),
+            ("live_bytes", self.live_bytes.to_string()),
+            ("room_bytes", self.room_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
             ("index_bytes", self.index_bytes.to_string()),
             ("index_space", index_space.to_owned()),
             ("age_ms", staleness.unwrap_or_default()),
@@ -163,6 +180,8 @@ impl NodeUsage {
             ("load_pause", self.load_pause_percent.to_string()),
             ("switch", switch.unwrap_or_default()),
             ("projects", projects.collect::<Vec<_>>().join(",")),
+            ("counted_shards", counted_shards.collect::<Vec<_>>().join(",")),
+            ("counted_at", self.counted_at.0.to_string()),
             ("rates", rates.collect::<Vec<_>>().join(",")),
             ("unreachable", unreachable.collect::<Vec<_>>().join(",")),
         ]
@@ -231,6 +250,10 @@ mod tests {
             version: "0.1.0".into(),
             usage: NodeUsage {
                 store_bytes: 7 << 30,
+                live_bytes: 5 << 30,
+                room_bytes: Some(0),
+                counted_shards: [ShardId(0), ShardId(12)].into(),
+                counted_at: Revision(8),
                 index_bytes: 9,
                 index_space: IndexSpace::NearlyFull,
                 staleness: Some(Duration::from_millis(12)),
@@ -249,7 +272,7 @@ mod tests {
         node_info.roles.clear();
         let mut pairs: BTreeMap<String, String> = node_info.to_pairs().into_iter().collect();
         assert_eq!(read(&pairs), node_info);
-        pairs.remove("store_bytes");
+        pairs.retain(|name, _| !name.ends_with("_bytes") && !name.starts_with("counted_"));
         pairs.remove("nearly_full");
         pairs.insert("projects".into(), "1:3".into());
         pairs.insert("rates".into(), "4:3".into());

@@ -7,14 +7,18 @@ use datapath::{
     admission::{AdmissionController, quota::QuotaLimiter},
     routing::region_view::RegionView,
 };
-use proto::{environment::Clock as _, id::NodeId};
+use proto::{
+    environment::Clock as _,
+    id::{NodeId, Revision, ShardId},
+};
 use raft::placement::Placement;
 use registry::Catalog;
 use shards::shard::{
     LogThreadEvent, ShardStatusTable,
-    storage_quota::{ProjectUsageMap, StorageQuotaCheck, measure_projects},
+    storage_quota::{ProjectUsageMap, StorageQuotaCheck, measure_projects, sum_projects},
 };
 use std::{
+    cmp::Reverse,
     collections::BTreeSet,
     sync::{
         Arc,
@@ -76,8 +80,15 @@ impl UsageMeter {
         let staleness_base = complete_through.min().flatten();
         let unreachable = self.clocks.reachability().unreachable_nodes(&placement);
         let last_switch = self.catalogs.borrow().last_switch();
+        let (store_bytes, live_bytes) = self.store.used_and_live_bytes();
+        let (free_bytes, total_bytes) = self.store.free_and_total_bytes();
+        let room_bytes = (free_bytes + store_bytes)
+            .saturating_sub(live_bytes + self.store.reserve_bytes(total_bytes));
+        let counted_shards = self.list_counted_shards(&placement);
         NodeUsage {
-            store_bytes: self.store.used_bytes(),
+            store_bytes,
+            live_bytes,
+            room_bytes: Some(room_bytes),
             index_bytes: self.store.index_bytes(),
             index_space: self.store.index_space(),
             staleness: staleness_base
@@ -85,24 +96,36 @@ impl UsageMeter {
             is_nearly_full: self.store.check_disk().is_err(),
             load_pause_percent: (100.0 * (self.table.background_pace().slowdown() - 1.0)) as u64,
             last_switch,
-            projects: self.measure_limited_projects(&placement),
+            projects: self.measure_limited_projects(&placement, &counted_shards),
+            counted_at: if counted_shards.is_empty() { Revision(0) } else { placement.revision },
+            counted_shards,
             rates: self.quotas.measure_usage(now_micros).into_iter().take(MAX_PROJECTS).collect(),
             unreachable_nodes: unreachable.into_iter().take(MAX_UNREACHABLE_NODES).collect(),
         }
     }
 
-    /// What this node stores as a primary for the projects that have a quota on stored data.
-    fn measure_limited_projects(&self, placement: &Placement) -> ProjectUsageMap {
-        let catalog = Arc::clone(&self.catalogs.borrow());
-        let registry = catalog.registry();
-        if !registry.quotas.values().any(|quota| quota.limits_storage()) {
+    /// The shards whose primary this node is, if any project has a quota on stored data.
+    fn list_counted_shards(&self, placement: &Placement) -> BTreeSet<ShardId> {
+        if !self.catalogs.borrow().registry().quotas.values().any(|quota| quota.limits_storage()) {
+            return BTreeSet::new();
+        }
+        let shards = placement.shards.iter();
+        let led = shards.filter(|(_, config)| config.primary.node == self.region.node_id());
+        led.map(|(shard, _)| *shard).collect()
+    }
+
+    /// What `shards` store for the projects that have a quota on stored data.
+    fn measure_limited_projects(
+        &self,
+        placement: &Placement,
+        shards: &BTreeSet<ShardId>,
+    ) -> ProjectUsageMap {
+        if shards.is_empty() {
             return ProjectUsageMap::new();
         }
-        let led = placement
-            .shards
-            .iter()
-            .filter(|(_, config)| config.primary.node == self.region.node_id());
-        let mut usages = measure_projects(&self.store, &catalog, led.map(|(shard, _)| *shard));
+        let catalog = Arc::clone(&self.catalogs.borrow());
+        let registry = catalog.registry();
+        let mut usages = measure_projects(&self.store, &catalog, shards.iter().copied());
         // The usages of all nodes are added up, so only one of them reports the history.
         if placement
             .shards
@@ -126,10 +149,27 @@ impl UsageMeter {
     }
 }
 
+/// What the region stores for the projects that have a quota on it.
+pub fn sum_stored_data(liveness: &Liveness) -> ProjectUsageMap {
+    sum_current_reports(liveness.usages().into_values().collect())
+}
+
+/// Leaves out each report that counts a shard which a newer report counts too. A node that has died
+/// looks alive for some seconds after others have taken over its shards.
+fn sum_current_reports(mut reports: Vec<NodeUsage>) -> ProjectUsageMap {
+    reports.sort_by_key(|report| Reverse(report.counted_at));
+    let mut counted = BTreeSet::new();
+    reports.retain(|report| {
+        let is_current = report.counted_shards.is_disjoint(&counted);
+        counted.extend(report.counted_shards.iter().copied());
+        is_current
+    });
+    sum_projects(reports.iter().map(|report| &report.projects))
+}
+
 /// Compares the quotas on stored data with what the region's nodes report.
 pub fn check_storage_quotas(liveness: &Liveness, catalog: &Catalog) -> StorageQuotaCheck {
-    let usages = liveness.usages();
-    StorageQuotaCheck::new(catalog, usages.values().map(|usage| &usage.projects))
+    StorageQuotaCheck::new(catalog, std::iter::once(&sum_stored_data(liveness)))
 }
 
 /// Reports the projects that have reached a quota on stored data to the shards, each time that
@@ -217,5 +257,32 @@ fn log_disk_space(was_nearly_full: bool, is_nearly_full: bool) {
         ),
         (true, false) => tracing::info!("the disk has space again: writes are accepted"),
         (false, false) | (true, true) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::ProjectId;
+    use store::StorageUsage;
+
+    /// The rows in all reports, if each shard has 100. A report is its revision and its shards.
+    fn count_rows(reports: &[(u64, &[u16])]) -> u64 {
+        let report = |(revision, shards): &(u64, &[u16])| NodeUsage {
+            projects: [(ProjectId(1), StorageUsage { rows: 100 * shards.len() as u64, bytes: 0 })]
+                .into(),
+            counted_shards: shards.iter().copied().map(ShardId).collect(),
+            counted_at: Revision(*revision),
+            ..NodeUsage::default()
+        };
+        sum_current_reports(reports.iter().map(report).collect())[&ProjectId(1)].rows
+    }
+
+    #[test]
+    fn last_report_of_a_dead_node_is_not_added_to_those_of_the_new_primaries() {
+        assert_eq!(count_rows(&[(5, &[0, 1]), (6, &[2, 3]), (7, &[4, 5])]), 600);
+        // The first node has died. One of its successors reports before the other.
+        assert_eq!(count_rows(&[(5, &[0, 1]), (9, &[0, 2, 3]), (7, &[4, 5])]), 500);
+        assert_eq!(count_rows(&[(5, &[0, 1]), (9, &[0, 2, 3]), (9, &[1, 4, 5])]), 600);
     }
 }

@@ -13,6 +13,7 @@ fn plan(
 ) -> Result<NodeActionPlan, RequestError> {
     let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
     let region = RegionSnapshot {
+        usages: BTreeMap::new(),
         placement,
         voters: voters.clone(),
         global_voters: voters,
@@ -120,6 +121,7 @@ fn node_is_found_by_id_or_unique_name() {
     same_name.name = "eu-2".into();
     placement.nodes.insert(NodeId(3), Arc::new(same_name));
     let region = RegionSnapshot {
+        usages: BTreeMap::new(),
         placement: &placement,
         voters: BTreeSet::new(),
         global_voters: BTreeSet::new(),
@@ -148,6 +150,7 @@ fn only_voter_is_not_removed_nor_drained_without_a_successor() {
         member.draining = *node == NodeId(1);
     }
     let region = |voters: &[u64], global_voters: &[u64]| RegionSnapshot {
+        usages: BTreeMap::new(),
         placement: &placement,
         voters: voters.iter().copied().map(NodeId).collect(),
         global_voters: global_voters.iter().copied().map(NodeId).collect(),
@@ -159,4 +162,27 @@ fn only_voter_is_not_removed_nor_drained_without_a_successor() {
     }
     let drain = region(&[1], &[1]).plan(NodeId(1), NodeAction::Drain);
     check_refused(drain, "first start another node with the role `voter`");
+}
+
+#[test]
+fn drain_is_refused_if_its_shards_do_not_fit_on_the_node_that_gets_them() {
+    let placement = placement(3, &[&[1, 2], &[1, 2], &[1, 3]]);
+    let drain = |room_mebibytes: u64| {
+        let usage = |room: u64| NodeUsage {
+            live_bytes: 300 << 20,
+            room_bytes: Some(room << 20),
+            ..NodeUsage::default()
+        };
+        let nodes: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
+        let region = RegionSnapshot {
+            placement: &placement,
+            usages: nodes.iter().copied().zip([0, 100, room_mebibytes].map(usage)).collect(),
+            voters: nodes.clone(),
+            global_voters: nodes.clone(),
+            alive: nodes,
+        };
+        region.plan(NodeId(1), NodeAction::Drain)
+    };
+    check_refused(drain(199), "200 MiB of its rows would move to eu-3, which has room for 199 MiB");
+    drain(200).unwrap();
 }
