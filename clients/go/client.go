@@ -21,6 +21,8 @@ import (
 	"crypto/tls"
 	"fmt"
 	"math/rand/v2"
+	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -77,13 +79,29 @@ func WithTLS(config *tls.Config) Option {
 // NewClient returns a client for the gateway at address, HOST:PORT. It connects with the first call. If a DNS name
 // stands for several gateways, they must be in one region. A call with a deadline waits that long for a gateway
 // that is starting.
+//
+// A token goes to another machine only with TLS, which WithTLS or the prefix https:// turns on. If you trust the
+// network, write http:// before the address instead.
 func NewClient(address, project string, opts ...Option) (*Client, error) {
-	o := options{credentials: insecure.NewCredentials()}
+	var o options
 	for _, apply := range opts {
 		apply(&o)
 	}
+	target, wantsTLS := strings.CutPrefix(address, "https://")
+	target, wantsPlaintext := strings.CutPrefix(target, "http://")
+	switch {
+	case o.credentials != nil:
+	case wantsTLS:
+		o.credentials = credentials.NewTLS(nil)
+	case o.tokens != nil && !wantsPlaintext && !isLocal(target):
+		return nil, fmt.Errorf(
+			"atoll: address %q would get the access token without TLS; pass WithTLS, or write http:// before the "+
+				"address if you trust the network", address)
+	default:
+		o.credentials = insecure.NewCredentials()
+	}
 	connection, err := grpc.NewClient(
-		address,
+		target,
 		grpc.WithTransportCredentials(o.credentials),
 		grpc.WithDefaultCallOptions(
 			grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes),
@@ -93,6 +111,12 @@ func NewClient(address, project string, opts ...Option) (*Client, error) {
 		return nil, fmt.Errorf("atoll: address %q: %w", address, err)
 	}
 	return &Client{project: project, tokens: o.tokens, connection: connection}, nil
+}
+
+// isLocal reports whether the HOST:PORT is on this machine, whatever DNS says.
+func isLocal(target string) bool {
+	host, _, err := net.SplitHostPort(target)
+	return err == nil && (strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback())
 }
 
 // Close closes the connection.

@@ -56,3 +56,25 @@ func TestClientFollowsATokenFile(t *testing.T) {
 		}
 	}
 }
+
+func TestTokenLeavesTheMachineWithoutTLSOnlyIfTheAddressSaysSo(t *testing.T) {
+	token := atoll.WithToken("secret")
+	// A client opens no connection before its first call.
+	check := func(address string, isRefused bool, options ...atoll.Option) {
+		client, err := atoll.NewClient(address, "shop", options...)
+		if err == nil {
+			client.Close()
+		}
+		if isRefused != (err != nil) || (isRefused && !strings.Contains(err.Error(), "without TLS")) {
+			t.Errorf("%s: %v", address, err)
+		}
+	}
+	for _, address := range []string{"eu.test:1", "dns:///eu.test:1", "192.0.2.1:1", "localhost.test:1"} {
+		check(address, true, token)
+		check(address, false)
+		check(address, false, token, atoll.WithTLS(nil))
+	}
+	for _, address := range []string{"https://eu.test:1", "http://eu.test:1", "localhost:1", "[::1]:1"} {
+		check(address, false, token)
+	}
+}

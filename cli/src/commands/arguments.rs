@@ -13,7 +13,8 @@ pub(super) const CONNECTION: &str = "Connection";
 /// The flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub struct GlobalArguments {
-    /// Gateway addresses, separated by commas and tried in order. Use https:// to connect with TLS
+    /// Gateway addresses, separated by commas and tried in order. Use https:// to connect with TLS.
+    /// To send a token to another machine without TLS, write http://
     #[arg(
         long,
         global = true,

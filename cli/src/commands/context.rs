@@ -28,7 +28,7 @@ impl CommandContext {
         Ok(Self {
             time_zone: time_zone
                 .map_err(|error| UsageError(format!("--time-zone or ATOLL_TIME_ZONE: {error}")))?,
-            gateways: Arc::new(gateways.with_token_source(token.clone())),
+            gateways: Arc::new(gateways.with_token_source(token.clone())?),
             token,
             output: Output::new(globals.output, globals.quiet),
         })

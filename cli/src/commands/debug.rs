@@ -98,14 +98,13 @@ pub async fn run(
 /// Returns the diagnostics of one node, and the state of the cluster as that node sees it.
 async fn collect_node_files(
     node: &NodeStatus,
-    is_tls: bool,
+    gateway: &GatewayAddress,
     globals: &GlobalArguments,
     context: &CommandContext,
 ) -> anyhow::Result<Vec<(String, String)>> {
-    let scheme = if is_tls { "https://" } else { "" };
-    let address: GatewayAddress = format!("{scheme}{}", node.grpc_address).parse()?;
+    let address = gateway.with_authority(&node.grpc_address)?;
     let client = GatewayClient::with_tls(&[address], None, &super::context::tls_options(globals)?)?;
-    let client = client.with_token_source(context.token.clone());
+    let client = client.with_token_source(context.token.clone())?;
     let response = client.debug_bundle(DebugBundleRequest {}, COMMAND_DEADLINE).await?;
     let mut files: Vec<(String, String)> =
         response.files.into_iter().map(|file| (file.name, file.text)).collect();

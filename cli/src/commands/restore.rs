@@ -320,16 +320,17 @@ impl SecureCluster {
     /// `None` if the cluster is not secure.
     fn new(cluster: &InitializedCluster, peer_address: &str) -> Option<Self> {
         let first_token = cluster.first_token.as_ref()?;
+        // A node without TLS listens on loopback, or its settings say that the network is trusted.
         let (scheme, address) = match cluster.gateway.split_once("://") {
             Some((_, address)) => ("https://", address),
-            None => ("", cluster.gateway.as_str()),
+            None => ("http://", cluster.gateway.as_str()),
         };
         // A node that listens on all addresses does not know which one the caller can reach.
         let any_address = address.parse::<SocketAddr>().ok();
         let any_address = any_address.filter(|address| address.ip().is_unspecified());
         let gateway = match (any_address, peer_address.rsplit_once(':')) {
             (Some(address), Some((host, _))) => format!("{scheme}{host}:{}", address.port()),
-            _ => cluster.gateway.clone(),
+            _ => format!("{scheme}{address}"),
         };
         Some(Self { gateway, secrets: first_token.parent()?.to_owned() })
     }

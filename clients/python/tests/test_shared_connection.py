@@ -37,6 +37,12 @@ def test_error_about_a_very_long_name_keeps_its_reason(client: atoll.Client) -> 
     assert caught.value.reason == "UNKNOWN_SERVICE"
 
 
-def test_token_is_not_sent_without_tls_because_one_address_lacks_its_scheme() -> None:
-    with pytest.raises(atoll.InvalidArgument, match="write https://b:6570"):
-        atoll.Client("https://a:6570,b:6570", project="lab", token="secret")
+def test_token_leaves_the_machine_without_tls_only_if_the_address_says_so() -> None:
+    # A client opens no connection before its first call.
+    for address in ["b.test:1", "https://a.test:1,b.test:1", "192.0.2.1:1", "localhost.test:1"]:
+        atoll.Client(address, project="lab").close()
+        for client_class in (atoll.Client, atoll.AsyncClient):
+            with pytest.raises(atoll.InvalidArgument, match=f"write https://{address.split(',')[-1]}"):
+                client_class(address, project="lab", token="secret")
+    for address in ["https://b.test:1", "http://b.test:1", "localhost:1", "127.0.0.2:1", "[::1]:1"]:
+        atoll.Client(address, project="lab", token="secret").close()

@@ -1,14 +1,18 @@
 //! The address of a gateway, as people write it.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, net::IpAddr, str::FromStr};
 
-/// `HOST:PORT` of a gateway's gRPC endpoint, with `https://` in front if it uses TLS. An IPv6 host
-/// is in brackets.
+/// `HOST:PORT` of a gateway's gRPC endpoint, with `https://` in front if it uses TLS, or `http://` if
+/// it may get a token without TLS. An IPv6 host is in brackets.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct GatewayAddress {
     authority: String,
-    is_tls: bool,
+    /// `https://`, `http://` or nothing.
+    scheme: &'static str,
 }
+
+const TLS_SCHEME: &str = "https://";
+const PLAINTEXT_SCHEME: &str = "http://";
 
 /// The text is not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +33,19 @@ impl GatewayAddress {
 
     /// Whether the gateway uses TLS.
     pub fn is_tls(&self) -> bool {
-        self.is_tls
+        self.scheme == TLS_SCHEME
+    }
+
+    /// Whether a token would cross the network in plaintext, although nobody has asked for that.
+    pub fn would_expose_token(&self) -> bool {
+        let is_loopback = self.host().eq_ignore_ascii_case("localhost")
+            || self.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        self.scheme.is_empty() && !is_loopback
+    }
+
+    /// Returns the address of another gateway, with the same scheme.
+    pub fn with_authority(&self, authority: &str) -> Result<Self, InvalidAddressError> {
+        format!("{}{authority}", self.scheme).parse()
     }
 
     /// Returns host and port, without the scheme.
@@ -58,12 +74,14 @@ impl FromStr for GatewayAddress {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
-        let (is_tls, authority) = match text.strip_prefix("https://") {
-            Some(rest) => (true, rest.trim_end_matches('/')),
-            None => (false, text),
+        let scheme =
+            [TLS_SCHEME, PLAINTEXT_SCHEME].into_iter().find(|scheme| text.starts_with(scheme));
+        let (scheme, authority) = match scheme {
+            Some(scheme) => (scheme, text[scheme.len()..].trim_end_matches('/')),
+            None => ("", text),
         };
         match find_error(authority) {
-            None => Ok(Self { authority: authority.to_owned(), is_tls }),
+            None => Ok(Self { authority: authority.to_owned(), scheme }),
             Some(error) => Err(InvalidAddressError { given: text.to_owned(), error }),
         }
     }
@@ -71,7 +89,7 @@ impl FromStr for GatewayAddress {
 
 fn find_error(text: &str) -> Option<&'static str> {
     if text.contains("://") {
-        return Some("has a scheme");
+        return Some("has an unknown scheme");
     }
     let Some((host, port)) = text.rsplit_once(':') else {
         return Some("has no port");
@@ -91,7 +109,7 @@ fn find_error(text: &str) -> Option<&'static str> {
 
 impl fmt::Display for GatewayAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_tls { "https://" } else { "" })?;
+        f.write_str(self.scheme)?;
         f.write_str(&self.authority)
     }
 }
@@ -120,7 +138,7 @@ mod tests {
     #[test]
     fn invalid_address_error_gives_an_example() {
         for bad in
-            ["", "host", ":6570", "host:", "host:0", "host:70000", "::1:6570", "http://host:6570"]
+            ["", "host", ":6570", "host:", "host:0", "host:70000", "::1:6570", "ftp://host:6570"]
         {
             let message = bad.parse::<GatewayAddress>().unwrap_err().to_string();
             assert!(message.ends_with("for example 127.0.0.1:6570"), "{message}");

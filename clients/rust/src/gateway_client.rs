@@ -106,21 +106,27 @@ impl GatewayClient {
             return Err(ClientSetupError::NoGateway);
         }
         let token = token.map(TokenSource::fixed).transpose()?;
-        Ok(Self {
+        let client = Self {
             connections: addresses
                 .iter()
                 .map(|address| new_connection(address, tls_options))
                 .collect::<Result<_, _>>()?,
             preferred: AtomicUsize::new(0),
-            token,
+            token: None,
             class: None,
-        })
+        };
+        client.with_token_source(token)
     }
 
     /// Takes the token of each call from `source`.
-    #[must_use]
-    pub fn with_token_source(self, source: Option<TokenSource>) -> Self {
-        Self { token: source, ..self }
+    pub fn with_token_source(self, source: Option<TokenSource>) -> Result<Self, ClientSetupError> {
+        let mut addresses = self.connections.iter().map(|connection| &connection.address);
+        if source.is_some()
+            && let Some(address) = addresses.find(|address| address.would_expose_token())
+        {
+            return Err(ClientSetupError::TokenWithoutTls(address.clone()));
+        }
+        Ok(Self { token: source, ..self })
     }
 
     /// Returns a client of the same gateways whose calls have a lower priority than others.
@@ -230,7 +236,10 @@ impl GatewayClient {
         ClientError::Unreachable {
             addresses: addresses.join(", "),
             cause: if needs_tls {
-                format!("the gateway uses TLS; write its address as https://{}", connection.address)
+                format!(
+                    "the gateway uses TLS; write its address as https://{}",
+                    connection.address.authority()
+                )
             } else {
                 connection.failure_cause(status).await
             },
@@ -416,5 +425,21 @@ mod tests {
         let address = "127.0.0.1:1".parse().unwrap();
         let error = GatewayClient::new(&[address], Some("a\nb")).unwrap_err();
         assert!(matches!(error, ClientSetupError::Token));
+    }
+
+    #[tokio::test]
+    async fn token_leaves_the_machine_without_tls_only_if_the_address_says_so() {
+        // A client opens no connection before its first call.
+        let new_client = |address: &str, token| {
+            GatewayClient::new(&["127.0.0.1:1".parse().unwrap(), address.parse().unwrap()], token)
+        };
+        for address in ["localhost:1", "127.0.0.2:1", "[::1]:1", "http://eu.test:1"] {
+            new_client(address, Some("secret")).unwrap();
+        }
+        for address in ["eu.test:1", "192.0.2.1:1", "localhost.test:1"] {
+            new_client(address, None).unwrap();
+            let error = new_client(address, Some("secret")).unwrap_err().to_string();
+            assert!(error.contains(&format!("write https://{address}")), "{error}");
+        }
     }
 }

@@ -112,6 +112,11 @@ pub enum ClientSetupError {
         "the access token has characters that a header cannot contain; copy it again from `atoll token create`"
     )]
     Token,
+    /// The token would cross the network without TLS.
+    #[error(
+        "gateway {0} would get the access token without TLS; write https://{0}, or http://{0} if you trust the network"
+    )]
+    TokenWithoutTls(GatewayAddress),
     /// The transport does not accept the address.
     #[error("the address of gateway {address} is invalid: {cause}")]
     Address {

@@ -57,7 +57,8 @@ class AtollOnlineStoreConfig(FeastConfigBaseModel):
     https://HOST:PORT for TLS. Default: the environment variable ATOLL_GATEWAY, or 127.0.0.1:6570."""
 
     token: str | None = None
-    """The access token, for secure clusters. Default: the environment variable ATOLL_TOKEN."""
+    """The access token, for secure clusters. The address of another machine then needs https://, or
+    http:// for a network that you trust. Default: the environment variable ATOLL_TOKEN."""
 
     token_file: str | None = None
     """A file to read the access token from, instead of `token`, if another program renews the token.

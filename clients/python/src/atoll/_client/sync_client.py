@@ -39,7 +39,8 @@ class Client(OnlineMethods, LoadingMethods, TrainingMethods, MonitoringMethods, 
         token: The access token for a secure cluster, issued by Atoll or by your identity provider. For tokens
             that expire, pass a function that returns the current token. A busy client calls the function
             about once a second, so the function should cache its result. Defaults to the environment variable
-            `ATOLL_TOKEN`.
+            `ATOLL_TOKEN`. The client sends a token to another machine only if the address begins with
+            `https://`, or with `http://` for a network that you trust.
         token_file: A file to read the access token from, instead of `token`. Use a file when another program
             renews the token, as Kubernetes does for service accounts. Defaults to the environment variable
             `ATOLL_TOKEN_FILE`.

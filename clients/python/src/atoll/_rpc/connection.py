@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import re
 import sys
@@ -98,6 +99,15 @@ def _read_pem_file(argument: str, path: str | os.PathLike[str] | None, content: 
         raise InvalidArgument(f"cannot read {path}: {error.strerror}; {advice}", argument=argument) from None
 
 
+def _is_loopback(target: str) -> bool:
+    """Whether the HOST:PORT is on this machine, whatever DNS says."""
+    host = target.rpartition(":")[0].strip("[]")
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"
+
+
 @dataclass(frozen=True)
 class ConnectionConfig:
     """Where and how to connect.
@@ -126,11 +136,12 @@ class ConnectionConfig:
         client_certificate = ClientCertificate.read(client_certificate_file, client_key_file)
         tokens = TokenSource.new(token, token_file)
         addresses = parse_addresses(address)
-        without_scheme = [text for text in addresses if "://" not in text]
-        if tokens and without_scheme and any(text.startswith("https://") for text in addresses):
+        schemes = ("https://", "http://")
+        exposed = [text for text in addresses if not text.startswith(schemes) and not _is_loopback(text)]
+        if tokens and exposed:
             raise InvalidArgument(
-                f"address {without_scheme[0]} would get the token without TLS, although another address has"
-                f" https://; write https://{without_scheme[0]}, or http:// if you want no TLS there",
+                f"address {exposed[0]} would get the access token without TLS; write https://{exposed[0]},"
+                f" or http://{exposed[0]} if you trust the network",
                 argument="address",
             )
         return cls(addresses, tokens, certificates, client_certificate)
@@ -148,8 +159,7 @@ class ConnectionConfig:
             return library.secure_channel(target, credentials, options=CHANNEL_OPTIONS)
         target = address.removeprefix("http://")
         # gRPC would send these to the proxy in `https_proxy` too, which cannot reach this machine's loopback.
-        is_loopback = target.rpartition(":")[0] in ("127.0.0.1", "localhost", "[::1]")
-        options = [*CHANNEL_OPTIONS, ("grpc.enable_http_proxy", int(not is_loopback))]
+        options = [*CHANNEL_OPTIONS, ("grpc.enable_http_proxy", int(not _is_loopback(target)))]
         return library.insecure_channel(target, options=options)
 
     def metadata(self, call: Call) -> list[tuple[str, str]]:

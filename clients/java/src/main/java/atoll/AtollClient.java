@@ -273,6 +273,11 @@ public final class AtollClient implements AutoCloseable {
             }
         }
 
+        /** Whether a token would cross the network in plaintext, although nobody has asked for that. */
+        private static boolean wouldExposeToken(String address) {
+            return !address.matches("https?://.*|((?i)localhost|127(\\.\\d{1,3}){3}|\\[::1]):\\d+");
+        }
+
         private static boolean usesTls(String address) {
             return address.startsWith(Connection.TLS_PREFIX);
         }
@@ -337,12 +342,19 @@ public final class AtollClient implements AutoCloseable {
         /**
          * Returns the client, which connects with its first call.
          *
-         * @throws IllegalArgumentException if the files for TLS cannot be read, or if no address uses them
+         * @throws IllegalArgumentException if the files for TLS cannot be read, if no address uses them, or if the
+         *     token would go to another machine whose address has neither {@code https://} nor {@code http://}
          */
         public AtollClient build() {
             if (!usesTls(addresses.get(0)) && (caFile != null || certificateFile != null)) {
                 throw new IllegalArgumentException(
                         "the client has certificates, but no address uses TLS; write https://HOST:PORT");
+            }
+            for (String address : addresses) {
+                if (fetchToken != null && wouldExposeToken(address)) {
+                    throw new IllegalArgumentException("the address \"" + address + "\" would get the access token"
+                            + " without TLS; write https:// before it, or http:// if you trust the network");
+                }
             }
             TokenSource tokens = fetchToken == null ? null : new TokenSource(fetchToken, System::nanoTime);
             return new AtollClient(project, new Gateways(addresses, readTlsFiles(), tokens, connectTimeout));

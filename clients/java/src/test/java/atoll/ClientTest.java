@@ -213,6 +213,18 @@ class ClientTest {
     }
 
     @Test
+    void tokenLeavesTheMachineWithoutTlsOnlyIfTheAddressSaysSo() {
+        // A client opens no connection before its first call.
+        for (String address : new String[] {"eu.test:1", "localhost:1,192.0.2.1:1", "127.0.0.1.test:1"}) {
+            AtollClient.builder(address, "shop").build().close();
+            expectMistake("without TLS", () -> AtollClient.builder(address, "shop").token("secret").build());
+        }
+        for (String address : new String[] {"https://eu.test:1", "http://eu.test:1", "localhost:1", "[::1]:1"}) {
+            AtollClient.builder(address, "shop").token("secret").build().close();
+        }
+    }
+
+    @Test
     void unpairedSurrogatesAreRefused() {
         String surrogate = "contains an unpaired surrogate";
         expectMistake("row 1 " + surrogate, () -> Column.ofStrings("a", "a\ud83d"));
