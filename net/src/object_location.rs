@@ -3,6 +3,7 @@
 //! store's own tools use.
 
 mod cloud;
+mod uploads;
 
 pub use cloud::split_scope;
 
@@ -11,10 +12,10 @@ use cloud::Address;
 use futures::{
     StreamExt as _, TryStreamExt as _,
     future::try_join_all,
-    stream::{self, BoxStream, FuturesUnordered},
+    stream::{self, BoxStream},
 };
 use object_store::{
-    GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode,
+    GetOptions, ObjectStore, ObjectStoreExt as _, PutMode,
     aws::AmazonS3Builder,
     azure::MicrosoftAzureBuilder,
     gcp::GoogleCloudStorageBuilder,
@@ -33,6 +34,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use uploads::PartStore;
 
 /// Larger objects are uploaded and downloaded in parts of this size.
 const PART_BYTES: usize = 8 << 20;
@@ -54,6 +56,8 @@ pub struct ObjectLocation {
     store: Arc<dyn ObjectStore>,
     /// `None` for a folder.
     signer: Option<Arc<dyn Signer>>,
+    /// The same store again, if it takes objects in parts.
+    parts: Option<Arc<dyn PartStore>>,
     /// The same store again, if it is the file system of this machine.
     files: Option<Arc<LocalFileSystem>>,
     address: Arc<Address>,
@@ -207,10 +211,11 @@ impl ObjectLocation {
         })
     }
 
-    fn in_cloud(store: impl ObjectStore + Signer, address: Address, url: &str) -> Self {
+    fn in_cloud(store: impl PartStore + Signer, address: Address, url: &str) -> Self {
         let store = Arc::new(store);
         Self {
             signer: Some(store.clone()),
+            parts: Some(store.clone()),
             address: Arc::new(address),
             ..Self::in_store(store, url)
         }
@@ -221,6 +226,7 @@ impl ObjectLocation {
         Self {
             store,
             signer: None,
+            parts: None,
             files: None,
             address: Arc::default(),
             path: ObjectPath::default(),
@@ -275,6 +281,7 @@ impl ObjectLocation {
         Self {
             store: Arc::clone(&self.store),
             signer: self.signer.clone(),
+            parts: self.parts.clone(),
             files: self.files.clone(),
             address: Arc::clone(&self.address),
             path,
@@ -292,13 +299,10 @@ impl ObjectLocation {
             let result = put_file(files, &self.path, bytes).await;
             return result.map_err(|error| self.store_error(error));
         }
-        if bytes.len() <= PART_BYTES {
-            let put = self.store.put(&self.path, bytes.into()).await;
-            return put.map(drop).map_err(|error| self.store_error(error));
-        }
-        let upload = self.store.put_multipart(&self.path).await;
-        let mut upload = upload.map_err(|error| self.store_error(error))?;
-        let result = upload_or_abort(&mut *upload, bytes).await;
+        let result = match self.parts.as_deref().filter(|_| bytes.len() > PART_BYTES) {
+            Some(store) => uploads::put_in_parts(store, &self.path, bytes).await,
+            None => self.store.put(&self.path, bytes.into()).await.map(drop),
+        };
         result.map_err(|error| self.store_error(error))
     }
 
@@ -412,7 +416,17 @@ impl ObjectLocation {
         Ok(self.collect_sizes(objects).await?.into_keys().collect())
     }
 
+    /// Leaves out the records of unfinished uploads.
     async fn collect_sizes(
+        &self,
+        objects: BoxStream<'static, object_store::Result<object_store::ObjectMeta>>,
+    ) -> Result<BTreeMap<String, u64>, ObjectStoreError> {
+        let mut sizes = self.collect_all_sizes(objects).await?;
+        sizes.retain(|name, _| !name.ends_with(uploads::RECORD_SUFFIX));
+        Ok(sizes)
+    }
+
+    async fn collect_all_sizes(
         &self,
         objects: BoxStream<'static, object_store::Result<object_store::ObjectMeta>>,
     ) -> Result<BTreeMap<String, u64>, ObjectStoreError> {
@@ -435,10 +449,11 @@ async fn put_file(
 ) -> object_store::Result<()> {
     let path = files.path_to_filesystem(path)?;
     let written = tokio::task::spawn_blocking(move || write_in_steps(&path, &bytes)).await?;
-    written.map_err(|error| object_store::Error::Generic {
-        store: "LocalFileSystem",
-        source: error.into(),
-    })
+    written.map_err(to_store_error)
+}
+
+fn to_store_error(error: io::Error) -> object_store::Error {
+    object_store::Error::Generic { store: "LocalFileSystem", source: error.into() }
 }
 
 /// Replaces a file atomically. When it returns, the file and all folders created for it are durable.
@@ -472,33 +487,6 @@ fn create_staging_file(path: &Path) -> io::Result<(PathBuf, File)> {
         }
     }
     Err(io::ErrorKind::AlreadyExists.into())
-}
-
-/// Uploads all parts, or aborts the upload: the bucket would keep its parts, and charge for them.
-async fn upload_or_abort(
-    upload: &mut dyn MultipartUpload,
-    bytes: Bytes,
-) -> object_store::Result<()> {
-    let result = upload_parts(upload, bytes).await;
-    if result.is_err()
-        && let Err(error) = upload.abort().await
-    {
-        tracing::warn!(%error, "a failed upload could not be aborted; its parts stay until a lifecycle rule of the bucket deletes them");
-    }
-    result
-}
-
-async fn upload_parts(upload: &mut dyn MultipartUpload, bytes: Bytes) -> object_store::Result<()> {
-    let mut parts = FuturesUnordered::new();
-    for start in (0..bytes.len()).step_by(PART_BYTES) {
-        if parts.len() >= PARTS_IN_FLIGHT {
-            parts.try_next().await?;
-        }
-        let part = bytes.slice(start..bytes.len().min(start + PART_BYTES));
-        parts.push(upload.put_part(part.into()));
-    }
-    while parts.try_next().await?.is_some() {}
-    upload.complete().await.map(drop)
 }
 
 #[cfg(test)]
@@ -553,54 +541,5 @@ mod tests {
         let copy = tempfile::tempfile().unwrap();
         let (result, ()) = tokio::join!(object.download(&copy), replace_after_first_request);
         assert!(result.unwrap_err().to_string().contains("precondition"));
-    }
-
-    /// An upload to memory in which one part fails.
-    #[derive(Debug)]
-    struct FailingUpload {
-        inner: Box<dyn MultipartUpload>,
-        parts: usize,
-        failing_part: usize,
-        is_aborted: bool,
-    }
-
-    #[async_trait::async_trait]
-    impl MultipartUpload for FailingUpload {
-        fn put_part(&mut self, data: object_store::PutPayload) -> object_store::UploadPart {
-            self.parts += 1;
-            if self.parts != self.failing_part {
-                return self.inner.put_part(data);
-            }
-            let store = "test";
-            let source = "the part failed".into();
-            Box::pin(async move { Err(object_store::Error::Generic { store, source }) })
-        }
-
-        async fn complete(&mut self) -> object_store::Result<object_store::PutResult> {
-            self.inner.complete().await
-        }
-
-        async fn abort(&mut self) -> object_store::Result<()> {
-            self.is_aborted = true;
-            self.inner.abort().await
-        }
-    }
-
-    #[tokio::test]
-    async fn upload_is_aborted_if_its_first_or_last_part_fails() {
-        let store = object_store::memory::InMemory::new();
-        let path = ObjectPath::from("a");
-        let bytes = Bytes::from(vec![7; PARTS_IN_FLIGHT * PART_BYTES + 1]);
-        for (failing_part, fails) in [(1, true), (5, true), (6, false)] {
-            let mut upload = FailingUpload {
-                inner: store.put_multipart(&path).await.unwrap(),
-                parts: 0,
-                failing_part,
-                is_aborted: false,
-            };
-            let result = upload_or_abort(&mut upload, bytes.clone()).await;
-            assert_eq!((result.is_err(), upload.is_aborted), (fails, fails));
-        }
-        assert_eq!(store.head(&path).await.unwrap().size, bytes.len() as u64);
     }
 }

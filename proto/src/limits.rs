@@ -22,6 +22,8 @@ pub const ROWS_PER_WRITE: usize = 10_000;
 pub const KEYS_PER_ERASURE: usize = 100_000;
 /// The canonical bytes of one entity key.
 pub const KEY_BYTES: usize = 1 << 10;
+/// The key of any row. The notice of an erasure has four numbers before the erased key.
+pub const ROW_KEY_BYTES: usize = KEY_BYTES + 4 * 9;
 /// One cell's value.
 pub const CELL_BYTES: usize = 256 << 10;
 /// One encoded row, and one entry. An entry travels as one Kafka record, so the limit is below

@@ -99,6 +99,16 @@ impl SourceOperator {
         Ok(self.describe(source, catalog, &self.collect_reports().await))
     }
 
+    /// Fails unless the dead letters of a source expire within `store.erase_within`.
+    pub async fn limit_dead_letter_retention(
+        &self,
+        catalog: &Catalog,
+        source: &Arc<Source>,
+    ) -> anyhow::Result<()> {
+        let topic = self.connector.open_topic(&plan_source(catalog, source))?;
+        Ok(topic.limit_dead_letter_retention().await?)
+    }
+
     /// The offset after the last record of each partition.
     async fn find_end_offsets(
         &self,

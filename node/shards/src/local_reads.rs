@@ -28,7 +28,7 @@ use proto::{
 };
 use registry::{Catalog, catalog::LastSwitch};
 use replication::{
-    ReplicaRole,
+    MonotonicMicros, ReplicaRole,
     streams::StreamHead,
     token::{TokenCoverage, check_coverage},
 };
@@ -71,6 +71,8 @@ pub struct LocalShardReader {
     clock: Arc<dyn Clock>,
     blocking: BlockingExecutor,
     key_cache: Arc<KeyCache>,
+    /// Replicas that are staler than this are not read.
+    max_staleness: Option<Duration>,
 }
 
 #[async_trait]
@@ -131,7 +133,13 @@ impl LocalShardReader {
         key_cache_bytes: u64,
     ) -> Self {
         let key_cache = Arc::new(KeyCache::new(key_cache_bytes));
-        Self { store, table, catalogs, clock, blocking, key_cache }
+        Self { store, table, catalogs, clock, blocking, key_cache, max_staleness: None }
+    }
+
+    /// For a gateway, which discards its copies at this staleness. After a pause of the process, a
+    /// lookup could otherwise come first, and return rows that were erased meanwhile.
+    pub fn with_max_staleness(self, max_staleness: Option<Duration>) -> Self {
+        Self { max_staleness, ..self }
     }
 
     /// The newest definitions that this node knows.
@@ -205,7 +213,11 @@ impl LocalShardReader {
             let mut layouts = request.fetch.groups.iter().flat_map(|group| &group.views);
             layouts.any(|layout| catalog.was_removed(layout.row_set()))
         };
+        let to_time = |limit: Duration| {
+            MonotonicMicros(self.now_micros().saturating_sub(limit.as_micros() as u64))
+        };
         ShardStatusBeforeRead {
+            min_complete_as_of: self.max_staleness.map(to_time),
             statuses: if is_dropped { Arc::default() } else { self.table.read() },
             coverages: request
                 .shards()
@@ -328,6 +340,7 @@ impl LocalShardReader {
 /// The status of the shards before they were read.
 struct ShardStatusBeforeRead {
     statuses: Arc<ReplicaStatusMap>,
+    min_complete_as_of: Option<MonotonicMicros>,
     coverages: Vec<TokenCoverage>,
 }
 
@@ -337,7 +350,9 @@ impl ShardStatusBeforeRead {
         let mut is_selected = vec![false; request.fetch.shards.len()];
         for (index, shard) in request.shard_indexes.iter().zip(request.shards()) {
             let status = self.statuses.get(shard);
-            is_selected[usize::from(*index)] = status.is_some_and(|status| status.is_readable);
+            is_selected[usize::from(*index)] = status.is_some_and(|status| {
+                status.is_readable && status.complete_as_of >= self.min_complete_as_of
+            });
         }
         KeySelection::from_shards(&request.fetch, |index| is_selected[usize::from(index)])
     }

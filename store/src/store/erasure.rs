@@ -1,11 +1,15 @@
 //! What a store can tell about erasures: whether a shard has any, and whether erased bytes are still in its
 //! files.
 
-use crate::{Store, segment_table::TrackedSegment};
+use crate::{
+    Store, hint::HintRow, read::records::RecordAddress, segment_table::TrackedSegment,
+    stored_form::unpack_record,
+};
 use proto::{
     hlc::Hlc,
     id::{Position, RowSetId, ShardId},
     key::KeyHash,
+    record::RecordView,
     time::EventTime,
 };
 use std::{collections::BTreeMap, io};
@@ -46,6 +50,61 @@ impl Store {
             }
         }
         Ok(oldest)
+    }
+
+    /// The event time of the oldest wanted record of a row set in any file, live or not. A record
+    /// that cannot be read counts as wanted.
+    pub fn find_oldest_record(
+        &self,
+        shard: ShardId,
+        row_set: RowSetId,
+        is_wanted: &dyn Fn(&RecordView<'_>) -> bool,
+    ) -> io::Result<Option<EventTime>> {
+        let mut oldest: Option<EventTime> = None;
+        let mut buffer = Vec::new();
+        for tracked in self.segments.all() {
+            let mut rows = self.segment_rows(&tracked, shard)?;
+            rows.retain(|row| {
+                row.row_set == row_set
+                    && !row.location.is_tombstone()
+                    && oldest.is_none_or(|oldest| row.event_time < oldest)
+            });
+            rows.sort_by_key(|row| row.event_time);
+            let first = rows.iter().find(|row| {
+                read_record(&tracked, row, &mut buffer).ok().is_none_or(|record| is_wanted(&record))
+            });
+            oldest = first.map(|row| row.event_time).or(oldest);
+        }
+        Ok(oldest)
+    }
+
+    /// Visits the records of these row sets that were removed, but are still in a base segment.
+    /// Compaction keeps a removal for as long as it hides such a record.
+    pub fn visit_removed_records(
+        &self,
+        shard: ShardId,
+        row_sets: &[RowSetId],
+        visit: &mut dyn FnMut(&RecordView<'_>),
+    ) -> io::Result<()> {
+        let segments = self.segments.all();
+        let mut removals = BTreeMap::new();
+        for tracked in &segments {
+            for row in self.segment_rows(tracked, shard)? {
+                if row.is_removal() && row_sets.contains(&row.row_set) {
+                    let latest = removals.entry(row.hash).or_insert(row.position);
+                    *latest = row.position.max(*latest);
+                }
+            }
+        }
+        let mut buffer = Vec::new();
+        for tracked in segments.iter().filter(|tracked| tracked.is_base && !removals.is_empty()) {
+            for row in self.segment_rows(tracked, shard)? {
+                if !row.is_removal() && removals.get(&row.hash) > Some(&row.position) {
+                    visit(&read_record(tracked, &row, &mut buffer)?);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The position of the oldest committed entry of a shard that is still in a file of the log.
@@ -90,4 +149,16 @@ impl Store {
         };
         self.segments.all().iter().filter_map(|tracked| began_at(tracked)).min().unwrap_or(now)
     }
+}
+
+/// Reads a record that may be dead, so that corrupt bytes are nothing to repair.
+fn read_record<'a>(
+    tracked: &TrackedSegment,
+    row: &HintRow,
+    buffer: &'a mut Vec<u8>,
+) -> io::Result<RecordView<'a>> {
+    let stored = RecordAddress { tracked, location: row.location }.read()?;
+    buffer.clear();
+    let (record, _) = unpack_record(&stored, buffer).map_err(io::Error::other)?;
+    Ok(record)
 }

@@ -95,7 +95,18 @@ pub fn tombstone(key: u64, event_time: u64) -> TestRow {
     TestRow { row_set: ROW_SET, key, value: None, event_time, padding: 0 }
 }
 
+/// What an erasure writes instead of a tombstone.
+pub fn removal(key: u64) -> TestRow {
+    TestRow { padding: usize::MAX, ..tombstone(key, 0) }
+}
+
 pub fn record(test_row: &TestRow, position: Position) -> Vec<u8> {
+    if *test_row == removal(test_row.key) {
+        let digest = proto::erasure::KeyDigest::new(key(test_row.key).as_bytes(), 0);
+        let mut removal = record::UnsealedRecord::removal(digest, &schema(ROW_SET));
+        record::seal(&mut removal.bytes, position);
+        return removal.bytes;
+    }
     let version = version(test_row.event_time, position);
     let row = match test_row.value {
         None => Row { deletion_mark: None, deletion: Some(version), cells: Vec::new() },

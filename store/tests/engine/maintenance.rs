@@ -7,6 +7,7 @@ use proto::{
     hlc::Hlc,
     id::{Position, RowSetId, ShardId},
     reason::{ErrorReason, RequestError},
+    record::RecordView,
     time::EventTime,
 };
 use std::{sync::Arc, time::Duration};
@@ -46,6 +47,32 @@ fn store_bytes(disk: &FaultDisk) -> u64 {
         .filter(|(name, _)| name.ends_with(".log") || name.ends_with(".base"))
         .map(|(_, bytes)| bytes)
         .sum()
+}
+
+#[test]
+fn dead_records_are_found_in_base_segments_however_late_they_died() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write_until_compacted(&store, &mut writer, &[SHARD]);
+    let list_removed = || {
+        let mut keys = Vec::new();
+        let mut visit = |record: &RecordView<'_>| keys.push(record.key().to_vec());
+        store.visit_removed_records(SHARD, &[ROW_SET], &mut visit).unwrap();
+        keys
+    };
+    let find_oldest = || {
+        let is_wanted = |record: &RecordView<'_>| record.key() == key(2).as_bytes();
+        store.find_oldest_record(SHARD, ROW_SET, &is_wanted).unwrap()
+    };
+    assert!(list_removed().is_empty());
+    write(&mut writer, SHARD, &[put(1, 100), removal(2)]);
+    flush(&mut writer);
+    assert_eq!(list_removed(), [key(2).as_bytes()]);
+    assert_eq!(find_oldest(), Some(EventTime::saturating(2)));
+
+    run_maintenance(&store, &mut writer);
+    assert!(list_removed().is_empty());
+    assert_eq!(find_oldest(), None);
 }
 
 #[test]

@@ -29,9 +29,10 @@ pub(super) async fn limit(
     let admin: Arc<AdminClient<_>> =
         brokers.connect(&brokers.config(), KafkaLogContext).map_err(to_error)?;
     let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
+    let resources = [ResourceSpecifier::Topic(topic)];
     let mut missing = Vec::new();
     for attempt in 0..CHECK_COUNT {
-        let described = admin.describe_configs(&[ResourceSpecifier::Topic(topic)], &options);
+        let described = admin.describe_configs(&resources, &options);
         let Some(found) = TopicSettings::from_response(described.await.map_err(to_error)?) else {
             return Ok(false);
         };
@@ -41,8 +42,8 @@ pub(super) async fn limit(
         }
         if attempt == 0 {
             // The library does not report whether the brokers refused the change.
-            let changed = admin.alter_configs(&[found.to_change(topic, &missing)], &options);
-            changed.await.map_err(to_error)?;
+            let changes = [found.to_change(topic, &missing)];
+            admin.alter_configs(&changes, &options).await.map_err(to_error)?;
         }
         sleep(CHECK_INTERVAL).await;
     }

@@ -231,13 +231,13 @@ impl SnapshotUploader {
         began_at_us: u64,
     ) -> anyhow::Result<()> {
         let names = folder.list().await?;
-        let is_older = |name: &&String| {
+        let is_older = |name: &str| {
             stored_snapshot::parse_object_name(name).is_some_and(|(began, _)| began < began_at_us)
         };
-        for name in names.iter().filter(is_older) {
+        for name in names.iter().filter(|name| is_older(name)) {
             folder.join(name).delete().await?;
         }
-        Ok(())
+        Ok(folder.delete_unfinished_uploads(&is_older).await?)
     }
 
     async fn watermarks(&self, shard: ShardId) -> anyhow::Result<ReplicaWatermarks> {

@@ -99,6 +99,16 @@ pub fn parse_object_name(name: &str) -> Option<(u64, bool)> {
     }
 }
 
+/// Returns when the oldest snapshot in the folder of a region began, in microseconds since 1970.
+/// Incomplete snapshots count too.
+pub async fn find_oldest_snapshot(
+    region_folder: &ObjectLocation,
+) -> Result<Option<u64>, ObjectStoreError> {
+    let names = region_folder.list().await?;
+    let objects = names.iter().filter_map(|name| parse_object_name(name.split_once('/')?.1));
+    Ok(objects.map(|(began_at_us, _)| began_at_us).min())
+}
+
 /// Returns when the newest complete snapshot in a folder began, in microseconds since 1970.
 pub async fn newest_snapshot(folder: &ObjectLocation) -> Result<Option<u64>, ObjectStoreError> {
     let names = folder.list().await?;

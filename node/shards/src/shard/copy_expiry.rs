@@ -49,11 +49,15 @@ impl ObservedCopy {
 impl CopyExpiry {
     /// Leaves most of `erase_within` for the compaction that removes the discarded rows from the disk.
     pub fn new(erase_within: Duration) -> Self {
-        let max_silence = MAX_SILENCE.min(erase_within / 4);
         Self {
-            max_silence: MonotonicMicros(max_silence.as_micros() as u64),
+            max_silence: MonotonicMicros(Self::max_silence(erase_within).as_micros() as u64),
             replicas: BTreeMap::new(),
         }
+    }
+
+    /// How long a gateway that is cut off can go on serving its copies.
+    pub fn max_silence(erase_within: Duration) -> Duration {
+        MAX_SILENCE.min(erase_within / 4)
     }
 
     /// Takes the progress of all replicas that have rows, and returns those that must be discarded.

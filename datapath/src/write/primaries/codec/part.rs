@@ -21,7 +21,7 @@ use proto::{
         ShardId, SourcePartition,
     },
     key::{EntityKey, KeyHash},
-    limits::{CELL_BYTES, ENTRY_BYTES, FEATURES_PER_VIEW, KEY_BYTES, ROWS_PER_ENTRY},
+    limits::{CELL_BYTES, ENTRY_BYTES, FEATURES_PER_VIEW, ROW_KEY_BYTES, ROWS_PER_ENTRY},
     reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber},
     row::EventWriter,
@@ -294,7 +294,7 @@ fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, De
     let micros = reader.u64()?;
     let event_time = (micros != NO_EVENT_TIME).then(|| EventTime::saturating(micros));
     let length = usize::from(reader.u16()?);
-    if event_time.is_some_and(|time| time.micros() != micros) || length > KEY_BYTES {
+    if event_time.is_some_and(|time| time.micros() != micros) || length > ROW_KEY_BYTES {
         return Err(reader.malformed("a row's time or key exceeds its limit"));
     }
     Ok(WriteRow {
