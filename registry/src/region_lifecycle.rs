@@ -11,6 +11,7 @@ use proto::{
     id::{RegionId, Revision},
     reason::{ErrorReason, RequestError},
 };
+use std::sync::Arc;
 
 fn region_error(reason: ErrorReason, message: impl Into<String>) -> RequestError {
     RequestError::for_field(reason, "region", message)
