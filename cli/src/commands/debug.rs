@@ -63,10 +63,11 @@ pub async fn run(
     let cannot_write = || format!("cannot write {}", to.display());
     let file = File::create_new(&to).with_context(cannot_write)?;
     let mut archive = Builder::new(GzEncoder::new(file, Compression::default()));
-    let is_tls = globals.gateway.iter().any(GatewayAddress::is_tls);
+    let with_tls = globals.gateway.iter().find(|gateway| gateway.is_tls());
+    let gateway = with_tls.unwrap_or_else(|| context.gateways.preferred_address());
     let mut unreachable_nodes = Vec::new();
     for node in &status.nodes {
-        let files = match collect_node_files(node, is_tls, globals, context).await {
+        let files = match collect_node_files(node, gateway, globals, context).await {
             Ok(files) => files,
             Err(error) => {
                 unreachable_nodes.push(node.name.as_str());

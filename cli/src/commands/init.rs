@@ -54,8 +54,7 @@ impl InitOverrideArguments {
             ignores_silent_seeds: self.ignore_silent_seeds,
         };
         if let Some(file) = &self.admin_token_file {
-            let token =
-                TokenSecret::parse(read_file(file)?.trim()).context("--admin-token-file")?;
+            let token = TokenSecret::parse(&read_file(file)?).context("--admin-token-file")?;
             overrides.admin_token_hash = Some(InitOverrides::hash_admin_token(&token));
         }
         Ok(overrides)

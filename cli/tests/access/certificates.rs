@@ -308,6 +308,40 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
 }
 
 #[test]
+fn gateway_refuses_tokens_while_cut_off_and_can_be_locked_out_after_it_has_left() {
+    let mut nodes = SecuredTestNodes::new();
+    let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
+    let join_token = nodes.create_join_token(first, &admin_token);
+    let seeds = [nodes[first].peer_address()];
+    let gateway = nodes.add_node_with("front", &voter(&seeds, Some(&join_token)), |node| {
+        node.configure("node = { roles = ['gateway'], trust_tokens_for = '1s' }");
+    });
+    let list_tokens =
+        |nodes: &SecuredTestNodes| nodes.atoll(gateway, first, &admin_token, &["token", "list"]);
+    wait_for("the gateway", || (list_tokens(&nodes).status == Some(0)).then_some(()));
+
+    nodes[first].kill();
+    wait_for("the gateway to refuse the token", || {
+        list_tokens(&nodes).stderr.contains("node.trust_tokens_for").then_some(())
+    });
+    nodes[first].start().unwrap();
+    wait_for("the token to work again", || (list_tokens(&nodes).status == Some(0)).then_some(()));
+
+    let id = read_node_id(&nodes, gateway).to_string();
+    nodes[gateway].stop().unwrap();
+    let run = |arguments: &[&str]| nodes.atoll(first, first, &admin_token, arguments);
+    wait_for("the gateway to leave", || {
+        let members = run(&["node", "list"]);
+        (members.status == Some(0) && !members.stdout.contains("front")).then_some(())
+    });
+    run(&["node", "remove", &id]).expect_success();
+    nodes[gateway].start().unwrap();
+    let (_, log) = nodes.wait_for_exit(gateway);
+    assert!(log.contains("was removed from its cluster"), "{log}");
+    assert!(!nodes[gateway].data_dir.join("secrets").exists());
+}
+
+#[test]
 fn secure_region_recovers_after_all_nodes_changed_their_addresses() {
     let mut nodes = SecuredTestNodes::new();
     let (first, admin_token) = start_cluster(&mut nodes, "eu-0");

@@ -17,7 +17,7 @@ use std::{
 };
 use test_harness::{
     cluster::{ALL_ROLES, ClusterBuilder, TestCluster},
-    node::check_in_sync_replicas,
+    node::{NodeProcess, check_in_sync_replicas},
     process::{CommandOutput, DEADLINE, wait_for, wait_until},
 };
 
@@ -71,8 +71,19 @@ impl SecuredTestNodes {
 
     /// Starts a new node and returns its index.
     pub fn add_node(&mut self, name: &str, options: &SecuredNodeOptions<'_>) -> usize {
+        self.add_node_with(name, options, |_| {})
+    }
+
+    /// As [`Self::add_node`], with a node that the test changes.
+    pub fn add_node_with(
+        &mut self,
+        name: &str,
+        options: &SecuredNodeOptions<'_>,
+        change: impl FnOnce(&mut NodeProcess),
+    ) -> usize {
         let node = self.0.add_node(name, "eu", ALL_ROLES).unwrap();
         self.set_options(node, options);
+        change(&mut self[node]);
         self[node].start().unwrap();
         node
     }

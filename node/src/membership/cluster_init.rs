@@ -92,8 +92,7 @@ impl InitOverrides {
                  node and pass the same token with --admin-token-file"
             );
         };
-        let token =
-            TokenSecret::parse(read_file(file)?.trim()).context("cluster.admin_token_file")?;
+        let token = TokenSecret::parse(&read_file(file)?).context("cluster.admin_token_file")?;
         ensure!(
             token.matches(hash, Self::HASH_SALT),
             "--admin-token-file has another token than the node's cluster.admin_token_file"
