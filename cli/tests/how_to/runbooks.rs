@@ -22,7 +22,7 @@ const NOT_RUN: [(&str, &str, &str); 4] = [
     ),
     (
         "back-up-and-restore",
-        "atoll restore --from s3://bucket/shop/2026-11-25\n",
+        "atoll restore --from s3://bucket/shop/2026-11-25 --replaces-original",
         "it needs a new cluster: `single_node/backup.rs`",
     ),
 ];

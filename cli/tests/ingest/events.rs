@@ -353,7 +353,8 @@ views:
     let mut node = with_brokers(NodeProcess::new("one", "local").unwrap());
     node.start().unwrap();
     wait_for("the node to listen", || node.get("/healthz").ok());
-    node.atoll(&["restore", "--from", &backup, "--shards=7"]).expect_success();
+    node.atoll(&["restore", "--from", &backup, "--shards=7", "--skip-old-history"])
+        .expect_success();
     check(&node, "taps", [80, 0, 80, 80]);
     node.apply_definitions(&define(2)).unwrap();
     check(&node, "taps@2", [80, 0, 80, 80]);

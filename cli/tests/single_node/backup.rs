@@ -124,7 +124,9 @@ fn backup_restores_into_a_cluster_with_another_number_of_shards() {
     drop(node);
 
     let mut new_node = NodeProcess::start_unjoined("local");
-    let restore_with_shards = [&restore[..], &["--shards", "7"]].concat();
+    // The history was in the old node's data directory.
+    run_command(new_node.grpc_port(), &restore).expect_failure(1, &["history is missing"]);
+    let restore_with_shards = [&restore[..], &["--shards", "7", "--skip-old-history"]].concat();
     let report = parse_output(run_command(new_node.grpc_port(), &restore_with_shards));
     assert_eq!((&report["shards"], &report["rows"]), (&json!(7), &backup["rows"]));
     assert_ne!(report["cluster_id"], backup["cluster_id"]);

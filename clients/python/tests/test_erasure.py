@@ -375,21 +375,22 @@ def test_restored_cluster_knows_the_erasures_since_the_backup(tmp_path: Path) ->
         succeed(region, "backup", "--to", backup)
         region.client.erase("user", {"user_id": ERASED})
     with start_cluster(tmp_path / "second", ["eu"], shards=7) as [region]:
-        assert "warning" not in succeed(region, "restore", "--from", backup)
+        assert "warning" not in succeed(region, "restore", "--from", backup, "--replaces-original")
         write_all(region.client, VIEWS)
         check_erased(region.client, list(VIEWS), "the restore")
         assert find_in_files(tmp_path / "second", ERASED) == set()
         succeed(region, "backup", "--to", tmp_path / "later backup")
         region.client.erase("user", {"user_id": KEPT})
     moved = (tmp_path / "second").rename(tmp_path / "moved")
-    with start_cluster(tmp_path / "unaware", ["eu"]) as [region]:
-        assert "made in that cluster are NOT restored" in succeed(region, "restore", "--from", backup)
     with start_cluster(tmp_path / "third", ["eu"]) as [region]:
+        assert "erased in that cluster" in run_atoll(region, "restore", "--from", backup).stderr
         move = f"{(tmp_path / 'second').as_uri()}={moved.as_uri()}"
         assert "warning" not in succeed(region, "restore", "--from", backup, "--moved-history", move)
         assert not any(look_up(region.client, list(VIEWS), KEPT)), "the second cluster has erased this user"
     with start_cluster(tmp_path / "fourth", ["eu"]) as [region]:
-        assert "are NOT restored" in succeed(region, "restore", "--from", tmp_path / "later backup")
+        restore = ["restore", "--from", tmp_path / "later backup"]
+        assert "history is missing" in run_atoll(region, *restore).stderr
+        succeed(region, *restore, "--skip-old-history")
         write_all(region.client, VIEWS)
         check_erased(region.client, list(VIEWS), "the backup itself has the first erasure")
 

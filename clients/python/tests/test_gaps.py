@@ -10,10 +10,11 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-from deltalake import DeltaTable, write_deltalake
+from deltalake import CommitProperties, DeltaTable, Transaction, write_deltalake
 from test_training_sql import REGION, SECOND, START, new_read, run_on_duckdb, to_plan
 
-from atoll._history.access import HistoryTable
+from atoll import _messages as messages
+from atoll._history.access import HistoryTable, _lacks_commits
 from atoll._history.tables import FOLD_REASON, read_gaps
 from atoll._plan.coverage import Reason
 from atoll._queries.sources import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
@@ -183,3 +184,15 @@ def test_baseline_ends_the_lost_changes(
 def test_server_gives_folds_the_reason_that_the_client_looks_for() -> None:
     source = Path(__file__).parents[3] / "node/history/src/maintenance/round.rs"
     assert f'const EXPIRED: &str = "{FOLD_REASON}"' in source.read_text()
+
+
+def test_shared_table_without_any_commit_of_a_running_region_lacks_its_rows(tmp_path: Path) -> None:
+    commit_of_eu = CommitProperties(app_transactions=[Transaction("atoll/region-1/group-1", 7)])
+    write_deltalake(tmp_path, pa.table({"id": [1]}), commit_properties=commit_of_eu)
+    table = DeltaTable(tmp_path)
+    running = messages.HistoryRegion(is_writing=True)
+    of_us = {"atoll/region-2/group-1": 3}
+    assert _lacks_commits(table, of_us, running, "views/shop/profile")
+    assert not _lacks_commits(table, {"atoll/region-1/group-1": 7}, running, "views/shop/profile")
+    # The other regions record a gap for a region that no longer archives.
+    assert not _lacks_commits(table, of_us, messages.HistoryRegion(), "views/shop/profile")

@@ -415,3 +415,28 @@ def test_erasure_finds_an_incomplete_pair_only_by_its_user(client: atoll.Client)
 def test_invalid_request_id_is_refused(address: str, request_id: Any, message: str) -> None:
     with atoll.Client(address, project="lab") as client, pytest.raises(atoll.InvalidArgument, match=message):
         client.lookup(features=["profile:level"], shared={"user_id": 1}, request_id=request_id)
+
+
+def test_stopping_node_keeps_its_lookups_and_dropped_ones_leave_a_gap(tmp_path: Path) -> None:
+    def look_up_user(client: atoll.Client, request_id: str) -> None:
+        client.lookup("user", shared={"user_id": 1}, request_id=request_id, timeout=30)
+
+    with run_server(tmp_path) as address, atoll.Client(address, project="news") as client:
+        client.apply(DEFINITIONS)
+        look_up_user(client, "before the stop")
+    with run_server(tmp_path) as address, atoll.Client(address, project="news") as client:
+        assert client.logged_features("user")["request_id"].to_pylist() == ["before the stop"]
+        # With a file in place of their folder, no lookups can be uploaded.
+        [folder] = tmp_path.rglob("lookups/news/profile-*")
+        hidden = folder.rename(tmp_path / "hidden")
+        folder.touch()
+        look_up_user(client, "dropped")
+        with suppress(atoll.Error, atoll.HistoryWarning):
+            client.logged_features("user", timeout=0.1)
+        wait_for("the drop", lambda: read_metrics(address)["atoll_history_dropped_lookups_total"] == 1)
+        folder.unlink()
+        hidden.rename(folder)
+        look_up_user(client, "after the drop")
+        with pytest.warns(atoll.HistoryWarning, match="may lack lookups of service user from"):
+            logged = client.logged_features("user")
+        assert logged["request_id"].to_pylist() == ["before the stop", "after the drop"]

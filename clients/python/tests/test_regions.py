@@ -314,6 +314,47 @@ def test_remaining_regions_archive_the_writes_of_a_lost_one(regions: list[Region
         train(early)
 
 
+@pytest.mark.slow
+def test_failed_region_holds_up_no_old_example_and_an_evacuated_one_leaves_no_gap(
+    regions: list[Region],
+) -> None:
+    eu, _, ap = regions
+    define(eu.client)
+    wait_until_fresh(regions)
+
+    def train(time: datetime, timeout: float = 60) -> list[float]:
+        examples = {"user_id": [0], "code": ["a"], "event_time": [time]}
+        return eu.client.training_set(examples, features=["pair:*"], timeout=timeout).to_numpy()[0].tolist()
+
+    def write_and_wait(clicks: int) -> datetime:
+        """Returns a time at which a training set assumes that the write has arrived."""
+        ap.client.write("pair", {"user_id": 0, "code": "a", "clicks": clicks}, ack="all", timeout=60)
+        arrived = datetime.now(timezone.utc) + timedelta(seconds=1)
+        wait_for("the replication lag", lambda: datetime.now(timezone.utc) > arrived)
+        return arrived
+
+    def change_region(operation: str) -> None:
+        command = [find_binary(), "--gateway", f"127.0.0.1:{eu.port}", "region", operation, "ap"]
+        wait_for(operation, lambda: subprocess.run(command, capture_output=True).returncode == 0)
+
+    archived = write_and_wait(1)
+    assert train(archived)[0] == 1
+    ap.kill()
+    assert train(archived)[0] == 1
+    with pytest.raises(atoll.DeadlineExceeded):
+        train(datetime.now(timezone.utc), timeout=1)
+
+    ap.start()
+    wait_until_ready(ap.process, ap.port)
+    write_and_wait(2)
+    change_region("evacuate")
+    ap.kill()
+    idle = datetime.now(timezone.utc)
+    assert train(idle)[0] == 2
+    change_region("decommission")
+    assert (train(archived)[0], train(idle)[0]) == (1, 2)
+
+
 def test_write_that_arrived_before_its_recorded_time_is_in_flight(
     regions: list[Region], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -181,6 +181,24 @@ def test_restore_returns_to_any_time_and_lets_older_events_win_again(shop: atoll
     assert look_up(shop) == [6, 2, 8]
 
 
+def test_restores_keep_deletions_so_that_a_replay_brings_no_key_back(
+    shop: atoll.Client, tmp_path: Path
+) -> None:
+    tuesday = MONDAY + timedelta(days=1)
+    shop.delete("item_sales", {"code": ["a", "b"]}, event_time=tuesday)
+    # Of equal event times the later write wins, so this value must outlive its key's deletion.
+    shop.write("item_sales", new_rows(b=5), event_time=tuesday)
+    moment = now()
+    assert run_atoll(shop, "backup", "--to", tmp_path / "backup").startswith("0 ")
+    for source in ["--as-of", moment], ["--from", tmp_path / "backup"]:
+        shop.write("item_sales", new_rows(a=-1, b=-1))
+        assert "it has 1 row" in run_atoll(shop, "view", "restore", "item_sales", *source)
+        shop.write("item_sales", new_rows(a=1, b=2), event_time=MONDAY)
+        assert look_up(shop) == [None, 5, None]
+        examples = CODES | {"event_time": [datetime.fromisoformat(now())] * 3}
+        assert shop.training_set(examples, "ranking").to_arrow()[2].to_pylist() == [None, 5, None]
+
+
 def test_restores_keep_values_of_all_types_with_their_event_times(atoll_address: str, tmp_path: Path) -> None:
     values: dict[str, Any] = {
         "bool": True,

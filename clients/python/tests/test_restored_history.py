@@ -77,7 +77,7 @@ def test_history_outlives_two_clusters(tmp_path: Path) -> None:
     old_url = (tmp_path / "first").as_uri()
     new_url = (tmp_path / "first").rename(tmp_path / "moved").as_uri()
     with start_cluster(tmp_path / "second", ["eu"], shards=7) as [region]:
-        restore = ["restore", "--from", tmp_path / "backup", "--moved-history"]
+        restore = ["restore", "--from", tmp_path / "backup", "--replaces-original", "--moved-history"]
         assert "correct the old URL" in run_atoll(region, *restore, f"{old_url[:-1]}={new_url}").stderr
         assert "correct the new URL" in run_atoll(region, *restore, f"{old_url}={new_url}/typo").stderr
         two_places = [f"{old_url}={new_url}", "--moved-history", f"{old_url}={new_url}/other"]
@@ -93,7 +93,8 @@ def test_history_outlives_two_clusters(tmp_path: Path) -> None:
         lookups.check(region.client)
     with start_cluster(tmp_path / "third", ["eu"], shards=3) as [region]:
         client = region.client
-        assert "warning" not in succeed(region, "restore", "--from", tmp_path / "later backup")
+        restore = ["restore", "--from", tmp_path / "later backup", "--replaces-original"]
+        assert "warning" not in succeed(region, *restore)
         client.erase("user", {"user_id": ERASED})
         client.wait_for_builds("clicks")
         lookups.add(client)
@@ -132,26 +133,41 @@ def test_manifest_survives_a_restore_and_an_event_after_the_backup_counts_once(t
         assert by_event_time.to_arrow() == trained.to_arrow()
 
 
-@pytest.mark.long
-def test_drill_leaves_the_history_of_a_running_cluster_alone(tmp_path: Path) -> None:
-    with (
-        start_cluster(tmp_path / "original", ["eu"]) as [original],
-        start_cluster(tmp_path / "drill", ["eu"]) as [drill],
-    ):
+@pytest.mark.slow
+def test_copy_gets_the_logged_lookups_and_never_changes_the_original(tmp_path: Path) -> None:
+    def search(client: atoll.Client, user: str) -> None:
+        shared = {"user_id": user, "query": f"query of {user}"}
+        client.lookup("search", shared=shared, rows={"item_id": [1, 2]}, request_id=user, timeout=30)
+
+    def list_logged_users(client: atoll.Client) -> list[str]:
+        return client.logged_features("search")["request_id"].to_pylist()
+
+    def read_original() -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in (tmp_path / "original").rglob("*") if path.is_file()}
+
+    backup = tmp_path / "backup"
+    with start_cluster(tmp_path / "original", ["eu"]) as [original]:
         define(original.client, VIEWS)
         write_all(original.client, BOTH)
-        before = now()
-        succeed(original, "backup", "--to", tmp_path / "backup")
-        succeed(drill, "restore", "--from", tmp_path / "backup")
-        assert all(train(drill.client, list(BOTH), ERASED, before))
+        for user in ERASED, KEPT, "gone.before":
+            search(original.client, user)
+        assert len(list_logged_users(original.client)) == 6
+        succeed(original, "backup", "--to", backup)
+        assert original.client.erase("user", {"user_id": "gone.before"}).archived
+    files = read_original()
+    with start_cluster(tmp_path / "drill", ["eu"]) as [drill]:
+        assert "is a copy" in succeed(drill, "restore", "--from", backup)
+        wait_for("the copy", lambda: "copied" not in succeed(drill, "history", "status"))
+        assert list_logged_users(drill.client) == [ERASED, ERASED, KEPT, KEPT]
+        assert find_in_files(tmp_path / "drill" / "bucket", "gone.before") == set()
+        succeed(drill, "backup", "--to", tmp_path / "backup of the drill")
         drill.client.erase("user", {"user_id": ERASED})
         wait_until_removed(drill.client)
-        assert not any(train(drill.client, list(BOTH), ERASED, before))
-        assert all(train(original.client, list(BOTH), ERASED, before))
-        drill.kill()
-        assert find_in_files(tmp_path / "drill" / "bucket", KEPT)
-        original.client.erase("user", {"user_id": KEPT})
-        wait_for("the drill's history", lambda: not find_in_files(tmp_path / "drill" / "bucket", KEPT))
+        assert find_in_files(tmp_path / "drill" / "bucket", ERASED) == set()
+    with start_cluster(tmp_path / "next drill", ["eu"]) as [drill]:
+        succeed(drill, "restore", "--from", tmp_path / "backup of the drill", "--replaces-original")
+        wait_until_removed(drill.client)
+    assert read_original() == files
 
 
 @pytest.mark.long

@@ -274,7 +274,7 @@ def recover(test: Experiment) -> None:
     test.cluster.kill()
     test.cluster = Cluster(test.new_path(), test.bucket, test.setup)
     test.cluster.create()
-    test.attempt(lambda: test.cluster.run("restore", "--from", saved.folder))
+    test.attempt(lambda: test.cluster.run("restore", "--from", saved.folder, "--replaces-original"))
     test.views = [_restore_view(in_backup, original, saved.time) for in_backup, original in saved.views]
     test.revisions = []
     _note_revision(test)

@@ -285,9 +285,11 @@ def restore(test: Experiment, view: View, source_word: str) -> None:
         generation = new_generation()
         for key in view.keys:
             cells = source.list_cells(key, at)
-            generation[key] = [cell for cell in cells if max(cell.values or [0]) < len(view.features)]
-            for cell in generation[key]:
-                cell.known_time = time.time()
+            deletions = [change for change in source.list_visible(key, at, False) if change.values is None]
+            generation[key] = [Change(deletion.event_time, 0, None) for deletion in deletions[-1:]]
+            generation[key] += [cell for cell in cells if max(cell.values or [0]) < len(view.features)]
+            for change in generation[key]:
+                change.known_time = time.time()
         _switch(view, generation)
 
 

@@ -140,10 +140,10 @@ class HistoryAccess:
             place = (region.url, region.endpoint)
             for writer in (other for other in all_regions if (other.url, other.endpoint) == place):
                 committed = _read_committed_transactions(writer, path, options)
-                if _lacks_commits(delta, committed):
+                if _lacks_commits(delta, committed, writer, path):
                     # The region may have committed since the table was opened.
                     delta = _open_delta_table(url, options, url)
-                    _check_commits(delta, committed, url)
+                    _check_commits(delta, committed, writer, path)
             return HistoryTable(delta)
         table = messages.SharedTable(region=region.name, path=path)
         request = messages.ShareHistoryTableRequest(project=self._gateway.project, table=table)
@@ -160,7 +160,7 @@ class HistoryAccess:
         )
         shared.download_log(response.log)
         delta = _open_delta_table(f"file://{folder}", {}, url)
-        _check_commits(delta, response.committed_transactions, url)
+        _check_commits(delta, response.committed_transactions, region, path)
         return HistoryTable(delta, shared)
 
 
@@ -189,17 +189,23 @@ def _read_committed_transactions(
     return {key.removesuffix(suffix): batch for key, batch in batches if key.endswith(suffix)}
 
 
-def _lacks_commits(table: DeltaTable, committed: Mapping[str, int]) -> bool:
-    for writer, expected in committed.items():
-        # A table that was begun again after a loss does not know the earlier writers, and has a gap instead.
-        version = table.transaction_version(writer)
-        if version is not None and version < expected:
-            return True
-    return False
+def _lacks_commits(
+    table: DeltaTable, committed: Mapping[str, int], region: messages.HistoryRegion, path: str
+) -> bool:
+    versions = {writer: table.transaction_version(writer) for writer in committed}
+    found = {writer: version for writer, version in versions.items() if version is not None}
+    if not found:
+        # Only the commits of other regions are left. A running region notices that, and records a gap.
+        return region.is_writing and path.startswith("views/") and any(committed.values())
+    # A table that was begun again after a loss does not know the earlier writers, and has a gap instead.
+    return any(version < committed[writer] for writer, version in found.items())
 
 
-def _check_commits(table: DeltaTable, committed: Mapping[str, int], url: str) -> None:
-    if _lacks_commits(table, committed):
+def _check_commits(
+    table: DeltaTable, committed: Mapping[str, int], region: messages.HistoryRegion, path: str
+) -> None:
+    if _lacks_commits(table, committed, region, path):
+        url = f"{region.url}/{path}"
         raise Error(
             f"the last commits of the table at {url} are missing, so it lacks rows; put the deleted files"
             " back into its _delta_log folder, or move the table's folder away so that Atoll begins a new one"

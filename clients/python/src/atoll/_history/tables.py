@@ -21,6 +21,12 @@ COMPLETE_THROUGH = "atoll/region-{}/complete-through"
 # The reason of the gap that the server records when it folds old changes.
 FOLD_REASON = "its changes are older than the `history` of the view"
 
+# The reason of a gap in which readers of the removed region's own tables lack nothing.
+EVACUATION_REASON = "a region was removed after it had archived all writes"
+
+# Takes the place of the view's id in a gap of the logged lookups.
+LOGGED_LOOKUPS = 0
+
 
 @dataclass(frozen=True)
 class Gap:
@@ -171,7 +177,7 @@ def read_recorded_gaps(
         ):
             if start is None and origin not in ends_of_tables:
                 found.append(Gap(0, end, "a region was removed, and its tables cannot be read"))
-            elif start is None and ends_of_tables[origin] > end:
+            elif start is None and (ends_of_tables[origin] > end or reason == EVACUATION_REASON):
                 continue  # The removed region's own tables cover the whole gap.
             elif has_baseline:
                 found.append(Gap(start or 0, end, reason, baseline_end=end))
@@ -180,6 +186,11 @@ def read_recorded_gaps(
             else:
                 found.append(Gap(ends_of_tables[origin] if start is None else start, end, reason))
     return found
+
+
+def read_lookup_gaps(tables: list[HistoryTable]) -> list[Gap]:
+    """Returns the periods in which logged lookups of any service were dropped, in their order."""
+    return merge_gaps(read_recorded_gaps(tables, messages.TrainingView(id=LOGGED_LOOKUPS), [], ()))
 
 
 def merge_gaps(unsorted: list[Gap]) -> list[Gap]:

@@ -11,7 +11,7 @@ from .. import _messages as messages
 from .._data.features import FeatureType
 from .._data.frames import new_arrow_field, require_package, to_arrow_type, with_categories
 from .._display import format_count
-from .._history.tables import select_regions
+from .._history.tables import read_lookup_gaps, select_regions
 from .._lookups.result import Status
 from .._plan.expression_sql import list_dependencies, list_inputs
 from .._plan.primitives import check_plan, type_of
@@ -58,7 +58,9 @@ def read_logged_features(
     if not plan.views:
         raise InvalidArgument(f"service {log.service} reads no view, so its lookups are not logged")
     holders = [select_regions(status, view, log.access, allow_gaps=True) for view in plan.views]
-    flush([region for regions in holders for region in regions], None)
+    all_regions = list({region.name: region for regions in holders for region in regions}.values())
+    flush(all_regions, None)
+    _warn_of_gaps(log, all_regions)
     reads = []
     for number in range(len(plan.views)):
         view, columns = to_logged_form(plan, number)
@@ -89,6 +91,15 @@ def read_logged_features(
         views = [_drop_blanked_values(rows, read) for rows, read in zip(views, reads)]
         builder = _TableBuilder(database, plan, JoinedLookups(plan, views))
         return builder.build({region.id: region.name for region in status.regions})
+
+
+def _warn_of_gaps(log: LookupLog, regions: list[messages.HistoryRegion]) -> None:
+    if any(region.is_copying for region in regions):
+        warn("the lookups from before the restore may not be copied yet; see `atoll history status`")
+    recorded = read_lookup_gaps(log.access.open_tables(regions, "gaps"))
+    if gaps := [gap for gap in recorded if gap.end >= log.start and gap.start <= log.end]:
+        others = f", and in {format_count(len(gaps) - 1, 'earlier period')}" if len(gaps) > 1 else ""
+        warn(f"the log may lack lookups of service {log.service} {gaps[-1]}{others}")
 
 
 def _drop_blanked_values(rows: pyarrow.Table, read: ViewRead) -> pyarrow.Table:

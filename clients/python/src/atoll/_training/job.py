@@ -300,7 +300,7 @@ class TrainingJob:
     def _check_regions_archive(self, engine: Engine, regions: list[messages.HistoryRegion]) -> None:
         for region in regions:
             is_new = not region.complete_through_us and not region.problem
-            if region.is_writing or region.is_removed or is_new:
+            if region.is_writing or region.is_removed or region.is_fully_archived or is_new:
                 continue
             start = 0 if self.known == "event" else region.complete_through_us
             if count := engine.count_examples([(start, NEVER)])[0]:
