@@ -11,7 +11,6 @@ use proto::{
     id::{RegionId, Revision},
     reason::{ErrorReason, RequestError},
 };
-use std::sync::Arc;
 
 fn region_error(reason: ErrorReason, message: impl Into<String>) -> RequestError {
     RequestError::for_field(reason, "region", message)
@@ -160,33 +159,13 @@ impl Registry {
         state_revision: Revision,
     ) -> Result<Vec<String>, RequestError> {
         let revision = self.next_revision();
-        let is_still_draining = |region: &&mut Arc<Region>| {
-            region.state == RegionState::Draining && region.state_revision == state_revision
-        };
-        let Some(region) = self.regions.get_mut(&id).filter(is_still_draining) else {
+        let region = self.region_mut(id)?;
+        if region.state != RegionState::Draining || region.state_revision != state_revision {
             let message = "the region may have accepted writes since it archived them";
-            return Err(RequestError::new(ErrorReason::RevisionChanged, message));
-        };
-        Arc::make_mut(region).fully_archived_at = Some(revision);
-        Ok(vec![format!("record that region {} has archived all its writes", region.settings.name)])
-    }
-
-    /// Refuses to drain or give up the last region that accepts writes.
-    pub(crate) fn check_writes_continue(
-        &self,
-        id: RegionId,
-        new_state: RegionState,
-    ) -> Result<(), RequestError> {
-        if matches!(new_state, RegionState::Draining | RegionState::Lost)
-            && !self.has_other_writable_region(id)
-            && let Some(region) = self.regions.get(&id)
-        {
-            let name = &region.settings.name;
-            let message =
-                format!("only region {name} accepts writes; let another region rejoin first");
-            return Err(region_error(ErrorReason::StillNeeded, message));
+            return Err(region_error(ErrorReason::RevisionChanged, message));
         }
-        Ok(())
+        region.fully_archived_at = Some(revision);
+        Ok(vec![format!("record that region {} has archived all its writes", region.settings.name)])
     }
 
     fn has_other_writable_region(&self, id: RegionId) -> bool {
