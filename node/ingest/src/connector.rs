@@ -37,14 +37,15 @@ impl SourceConnector {
         let region = catalog.registry().regions.get(&self.region);
         let region_kafka = region.and_then(|region| region.settings.kafka.as_ref());
         let name = &plan.source.name;
+        let suffix = catalog.registry().copy_suffix();
         let options = &plan.source.settings;
         let cluster = catalog.cluster_settings();
         let cluster = cluster.map_or_else(String::new, |cluster| cluster.id.to_string());
         let config = SourceTopicConfig {
             name: options.topic.clone(),
             brokers: self.settings.source_brokers(options.brokers.as_deref(), region_kafka),
-            group: format!("atoll.{name}"),
-            dead_letter_topic: format!("atoll.dead.{name}"),
+            group: format!("atoll.{name}{suffix}"),
+            dead_letter_topic: format!("atoll.dead.{name}{suffix}"),
             dead_letter_retention: self.dead_letter_retention,
             owner: format!("{cluster}.{}.{}", self.region, plan.source.id),
         };
