@@ -168,6 +168,24 @@ impl Registry {
         Ok(vec![format!("record that region {} has archived all its writes", region.settings.name)])
     }
 
+    /// Refuses to drain or give up the last region that accepts writes.
+    pub(crate) fn check_writes_continue(
+        &self,
+        id: RegionId,
+        new_state: RegionState,
+    ) -> Result<(), RequestError> {
+        if matches!(new_state, RegionState::Draining | RegionState::Lost)
+            && !self.has_other_writable_region(id)
+            && let Some(region) = self.regions.get(&id)
+        {
+            let name = &region.settings.name;
+            let message =
+                format!("only region {name} accepts writes; let another region rejoin first");
+            return Err(region_error(ErrorReason::StillNeeded, message));
+        }
+        Ok(())
+    }
+
     fn has_other_writable_region(&self, id: RegionId) -> bool {
         self.regions
             .values()
