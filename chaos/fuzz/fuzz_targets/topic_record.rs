@@ -11,7 +11,7 @@ static DECODER: LazyLock<RecordDecoder> = LazyLock::new(|| {
     let (view, mapping) = fuzz::click_view();
     let decoder = RecordDecoder::new(&SourceSettings::default(), view, &mapping);
     let mut decoder = decoder.expect("the mapping fits the view");
-    for reference in (1..=3).map(SchemaReference::Id) {
+    for reference in (1..=3).map(SchemaReference::of_value) {
         decoder.add_schema(reference, &recording.schema(reference));
     }
     decoder

@@ -48,6 +48,10 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The number of cells of each record for which space is reserved.
 const USUAL_CELLS: usize = 8;
 
+/// The entry of [`SourceCheckpoint::key_checks`] that says that the topic has change events, whose tombstones
+/// only repeat a deletion.
+const CHANGE_EVENTS_CHECK: &str = "change_events";
+
 /// Schemas that records name and that cannot be had, with the refusal of their records.
 pub type MissingSchemas = BTreeMap<SchemaReference, RequestError>;
 
@@ -56,6 +60,7 @@ pub struct SourceDecoder {
     views: RwLock<Arc<[ViewDecoder]>>,
     /// The schema registry, or why there is none.
     registry: Result<SchemaRegistryClient, RequestError>,
+    topic: String,
 }
 
 #[derive(Clone)]
@@ -99,7 +104,8 @@ impl ViewDecoder {
             is_checked.then(UpsertOrder::new)
         });
         // The shard may reject a row from the future, which then must not make later rows look old.
-        let order = order.as_ref().filter(|_| row.event_time <= Some(now));
+        let is_checked = row.event_time <= Some(now) && self.decoder.key_check() == KeyCheck::Same;
+        let order = order.as_ref().filter(|_| is_checked);
         order.map_or(Ok(()), |order| order.check_row(row, position))
     }
 }
@@ -109,7 +115,8 @@ impl ViewDecoder {
 pub struct DecodedBatch {
     pub changes: Vec<RecordChange>,
     pub refusals: RefusalMap,
-    /// The refused records that another view takes. They do not stop the source.
+    /// The refused records that do not stop the source: they are written in part or to another view, or
+    /// they are only late.
     pub partly_refused: BTreeSet<usize>,
     /// What becomes of each record if all its rows are written.
     pub results: Vec<RecordResult>,
@@ -135,17 +142,20 @@ impl SourceDecoder {
             })
         });
         let views = views.collect::<Result<Vec<_>, RequestError>>()?;
-        Ok(Self { views: RwLock::new(views.into()), registry })
+        let topic = plan.source.settings.topic.clone();
+        Ok(Self { views: RwLock::new(views.into()), registry, topic })
     }
 
-    /// What the records so far have shown about their Kafka keys, for a checkpoint.
+    /// What the records so far have shown about the meaning of tombstones, for a checkpoint.
     pub fn key_checks(&self) -> BTreeMap<String, bool> {
         let views = self.views.read();
+        let has_change_events = views.iter().any(|view| view.decoder.has_change_events());
         views
             .iter()
             .map(|view| (view, view.decoder.key_check()))
             .filter(|(_, check)| *check != KeyCheck::Unknown)
             .map(|(view, check)| (view.key_check_id.clone(), check == KeyCheck::Same))
+            .chain(has_change_events.then(|| (CHANGE_EVENTS_CHECK.to_owned(), true)))
             .collect()
     }
 
@@ -184,6 +194,9 @@ impl SourceDecoder {
             }
             if checkpoint.whole_rows.contains(&view.view) {
                 view.decoder.record_whole_rows();
+            }
+            if checkpoint.key_checks.contains_key(CHANGE_EVENTS_CHECK) {
+                view.decoder.record_change_events();
             }
             match checkpoint.key_checks.get(&view.key_check_id) {
                 Some(true) => view.decoder.record_key_check(KeyCheck::Same),
@@ -251,10 +264,13 @@ impl SourceDecoder {
                                 catalog,
                                 now,
                             );
-                            let added = checked.and_then(|()| {
+                            if let Err(error) = checked {
+                                // A producer may well send many late records in a row.
+                                batch.partly_refused.insert(batch.results.len() - 1);
+                                batch.refuse(view, error);
+                            } else if let Err(error) =
                                 batch.add_outcome(outcome, view, partition, position, catalog)
-                            });
-                            if let Err(error) = added {
+                            {
                                 batch.refuse(view, error);
                             }
                         }
@@ -347,7 +363,7 @@ impl SourceDecoder {
             ErrorReason::NotReady => MissingSchemaError::Unavailable(error.message.clone()),
             _ => MissingSchemaError::NoRegistry(error.clone()),
         })?;
-        match registry.fetch(reference).await {
+        match registry.fetch(reference, &self.topic).await {
             Ok(schema) => {
                 self.add_schema(reference, &schema);
                 Ok(())
@@ -395,6 +411,7 @@ pub fn new_record_decoder(
         key_format: options.key_format,
         key_schema: options.key_schema.clone(),
         time_zone: plan.source.time_zone().map(str::to_owned),
+        has_registry: options.registry.is_some(),
     };
     let fields = ViewFields {
         view: view.label.clone(),
@@ -501,9 +518,10 @@ impl DecodedBatch {
                     }
                 };
                 add(row.key, row.event_time, content, RecordResult::Written)?;
-                row.previous_key.map_or(Ok(()), |key| {
-                    add(*key, row.event_time, to_row(RowChange::Delete), RecordResult::Deleted)
-                })
+                if let Some(key) = row.previous_key {
+                    add(*key, row.event_time, to_row(RowChange::Delete), RecordResult::Deleted)?;
+                }
+                row.refusal.map_or(Ok(()), |error| Err(*error))
             }
             IngestOutcome::Delete { key, event_time } => {
                 add(key, event_time, to_row(RowChange::Delete), RecordResult::Deleted)
@@ -694,5 +712,85 @@ views:
         let mut page = EntityKey::new();
         page.push_string("/home").unwrap();
         assert_eq!(keys, [Some(user), Some(page)]);
+    }
+
+    const ROWS: &str = "
+project: lab
+entities: [{ name: item, keys: [{ name: id, type: int64 }] }]
+sources: [{ name: feed, topic: items }]
+views:
+  - name: items
+    entity: item
+    from: { source: feed, event_time: { field: at, unit: s } }
+    features: [{ name: n, type: int64 }, { name: weights, type: list<float64> }]
+";
+
+    fn new_decoder(catalog: &Catalog) -> SourceDecoder {
+        let plan = plan_source(catalog, catalog.registry().sources.values().next().unwrap());
+        let no_registry = RequestError::new(ErrorReason::InvalidRequest, "there is no registry");
+        SourceDecoder::new(&plan, Err(no_registry)).unwrap()
+    }
+
+    /// Decodes records with one Kafka key. An empty value stands for a tombstone.
+    fn decode(
+        decoder: &SourceDecoder,
+        catalog: &Catalog,
+        key: &str,
+        values: &[&str],
+    ) -> DecodedBatch {
+        let to_record = |(offset, value): (u64, &&str)| TopicRecord {
+            offset,
+            timestamp_millis: Some(1_800_000_000_000),
+            key: Some(key.to_owned().into()),
+            value: (!value.is_empty()).then(|| (*value).to_owned().into()),
+            ..TopicRecord::default()
+        };
+        let records: Vec<_> = (0..).zip(values).map(to_record).collect();
+        let now = EventTime::saturating(1_800_000_000_000_000);
+        decoder
+            .decode(&records, SourcePartition(0), 0, catalog, now, &MissingSchemas::new())
+            .unwrap()
+    }
+
+    #[test]
+    fn older_upsert_with_a_plain_key_is_refused_without_stopping_the_source_unless_it_is_a_window()
+    {
+        let catalog = catalog_with(&["eu"], ROWS);
+        let newer = r#"{ "id": 1, "at": 1799999999, "n": 1 }"#;
+        let older = r#"{ "id": 1, "at": 1799999998, "n": 2 }"#;
+        let batch = decode(&new_decoder(&catalog), &catalog, "1", &[newer, older]);
+        assert_eq!(batch.refusals[&1].error.field, "from.event_time");
+        assert_eq!(batch.partly_refused, BTreeSet::from([1]));
+
+        let window = r#"{ "id": 1, "at": 1799999999, "window_end": 1799999999, "n": 1 }"#;
+        let batch = decode(&new_decoder(&catalog), &catalog, "1", &[window, older]);
+        assert_eq!(batch.refusals, RefusalMap::new());
+    }
+
+    #[test]
+    fn update_with_an_ambiguous_null_is_written_and_refused_without_stopping_the_source() {
+        let catalog = catalog_with(&["eu"], ROWS);
+        let update = r#"{ "id": 1, "at": 1799999999, "n": 1, "weights": null, "__op": "u" }"#;
+        let batch = decode(&new_decoder(&catalog), &catalog, "1", &[update]);
+        assert_eq!(batch.changes[0].row.row.content.cells().unwrap().count(), 1);
+        assert_eq!(batch.refusals[&0].error.field, "weights");
+        assert_eq!(batch.partly_refused, BTreeSet::from([0]));
+    }
+
+    #[test]
+    fn tombstone_after_a_change_event_is_skipped_after_a_restart_too() {
+        let catalog = catalog_with(&["eu"], ROWS);
+        let key = r#"{ "id": 1 }"#;
+        let first = new_decoder(&catalog);
+        decode(&first, &catalog, key, &[r#"{ "op": "d", "before": { "id": 1 }, "after": null }"#]);
+        let checkpoint = serde_json::json!({
+            "topic": { "name": "items", "id": "1" }, "next_offset": 1, "known_partitions": 1,
+            "key_checks": first.key_checks(),
+        });
+        let restarted = new_decoder(&catalog);
+        restarted.record_checkpoint(&serde_json::from_value(checkpoint).unwrap());
+        let batch = decode(&restarted, &catalog, key, &[""]);
+        assert_eq!(batch.results, [RecordResult::Skipped]);
+        assert_eq!(batch.refusals, RefusalMap::new());
     }
 }

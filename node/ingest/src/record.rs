@@ -14,6 +14,7 @@ mod lenient_json;
 
 mod avro;
 mod connect;
+mod encryption;
 mod protobuf;
 mod record_schema;
 
@@ -37,8 +38,10 @@ pub mod schema_registry;
 mod injected_panics;
 
 pub use decoder::RecordDecoder;
+pub use encryption::SchemaRules;
 pub use explanation::RecordExplanation;
 pub use field_shape::FieldProblem;
+pub use framing::RecordPart;
 pub use mapping_report::{FieldReport, MappingReport};
 pub use observations::KeyCheck;
 use proto::{
@@ -68,6 +71,8 @@ pub struct SourceSettings {
     pub key_schema: Option<String>,
     /// The IANA name of the zone of times without one. They are refused without it.
     pub time_zone: Option<String>,
+    /// Whether the source names a schema registry.
+    pub has_registry: bool,
 }
 
 /// How a view takes its rows from records.
@@ -167,6 +172,8 @@ pub struct RecordRow {
     /// At least one value unless it is an event, in the order of the features' ids. Each is within the limit for a cell; the
     /// limit for a row depends on its schema and is not checked here.
     pub cells: CellList,
+    /// Why a value of the record is not among the cells. The record is refused, although they are written.
+    pub refusal: Option<Box<RequestError>>,
 }
 
 /// Why a record changes nothing.
@@ -174,8 +181,6 @@ pub struct RecordRow {
 pub enum SkipReason {
     /// It has no value, and the view ignores such records.
     Tombstone,
-    /// It has no value, and the Kafka key is not the view's join key.
-    OtherKey,
     /// It does not match the view's `where`.
     Filtered,
     /// It has nothing for this view, and another view takes it.
@@ -202,9 +207,6 @@ impl fmt::Display for SkipReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Tombstone => "the record has no value, and the view ignores such records",
-            Self::OtherKey => {
-                "the tombstone deletes nothing, because the Kafka key is not the join key"
-            }
             Self::Filtered => "the record does not match from.where",
             Self::OtherView => "the record is for another view",
             Self::TooLate => "the event is older than the view's max_late",
@@ -223,16 +225,31 @@ impl fmt::Display for SkipReason {
 
 /// The name of a schema in a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum SchemaReference {
-    Id(u32),
+pub struct SchemaReference {
+    pub id: SchemaId,
+    /// Keys and values have subjects of their own, in whose contexts one number can name two schemas.
+    pub part: RecordPart,
+}
+
+/// Identifies a schema in its registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum SchemaId {
+    Number(u32),
     Guid(Uuid),
+}
+
+impl SchemaReference {
+    /// The schema of a value, by its number.
+    pub const fn of_value(number: u32) -> Self {
+        Self { id: SchemaId::Number(number), part: RecordPart::Value }
+    }
 }
 
 impl fmt::Display for SchemaReference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Id(id) => write!(f, "schema {id}"),
-            Self::Guid(guid) => write!(f, "schema {guid}"),
+        match self.id {
+            SchemaId::Number(number) => write!(f, "schema {number}"),
+            SchemaId::Guid(guid) => write!(f, "schema {guid}"),
         }
     }
 }

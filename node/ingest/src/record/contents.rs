@@ -4,7 +4,7 @@ use crate::record::{
     SchemaReference, SkipReason, SourceRecord,
     avro::AvroEncoding,
     field_value::FieldValue,
-    framing::{self, NamedSchema, RecordPart},
+    framing::{self, MessageHint, NamedSchema, RecordPart},
     hopsworks, invalid,
     record_schema::{ContentsFormat, DecodedContents, RecordSchema, parse_json, read_json},
 };
@@ -33,7 +33,9 @@ pub struct ContentsReader {
     pub key_format: KeyFormat,
     /// The schema of keys that name none.
     pub key_schema: Option<Arc<RecordSchema>>,
-    pub schemas: BTreeMap<SchemaReference, Arc<RecordSchema>>,
+    pub has_registry: bool,
+    /// Each schema from the registry, or the refusal of its records.
+    pub schemas: BTreeMap<SchemaReference, Result<Arc<RecordSchema>, RequestError>>,
 }
 
 impl From<RequestError> for RecordError {
@@ -70,7 +72,7 @@ impl ContentsReader {
         if self.avro_encoding(record) == AvroEncoding::Hopsworks {
             return hopsworks::find_schema(record, value).map(Some);
         }
-        Ok(framing::find_schema_in_prefix(value))
+        Ok(framing::find_schema_in_prefix(value, RecordPart::Value))
     }
 
     fn avro_encoding(&self, record: &SourceRecord<'_>) -> AvroEncoding {
@@ -95,15 +97,24 @@ impl ContentsReader {
         if let Some(named) = self.find_schema(record, value)? {
             return self.read_named(named, encoding);
         }
+        self.read_unnamed(value, encoding)
+            .map_err(|error| name_format(error, "value", value).into())
+    }
+
+    fn read_unnamed<'a>(
+        &'a self,
+        value: &'a [u8],
+        encoding: AvroEncoding,
+    ) -> Result<DecodedContents<'a>, RequestError> {
         if let Some(schema) = &self.fixed_schema {
-            let contents = schema.read(value, Some(&[]), encoding);
+            let contents = schema.read(value, MessageHint::FIRST, encoding);
             return contents.map_err(|error| {
-                invalid(format!("the value does not match the source's schema: {error}")).into()
+                invalid(format!("the value does not match the source's schema: {error}"))
             });
         }
         if matches!(self.format, RecordFormat::Avro | RecordFormat::Protobuf) {
             let message = "the record names no schema; give the source a schema";
-            return Err(invalid(message).into());
+            return Err(invalid(message));
         }
         read_json(value).map_err(|error| {
             let advice = match value {
@@ -117,7 +128,7 @@ impl ContentsReader {
                 _ => "if it has another format, give the source a schema",
             };
             let message = format!("the value is not a JSON object and names no schema: {error}; {advice}");
-            invalid(message).into()
+            invalid(message)
         })
     }
 
@@ -126,16 +137,22 @@ impl ContentsReader {
         named: NamedSchema<'a>,
         encoding: AvroEncoding,
     ) -> Result<DecodedContents<'a>, RecordError> {
-        let NamedSchema { reference, header_rest, contents } = named;
-        // JSON is read without its schema. No value of another format is a JSON object too.
+        let NamedSchema { reference, message, contents } = named;
+        // Even JSON waits for its schema if there is a registry, because the schema may encrypt fields.
+        let schema = match self.schemas.get(&reference) {
+            Some(Err(refusal)) => return Err(refusal.clone().into()),
+            Some(Ok(schema)) => Some(schema),
+            None if self.has_registry => return Err(RecordError::SchemaNeeded(reference)),
+            None => None,
+        };
+        // No value of another format is a JSON object too.
         if contents.first() == Some(&b'{')
             && let Ok(contents) = read_json(contents)
         {
             return Ok(contents);
         }
-        let schema = self.schemas.get(&reference);
         let schema = schema.ok_or(RecordError::SchemaNeeded(reference))?;
-        let contents = schema.read(contents, header_rest, encoding);
+        let contents = schema.read(contents, message, encoding);
         contents.map_err(|error| {
             invalid(format!("the value does not match {reference}: {error}")).into()
         })
@@ -177,8 +194,10 @@ impl ContentsReader {
         key: &'a [u8],
     ) -> Result<FieldValue<'a>, RecordError> {
         let named = framing::find_schema_in_headers(record, RecordPart::Key, key)?;
-        let in_prefix =
-            || framing::find_schema_in_prefix(key).filter(|_| self.key_schema.is_none());
+        let in_prefix = || {
+            framing::find_schema_in_prefix(key, RecordPart::Key)
+                .filter(|_| self.key_schema.is_none())
+        };
         if let Some(named) = named.or_else(in_prefix) {
             let contents = self.read_named(named, AvroEncoding::Standard);
             return contents.map(|contents| contents.value).map_err(|error| match error {
@@ -188,8 +207,12 @@ impl ContentsReader {
                 other => other,
             });
         }
+        self.read_unnamed_key(key).map_err(|error| name_format(error, "key", key).into())
+    }
+
+    fn read_unnamed_key<'a>(&'a self, key: &'a [u8]) -> Result<FieldValue<'a>, RequestError> {
         if let Some(schema) = &self.key_schema {
-            let contents = schema.read(key, Some(&[]), AvroEncoding::Standard);
+            let contents = schema.read(key, MessageHint::FIRST, AvroEncoding::Standard);
             let mismatch =
                 |error| invalid(format!("the key does not match the source's key_schema: {error}"));
             return Ok(contents.map_err(mismatch)?.value);
@@ -223,6 +246,12 @@ impl ContentsReader {
             && self.key_schema.is_none()
             && matches!(self.fixed_schema.as_deref(), Some(RecordSchema::Avro(_)))
     }
+}
+
+/// Replaces the error of a key or value whose format Atoll does not read, because its advice would not help.
+fn name_format(error: RequestError, part: &str, contents: &[u8]) -> RequestError {
+    let format = framing::describe_unsupported_format(contents);
+    format.map_or(error, |format| invalid(format!("the {part} has {format}")))
 }
 
 /// Binary numbers and Avro's strings are often valid UTF-8, but have control characters.

@@ -12,7 +12,7 @@ use proto::{
         value_text,
     },
     time::TimeUnit,
-    types::FeatureType,
+    types::{FeatureType, ScalarType},
     value::TypedValue,
 };
 
@@ -45,7 +45,22 @@ pub fn convert(
         time_texts: TimeTexts::Exported,
         local_times: LocalTimes::new(rules.zone.as_ref(), "the source's time_zone"),
     };
+    let takes_bytes =
+        matches!(ty, FeatureType::Scalar(ScalarType::Bytes) | FeatureType::List(ScalarType::Bytes));
+    if takes_bytes {
+        return input::convert(&with_uuids_as_bytes(value), ty, &rules);
+    }
     input::convert(value, ty, &rules)
+}
+
+fn with_uuids_as_bytes<'v>(value: &'v FieldValue<'_>) -> FieldValue<'v> {
+    match value {
+        FieldValue::Uuid(uuid) => FieldValue::Bytes(uuid.as_bytes().as_slice().into()),
+        FieldValue::List(items) => {
+            FieldValue::List(items.iter().map(with_uuids_as_bytes).collect())
+        }
+        other => other.clone(),
+    }
 }
 
 impl InputSource for &FieldValue<'_> {
@@ -62,6 +77,7 @@ impl InputSource for &FieldValue<'_> {
             FieldValue::Timestamp(micros) => Input::Time(*micros, TimeUnit::Microseconds),
             FieldValue::LocalTime(micros) => Input::LocalTime(*micros),
             FieldValue::Text(text) => Input::Text(text.as_ref().into()),
+            FieldValue::Uuid(uuid) => Input::Text(uuid.to_string().into()),
             FieldValue::Bytes(bytes) => Input::Bytes(bytes),
             // A decimal number whose scale differs from row to row.
             FieldValue::Record(fields) if fields.len() <= 3 => {

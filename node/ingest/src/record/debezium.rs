@@ -1,12 +1,17 @@
 //! The change events of Debezium: what happened to a row of a table, with the row before and after.
 
 use crate::record::{
-    SourceRecord, field_value::FieldValue, framing::find_header, mapping::MappedFeature,
+    SourceRecord,
+    convert::{ConversionRules, convert},
+    field_value::FieldValue,
+    framing::find_header,
+    mapping::MappedFeature,
 };
 use proto::{
     reason::{ErrorReason, RequestError},
     time::EventTime,
-    types::FeatureType,
+    types::{FeatureType, ScalarType},
+    value::TypedValue,
 };
 
 /// What Debezium sends instead of a long value that an update did not touch, because PostgreSQL does
@@ -14,6 +19,11 @@ use proto::{
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
 /// The placeholder in a column of bytes, in JSON.
 const ENCODED_PLACEHOLDER: &str = "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==";
+/// The placeholder in an array of UUIDs.
+const UUID_PLACEHOLDER: &str = "b68a35a7-17ad-35b3-af2a-ae46edb4545a";
+/// The placeholder in an `hstore` column, which is sent as JSON.
+const HSTORE_PLACEHOLDER: &str =
+    r#"{"__debezium_unavailable_value":"__debezium_unavailable_value"}"#;
 
 /// A change event.
 #[derive(Debug, Clone, Copy)]
@@ -51,8 +61,12 @@ pub fn is_flat_event(row: &FieldValue<'_>) -> bool {
 }
 
 /// Whether a row is a flattened change event that does not say that it is an insertion.
-pub fn may_be_flat_update(row: &FieldValue<'_>) -> bool {
-    is_flat_event(row) && row.field("__op").is_none_or(|operation| operation.as_text() == Some("u"))
+pub fn may_be_flat_update(record: &SourceRecord<'_>, row: &FieldValue<'_>) -> bool {
+    let in_field = row.field("__op").and_then(FieldValue::as_text).map(str::as_bytes);
+    match in_field.or_else(|| find_header(record, "__op")) {
+        Some(operation) => operation == b"u",
+        None => is_flat_event(row),
+    }
 }
 
 /// Whether a row is a deletion that the connector flattened, as an added field or header says.
@@ -77,6 +91,17 @@ pub fn is_zero(value: &FieldValue<'_>) -> bool {
                 | FieldValue::LocalTime(0)
                 | FieldValue::Bool(false)
         )
+}
+
+/// Whether a value is what Debezium puts into a column without a default that the database left out.
+pub fn is_blank(value: &FieldValue<'_>) -> bool {
+    match value {
+        FieldValue::Null => true,
+        FieldValue::Text(text) if text.starts_with("1970-01-01T00:00:00") => true,
+        FieldValue::Bytes(bytes) => bytes.is_empty(),
+        FieldValue::List(items) => items.is_empty(),
+        other => is_zero(other) || read_number(other) == Some(0.0),
+    }
 }
 
 /// Whether the deleted rows of an event's database may lack columns. Flink's events name no source, and
@@ -129,37 +154,44 @@ impl<'v, 'a> ChangeEvent<'v, 'a> {
     }
 }
 
-/// Whether an event leaves out the long value of a feature. `before` is the row that an update
-/// replaced.
-///
-/// Arrays of floats have no placeholder: they are null. Such a null counts only if the value was
-/// another one before, which the event says if the table's replica identity is full.
-pub fn is_left_out(
-    feature: &MappedFeature,
-    value: &FieldValue<'_>,
-    before: Option<&FieldValue<'_>>,
-) -> bool {
-    let Some(before) = before.filter(|_| *value == FieldValue::Null) else {
-        return is_placeholder(value);
-    };
-    let is_list = matches!(feature.ty, FeatureType::List(_) | FeatureType::Vector(..));
-    let before = feature.paths().find_map(|path| path.find_in(before));
-    is_list && before.is_none_or(|before| *before == FieldValue::Null)
+/// Whether `row` has a placeholder instead of the long value of a feature, whose field is `value`.
+pub fn is_left_out(feature: &MappedFeature, value: &FieldValue<'_>, row: &FieldValue<'_>) -> bool {
+    match (value, &feature.path.names[..]) {
+        // The placeholder of a map lacks the feature's entry.
+        (FieldValue::Null, [column, _, ..]) => row.field(column).is_some_and(is_placeholder),
+        _ => is_placeholder(value),
+    }
+}
+
+/// Whether a field is a null that may stand for a long array. Arrays of floats and of several other types
+/// have no placeholder, so an update that does not touch them has null instead.
+pub fn is_null_array(feature: &MappedFeature, value: &FieldValue<'_>) -> bool {
+    matches!(value, FieldValue::Null)
+        && matches!(feature.ty, FeatureType::List(_) | FeatureType::Vector(..))
+}
+
+/// The refusal of an update with a field that [`is_null_array`], if nothing says what it was before.
+pub fn refuse_null_array(feature: &MappedFeature) -> RequestError {
+    let message = format!(
+        "feature {} keeps its value, and the record's other values are written: Debezium sends null both \
+         for an array that is null and for a long one that did not change; set REPLICA IDENTITY FULL on \
+         the table and do not flatten its events, or set from.nulls: absent to ignore all nulls",
+        feature.name
+    );
+    RequestError::for_field(ErrorReason::InvalidRequest, feature.path.text.as_str(), message)
 }
 
 fn is_placeholder(value: &FieldValue<'_>) -> bool {
     match value {
-        FieldValue::Text(text) => *text == PLACEHOLDER || *text == ENCODED_PLACEHOLDER,
+        FieldValue::Text(text) => {
+            [PLACEHOLDER, ENCODED_PLACEHOLDER, HSTORE_PLACEHOLDER].contains(&text.as_ref())
+        }
         FieldValue::Bytes(bytes) => **bytes == *PLACEHOLDER.as_bytes(),
-        // An array of texts contains the placeholder, and one of integers the codes of its letters.
         FieldValue::List(items) => match items.as_slice() {
-            [FieldValue::Text(text)] => *text == PLACEHOLDER,
-            items => {
-                let mut codes = items.iter().zip(PLACEHOLDER.bytes());
-                items.len() == PLACEHOLDER.len()
-                    && codes.all(|(item, code)| *item == FieldValue::Integer(code.into()))
-            }
+            [item] => item.as_text() == Some(UUID_PLACEHOLDER) || is_placeholder(item),
+            items => items.len() == PLACEHOLDER.len() && has_codes_of_placeholder(items),
         },
+        FieldValue::Record(entries) => matches!(&entries[..], [(name, _)] if name == PLACEHOLDER),
         FieldValue::Null
         | FieldValue::Bool(_)
         | FieldValue::Integer(_)
@@ -170,6 +202,29 @@ fn is_placeholder(value: &FieldValue<'_>) -> bool {
         | FieldValue::Timestamp(_)
         | FieldValue::LocalTime(_)
         | FieldValue::UnknownEnum(_)
-        | FieldValue::Record(_) => false,
+        | FieldValue::Uuid(_) => false,
+    }
+}
+
+/// An array of numbers contains the codes of the placeholder's letters. So does one of times, in their unit.
+fn has_codes_of_placeholder(items: &[FieldValue<'_>]) -> bool {
+    const UNITS_IN_MICROS: [f64; 3] = [1.0, 1_000.0, 86_400_000_000.0];
+    UNITS_IN_MICROS.into_iter().any(|unit| {
+        let mut codes = items.iter().zip(PLACEHOLDER.bytes());
+        codes.all(|(item, code)| read_number(item) == Some(f64::from(code) * unit))
+    })
+}
+
+/// Reads a number of any type, or the microseconds of a time.
+fn read_number(value: &FieldValue<'_>) -> Option<f64> {
+    let number = match value {
+        FieldValue::Timestamp(micros) | FieldValue::LocalTime(micros) => {
+            &FieldValue::Integer(*micros)
+        }
+        other => other,
+    };
+    match convert(number, FeatureType::Scalar(ScalarType::Float64), &ConversionRules::default()) {
+        Ok(TypedValue::Float64(number)) => Some(number),
+        _ => None,
     }
 }

@@ -1,19 +1,19 @@
 //! Decodes the records of one source for one view.
 
 use crate::record::{
-    IngestOutcome, RecordRow, SchemaReference, SkipReason, SourceRecord, SourceSettings,
-    ViewFields, ViewMapping,
+    IngestOutcome, RecordPart, RecordRow, SchemaReference, SkipReason, SourceRecord,
+    SourceSettings, ViewFields, ViewMapping,
     contents::{ContentsReader, RecordError},
     debezium::{self, ChangeEvent},
     field_value::FieldValue,
     hopsworks, invalid,
-    mapping::{CompiledMapping, RecordFields, read_timestamp},
+    mapping::{CompiledMapping, MappedFeature, RecordFields, read_timestamp},
     observations::{KeyCheck, TopicObservations},
     record_schema::{ContentsFormat, DecodedContents, RecordSchema},
     schema_registry::RegisteredSchema,
 };
 use proto::{
-    cell_list::CellListBuilder,
+    cell_list::{CellList, CellListBuilder},
     key::EntityKey,
     panic_guard::catch_decoder_panic,
     reason::{ErrorReason, RequestError},
@@ -32,8 +32,11 @@ const MAX_SCHEMAS: usize = 20_000;
 /// How much of its start and of its end a long message keeps.
 const MESSAGE_END_BYTES: usize = 500;
 
-pub(crate) const OTHER_KEY_WARNING: &str = "the Kafka key is not the join key, so tombstones delete nothing; if the key has \
+pub(crate) const OTHER_KEY_PROBLEM: &str = "the Kafka key is not the join key, so tombstones name no row and are refused; if the key has \
      another format, set key_format or key_schema in the source, and otherwise from.tombstones: ignore";
+
+pub(crate) const ENCRYPTED_FIELD_PROBLEM: &str = "the field is encrypted by a rule of its schema, and Atoll does not support \
+     Confluent's client-side encryption; leave the field out, or read a topic with its decrypted values";
 
 pub(crate) const PREVIOUS_ROW_WARNING: &str = "the Kafka key is not the join key, and updates lack the previous row, so a row \
      stays in the view if its join key changes or it no longer matches from.where; set REPLICA IDENTITY FULL on the table, and do \
@@ -70,10 +73,10 @@ pub(crate) struct DescribedRow<'v, 'a> {
 
 impl DescribedRow<'_, '_> {
     /// Whether it may update a row of a table, and does not say what that row was before.
-    pub fn lacks_previous_row(&self) -> bool {
+    pub fn lacks_previous_row(&self, record: &SourceRecord<'_>) -> bool {
         match self.event {
             Some(_) => self.before == Some(&FieldValue::Null),
-            None => debezium::may_be_flat_update(self.row),
+            None => debezium::may_be_flat_update(record, self.row),
         }
     }
 
@@ -120,6 +123,7 @@ impl RecordDecoder {
             fixed_schema: parse("schema", &settings.schema)?,
             key_format: settings.key_format,
             key_schema: parse("key_schema", &settings.key_schema)?,
+            has_registry: settings.has_registry,
             schemas: BTreeMap::new(),
         };
         let compiled = CompiledMapping::new(&view, mapping, settings)?;
@@ -149,14 +153,30 @@ impl RecordDecoder {
         self.observations.key_check()
     }
 
-    /// Whether a record is an upsert whose event time comes from a field. As in Flink's `upsert-kafka`,
-    /// its Kafka key is a structure that consists of the join keys.
+    /// Whether a record may be an upsert whose event time comes from a field: its Kafka key is the join key.
+    /// The results of windows are none, because an older window must lose.
     pub fn is_dated_upsert(&self, record: &SourceRecord<'_>) -> bool {
+        let is_window = || {
+            let contents =
+                record.value.and_then(|value| self.reader.read_value(record, value).ok());
+            let row = contents.and_then(|contents| self.inspect_row(record, &contents.value));
+            row.is_some_and(|row| row.window.is_some())
+        };
         self.mapping.event_time.is_some()
             && self.tombstones == TombstoneHandling::Delete
             && self.key_check() == KeyCheck::Same
-            && !self.observations.has_change_events.load(Ordering::Relaxed)
-            && self.reader.read_key(record).is_ok_and(|key| self.mapping.names_join_keys(&key))
+            && !self.has_change_events()
+            && !is_window()
+    }
+
+    /// Whether the topic has had a change event of Debezium.
+    pub fn has_change_events(&self) -> bool {
+        self.observations.has_change_events.load(Ordering::Relaxed)
+    }
+
+    /// Records that an earlier decoder of the topic found [`Self::has_change_events`].
+    pub fn record_change_events(&self) {
+        self.observations.has_change_events.store(true, Ordering::Relaxed);
     }
 
     /// Adds what records have shown to another decoder of the same definitions.
@@ -204,22 +224,31 @@ impl RecordDecoder {
                 name = feature.name
             )
         });
-        let flags = [
-            (&self.observations.has_skipped_tombstone, OTHER_KEY_WARNING),
-            (&self.observations.has_update_without_previous_row, PREVIOUS_ROW_WARNING),
-        ];
-        let raised = flags.into_iter().filter(|(flag, _)| flag.load(Ordering::Relaxed));
-        lost.chain(raised.map(|(_, warning)| warning.to_owned())).collect()
+        let lacks_rows = self.observations.has_update_without_previous_row.load(Ordering::Relaxed);
+        lost.chain(lacks_rows.then(|| PREVIOUS_ROW_WARNING.to_owned())).collect()
     }
 
-    /// Adds a schema that [`IngestOutcome::SchemaNeeded`] asked for. If it is invalid, its records are
-    /// refused with the reason.
+    /// Adds a schema that [`IngestOutcome::SchemaNeeded`] asked for. If it is invalid, or encrypts a field
+    /// that the view reads, its records are refused with the reason.
     pub fn add_schema(&mut self, reference: SchemaReference, schema: &RegisteredSchema) {
+        let parsed = RecordSchema::from_registered(schema);
+        let encrypted = self.mapping.all_paths().find(|path| {
+            path.is_in_key == (reference.part == RecordPart::Key)
+                && schema.is_encrypted(&parsed, path)
+        });
+        let usable = match encrypted {
+            None => Ok(Arc::new(parsed)),
+            Some(path) => Err(RequestError::for_field(
+                ErrorReason::InvalidRequest,
+                path.text.as_str(),
+                ENCRYPTED_FIELD_PROBLEM,
+            )),
+        };
         let schemas = &mut self.reader.schemas;
         if schemas.len() >= MAX_SCHEMAS {
             schemas.clear();
         }
-        schemas.insert(reference, Arc::new(RecordSchema::from_registered(schema)));
+        schemas.insert(reference, usable);
     }
 
     /// Decodes a record. `now` only serves to refuse event times that are in the wrong unit. The
@@ -253,27 +282,20 @@ impl RecordDecoder {
         now: EventTime,
     ) -> Result<IngestOutcome, RecordError> {
         // Debezium sends a change event for the deletion first, which has the whole row.
-        let follows_event = self.reader.format == RecordFormat::Debezium
-            || self.observations.has_change_events.load(Ordering::Relaxed);
-        if follows_event {
+        if self.reader.format == RecordFormat::Debezium || self.has_change_events() {
             return Err(SkipReason::AfterDeletion.into());
         }
         // No Kafka key stands for the one row of a view without an entity.
         if self.tombstones == TombstoneHandling::Ignore || self.mapping.keys.is_empty() {
             return Err(SkipReason::Tombstone.into());
         }
-        let check = self.key_check();
-        if check == KeyCheck::Different {
-            self.observations.has_skipped_tombstone.store(true, Ordering::Relaxed);
-            // A key that cannot be read may well be the join key, so its tombstone is refused.
-            if record.key.is_some() {
-                self.reader.read_key(record)?;
-            }
-            return Err(SkipReason::OtherKey.into());
-        }
         let key = self.reader.read_key(record)?;
         if self.mapping.is_key_filtered(&key) {
             return Err(SkipReason::Filtered.into());
+        }
+        let check = self.key_check();
+        if check == KeyCheck::Different {
+            return Err(invalid(OTHER_KEY_PROBLEM).into());
         }
         let is_join_key = check == KeyCheck::Same
             || self.mapping.is_keyed_by_record_key()
@@ -373,6 +395,7 @@ impl RecordDecoder {
                 previous_key: None,
                 event_time,
                 cells,
+                refusal: None,
             }));
         }
         if described.is_deleted {
@@ -393,20 +416,18 @@ impl RecordDecoder {
             return Ok(IngestOutcome::Delete { key, event_time });
         }
         let cells =
-            self.mapping.read_cells(fields, may_have_base64_decimals, cells, |feature, value| {
-                debezium::is_left_out(feature, value, described.before)
-            });
+            self.read_row_cells(record, fields, &described, may_have_base64_decimals, cells);
         let key = key.map_err(|error| self.explain_missing_key(fields, error))?;
         self.check_kafka_key(record, Some(&key))?;
         if self.key_check() == KeyCheck::Different {
             self.observe_table_row(record, &key, &described);
         }
-        let cells = cells?;
+        let (cells, refusal) = cells?;
         if matches!(contents.format, ContentsFormat::Avro | ContentsFormat::Protobuf) {
             self.observations.record_fields(&self.mapping, fields, cells.count().into());
         }
         if cells.count() == 0 {
-            return Err(SkipReason::NoValue.into());
+            return Err(refusal.map_or_else(|| SkipReason::NoValue.into(), RecordError::from));
         }
         let timestamp = record.timestamp_ms;
         let event_time = self.mapping.read_event_time(fields, described.event, timestamp, now)?;
@@ -415,7 +436,41 @@ impl RecordDecoder {
             key,
             event_time,
             cells,
+            refusal: refusal.map(Box::new),
         }))
+    }
+
+    /// Reads the features of a row without the values that a database has left out. Also returns a refusal
+    /// if the record does not say whether it has left out a value.
+    fn read_row_cells(
+        &self,
+        record: &SourceRecord<'_>,
+        fields: RecordFields<'_, '_>,
+        described: &DescribedRow<'_, '_>,
+        may_have_base64_decimals: bool,
+        cells: &mut CellListBuilder,
+    ) -> Result<(CellList, Option<RequestError>), RecordError> {
+        let mut refusal = None;
+        let is_left_out = |feature: &MappedFeature, value: &FieldValue<'_>| {
+            if debezium::is_left_out(feature, value, described.row) {
+                return true;
+            }
+            if !debezium::is_null_array(feature, value) {
+                return false;
+            }
+            if described.lacks_previous_row(record) {
+                refusal.get_or_insert_with(|| debezium::refuse_null_array(feature));
+                return true;
+            }
+            // The array changes only if the previous row has another one.
+            described.before.is_some_and(|before| {
+                let old = feature.paths().find_map(|path| path.find_in(before));
+                old.is_none_or(|old| *old == FieldValue::Null)
+            })
+        };
+        let cells =
+            self.mapping.read_cells(fields, may_have_base64_decimals, cells, is_left_out)?;
+        Ok((cells, refusal))
     }
 
     /// A record without the field of a join key may be meant for another view.
@@ -441,7 +496,7 @@ impl RecordDecoder {
             deleted_keys.record_write(record_key, key.as_bytes());
         }
         // The last update counts, so that the warning ends when the table is changed.
-        if described.lacks_previous_row() {
+        if described.lacks_previous_row(record) {
             has_update_without_previous_row.store(true, Ordering::Relaxed);
             deleted_keys.record_missing_row();
         } else if described.before.is_some() {
@@ -457,7 +512,7 @@ impl RecordDecoder {
         record: &SourceRecord<'_>,
         described: &DescribedRow<'_, '_>,
     ) -> bool {
-        described.lacks_previous_row()
+        described.lacks_previous_row(record)
             && self.key_check() == KeyCheck::Same
             && (self.reader.read_key(record)).is_ok_and(|key| !self.mapping.is_key_filtered(&key))
     }
@@ -494,10 +549,23 @@ impl RecordDecoder {
             && may_be_filled
             && !is_in_kafka_key
             && !(is_only_row && self.key_check() == KeyCheck::Same)
-            && !self.observations.deleted_keys.was_written(record_key, key.as_bytes())
-            && (has_zero || !self.differs_from_default(&key))
         {
-            return Err(invalid(FILLED_KEY_ERROR).into());
+            let deleted_keys = &self.observations.deleted_keys;
+            let is_real_key = match deleted_keys.was_written(record_key, key.as_bytes()) {
+                Some(true) => true,
+                Some(false) => {
+                    deleted_keys.record_default(key.as_bytes());
+                    false
+                }
+                None => {
+                    !has_zero
+                        && self.differs_from_default(&key)
+                        && !self.has_only_keys(described.row, kafka_key)
+                }
+            };
+            if !is_real_key {
+                return Err(invalid(FILLED_KEY_ERROR).into());
+            }
         }
         // The fields of `where` may be filled in too. So they count only if other rows can have the join key.
         if !is_only_row && self.is_deleted_row_filtered(fields) {
@@ -505,6 +573,23 @@ impl RecordDecoder {
         }
         let event_time = self.read_deletion_time(record, fields, described.event, now)?;
         Ok(IngestOutcome::Delete { key, event_time })
+    }
+
+    /// Whether a deleted row has other columns than its keys, and all of them are blank. A table that has
+    /// logged whole rows until then shows in this way that it has stopped.
+    fn has_only_keys(&self, row: &FieldValue<'_>, kafka_key: Option<&FieldValue<'_>>) -> bool {
+        let FieldValue::Record(columns) = row else {
+            return false;
+        };
+        let is_key = |name: &str, value: &FieldValue<'_>| {
+            kafka_key.is_some_and(|key| key == value || key.field(name).is_some())
+                || self.mapping.keys.iter().any(|key| key.path.text == name)
+        };
+        let mut others = columns
+            .iter()
+            .filter(|(name, value)| !name.starts_with("__") && !is_key(name, value))
+            .peekable();
+        others.peek().is_some() && others.all(|(_, value)| debezium::is_blank(value))
     }
 
     fn differs_from_default(&self, deleted_key: &EntityKey) -> bool {
@@ -545,7 +630,7 @@ impl RecordDecoder {
                     || debezium::is_flat_deletion(record, value),
             });
         }
-        self.observations.has_change_events.store(true, Ordering::Relaxed);
+        self.record_change_events();
         let (row, before, is_deleted) = match ChangeEvent::read(value)? {
             ChangeEvent::Write { row, before } => (row, before, false),
             ChangeEvent::Delete { row } => (row, None, true),

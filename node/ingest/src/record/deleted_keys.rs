@@ -21,7 +21,7 @@ pub struct DeletedKeys {
     has_whole_rows: AtomicBool,
     /// The hash of the first deleted join key that nothing confirmed, which may be the default; or 0.
     suspect: AtomicU64,
-    /// Hashes of pairs of a Kafka key and a join key. The Kafka key chooses the slot.
+    /// The [`pair`]s of a Kafka key and a join key. The Kafka key chooses the slot.
     recent_rows: OnceLock<Box<[AtomicU64]>>,
 }
 
@@ -46,13 +46,20 @@ impl DeletedKeys {
     pub fn record_write(&self, kafka_key: &[u8], join_key: &[u8]) {
         let rows =
             self.recent_rows.get_or_init(|| (0..RECENT_ROWS).map(|_| AtomicU64::new(0)).collect());
-        rows[slot(kafka_key)].store(hash((kafka_key, join_key)), Relaxed);
+        rows[slot(kafka_key)].store(pair(kafka_key, join_key), Relaxed);
     }
 
-    /// Whether the last write of this Kafka key had this join key.
-    pub fn was_written(&self, kafka_key: &[u8], join_key: &[u8]) -> bool {
-        let rows = self.recent_rows.get();
-        rows.is_some_and(|rows| rows[slot(kafka_key)].load(Relaxed) == hash((kafka_key, join_key)))
+    /// Whether the last write of this Kafka key had this join key. `None` if that write is not known.
+    pub fn was_written(&self, kafka_key: &[u8], join_key: &[u8]) -> Option<bool> {
+        let written = self.recent_rows.get()?[slot(kafka_key)].load(Relaxed);
+        let deleted = pair(kafka_key, join_key);
+        (written >> 32 == deleted >> 32).then_some(written == deleted)
+    }
+
+    /// Records that a deleted row had this join key instead of its own, so the table logs no whole rows.
+    pub fn record_default(&self, join_key: &[u8]) {
+        self.has_whole_rows.store(false, Relaxed);
+        self.suspect.store(hash(join_key), Relaxed);
     }
 
     /// Whether a deleted join key of one column cannot be the column's default. A column has one default, so
@@ -76,6 +83,11 @@ impl DeletedKeys {
 
 fn slot(kafka_key: &[u8]) -> usize {
     hash(kafka_key) as usize % RECENT_ROWS
+}
+
+/// Half of the hash of each key.
+fn pair(kafka_key: &[u8], join_key: &[u8]) -> u64 {
+    (hash(kafka_key) >> 32 << 32) | (hash(join_key) >> 32)
 }
 
 /// Never 0.

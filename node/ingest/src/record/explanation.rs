@@ -123,7 +123,11 @@ impl RecordDecoder {
         format!("{producer}{}{schema}", contents.format)
     }
 
-    fn inspect_row(&self, record: &SourceRecord<'_>, value: &FieldValue<'_>) -> Option<RowFacts> {
+    pub(crate) fn inspect_row(
+        &self,
+        record: &SourceRecord<'_>,
+        value: &FieldValue<'_>,
+    ) -> Option<RowFacts> {
         let described = self.find_row(record, value).ok();
         let described = described.filter(|described| !described.is_deleted)?;
         let key = self.reader.read_key(record).ok();
@@ -147,14 +151,17 @@ impl RecordDecoder {
                 .map(|path| path.text.clone())
                 .collect(),
             has_other_fields: matches!(described.row, FieldValue::Record(all) if all.iter().any(|(name, _)| !is_used(name))),
-            lacks_previous_row: described.lacks_previous_row(),
+            lacks_previous_row: described.lacks_previous_row(record),
             window: RecordWindow::find(fields, event_time),
         })
     }
 
     fn describe_outcome(&self, outcome: &IngestOutcome) -> Json {
         match outcome {
-            IngestOutcome::Write(row) => json!({ "write": self.describe_row(row) }),
+            IngestOutcome::Write(row) => match &row.refusal {
+                None => json!({ "write": self.describe_row(row) }),
+                Some(error) => json!({ "write": self.describe_row(row), "refuse": error }),
+            },
             IngestOutcome::Delete { key, event_time } => {
                 json!({ "delete": self.describe_key(key, *event_time) })
             }

@@ -8,6 +8,7 @@ use serde::{
 };
 use serde_json::Value as Json;
 use std::{borrow::Cow, fmt};
+use uuid::Uuid;
 
 /// The number of fields for which a JSON object reserves space.
 const USUAL_FIELDS: usize = 8;
@@ -30,6 +31,8 @@ pub enum FieldValue<'a> {
     LocalTime(i64),
     /// The number of an enum value that the schema does not name.
     UnknownEnum(i32),
+    /// A UUID that the record has as 16 bytes. Only a feature of bytes takes it as such.
+    Uuid(Uuid),
     Text(Cow<'a, str>),
     Bytes(Cow<'a, [u8]>),
     List(Vec<FieldValue<'a>>),
@@ -80,6 +83,7 @@ impl<'a> FieldValue<'a> {
                 Json::from(value_text::format_micros(*micros).trim_end_matches('Z'))
             }
             Self::UnknownEnum(number) => Json::from(*number),
+            Self::Uuid(uuid) => Json::from(uuid.to_string()),
             Self::Text(text) => Json::from(text.as_ref()),
             Self::Bytes(bytes) => Json::from(value_text::encode_bytes(bytes)),
             Self::List(items) => items.iter().map(Self::to_json).collect(),

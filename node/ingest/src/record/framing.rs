@@ -1,11 +1,11 @@
 //! Finds out how a record names its schema: in a header, or in the first bytes of its value.
 
-use crate::record::{SchemaReference, SourceRecord};
+use crate::record::{SchemaId, SchemaReference, SourceRecord};
 use proto::reason::{ErrorReason, RequestError};
 use uuid::Uuid;
 
 /// The part of a record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RecordPart {
     Key,
     Value,
@@ -15,83 +15,146 @@ pub enum RecordPart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NamedSchema<'a> {
     pub reference: SchemaReference,
-    /// The bytes after the name in its header. In Protobuf, they say which message it is. `None` if
-    /// the name is in front of the contents.
-    pub header_rest: Option<&'a [u8]>,
+    pub message: MessageHint<'a>,
     pub contents: &'a [u8],
+}
+
+/// Where a record says which message of its schema it is, if that schema is Protobuf.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MessageHint<'a> {
+    /// In front of its contents.
+    Prefix,
+    /// In Confluent's header, which ends with these indexes.
+    Indexes(&'a [u8]),
+    /// In the header of Apicurio 2, which has this name.
+    Name(&'a [u8]),
+}
+
+impl MessageHint<'_> {
+    /// Nowhere, so it is the first message.
+    pub const FIRST: Self = Self::Indexes(&[]);
 }
 
 /// The size of the prefix of Confluent's serializers: a zero and the schema's id.
 const PREFIX_BYTES: usize = 5;
+/// The size of the prefix of AWS Glue's serializers: a version, a kind of compression, and a UUID.
+const GLUE_PREFIX_BYTES: usize = 18;
 
-/// The header `name` of a record, if it has a value.
+/// The header `name` of a record, if it has a value. The last one counts, because a stream processor copies
+/// the headers of its input, and its serializer appends its own.
 pub fn find_header<'a>(record: &SourceRecord<'a>, name: &str) -> Option<&'a [u8]> {
-    let found = record.headers.iter().find(|(header, _)| *header == name);
+    let found = record.headers.iter().rfind(|(header, _)| *header == name);
     found.and_then(|(_, value)| *value)
 }
 
-/// Finds the schema that a header names.
+/// Finds the schema that a header names. As in [`find_header`], the last such header counts.
 pub fn find_schema_in_headers<'a>(
     record: &SourceRecord<'a>,
     part: RecordPart,
     contents: &'a [u8],
 ) -> Result<Option<NamedSchema<'a>>, RequestError> {
-    let (confluent, content_id, global_id) = match part {
-        RecordPart::Key => ("__key_schema_id", "apicurio.key.contentId", "apicurio.key.globalId"),
+    let names = match part {
+        RecordPart::Key => ["__key_schema_id", "apicurio.key.contentId", "apicurio.key.globalId"],
         RecordPart::Value => {
-            ("__value_schema_id", "apicurio.value.contentId", "apicurio.value.globalId")
+            ["__value_schema_id", "apicurio.value.contentId", "apicurio.value.globalId"]
         }
     };
-    let invalid = |header: &str, message: &str| {
-        RequestError::for_field(ErrorReason::InvalidRequest, header, message)
+    let [confluent, _, global_id] = names;
+    let last = record.headers.iter().rfind(|(header, _)| names.contains(header));
+    let Some(&(header, Some(name))) = last else {
+        return Ok(None);
     };
-    if let Some(name) = find_header(record, confluent) {
-        let (reference, rest) = read_schema_name(name)
-            .ok_or_else(|| invalid(confluent, "the header does not name a schema"))?;
-        return Ok(Some(NamedSchema { reference, header_rest: Some(rest), contents }));
-    }
-    if let Some(id) = find_header(record, content_id) {
-        let id = <[u8; 8]>::try_from(id).ok().map(u64::from_be_bytes);
-        let id = id.and_then(|id| u32::try_from(id).ok());
-        let id = id.ok_or_else(|| invalid(content_id, "the header does not name a schema"))?;
-        return Ok(Some(NamedSchema {
-            reference: SchemaReference::Id(id),
-            header_rest: Some(&[]),
-            contents,
-        }));
-    }
-    if find_header(record, global_id).is_some() {
+    let invalid =
+        |message: &str| RequestError::for_field(ErrorReason::InvalidRequest, header, message);
+    if header == global_id {
         let message = "the record names its schema by Apicurio's globalId, which only Apicurio's own interface knows; set apicurio.registry.use-id=contentId in its producer, or give the source a schema";
-        return Err(invalid(global_id, message));
+        return Err(invalid(message));
     }
-    Ok(None)
+    let found = if header == confluent {
+        read_schema_name(name).map(|(id, rest)| (id, MessageHint::Indexes(rest)))
+    } else {
+        let id = <[u8; 8]>::try_from(name).ok().map(u64::from_be_bytes);
+        let id = id.and_then(|id| u32::try_from(id).ok());
+        id.map(|id| (SchemaId::Number(id), find_message_of_apicurio(record, part)))
+    };
+    let (id, message) = found.ok_or_else(|| invalid("the header does not name a schema"))?;
+    Ok(Some(NamedSchema { reference: SchemaReference { id, part }, message, contents }))
+}
+
+/// The serializers of the key and of the value add the same header, each after the id of its schema.
+fn find_message_of_apicurio<'a>(record: &SourceRecord<'a>, part: RecordPart) -> MessageHint<'a> {
+    let id_header = match part {
+        RecordPart::Key => "apicurio.key.contentId",
+        RecordPart::Value => "apicurio.value.contentId",
+    };
+    let after_id = record.headers.iter().rev().take_while(|(header, _)| *header != id_header);
+    let found = after_id.filter(|(header, _)| *header == "apicurio.protobuf.type").last();
+    let name = found.and_then(|(_, name)| *name);
+    name.map_or(MessageHint::FIRST, MessageHint::Name)
 }
 
 /// Finds the schema that the first bytes name. Contents in text never begin with a zero.
-pub fn find_schema_in_prefix(contents: &[u8]) -> Option<NamedSchema<'_>> {
+pub fn find_schema_in_prefix(contents: &[u8], part: RecordPart) -> Option<NamedSchema<'_>> {
     let (prefix, rest) = contents.split_at_checked(PREFIX_BYTES)?;
-    let (reference, _) = read_schema_name(prefix).filter(|_| prefix[0] == 0)?;
+    let (id, _) = read_schema_name(prefix).filter(|_| prefix[0] == 0)?;
     // Registries count from 1. Five zeros are the start of a small number in eight bytes.
-    if reference == SchemaReference::Id(0) {
+    if id == SchemaId::Number(0) {
         return None;
     }
-    Some(NamedSchema { reference, header_rest: None, contents: rest })
+    let reference = SchemaReference { id, part };
+    Some(NamedSchema { reference, message: MessageHint::Prefix, contents: rest })
+}
+
+/// Names the format of contents that could not be read, if they begin like one that Atoll does not read.
+pub fn describe_unsupported_format(contents: &[u8]) -> Option<&'static str> {
+    Some(match contents {
+        [3, 0 | 5, ..] if contents.len() >= GLUE_PREFIX_BYTES => {
+            "the prefix of AWS Glue Schema Registry, which Atoll does not support; use Confluent's serializers, or write JSON"
+        }
+        [0xc3, 1, ..] => {
+            "Avro's single-object encoding, which Atoll does not support; write plain Avro, and give the source a schema"
+        }
+        [b'O', b'b', b'j', 1, ..] => {
+            "Avro's container format, which Atoll does not support; write plain Avro, and give the source a schema"
+        }
+        [0, 0, 0, 0, 0, _, _, _, _, _, ..] => {
+            "Apicurio's prefix with an id of 8 bytes, which Atoll does not support; set apicurio.registry.as-confluent=true and apicurio.registry.use-id=contentId in its producer"
+        }
+        _ => return None,
+    })
 }
 
 /// Reads a zero and an id of 4 bytes, or a one and a GUID of 16 bytes, and returns the bytes after
 /// it.
-fn read_schema_name(name: &[u8]) -> Option<(SchemaReference, &[u8])> {
+fn read_schema_name(name: &[u8]) -> Option<(SchemaId, &[u8])> {
     let (version, rest) = name.split_first()?;
     match version {
         0 => {
             let (id, rest) = rest.split_first_chunk()?;
-            Some((SchemaReference::Id(u32::from_be_bytes(*id)), rest))
+            Some((SchemaId::Number(u32::from_be_bytes(*id)), rest))
         }
         1 => {
             let (guid, rest) = rest.split_first_chunk()?;
-            Some((SchemaReference::Guid(Uuid::from_bytes(*guid)), rest))
+            Some((SchemaId::Guid(Uuid::from_bytes(*guid)), rest))
         }
         _ => None,
+    }
+}
+
+/// Reads the name of the message that Apicurio writes before Protobuf contents, and returns the contents.
+/// The name is the only field of a small message, which follows its length.
+pub fn read_message_name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let [length @ 0..=0x7f, 0x0a, name_length, rest @ ..] = bytes else {
+        return None;
+    };
+    if length.checked_sub(2) != Some(*name_length) {
+        return None;
+    }
+    let (name, rest) = rest.split_at_checked(usize::from(*name_length))?;
+    // Indexes may follow. No message begins with a byte below 8, which would be its field 0.
+    match rest {
+        [0..=7, ..] => Some((name, read_message_indexes(rest)?.1)),
+        _ => Some((name, rest)),
     }
 }
 

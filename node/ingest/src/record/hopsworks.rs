@@ -2,7 +2,7 @@
 
 use crate::record::{
     SchemaReference, SourceRecord,
-    framing::{NamedSchema, find_header},
+    framing::{MessageHint, NamedSchema, find_header},
 };
 use proto::reason::{ErrorReason, RequestError};
 
@@ -36,5 +36,9 @@ pub fn find_schema<'a>(
         let message = "the record of Hopsworks' client has no schema id; give the source the schema of the feature group";
         RequestError::for_field(ErrorReason::InvalidRequest, SCHEMA_ID, message)
     })?;
-    Ok(NamedSchema { reference: SchemaReference::Id(id), header_rest: Some(&[]), contents })
+    Ok(NamedSchema {
+        reference: SchemaReference::of_value(id),
+        message: MessageHint::FIRST,
+        contents,
+    })
 }

@@ -19,6 +19,7 @@ fn registered_trigger() -> RegisteredSchema {
         kind: SchemaKind::Protobuf,
         text: TRIGGER.to_owned(),
         imports: Vec::new(),
+        rules: Default::default(),
         label: "schema 1".to_owned(),
     }
 }

@@ -31,6 +31,7 @@ fn restore_numbers(value: FieldValue<'_>) -> FieldValue<'static> {
         FieldValue::Timestamp(micros) => FieldValue::Timestamp(micros),
         FieldValue::LocalTime(micros) => FieldValue::LocalTime(micros),
         FieldValue::UnknownEnum(number) => FieldValue::UnknownEnum(number),
+        FieldValue::Uuid(uuid) => FieldValue::Uuid(uuid),
         FieldValue::Text(text) => FieldValue::Text(Cow::Owned(text.into_owned())),
         FieldValue::Bytes(bytes) => FieldValue::Bytes(Cow::Owned(bytes.into_owned())),
         FieldValue::List(items) => {

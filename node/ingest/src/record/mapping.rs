@@ -97,6 +97,7 @@ impl RecordFilter {
             (FilterValue::Integer(value), FieldValue::Text(field)) => value.to_string() == *field,
             (FilterValue::Text(value), FieldValue::Integer(field)) => *value == field.to_string(),
             (FilterValue::Text(value), FieldValue::Text(field)) => value == field,
+            (FilterValue::Text(value), FieldValue::Uuid(field)) => *value == field.to_string(),
             _ => false,
         })
     }
@@ -305,6 +306,11 @@ impl CompiledMapping {
         keys.chain(features).chain(event_time).chain(filters)
     }
 
+    /// The [`Self::paths`], and the fields with the former names of features.
+    pub fn all_paths(&self) -> impl Iterator<Item = &RecordPath> {
+        self.paths().chain(self.features.iter().flat_map(|feature| &feature.former_paths))
+    }
+
     /// Refuses a record in which a stream finds nothing. Since each field may be missing, a stream
     /// would otherwise turn a wrong topic or mapping into empty events, which it never reads again.
     pub fn check_has_stream_field(&self, fields: RecordFields<'_, '_>) -> Result<(), RequestError> {
@@ -348,14 +354,14 @@ impl CompiledMapping {
         Ok(entity_key)
     }
 
-    /// Reads the features of a record, in the order of their ids. `is_placeholder` detects values
+    /// Reads the features of a record, in the order of their ids. `is_left_out` detects values
     /// that mean "not included in this record".
     pub fn read_cells(
         &self,
         fields: RecordFields<'_, '_>,
         may_have_base64_decimals: bool,
         cells: &mut CellListBuilder,
-        is_placeholder: impl Fn(&MappedFeature, &FieldValue<'_>) -> bool,
+        mut is_left_out: impl FnMut(&MappedFeature, &FieldValue<'_>) -> bool,
     ) -> Result<CellList, RecordError> {
         // A record that was refused may have left some cells.
         cells.discard_row();
@@ -368,7 +374,7 @@ impl CompiledMapping {
             };
             has_field = true;
             let is_null = matches!(value, FieldValue::Null);
-            if is_placeholder(feature, value) || (is_null && self.nulls == NullHandling::Absent) {
+            if (is_null && self.nulls == NullHandling::Absent) || is_left_out(feature, value) {
                 continue;
             }
             // The most common values are stored as they are.

@@ -4,7 +4,7 @@
 use crate::record::{
     IngestOutcome, KeyCheck, RecordDecoder, RecordExplanation, SkipReason,
     convert::ConversionRules,
-    decoder::{OTHER_KEY_WARNING, PREVIOUS_ROW_WARNING},
+    decoder::{ENCRYPTED_FIELD_PROBLEM, OTHER_KEY_PROBLEM, PREVIOUS_ROW_WARNING},
     explanation::RowFacts,
     field_shape::{FieldProblem, FieldShape},
     mapping::{MappedFeature, RecordPath},
@@ -99,6 +99,7 @@ impl RecordDecoder {
             warnings.extend(self.warn_about_long_values());
         }
         warnings.extend(self.warn_about_missing_fields(sample));
+        warnings.extend(self.warn_about_kept_values(sample));
         warnings.extend(self.warn_about_numeric_times(sample));
         let windows = sample.iter().filter_map(|record| {
             let IngestOutcome::Write(row) = &record.outcome else {
@@ -111,7 +112,7 @@ impl RecordDecoder {
         }
         if self.key_check() == KeyCheck::Different {
             if self.tombstones == TombstoneHandling::Delete && !has_events {
-                warnings.push(OTHER_KEY_WARNING.to_owned());
+                warnings.push(OTHER_KEY_PROBLEM.to_owned());
             }
             if sample
                 .iter()
@@ -172,7 +173,16 @@ impl RecordDecoder {
             format.push_str("; recent records: ");
             format.push_str(&found.into_iter().collect::<Vec<_>>().join(" and "));
         }
-        MappingReport { format, fields: self.check_fields(schema.as_ref()), warnings }
+        let mut fields = self.check_fields(schema.as_ref());
+        if let Some((registered, parsed)) = registered.zip(parsed.as_ref()) {
+            for field in &mut fields {
+                let mut paths = self.mapping.all_paths().filter(|path| path.text == field.field);
+                if paths.any(|path| !path.is_in_key && registered.is_encrypted(parsed, path)) {
+                    field.problem = Some(FieldProblem::Refused(ENCRYPTED_FIELD_PROBLEM.to_owned()));
+                }
+            }
+        }
+        MappingReport { format, fields, warnings }
     }
 
     fn check_fields(&self, schema: Option<&CheckedSchema<'_>>) -> Vec<FieldReport> {
@@ -232,6 +242,26 @@ impl RecordDecoder {
         self.mapping.features.iter().filter(is_missing).map(to_warning).collect()
     }
 
+    /// A producer that omits null fields, as Spark does, looks like one that sends partial updates.
+    fn warn_about_kept_values(&self, sample: &[RecordExplanation]) -> Option<String> {
+        if self.mapping.missing != MissingHandling::Keep || self.mapping.is_stream() {
+            return None;
+        }
+        let is_left_out_sometimes = |feature: &&MappedFeature| {
+            let has_field = |row: &RowFacts| row.found_features.contains(&feature.id);
+            written_rows(sample).any(has_field) && !written_rows(sample).all(has_field)
+        };
+        let features = self.mapping.features.iter().filter(is_left_out_sometimes);
+        let fields: Vec<&str> = features.map(|feature| feature.path.text.as_str()).collect();
+        (!fields.is_empty()).then(|| {
+            format!(
+                "some recent records leave out {}, and a feature then keeps its old value; if the producer \
+                 omits null fields, as Spark's to_json does, set from.missing: null",
+                fields.join(", ")
+            )
+        })
+    }
+
     /// Without a schema, Debezium sends a time without a zone as a number, like an instant.
     fn warn_about_numeric_times(&self, sample: &[RecordExplanation]) -> Option<String> {
         let fields = written_rows(sample).flat_map(|row| &row.numeric_time_fields);
@@ -248,7 +278,9 @@ impl RecordDecoder {
 
     /// PostgreSQL stores long values apart from their row.
     fn warn_about_long_values(&self) -> Option<String> {
-        let is_long = |feature: &&MappedFeature| feature.ty.width().is_none_or(|width| width > 8);
+        let is_long = |feature: &&MappedFeature| {
+            matches!(feature.ty, FeatureType::List(_) | FeatureType::Vector(..))
+        };
         let names: Vec<&str> = self
             .mapping
             .features
@@ -258,7 +290,7 @@ impl RecordDecoder {
             .collect();
         (!names.is_empty()).then(|| {
             format!(
-                "PostgreSQL leaves long values out of updates that do not touch them, so {} can miss an update to null; set REPLICA IDENTITY FULL on the table",
+                "PostgreSQL leaves long values out of updates that do not touch them, so an update with null for {} is ambiguous, and is refused; set REPLICA IDENTITY FULL on the table",
                 names.join(", ")
             )
         })

@@ -24,8 +24,6 @@ pub enum KeyCheck {
 pub struct TopicObservations {
     key_check: AtomicU8,
     pub has_change_events: AtomicBool,
-    /// Whether a tombstone was skipped because the keys differ.
-    pub has_skipped_tombstone: AtomicBool,
     /// Whether the last update may have left a row behind, because the keys differ.
     pub has_update_without_previous_row: AtomicBool,
     pub deleted_keys: DeletedKeys,
@@ -43,7 +41,6 @@ impl TopicObservations {
         Self {
             key_check: AtomicU8::default(),
             has_change_events: AtomicBool::default(),
-            has_skipped_tombstone: AtomicBool::default(),
             has_update_without_previous_row: AtomicBool::default(),
             deleted_keys: DeletedKeys::default(),
             is_seen: features.clone().map(|_| AtomicBool::default()).collect(),

@@ -4,9 +4,12 @@ mod editions;
 mod google_types;
 
 use crate::record::{
+    encryption::FieldLabel,
     field_shape::FieldShape,
     field_value::{FieldValue, integer_from},
+    framing::{MessageHint, read_message_indexes, read_message_name},
 };
+use anyhow::Context as _;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use prost_reflect::{
     Cardinality, DynamicMessage, FieldDescriptor, FileDescriptor, Kind, MapKey, MessageDescriptor,
@@ -47,6 +50,8 @@ struct MessageShape {
     fields: Vec<FieldDescriptor>,
     meaning: MessageMeaning,
     is_from_edition: bool,
+    /// Whether the compiler made it for the entries of a map. The indexes in a record do not count it.
+    is_undeclared: bool,
 }
 
 impl MessageShape {
@@ -87,11 +92,17 @@ impl ProtobufSchema {
         });
         compiler.open_file(ROOT_FILE)?;
         let pool = compiler.descriptor_pool();
+        let is_compiled = decode_descriptor(ROOT_FILE, text).is_some();
+        let words: Vec<&str> =
+            text.split(|letter: char| letter.is_whitespace() || letter == '{').collect();
         let messages = pool.all_messages().map(|message| {
             let shape = MessageShape {
                 fields: message.fields().collect(),
                 meaning: find_meaning(&message),
                 is_from_edition: edition_files.contains(message.parent_file().name()),
+                is_undeclared: message.is_map_entry()
+                    && !is_compiled
+                    && !words.windows(2).any(|pair| pair == ["message", message.name()]),
             };
             (message.full_name().to_owned(), shape)
         });
@@ -111,16 +122,64 @@ impl ProtobufSchema {
         });
     }
 
+    /// Finds out which message a record is, and returns it with the record's contents.
+    pub fn find_message<'a>(
+        &self,
+        bytes: &'a [u8],
+        hint: MessageHint<'a>,
+    ) -> anyhow::Result<(MessageDescriptor, &'a [u8])> {
+        if let Some((name, contents)) = read_message_name(bytes)
+            && let Some(message) = self.message_by_name(name)
+        {
+            return Ok((message, contents));
+        }
+        let read_indexes = |indexes: &'a [u8]| {
+            read_message_indexes(indexes).context("it does not say which message it is")
+        };
+        let (message, contents) = match hint {
+            MessageHint::Prefix => {
+                let (indexes, contents) = read_indexes(bytes)?;
+                (self.message_by_indexes(&indexes), contents)
+            }
+            MessageHint::Indexes(indexes) => {
+                (self.message_by_indexes(&read_indexes(indexes)?.0), bytes)
+            }
+            MessageHint::Name(name) => (self.message_by_name(name), bytes),
+        };
+        Ok((message.context("it is a message that is not in the schema")?, contents))
+    }
+
+    /// Apicurio's serializers write only the outermost messages of a file, and leave out its package.
+    fn message_by_name(&self, name: &[u8]) -> Option<MessageDescriptor> {
+        self.file.messages().find(|message| message.name().as_bytes() == name)
+    }
+
     /// Finds a message by its place in the file: its index, and those of the messages around it
     /// before.
-    pub fn message(&self, indexes: &[usize]) -> Option<MessageDescriptor> {
+    fn message_by_indexes(&self, indexes: &[usize]) -> Option<MessageDescriptor> {
         let (first, nested) = indexes.split_first()?;
         let mut message = self.file.messages().nth(*first)?;
         for index in nested {
-            let child = message.child_messages().nth(*index);
+            let child = message
+                .child_messages()
+                .filter(|child| !self.messages[child.full_name()].is_undeclared)
+                .nth(*index);
             message = child?;
         }
         Some(message)
+    }
+
+    /// The names and tags of the field at `path`, in each message that a record can be.
+    pub fn find_labels(&self, path: &[&str]) -> Vec<FieldLabel> {
+        let messages = self.file.parent_pool().all_messages();
+        messages
+            .filter(|message| message.parent_file() == self.file)
+            .filter_map(|message| find_field(&message, path))
+            .map(|field| FieldLabel {
+                full_name: field.full_name().to_owned(),
+                tags: read_tags(&field).unwrap_or_default(),
+            })
+            .collect()
     }
 
     /// Reads a message.
@@ -262,6 +321,15 @@ fn find_field(message: &MessageDescriptor, path: &[&str]) -> Option<FieldDescrip
         }
         _ => find_field(field.kind().as_message()?, rest),
     }
+}
+
+/// Reads the tags in a field's option `confluent.field_meta`.
+fn read_tags(field: &FieldDescriptor) -> Option<Vec<String>> {
+    let extension = field.parent_pool().get_extension_by_name("confluent.field_meta")?;
+    let options = field.options();
+    let meta = options.get_extension(&extension);
+    let tags = meta.as_message()?.get_field_by_name("tags")?;
+    Some(tags.as_list()?.iter().filter_map(Value::as_str).map(str::to_owned).collect())
 }
 
 fn find_meaning(message: &MessageDescriptor) -> MessageMeaning {

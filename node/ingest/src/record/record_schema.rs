@@ -5,12 +5,12 @@ use crate::record::{
     connect,
     field_shape::FieldShape,
     field_value::FieldValue,
-    framing::read_message_indexes,
+    framing::MessageHint,
     lenient_json::parse_with_non_finite,
     protobuf::ProtobufSchema,
     schema_registry::{RegisteredSchema, SchemaKind},
 };
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use proto::{lenient_json::remove_comments, panic_guard::catch_decoder_panic};
 use serde_json::Value as Json;
 use std::fmt;
@@ -98,12 +98,11 @@ impl RecordSchema {
         parsed.unwrap_or_else(Self::Invalid)
     }
 
-    /// Reads the contents of a record. `header_rest` contains the bytes that follow the schema's name
-    /// in its header, if it is in one.
+    /// Reads the contents of a record.
     pub fn read<'a>(
         &'a self,
         contents: &'a [u8],
-        header_rest: Option<&'a [u8]>,
+        hint: MessageHint<'a>,
         encoding: AvroEncoding,
     ) -> anyhow::Result<DecodedContents<'a>> {
         let (format, value) = match self {
@@ -111,12 +110,7 @@ impl RecordSchema {
                 (ContentsFormat::Avro, schema.read(contents, encoding).map_err(anyhow::Error::msg)?)
             }
             Self::Protobuf(schema) => {
-                let indexes = header_rest.unwrap_or(contents);
-                let (indexes, rest) =
-                    read_message_indexes(indexes).context("it does not say which message it is")?;
-                let message = schema.message(&indexes);
-                let message = message.context("it is a message that is not in the schema")?;
-                let contents = header_rest.map_or(rest, |_| contents);
+                let (message, contents) = schema.find_message(contents, hint)?;
                 (ContentsFormat::Protobuf, schema.read(contents, message)?)
             }
             Self::Json(_) => return read_json(contents),

@@ -1,7 +1,7 @@
 //! Calls schema registries with the interface of Confluent's, which Apicurio, Karapace, Redpanda and
 //! Hopsworks have too.
 
-use crate::record::{SchemaReference, invalid};
+use crate::record::{RecordPart, SchemaId, SchemaReference, SchemaRules, invalid};
 use proto::reason::RequestError;
 use reqwest::{Client, StatusCode, Url};
 use serde::Deserialize;
@@ -29,6 +29,7 @@ pub struct RegisteredSchema {
     pub text: String,
     /// The schemas to which it refers, each after those that it needs itself.
     pub imports: Vec<SchemaImport>,
+    pub rules: SchemaRules,
     /// What the schema is called, for people.
     pub label: String,
 }
@@ -69,6 +70,10 @@ struct SchemaResponse {
     kind: SchemaKind,
     #[serde(default)]
     references: Vec<ReferenceResponse>,
+    #[serde(flatten)]
+    rules: SchemaRules,
+    /// It begins with its context, as in `:.eu:clicks-value`, unless that is the default one.
+    subject: Option<String>,
     id: Option<u32>,
     version: Option<u32>,
 }
@@ -77,7 +82,24 @@ struct SchemaResponse {
 struct ReferenceResponse {
     name: String,
     subject: String,
-    version: u32,
+    /// -1 means the newest one.
+    version: i32,
+}
+
+impl SchemaResponse {
+    /// Takes the references. A subject that names no context is in that of this schema.
+    fn take_references(&mut self) -> Vec<ReferenceResponse> {
+        let mut references = std::mem::take(&mut self.references);
+        let qualified = self.subject.as_deref().and_then(|subject| subject.strip_prefix(":."));
+        if let Some((context, _)) = qualified.and_then(|subject| subject.split_once(':')) {
+            for reference in &mut references {
+                if !reference.subject.starts_with(":.") {
+                    reference.subject = format!(":.{context}:{}", reference.subject);
+                }
+            }
+        }
+        references
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -110,16 +132,30 @@ impl SchemaRegistryClient {
         Self { url: url.trim_end_matches('/').to_owned(), http }
     }
 
-    /// Fetches the schema that a record names.
+    /// Fetches the schema that a record of `topic` names.
     pub async fn fetch(
         &self,
         reference: SchemaReference,
+        topic: &str,
     ) -> Result<RegisteredSchema, SchemaRegistryError> {
         let label = reference.to_string();
-        let response = match reference {
-            SchemaReference::Id(id) => self.get(&["schemas", "ids", &id.to_string()], &label).await,
-            SchemaReference::Guid(guid) => {
-                self.get(&["schemas", "guids", &guid.to_string()], &label).await
+        let response = match reference.id {
+            SchemaId::Number(number) => {
+                // A number is unique only within a context, which the registry finds by the subject.
+                let subject = match reference.part {
+                    RecordPart::Key => format!("{topic}-key"),
+                    RecordPart::Value => format!("{topic}-value"),
+                };
+                let number = number.to_string();
+                let path = ["schemas", "ids", &number];
+                match self.get(&path, Some(("subject", &subject)), &label).await {
+                    // A producer may name its subjects after its record types instead.
+                    Err(SchemaRegistryError::NotFound(..)) => self.get(&path, None, &label).await,
+                    response => response,
+                }
+            }
+            SchemaId::Guid(guid) => {
+                self.get(&["schemas", "guids", &guid.to_string()], None, &label).await
             }
         };
         self.complete(response?, label).await
@@ -132,7 +168,8 @@ impl SchemaRegistryClient {
     ) -> Result<Option<RegisteredSchema>, SchemaRegistryError> {
         let subject = format!("{topic}-value");
         let path = ["subjects", &subject, "versions", "latest"];
-        let response = match self.get(&path, &format!("the newest schema of {subject}")).await {
+        let response = match self.get(&path, None, &format!("the newest schema of {subject}")).await
+        {
             Err(SchemaRegistryError::NotFound(..)) => return Ok(None),
             response => response?,
         };
@@ -147,13 +184,13 @@ impl SchemaRegistryClient {
     /// Fetches the schemas to which a schema refers.
     async fn complete(
         &self,
-        response: SchemaResponse,
+        mut response: SchemaResponse,
         label: String,
     ) -> Result<RegisteredSchema, SchemaRegistryError> {
         // Depth first: a schema is added when all that it refers to are.
         let mut imports: Vec<SchemaImport> = Vec::new();
         let mut seen = BTreeSet::new();
-        let mut stack = vec![(None, response.references)];
+        let mut stack = vec![(None, response.take_references())];
         while let Some((import, references)) = stack.last_mut() {
             let Some(reference) = references.pop() else {
                 imports.extend(import.take());
@@ -169,20 +206,31 @@ impl SchemaRegistryClient {
             }
             let version = reference.version.to_string();
             let path = ["subjects", &reference.subject, "versions", &version];
-            let imported = self.get(&path, &label).await?;
+            // Old records still need the schemas that somebody has deleted since.
+            let mut imported = self.get(&path, Some(("deleted", "true")), &label).await?;
+            let references = imported.take_references();
             let import = SchemaImport { name: reference.name, text: imported.schema };
-            stack.push((Some(import), imported.references));
+            stack.push((Some(import), references));
         }
-        Ok(RegisteredSchema { kind: response.kind, text: response.schema, imports, label })
+        let SchemaResponse { kind, schema: text, rules, .. } = response;
+        Ok(RegisteredSchema { kind, text, imports, rules, label })
     }
 
-    async fn get(&self, path: &[&str], label: &str) -> Result<SchemaResponse, SchemaRegistryError> {
+    async fn get(
+        &self,
+        path: &[&str],
+        query: Option<(&str, &str)>,
+        label: &str,
+    ) -> Result<SchemaResponse, SchemaRegistryError> {
         let unavailable =
             |reason: String| SchemaRegistryError::Unavailable(label.to_owned(), reason);
         let mut url = Url::parse(&self.url).map_err(|error| unavailable(error.to_string()))?;
         url.path_segments_mut()
             .map_err(|()| unavailable(format!("{:?} is not a URL", self.url)))?
             .extend(path);
+        if let Some((name, value)) = query {
+            url.query_pairs_mut().append_pair(name, value);
+        }
         let failed = |error: reqwest::Error| unavailable(describe_error(&error));
         let mut response = self.http.get(url).send().await.map_err(failed)?;
         let mut body = Vec::new();

@@ -6,3 +6,4 @@ mod mapping;
 mod meanings;
 mod recording;
 mod records;
+mod schemas;

@@ -327,6 +327,7 @@ fn report_compares_each_field_with_the_newest_schema() {
             {"name": "country", "type": "boolean"},
             {"name": "embedding", "type": {"type": "array", "items": ["null", "double"]}}]}"#.to_owned(),
         imports: Vec::new(),
+        rules: Default::default(),
         label: "schema 7".to_owned(),
     };
     let row =
@@ -376,7 +377,7 @@ fn report_compares_each_field_with_the_newest_schema() {
 #[test]
 fn report_of_change_events_looks_into_the_row_and_warns_about_long_values() {
     let recording = Recording::parse(include_str!("../records/debezium.jsonl"));
-    let schema = recording.schema(SchemaReference::Id(1));
+    let schema = recording.schema(SchemaReference::of_value(1));
     let settings = SourceSettings { format: RecordFormat::Debezium, ..SourceSettings::default() };
     let mut fields = view("id", &[("stock", "int64"), ("embedding", "list<float64>")]);
     fields.keys[0].1 = ScalarType::Int64;
@@ -400,14 +401,14 @@ fn report_of_change_events_looks_into_the_row_and_warns_about_long_values() {
     let [warning] = report.warnings.as_slice() else {
         panic!("{report:?}");
     };
-    assert!(warning.contains("so embedding can miss"), "{warning}");
+    assert!(warning.contains("null for embedding is ambiguous"), "{warning}");
     assert!(warning.contains("REPLICA IDENTITY FULL"), "{warning}");
 }
 
 #[test]
 fn report_without_a_schema_takes_the_format_and_missing_fields_from_records() {
     let recording = Recording::parse(include_str!("../records/debezium.jsonl"));
-    let features = [("left", "int64"), ("note", "string"), ("other", "int64")];
+    let features = [("left", "int64"), ("note", "string"), ("other", "list<int64>")];
     let mapping = mapping(&[], &[("left", "stok"), ("note", "note")]);
     let settings = SourceSettings::default();
     let fields = view("id", &features);

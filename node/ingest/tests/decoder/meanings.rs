@@ -62,10 +62,7 @@ fn tombstones_delete_nothing_unless_the_kafka_key_is_the_join_key() {
     assert_eq!(topic.explain(&tombstone).result, deletion(4));
     topic.explain(&keyed(b"5", Some(br#"{"sku": 4, "units": 2}"#)));
     topic.explain(&keyed(b"6", Some(br#"{"sku": 6, "units": 2}"#)));
-    assert!(topic.warnings().is_empty());
-    let result = topic.explain(&tombstone).result;
-    assert_eq!(result, skipped(SkipReason::OtherKey));
-    assert!(topic.warnings()[0].contains("not the join key"));
+    assert_advice(&topic.explain(&tombstone).result, "from.tombstones: ignore");
 }
 
 #[test]
@@ -87,11 +84,11 @@ fn keys_are_read_in_their_own_format() {
         let result = topic.explain(&keyed(&key, Some(br#"{"units": 1}"#))).result;
         assert_eq!(result["write"]["sku"], 26, "{key_format:?}");
         // The tombstone of one window says nothing about the newest one.
-        let expected = match key_format {
-            KeyFormat::KafkaStreamsWindow => skipped(SkipReason::OtherKey),
-            _ => deletion(26),
-        };
-        assert_eq!(topic.explain(&keyed(&key, None)).result, expected, "{key_format:?}");
+        let result = topic.explain(&keyed(&key, None)).result;
+        match key_format {
+            KeyFormat::KafkaStreamsWindow => assert_advice(&result, "not the join key"),
+            _ => assert_eq!(result, deletion(26), "{key_format:?}"),
+        }
     }
     let from_key = mapping(&[("sku", "$key")], &[]);
     let mut topic = stock(&SourceSettings::default(), &from_key);
@@ -356,7 +353,7 @@ fn tombstone_with_more_than_the_join_key_deletes_only_if_the_view_fixes_the_rest
     let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
     assert_advice(&send_keyed(&mut topic, &south, &Json::Null), "depot besides the join keys");
     send_keyed(&mut topic, &north, &row);
-    assert_eq!(send_keyed(&mut topic, &south, &Json::Null), skipped(SkipReason::OtherKey));
+    assert_advice(&send_keyed(&mut topic, &south, &Json::Null), "not the join key");
 
     for field in ["depot", "$key.depot"] {
         let mut topic = stock(&SourceSettings::default(), &with_filter(field, json!("north")));
@@ -436,6 +433,43 @@ fn plan_warns_of_fields_and_filters_that_no_record_has() {
     assert_eq!(warn(&with_filter("version", json!(2)), row), "");
 }
 
+#[test]
+fn plan_warns_if_only_some_records_leave_out_a_field() {
+    let warn = |missing, values: &[&str]| {
+        let mapping = ViewMapping { missing, ..ViewMapping::default() };
+        let mut topic = stock(&SourceSettings::default(), &mapping);
+        let sample: Vec<_> = values
+            .iter()
+            .map(|value| topic.explain(&keyed(b"1", Some(value.as_bytes()))))
+            .collect();
+        topic.decoder.check(None, &sample, NOW).warnings.join("\n")
+    };
+    let whole = r#"{"sku": 1, "units": 2, "price": null}"#;
+    let partial = r#"{"sku": 1, "units": 2}"#;
+    let warning = warn(MissingHandling::Keep, &[whole, partial]);
+    assert!(warning.contains("leave out price,") && warning.contains("missing: null"), "{warning}");
+    assert_eq!(warn(MissingHandling::Null, &[whole, partial]), "");
+    assert_eq!(warn(MissingHandling::Keep, &[whole, whole]), "");
+    assert_eq!(warn(MissingHandling::Keep, &[partial, partial]), "");
+}
+
+#[test]
+fn placeholders_of_newer_connectors_and_of_maps_are_no_values() {
+    const PLACEHOLDER: &str = "__debezium_unavailable_value";
+    let features = [("units", "int64"), ("weights", "list<float64>"), ("color", "string")];
+    let mapping = ViewMapping {
+        missing: MissingHandling::Null,
+        ..mapping(&[], &[("color", "labels.color")])
+    };
+    let settings = SourceSettings::default();
+    let mut topic = RecordedTopic::new(&NO_SCHEMAS, &settings, view("sku", &features), &mapping);
+    let codes: Vec<f64> = PLACEHOLDER.bytes().map(f64::from).collect();
+    let row =
+        json!({ "sku": 1, "units": 2, "weights": codes, "labels": { PLACEHOLDER: PLACEHOLDER } });
+    let expected = json!({ "write": { "sku": 1, "event_time": TIME, "units": 2 } });
+    assert_eq!(send(&mut topic, row.to_string()), expected);
+}
+
 /// The table `shelves` has the primary key `id`, and the column `sku not null default 7`.
 #[test]
 fn deleted_row_whose_join_key_may_be_a_default_is_refused() {
@@ -468,6 +502,14 @@ fn deleted_row_whose_join_key_may_be_a_default_is_refused() {
     assert_refused(after(&["shelf 1 updated with full identity", "shelf 1 updated"]).result(last));
     assert_eq!(after(&["shelf 1 updated with full identity"]).result(last)["delete"]["sku"], 50);
     assert_eq!(after(&["shelf 4 deleted with full identity"]).result(last)["delete"]["sku"], 50);
+
+    // The table logged whole rows, and has stopped. The reader knows the deleted row, or its other columns are blank.
+    let mut topic = after(&["shelf 2", "shelf 1 updated with full identity"]);
+    assert_refused(topic.result("shelf 2 deleted"));
+    assert!(!topic.decoder.has_whole_rows());
+    let mut topic = after(&["shelf 1 updated with full identity"]);
+    assert_refused(topic.result("shelf 2 deleted"));
+    assert_eq!(topic.result(last)["delete"]["sku"], 50);
 
     let mut restarted = after(&[]);
     assert!(after(&["shelf 1 updated with full identity"]).decoder.has_whole_rows());

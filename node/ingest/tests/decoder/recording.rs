@@ -2,8 +2,8 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ingest::record::{
-    IngestOutcome, RecordDecoder, RecordExplanation, SchemaReference, SourceRecord, SourceSettings,
-    ViewFeature, ViewFields, ViewMapping,
+    IngestOutcome, RecordDecoder, RecordExplanation, SchemaId, SchemaReference, SchemaRules,
+    SourceRecord, SourceSettings, ViewFeature, ViewFields, ViewMapping,
     schema_registry::{RegisteredSchema, SchemaKind},
 };
 use proto::{time::EventTime, types::ScalarType};
@@ -50,12 +50,14 @@ struct RecordedSchema {
     #[serde(rename = "schemaType", default)]
     kind: SchemaKind,
     schema: String,
+    #[serde(flatten)]
+    rules: SchemaRules,
 }
 
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Line {
-    Schema { schema: RecordedSchema },
+    Schema { schema: Box<RecordedSchema> },
     Record(RecordedRecord),
 }
 
@@ -64,7 +66,7 @@ impl Recording {
         let mut recording = Self { records: Vec::new(), schemas: Vec::new() };
         for line in text.lines() {
             match serde_json::from_str(line).unwrap() {
-                Line::Schema { schema } => recording.schemas.push(schema),
+                Line::Schema { schema } => recording.schemas.push(*schema),
                 Line::Record(record) => recording.records.push(record),
             }
         }
@@ -77,15 +79,16 @@ impl Recording {
 
     /// The schema that the registry has under this name.
     pub fn schema(&self, reference: SchemaReference) -> RegisteredSchema {
-        let found = self.schemas.iter().find(|schema| match reference {
-            SchemaReference::Id(id) => schema.id == id,
-            SchemaReference::Guid(guid) => schema.guid == Some(guid.to_string()),
+        let found = self.schemas.iter().find(|schema| match reference.id {
+            SchemaId::Number(id) => schema.id == id,
+            SchemaId::Guid(guid) => schema.guid == Some(guid.to_string()),
         });
         let schema = found.unwrap_or_else(|| panic!("{reference} was not recorded"));
         RegisteredSchema {
             kind: schema.kind,
             text: schema.schema.clone(),
             imports: Vec::new(),
+            rules: schema.rules.clone(),
             label: reference.to_string(),
         }
     }
@@ -114,10 +117,19 @@ impl<'a> RecordedTopic<'a> {
             .iter()
             .map(|(name, value)| (name.as_str(), Some(value.0.as_slice())))
             .collect();
+        self.explain_with_headers(record, &headers)
+    }
+
+    /// Like [`Self::explain`], with other headers, which may repeat a name.
+    pub fn explain_with_headers(
+        &mut self,
+        record: &RecordedRecord,
+        headers: &[(&str, Option<&[u8]>)],
+    ) -> RecordExplanation {
         let source_record = SourceRecord {
             key: record.key.as_ref().map(|key| key.0.as_slice()),
             value: record.value.as_ref().map(|value| value.0.as_slice()),
-            headers: &headers,
+            headers,
             timestamp_ms: Some(record.timestamp_ms),
         };
         loop {

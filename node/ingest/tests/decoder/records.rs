@@ -2,7 +2,7 @@
 
 use crate::recording::{Base64, RecordedTopic, Recording, mapping, view};
 use ingest::record::{EventTimeField, SkipReason, SourceSettings, ViewMapping};
-use proto::time::TimeUnit;
+use proto::{source::NullHandling, time::TimeUnit};
 use serde_json::{Value as Json, json};
 
 const CONFLUENT: &str = include_str!("../records/confluent.jsonl");
@@ -136,6 +136,11 @@ fn read_items(recording: &Recording, format: &str) -> Vec<(String, Json)> {
         .filter(|record| record.format == format && !record.name.starts_with("shelf"))
         .map(|record| {
             let mut result = topic.explain(record).result;
+            if result.get("write").is_some()
+                && let Some(refusal) = result.get_mut("refuse")
+            {
+                *refusal = refusal["field"].take();
+            }
             for change in ["write", "delete"] {
                 if let Some(row) = result.get_mut(change) {
                     row.as_object_mut().unwrap().remove("event_time");
@@ -175,14 +180,24 @@ fn expected_items() -> Vec<(&'static str, Json)> {
     // The column stock has the default 7, which hides its null.
     let nulls = merge(&[Json::Object(names.collect()), json!({ "name": "nulls", "stock": 7 })]);
     let id = |id: i64| json!({ "item_id": id });
+    // An array of floats that is null can also be one that the update did not touch.
+    let write_and_refuse = |rows: &[Json], field| json!({ "write": merge(rows), "refuse": field });
     let skip = || json!({ "skip": SkipReason::AfterDeletion.to_string() });
     vec![
         ("snapshot", write(&[id(1), short.clone(), untouched.clone(), long.clone()])),
         ("insert", write(&[id(2), short.clone(), untouched.clone(), long])),
-        ("update that leaves out long columns", write(&[id(1), short.clone()])),
-        // An array of floats that is null can also be one that the update did not touch.
-        ("update to null", write(&[id(1), short.clone(), json!({ "note": null })])),
-        ("update to short values", write(&[id(1), short.clone(), new_values.clone()])),
+        (
+            "update that leaves out long columns",
+            write_and_refuse(&[id(1), short.clone()], "embedding"),
+        ),
+        (
+            "update to null",
+            write_and_refuse(&[id(1), short.clone(), json!({ "note": null })], "embedding"),
+        ),
+        (
+            "update to short values",
+            write_and_refuse(&[id(1), short.clone(), new_values.clone()], "weights"),
+        ),
         ("insert of nulls", write(&[id(3), nulls.clone()])),
         ("delete by key change", json!({ "delete": id(3) })),
         ("tombstone of key change", skip()),
@@ -218,6 +233,36 @@ fn change_events_of_debezium_set_what_they_contain_in_each_format() {
         for ((name, result), (expected_name, expected)) in results.iter().zip(&expected) {
             assert_eq!(name, expected_name);
             assert_eq!(result, expected, "{name} in {format}");
+        }
+    }
+}
+
+#[test]
+fn update_keeps_the_long_values_that_it_leaves_out_and_is_refused_if_a_null_is_ambiguous() {
+    let recording = Recording::parse(include_str!("../records/long_values.jsonl"));
+    let with_placeholders = [
+        ("likes", "int64"),
+        ("labels", "string"),
+        ("ids", "list<string>"),
+        ("pictures", "list<bytes>"),
+        ("days", "list<timestamp>"),
+    ];
+    let with_null = [("likes", "int64"), ("embedding", "list<float64>")];
+    let ignores_nulls = ViewMapping { nulls: NullHandling::Absent, ..ViewMapping::default() };
+    for record in &recording.records {
+        for (features, mapping, refused_field) in [
+            (&with_placeholders[..], &ViewMapping::default(), Json::Null),
+            (&with_null[..], &ViewMapping::default(), json!("embedding")),
+            (&with_null[..], &ignores_nulls, Json::Null),
+        ] {
+            let settings = SourceSettings::default();
+            let mut topic =
+                RecordedTopic::new(&recording, &settings, view("id", features), mapping);
+            let mut result = topic.explain(record).result;
+            result["write"]["event_time"].take();
+            let row = json!({ "id": 1, "likes": 2, "event_time": null });
+            assert_eq!(result["write"], row, "{}", record.name);
+            assert_eq!(result["refuse"]["field"], refused_field, "{}", record.name);
         }
     }
 }
@@ -282,7 +327,7 @@ fn schema_that_only_apicurio_can_resolve_is_explained() {
     let refused = RecordedTopic::new(&recording, &settings, items(), &mapping).explain(record);
     let message = refused.result["refuse"]["message"].as_str().unwrap();
     assert!(message.contains("apicurio.registry.use-id=contentId"), "{message}");
-    settings.schema = Some(recording.schema(ingest::record::SchemaReference::Id(1)).text);
+    settings.schema = Some(recording.schema(ingest::record::SchemaReference::of_value(1)).text);
     let read = RecordedTopic::new(&recording, &settings, items(), &mapping).explain(record);
     assert_eq!(read.result["write"]["stock"], 5);
 }

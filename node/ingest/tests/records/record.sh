@@ -30,6 +30,8 @@ cat >"$work/pom.xml" <<POM
     <dependency><groupId>io.debezium</groupId><artifactId>debezium-embedded</artifactId><version>3.7.1.Final</version></dependency>
     <dependency><groupId>io.debezium</groupId><artifactId>debezium-connector-postgres</artifactId><version>3.7.1.Final</version></dependency>
     <dependency><groupId>io.apicurio</groupId><artifactId>apicurio-registry-utils-converter</artifactId><version>2.6.8.Final</version></dependency>
+    <dependency><groupId>io.apicurio</groupId><artifactId>apicurio-registry-serdes-protobuf-serde</artifactId><version>2.6.8.Final</version></dependency>
+    <dependency><groupId>org.apache.avro</groupId><artifactId>avro</artifactId><version>1.12.0</version></dependency>
     <dependency><groupId>org.apache.kafka</groupId><artifactId>connect-json</artifactId><version>4.3.1</version></dependency>
   </dependencies>
 </project>
@@ -38,5 +40,10 @@ POM
 java -cp "$work/jars/*" Debezium.java "$1" "$registry/registry/v2" >"$work/debezium.jsonl"
 schema="$(curl -sS --fail "$registry/ccompat/v6/subjects/shop.public.items-value/versions/latest")"
 echo "{\"schema\":$schema}" >>"$work/debezium.jsonl"
+
+java -cp "$work/jars/*" LongValues.java "$1" >"$work/long_values.jsonl"
+java -cp "$work/jars/*" Serializers.java "$registry/registry/v2" >"$work/serializers.jsonl"
+schema="$(curl -sS --fail "$registry/ccompat/v6/subjects/stock-value/versions/latest")"
+echo "{\"schema\":$schema}" >>"$work/serializers.jsonl"
 
 mv "$work"/*.jsonl .

@@ -6,6 +6,7 @@ use crate::record::{
     field_value::{FieldValue, decimal_digits},
 };
 use std::borrow::Cow;
+use uuid::Uuid;
 
 /// Types can be nested in themselves, so a damaged value could use up the stack.
 const MAX_DEPTH: usize = 64;
@@ -133,6 +134,14 @@ impl<'a> DatumReader<'a> {
                 decimal_digits(unscaled, *scale)
                     .map_or(FieldValue::Bytes(Cow::Borrowed(unscaled)), FieldValue::Decimal)
             }
+            AvroType::BigDecimal => {
+                let bytes = self.take_block()?;
+                let mut parts = DatumReader { schema, rest: bytes, value_count: 0 };
+                let unscaled = parts.take_block()?;
+                decimal_digits(unscaled, parts.read_long()?)
+                    .map_or(FieldValue::Bytes(Cow::Borrowed(bytes)), FieldValue::Decimal)
+            }
+            AvroType::Uuid => FieldValue::Uuid(Uuid::from_bytes(self.take_array()?)),
             AvroType::Serialized(ty) => match self.read_long()? {
                 0 => FieldValue::Null,
                 1 => {

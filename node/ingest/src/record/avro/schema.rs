@@ -2,6 +2,7 @@
 
 use crate::record::{
     connect::{SemanticType, find_semantic_type},
+    encryption::{FieldLabel, read_tags},
     field_shape::FieldShape,
     field_value::FieldValue,
 };
@@ -19,6 +20,8 @@ pub struct AvroSchema {
     pub(super) types: Vec<AvroType>,
     /// For records with renamed fields: each former name, and the index of its field.
     pub(super) aliases: BTreeMap<TypeIndex, Vec<(String, usize)>>,
+    /// For each record, the labels of its fields.
+    labels: BTreeMap<TypeIndex, Vec<FieldLabel>>,
     pub(super) root: TypeIndex,
     /// The root as Hopsworks' client writes it: lists, maps and records are serialized one by one and
     /// stored as nullable bytes, although the registered schema does not say so.
@@ -53,6 +56,10 @@ pub(super) enum AvroType {
         scale: i64,
         size: Option<usize>,
     },
+    /// A decimal number that contains its own scale.
+    BigDecimal,
+    /// A UUID in 16 bytes.
+    Uuid,
     /// A value of another type, serialized in nullable bytes.
     Serialized(TypeIndex),
 }
@@ -70,39 +77,68 @@ impl AvroSchema {
         }
         let root = parser.parse_text(text)?;
         let hopsworks_root = parser.add_hopsworks_root(root);
-        Ok(Self { types: parser.types, aliases: parser.aliases, root, hopsworks_root })
+        let SchemaParser { types, aliases, labels, .. } = parser;
+        Ok(Self { types, aliases, labels, root, hopsworks_root })
     }
 
     /// The type of the field at `path`, if the schema has it.
     pub fn field_shape(&self, path: &[&str]) -> Option<FieldShape> {
+        let ty = self.without_null(*self.find_types(path).first()?);
+        Some(FieldShape { ty: self.type_name(ty), samples: self.samples(ty) })
+    }
+
+    /// The names and tags of the field at `path`, in each record that may contain it.
+    pub fn find_labels(&self, path: &[&str]) -> Vec<FieldLabel> {
+        let Some((name, parents)) = path.split_last() else {
+            return Vec::new();
+        };
+        let parents = self.find_types(parents);
+        parents
+            .iter()
+            .flat_map(|ty| self.alternatives(ty))
+            .filter_map(|ty| self.labels.get(ty)?.get(self.find_field_index(*ty, name)?))
+            .cloned()
+            .collect()
+    }
+
+    /// The types that the field at `path` has in the alternatives of its parents.
+    fn find_types(&self, path: &[&str]) -> Vec<TypeIndex> {
         let mut candidates = vec![self.root];
         for name in path {
-            let alternatives = candidates.iter().flat_map(|ty| match &self.types[*ty] {
-                AvroType::Union(alternatives) => alternatives.as_slice(),
-                _ => std::slice::from_ref(ty),
-            });
+            let alternatives = candidates.iter().flat_map(|ty| self.alternatives(ty));
             let mut fields: Vec<_> =
                 alternatives.filter_map(|ty| self.find_field(*ty, name)).collect();
             fields.sort_unstable();
             fields.dedup();
             candidates = fields;
         }
-        let ty = self.without_null(*candidates.first()?);
-        Some(FieldShape { ty: self.type_name(ty), samples: self.samples(ty) })
+        candidates
     }
 
-    /// The type of a record's field, also by a former name, or of any entry of a map.
+    fn alternatives<'a>(&'a self, ty: &'a TypeIndex) -> &'a [TypeIndex] {
+        match &self.types[*ty] {
+            AvroType::Union(alternatives) => alternatives,
+            _ => std::slice::from_ref(ty),
+        }
+    }
+
+    /// The type of a record's field, or of any entry of a map.
     fn find_field(&self, ty: TypeIndex, name: &str) -> Option<TypeIndex> {
         match &self.types[ty] {
             AvroType::Map(value) => Some(*value),
-            AvroType::Record(fields) => {
-                let mut aliases = self.aliases.get(&ty).into_iter().flatten();
-                let index = fields.iter().position(|(field, _)| field == name);
-                let index = index.or_else(|| Some(aliases.find(|(alias, _)| alias == name)?.1));
-                Some(fields[index?].1)
-            }
+            AvroType::Record(fields) => Some(fields[self.find_field_index(ty, name)?].1),
             _ => None,
         }
+    }
+
+    /// Finds a record's field, also by a former name.
+    fn find_field_index(&self, ty: TypeIndex, name: &str) -> Option<usize> {
+        let AvroType::Record(fields) = &self.types[ty] else {
+            return None;
+        };
+        let mut aliases = self.aliases.get(&ty).into_iter().flatten();
+        let index = fields.iter().position(|(field, _)| field == name);
+        index.or_else(|| Some(aliases.find(|(alias, _)| alias == name)?.1))
     }
 
     /// The only alternative of a union besides null; else the type itself.
@@ -141,6 +177,8 @@ impl AvroSchema {
             AvroType::LocalTime(unit) => format!("local timestamp in {}", unit.as_str()),
             AvroType::Date => "date".to_owned(),
             AvroType::Decimal { scale, .. } => format!("decimal with scale {scale}"),
+            AvroType::BigDecimal => "big-decimal".to_owned(),
+            AvroType::Uuid => "uuid".to_owned(),
             AvroType::Serialized(ty) => self.type_name(*ty),
         }
     }
@@ -176,6 +214,8 @@ impl AvroSchema {
             AvroType::Time(_) | AvroType::Date => vec![FieldValue::Timestamp(0)],
             AvroType::LocalTime(_) => vec![FieldValue::LocalTime(0)],
             AvroType::Decimal { scale, .. } => FieldShape::decimal_samples(*scale),
+            AvroType::BigDecimal => FieldShape::decimal_samples(1),
+            AvroType::Uuid => vec![FieldValue::Uuid(uuid::Uuid::max())],
             AvroType::Serialized(ty) => self.samples(*ty),
         }
     }
@@ -185,6 +225,7 @@ impl AvroSchema {
 struct SchemaParser {
     types: Vec<AvroType>,
     aliases: BTreeMap<TypeIndex, Vec<(String, usize)>>,
+    labels: BTreeMap<TypeIndex, Vec<FieldLabel>>,
     /// Records, enums and fixed types by their full names.
     names: BTreeMap<String, TypeIndex>,
 }
@@ -275,6 +316,12 @@ impl SchemaParser {
                 if !aliases.is_empty() {
                     self.aliases.insert(index, aliases);
                 }
+                let record = full_name(name, namespace);
+                let labels = list("fields")?.iter().map(|field| FieldLabel {
+                    full_name: format!("{record}.{}", field["name"].as_str().unwrap_or_default()),
+                    tags: read_tags(field),
+                });
+                self.labels.insert(index, labels.collect());
                 let fields = list("fields")?.iter().map(|field| {
                     let name = text(&field["name"]).context("a field has no name")?;
                     anyhow::Ok((name, self.parse(&field["type"], namespace)?))
@@ -367,6 +414,8 @@ fn with_meaning(ty: AvroType, json: &Json) -> AvroType {
         (AvroType::Bytes | AvroType::Fixed(_), "decimal", _) => {
             AvroType::Decimal { scale: json["scale"].as_i64().unwrap_or(0), size }
         }
+        (AvroType::Bytes, "big-decimal", _) => AvroType::BigDecimal,
+        (AvroType::Fixed(16), "uuid", _) => AvroType::Uuid,
         _ => ty,
     }
 }
