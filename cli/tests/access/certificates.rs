@@ -328,7 +328,7 @@ fn gateway_refuses_tokens_while_cut_off_and_can_be_locked_out_after_it_has_left(
     wait_for("the token to work again", || (list_tokens(&nodes).status == Some(0)).then_some(()));
 
     let id = read_node_id(&nodes, gateway).to_string();
-    nodes[gateway].stop().unwrap();
+    nodes[gateway].stop(test_harness::process::DEADLINE).unwrap();
     let run = |arguments: &[&str]| nodes.atoll(first, first, &admin_token, arguments);
     wait_for("the gateway to leave", || {
         let members = run(&["node", "list"]);
