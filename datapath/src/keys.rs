@@ -458,6 +458,7 @@ mod tests {
         let customer = join_key("customer_id", ScalarType::Int64);
         let entity = |keys: Vec<JoinKey>, shard_by: &[u8]| Entity {
             part_of: None,
+            has_no_owner: false,
             project: ProjectId(1),
             info: Default::default(),
             revisions: Default::default(),

@@ -112,8 +112,7 @@ impl ErasureInheritor {
                             let list = registry.deletion_list(&view.definition);
                             let list = list.context("a view has no deletion list")?.row_set();
                             // The view's totals record its own deletions, so the entry can judge them.
-                            let erasure =
-                                Erasure { through: deletion.event_time, is_inherited: false };
+                            let erasure = Erasure::dated(deletion.event_time);
                             entries.add(list, view.entity.digest(record.key(), sharding), erasure);
                         }
                     }

@@ -143,6 +143,8 @@ pub struct RowSummary {
     pub superseded: u32,
     /// How many of the accepted rows are too old to be served. They do not count as superseded.
     pub expired: u32,
+    /// How many of the accepted rows were dropped because an erasure blocks their keys.
+    pub erased: u32,
     /// How many values of the accepted rows lost to newer ones, also in rows that changed others.
     pub superseded_values: u32,
     /// The latest event time that superseded a row.
@@ -206,10 +208,12 @@ impl RowRejection {
 const HAS_DETAILS: u32 = 1 << 31;
 /// Likewise, if the number of superseded values follows.
 const HAS_SUPERSEDED_VALUES: u32 = 1 << 30;
+/// Likewise, if the number of erased rows follows. Only formats with blocking erasures have any.
+const HAS_ERASED: u32 = 1 << 29;
 
 impl RowSummary {
     /// The maximum size of an encoded outcome without rejections, in bytes.
-    pub const HEAD_BYTES: usize = 28;
+    pub const HEAD_BYTES: usize = 32;
 
     /// Appends the encoded outcome to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -218,6 +222,9 @@ impl RowSummary {
         let mut count = self.rejected.len() as u32;
         if self.superseded_values > 0 {
             count |= HAS_SUPERSEDED_VALUES;
+        }
+        if self.erased > 0 {
+            count |= HAS_ERASED;
         }
         if self.expired == 0 && self.superseded_by.is_none() {
             out.extend(count.to_le_bytes());
@@ -229,6 +236,9 @@ impl RowSummary {
         }
         if self.superseded_values > 0 {
             out.extend(self.superseded_values.to_le_bytes());
+        }
+        if self.erased > 0 {
+            out.extend(self.erased.to_le_bytes());
         }
         for rejection in &self.rejected {
             rejection.encode(out);
@@ -256,10 +266,19 @@ impl RowSummary {
             0 => 0,
             _ => reader.u32()?,
         };
-        let rejected = (0..count & !(HAS_DETAILS | HAS_SUPERSEDED_VALUES))
+        let erased = if count & HAS_ERASED == 0 { 0 } else { reader.u32()? };
+        let rejected = (0..count & !(HAS_DETAILS | HAS_SUPERSEDED_VALUES | HAS_ERASED))
             .map(|_| decode_rejection(reader))
             .collect::<Result<_, _>>()?;
-        Ok(Self { accepted, superseded, expired, superseded_values, superseded_by, rejected })
+        Ok(Self {
+            accepted,
+            superseded,
+            expired,
+            erased,
+            superseded_values,
+            superseded_by,
+            rejected,
+        })
     }
 
     /// Adds the outcome for other rows of the same request.
@@ -267,6 +286,7 @@ impl RowSummary {
         self.accepted += other.accepted;
         self.superseded += other.superseded;
         self.expired += other.expired;
+        self.erased += other.erased;
         self.superseded_values = self.superseded_values.saturating_add(other.superseded_values);
         self.superseded_by = self.superseded_by.max(other.superseded_by);
         self.rejected.extend(other.rejected);
@@ -356,6 +376,7 @@ mod tests {
             accepted: 3,
             superseded: 1,
             expired: 2,
+            erased: 6,
             superseded_values: 4,
             superseded_by: Some(EventTime::saturating(5)),
             rejected: vec![RowRejection { write: 0, row: 7, error }],

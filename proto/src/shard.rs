@@ -8,6 +8,9 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
+/// The low bits of a [`Sharding::copy_hash`] are zero, which tells it from the hash of a key.
+pub(crate) const COPY_HASH_ZERO_BITS: u32 = 48;
+
 /// The hash algorithm of a [`Sharding`]; its name is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -65,6 +68,29 @@ impl Sharding {
         }
     }
 
+    /// The shards that store the entities with a distribution.
+    pub fn shards_of(
+        &self,
+        distribution: EntityDistribution,
+    ) -> impl Iterator<Item = ShardId> + use<> {
+        let ids = match distribution {
+            EntityDistribution::Sharded => 0..self.shards,
+            EntityDistribution::EveryNode => self.shards..self.shards + REFERENCE_SHARDS,
+        };
+        ids.map(ShardId)
+    }
+
+    /// A hash that chooses this shard, for an entry of an erasure list that each shard needs.
+    pub fn copy_hash(&self, shard: ShardId) -> u64 {
+        let (index, count) = if self.is_reference(shard) {
+            (shard.0 - self.shards, REFERENCE_SHARDS)
+        } else {
+            (shard.0, self.shards)
+        };
+        let high_bits = u64::from(index) << (u64::BITS - COPY_HASH_ZERO_BITS);
+        high_bits.div_ceil(count.into()) << COPY_HASH_ZERO_BITS
+    }
+
     /// The ids of all shards, the reference shards last.
     pub fn shard_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
         (0..self.shards + REFERENCE_SHARDS).map(ShardId)
@@ -98,6 +124,21 @@ mod tests {
             counts[usize::from(shard.0)] += 1;
         }
         assert!(counts.iter().all(|count| (850..1_150).contains(count)), "{counts:?}");
+    }
+
+    #[test]
+    fn copy_hash_chooses_its_shard() {
+        for shards in [1, 3, 64, 1_000, 60_001] {
+            let sharding = Sharding { shards, ..SHARDING };
+            for distribution in [EntityDistribution::Sharded, EntityDistribution::EveryNode] {
+                for shard in sharding.shards_of(distribution) {
+                    assert_eq!(
+                        sharding.shard_of_hash(sharding.copy_hash(shard), distribution),
+                        shard
+                    );
+                }
+            }
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::{
 pub use features::{CatalogColumn, CatalogFeature, FeatureKeys, FeatureSource, FeatureTable};
 pub use project::CatalogProject;
 use proto::{
-    erasure::Erasure,
+    erasure::{Erasure, ErasureKind},
     id::{FeatureId, ProjectId, RegionId, Revision, RowSetId, SchemaVersion, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
@@ -244,7 +244,7 @@ impl Catalog {
         let deletion = record.deletion().filter(|_| view.may_have_unlisted_erasures())?;
         let latest = deletion.write_time.event_time().plus(self.erasure_lead());
         (record.is_erasure() || deletion.event_time == latest)
-            .then_some(Erasure { through: deletion.event_time, is_inherited: true })
+            .then_some(Erasure { through: deletion.event_time, kind: ErasureKind::Inherited })
     }
 
     /// Whether a row set is an erasure list that covers only one stream.

@@ -407,6 +407,8 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
     if registry.is_copy
         || builds.any(|build| !build.lists_with_long_texts.is_empty())
         || registry.views.values().any(|view| !view.feature_order.is_empty())
+        || registry.entities.values().any(|entity| entity.has_no_owner)
+        || registry.erasure_lists.values().any(|list| !list.distant_owner_keys.is_empty())
         || registry.regions.values().any(|region| region.settings.has_newer_kafka_settings())
         || registry.regions.values().any(|region| region.settings.has_store_with_scope())
         || registry

@@ -71,6 +71,7 @@ pub struct EntityDefinition {
     #[schemars(schema_with = "schema::shard_by")]
     pub shard_by: Option<Vec<Name>>,
     /// The entity that owns these rows, such as the user of a user × category pair. Erasing the owner erases them too.
+    /// `none` says that they have no owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::optional_name")]
     pub part_of: Option<Name>,

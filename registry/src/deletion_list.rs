@@ -45,6 +45,7 @@ fn new_list(view: &View, entity: &Entity, earlier_versions: Vec<ViewId>) -> Eras
     ErasureList {
         entity: Arc::new(Entity { id: list_id(view.id), ..entity.clone() }),
         owner: None,
+        distant_owner_keys: Vec::new(),
         is_inheriting: view.is_unconverted(),
         view: Some(ListedView {
             id: view.id,

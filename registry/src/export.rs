@@ -201,6 +201,9 @@ impl Entity {
             self.shard_by.iter().map(|index| usize::from(*index)).eq(0..self.keys.len());
         let (owner, description, tags) = object_info_definition(&self.info);
         let key_name = |index: &u8| self.keys[usize::from(*index)].name.clone();
+        let no_owner = self.has_no_owner.then(|| {
+            proto::name::Name::new(crate::erasure_list::NO_OWNER).expect("it is a valid name")
+        });
         EntityDefinition {
             name: self.name.clone(),
             keys: self
@@ -208,8 +211,9 @@ impl Entity {
                 .iter()
                 .map(|key| KeyDefinition { name: key.name.clone(), ty: key.ty })
                 .collect(),
-            part_of: self.part_of.clone(),
-            shard_by: (!is_key_order && self.part_of.is_none())
+            part_of: self.part_of.clone().or(no_owner),
+            // The default of a part is the key of its owner.
+            shard_by: (!is_key_order || self.part_of.is_some())
                 .then(|| self.shard_by.iter().map(key_name).collect()),
             copies: self.distribution,
             owner,

@@ -195,9 +195,12 @@ pub struct Entity {
     pub shard_by: Vec<u8>,
     /// Whether the rows are sharded or stored on every node.
     pub distribution: EntityDistribution,
-    /// The entity that owns the rows of this one. Its join keys are `shard_by`, and its erasures apply here too.
+    /// The entity that owns the rows of this one. Its erasures apply here too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part_of: Option<Name>,
+    /// Set by `part_of: none`, which says that no other entity's erasure has to reach these rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_no_owner: bool,
     #[serde(default)]
     pub info: ObjectInfo,
     #[serde(default)]

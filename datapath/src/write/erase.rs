@@ -16,6 +16,7 @@ use bytes::Bytes;
 use proto::{
     erasure::KeyDigest,
     event_stream::{StreamPartition, StreamRowKey, StreamRowKind},
+    format::ClusterFormat,
     id::{ResidencyId, Revision, RowSetId},
     key::EntityKey,
     limits::{KEY_BYTES, KEYS_PER_ERASURE},
@@ -103,16 +104,37 @@ impl<'a> ErasedKeys<'a> {
         Ok(ListEntries { list: self.list, digests })
     }
 
-    /// The other entities that have all these join keys, but are not parts of this one. Their rows stay.
+    /// The other entities that have all these join keys, and say nothing about their owner. Their rows stay.
     pub fn find_entities_not_erased(&self) -> Vec<String> {
         let Entity { name, keys, .. } = self.entity;
         self.project
             .entities
             .values()
-            .filter(|other| other.name != *name && other.part_of.as_ref() != Some(name))
+            .filter(|other| other.name != *name && !other.declares_owner())
             .filter(|other| keys.iter().all(|key| other.keys.contains(key)))
             .map(|other| other.name.to_string())
             .collect()
+    }
+
+    /// Refuses to guess whether the rows of another entity belong to the erased keys. Before the
+    /// format that knows `part_of: none`, not every entity could answer that question.
+    fn check_owners_are_declared(&self) -> Result<(), ApiError> {
+        let entities = self.project.entities.values();
+        let undeclared: Vec<_> = entities
+            .filter(|other| other.could_be_part_of(self.entity) && !other.declares_owner())
+            .map(|other| other.name.as_str())
+            .collect();
+        if undeclared.is_empty() || self.catalog.registry().format < ClusterFormat::SAFE_DEFAULTS {
+            return Ok(());
+        }
+        let name = &self.entity.name;
+        let message = format!(
+            "nothing was erased, because the rows of entity {} contain the key of {name} and may \
+             belong to it; add `part_of: OWNER` to that definition so that its rows are erased with \
+             their owner, or `part_of: none` to keep them, and then erase again",
+            undeclared.join(" and of entity ")
+        );
+        Err(ApiError::for_field(ErrorReason::InvalidRequest, "entity", message))
     }
 
     fn find_views_awaiting_build(&self) -> Vec<String> {
@@ -286,20 +308,25 @@ impl WriteExecutor {
     ) -> Result<CompletedErasure, ApiError> {
         let id = parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?;
         let keys = ErasedKeys::parse(catalog, request).await?;
+        keys.check_owners_are_declared()?;
         let (lists, mut views): (Vec<_>, Vec<_>) =
             keys.find_row_sets().partition(|view| view.is_erasure_list());
         let view_ids: BTreeSet<_> = views.iter().map(|view| view.definition.id).collect();
         views.extend(keys.find_streams());
-        let mut writes =
-            ErasureWrites { executor: self, keys: &keys, id, batch_count: 0, token: Bytes::new() };
+        // A repeated request must erase again, because a region that missed the first one may have
+        // accepted more rows since. So its writes must not be recognized as duplicates.
+        let write_id = parse_request_id(&[], &*self.clock, &*self.entropy)?;
+        let mut writes = ErasureWrites {
+            executor: self,
+            keys: &keys,
+            id: write_id,
+            batch_count: 0,
+            token: Bytes::new(),
+        };
         let start = self.clock.now().monotonic_micros();
         let quarter = deadline.0.saturating_sub(start) / 4;
         let tombstones = writes.send(&views, AckLevel::Region, Deadline(start + 2 * quarter)).await;
-        // The list erases the keys also in a region that cannot be reached now. But a repeated request will
-        // add tombstones, and must then write later entries instead of being recognized as a duplicate.
-        if !matches!(tombstones, Ok(Some(_))) {
-            writes.id = parse_request_id(&[], &*self.clock, &*self.entropy)?;
-        }
+        // The list erases the keys also in a region that cannot be reached now.
         let entries = writes.send(&lists, AckLevel::All, Deadline(start + 3 * quarter)).await;
         let confirmed = tombstones?.and(entries?);
         let residencies = views.iter().map(|view| view.definition.residency);

@@ -79,6 +79,7 @@ pub fn build_response(
     response.superseded = total.superseded.into();
     response.superseded_values = total.superseded_values.into();
     response.expired = total.expired.into();
+    response.erased = total.erased.into();
     response.superseded_by_us =
         total.superseded_by.and_then(|time| i64::try_from(time.micros()).ok());
     total.sort_rejected();

@@ -164,6 +164,7 @@ enum RowKind {
 /// Builds a column for each join key.
 pub struct KeyColumns {
     entity: Arc<Entity>,
+    owner_columns: Vec<usize>,
     types: Vec<ScalarType>,
     pub columns: Vec<ColumnBuilder>,
     scratch: Vec<u8>,
@@ -173,14 +174,21 @@ impl KeyColumns {
     pub fn new(view: &CatalogView) -> Self {
         let types: Vec<_> = view.entity.keys.iter().map(|key| key.ty).collect();
         let columns = types.iter().map(|ty| ColumnBuilder::new(FeatureType::Scalar(*ty))).collect();
-        Self { entity: Arc::clone(&view.entity), types, columns, scratch: Vec::new() }
+        let owner_columns = crate::table::owner_columns(view);
+        Self {
+            entity: Arc::clone(&view.entity),
+            owner_columns,
+            types,
+            columns,
+            scratch: Vec::new(),
+        }
     }
 
     pub fn push(&mut self, canonical_key: &[u8]) -> anyhow::Result<()> {
         let key = EntityKey::from_canonical(canonical_key);
         // The erasure of an owner has nulls in the other join keys.
         let values = if self.entity.is_owner_key(canonical_key) {
-            self.spread(&key, self.entity.shard_by.iter().map(|index| usize::from(*index)))?
+            self.spread(&key, self.owner_columns.iter().copied())?
         } else {
             key.values(&self.types)?
         };

@@ -8,15 +8,16 @@ use crate::{
     data_file::{DataFile, DataFileWriter, FileName, read_batches, times},
     delta::{AddFile, DeltaTable},
     publisher::backlog,
-    table::{DIGEST, IS_INHERITED, TableDefinition},
+    table::{DIGEST, IS_INHERITED, STATE, TableDefinition},
 };
-use anyhow::Context;
+use anyhow::{Context, bail};
 use arrow_array::{
-    ArrayRef, BinaryArray, BooleanArray, RecordBatch, TimestampMicrosecondArray, cast::AsArray,
+    ArrayRef, BinaryArray, BooleanArray, RecordBatch, StringArray, TimestampMicrosecondArray,
+    cast::AsArray,
 };
 use net::object_location::ObjectLocation;
 use proto::{
-    erasure::{Erasure, KeyDigest},
+    erasure::{Erasure, ErasureKind, KeyDigest},
     name::EVENT_TIME,
     record::RecordView,
     time::EventTime,
@@ -24,6 +25,9 @@ use proto::{
 use registry::catalog::{Catalog, CatalogView};
 use runtime::BlockingExecutor;
 use std::sync::Arc;
+
+const BLOCKED: &str = "blocked";
+const LIFTING: &str = "lifting";
 
 /// Encodes entries as one file. They count as known when their batch began, because that is what maintenance
 /// goes by, and an entry can reach a region long after it was made.
@@ -36,20 +40,33 @@ pub(crate) fn encode(
     let mut digests = Vec::new();
     let mut through_micros = Vec::new();
     let mut are_inherited = Vec::new();
+    let mut states = Vec::new();
     for change in changes {
         let record = RecordView::parse(&change.record)?;
+        if KeyDigest::from_bytes(record.key()).is_some_and(KeyDigest::is_copy) {
+            continue;
+        }
         let erasure = Erasure::from_record(&record, list.newest_schema())?;
         digests.push(record.key());
         through_micros.push(erasure.through.micros().cast_signed());
-        are_inherited.push(erasure.is_inherited);
+        are_inherited.push(erasure.is_inherited());
+        states.push(match erasure.kind {
+            ErasureKind::Dated | ErasureKind::Inherited => None,
+            ErasureKind::Blocking => Some(BLOCKED),
+            ErasureKind::Lifting => Some(LIFTING),
+        });
     }
-    let known_micros = vec![name.began_at_millis.cast_signed() * 1_000; changes.len()];
+    if digests.is_empty() {
+        return Ok(None);
+    }
+    let known_micros = vec![name.began_at_millis.cast_signed() * 1_000; digests.len()];
     let to_times = |micros: Vec<i64>| TimestampMicrosecondArray::from(micros).with_timezone("UTC");
     let columns: Vec<ArrayRef> = vec![
         Arc::new(BinaryArray::from(digests)),
         Arc::new(to_times(through_micros)),
         Arc::new(to_times(known_micros)),
         Arc::new(BooleanArray::from(are_inherited)),
+        Arc::new(StringArray::from(states)),
     ];
     let table = TableDefinition::for_view(list, catalog);
     let mut writer = DataFileWriter::new(&table);
@@ -109,11 +126,17 @@ fn decode_batch(
     entries: &mut Vec<(KeyDigest, Erasure)>,
 ) -> anyhow::Result<()> {
     let through_micros = times(batch, EVENT_TIME).expect("the schema has this column");
-    for (row, digest) in batch[DIGEST].as_binary::<i32>().iter().enumerate() {
-        let erasure = Erasure {
-            through: EventTime::saturating(through_micros[row].cast_unsigned()),
-            is_inherited: batch[IS_INHERITED].as_boolean().value(row),
+    let digests = batch[DIGEST].as_binary::<i32>().iter();
+    for (row, (digest, state)) in digests.zip(batch[STATE].as_string::<i32>()).enumerate() {
+        let kind = match state {
+            None if batch[IS_INHERITED].as_boolean().value(row) => ErasureKind::Inherited,
+            None => ErasureKind::Dated,
+            Some(BLOCKED) => ErasureKind::Blocking,
+            Some(LIFTING) => ErasureKind::Lifting,
+            Some(other) => bail!("a row has the unknown state {other}"),
         };
+        let through = EventTime::saturating(through_micros[row].cast_unsigned());
+        let erasure = Erasure { through, kind };
         let digest = digest.and_then(KeyDigest::from_bytes).context("a row has no digest")?;
         entries.push((digest, erasure));
     }

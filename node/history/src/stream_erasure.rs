@@ -60,9 +60,9 @@ struct Rule {
     added: ErasedKeys,
 }
 
-/// The event time through which each key is erased.
+/// The latest entry of each key.
 #[derive(Clone, Default)]
-struct ErasedKeys(HashTable<(KeyDigest, EventTime)>);
+struct ErasedKeys(HashTable<(KeyDigest, Erasure)>);
 
 /// The archived erasure lists that this node has read, which all streams share. Evicting a key
 /// would let its data through, so reading fails if the lists do not fit.
@@ -167,7 +167,7 @@ impl StreamErasures {
                     && let Ok(key) = try_read_key(batch, columns.iter().copied(), row)
                 {
                     let through = EventTime::saturating(through[row].cast_unsigned());
-                    rule.added.insert(KeyDigest::new(key.as_bytes(), 0), through);
+                    rule.added.insert(KeyDigest::new(key.as_bytes(), 0), Erasure::dated(through));
                 }
             }
         }
@@ -186,7 +186,8 @@ impl StreamErasures {
         let find_rule = |list: RowSetId| self.rules_with_entries().find(|rule| rule.list == list);
         let own = view.lists_of_keys().filter_map(|list| find_rule(list)?.find(key)).max();
         let owner = view.list_of_owners().and_then(find_rule);
-        own.max(owner.and_then(|rule| rule.find(view.entity.shard_key(key).as_bytes())))
+        let latest = own.max(owner.and_then(|rule| rule.find(view.owner_key(key).as_bytes())));
+        latest.map(|erasure| erasure.through)
     }
 
     /// Blanks the events of erased keys. The batch may have only some of the table's columns, but
@@ -244,7 +245,7 @@ fn find_column(batch: &RecordBatch, name: &Name) -> Option<usize> {
 }
 
 impl Rule {
-    fn find(&self, key: &[u8]) -> Option<EventTime> {
+    fn find(&self, key: &[u8]) -> Option<Erasure> {
         let hash = KeyHash::from_canonical(key);
         self.listed.find(key, hash).max(self.added.find(key, hash))
     }
@@ -264,8 +265,9 @@ impl Rule {
             // A field can be longer than any key.
             columns.iter().all(|index| batch.column(*index).is_valid(row))
                 && (event_times[row] != DELETED_MICROS || !columns.is_empty())
-                && try_read_key(batch, columns.iter().copied(), row)
-                    .is_ok_and(|key| self.find(key.as_bytes()) >= Some(time))
+                && try_read_key(batch, columns.iter().copied(), row).is_ok_and(|key| {
+                    self.find(key.as_bytes()).is_some_and(|erasure| erasure.covers(time))
+                })
         };
         Ok(BooleanBuffer::collect_bool(batch.num_rows(), is_erased).into())
     }
@@ -274,7 +276,7 @@ impl Rule {
 impl ErasedKeys {
     fn extend(&mut self, entries: &[(KeyDigest, Erasure)]) {
         for (digest, erasure) in entries {
-            self.insert(*digest, erasure.through);
+            self.insert(*digest, *erasure);
         }
     }
 
@@ -284,7 +286,7 @@ impl ErasedKeys {
         max_keys: usize,
     ) -> anyhow::Result<()> {
         for (digest, erasure) in entries {
-            self.insert(*digest, erasure.through);
+            self.insert(*digest, *erasure);
             ensure!(
                 self.0.len() <= max_keys,
                 "this node has memory for only {max_keys} erased keys of the entity, so it can \
@@ -294,22 +296,22 @@ impl ErasedKeys {
         Ok(())
     }
 
-    fn insert(&mut self, digest: KeyDigest, through: EventTime) {
+    fn insert(&mut self, digest: KeyDigest, erasure: Erasure) {
         let entry = self.0.entry(
             digest.key_hash().0,
             |(other, _)| *other == digest,
             |(other, _)| other.key_hash().0,
         );
-        let (_, latest) = entry.or_insert((digest, through)).into_mut();
-        *latest = through.max(*latest);
+        let (_, latest) = entry.or_insert((digest, erasure)).into_mut();
+        *latest = erasure.max(*latest);
     }
 
     /// A notice does not know the shard of its key, so one key can have two digests.
-    fn find(&self, key: &[u8], hash: KeyHash) -> Option<EventTime> {
+    fn find(&self, key: &[u8], hash: KeyHash) -> Option<Erasure> {
         self.0
             .iter_hash(hash.0)
             .filter(|(digest, _)| digest.key_hash() == hash && digest.is_digest_of(key))
-            .map(|(_, through)| *through)
+            .map(|(_, erasure)| *erasure)
             .max()
     }
 }
@@ -372,7 +374,7 @@ mod tests {
 
     #[test]
     fn limit_of_the_cache_counts_a_repeated_key_once() {
-        let erasure = Erasure { through: EventTime::saturating(5), is_inherited: false };
+        let erasure = Erasure::dated(EventTime::saturating(5));
         let entries =
             ["ada", "bo", "ada", "cy"].map(|key| (KeyDigest::new(key.as_bytes(), 0), erasure));
         let mut keys = ErasedKeys::default();
@@ -395,7 +397,7 @@ views:
         let schema = TableDefinition::for_view(stream, &catalog).schema;
         let mut erasures = StreamErasures::without_entries(stream, &catalog);
         let list = catalog.registry().deletion_list(&stream.definition).unwrap().row_set();
-        let erasure = Erasure { through: EventTime::saturating(5), is_inherited: false };
+        let erasure = Erasure::dated(EventTime::saturating(5));
         erasures.add_entries(list, &[(KeyDigest::new(&[], 0), erasure)]);
 
         let mut events = [5, 6].map(|time| json!({ "event_time": time, "page": 7 }));
@@ -403,6 +405,28 @@ views:
         events[0] = json!({ "event_time": 0 });
         assert_eq!(json_arrow::to_rows(&blanked), events);
         assert!(erasures.blank_if_erased(&blanked).unwrap().is_none());
+    }
+
+    #[test]
+    fn events_of_a_blocked_key_are_blanked_at_any_time_until_the_lift() {
+        let catalog = stream_catalog();
+        let stream = catalog.streams().next().unwrap();
+        let schema = TableDefinition::for_view(stream, &catalog).schema;
+        let mut erasures = StreamErasures::without_entries(stream, &catalog);
+        let list = erasures.rules.iter().find(|rule| rule.entity.as_str() == "user").unwrap().list;
+        let mut key = proto::key::EntityKey::new();
+        key.push_string("ada").unwrap();
+        let digest = KeyDigest::new(key.as_bytes(), 0);
+        let kind = proto::erasure::ErasureKind::Blocking;
+        let block = Erasure { through: EventTime::saturating(5), kind };
+        let lift = block.lift(EventTime::saturating(20)).unwrap();
+        let events = [20, 21].map(|time| json!({ "event_time": time, "user_id": "ada" }));
+        let events = json_arrow::to_batch(&schema, &events).unwrap();
+        // The files of a list can be read in any order.
+        for (entry, blanked) in [(block, 2), (lift, 1), (block, 1)] {
+            erasures.add_entries(list, &[(digest, entry)]);
+            assert_eq!(erasures.blank(events.clone()).unwrap()["user_id"].null_count(), blanked);
+        }
     }
 
     #[test]

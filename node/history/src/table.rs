@@ -39,6 +39,7 @@ pub(crate) const BASELINE_TIME: &str = "_baseline_time";
 pub const LOST_TIME: &str = "_lost_time";
 pub(crate) const DIGEST: &str = "digest";
 pub(crate) const IS_INHERITED: &str = "is_inherited";
+pub(crate) const STATE: &str = "state";
 pub const ARCHIVED_BY: &str = "_archived_by";
 pub const IS_COPY: &str = "_is_copy";
 pub const LOG: &str = "_log";
@@ -164,6 +165,7 @@ impl TableDefinition {
             (EVENT_TIME, time_type()),
             (KNOWN_TIME, time_type()),
             (IS_INHERITED, DataType::Boolean),
+            (STATE, DataType::Utf8),
         ];
         Arc::new(Schema::new(columns.map(|(name, ty)| Field::new(name, ty, true)).to_vec()))
     }
@@ -325,8 +327,7 @@ pub fn project_of_path(path: &str) -> Option<&str> {
 
 /// The indexes of the join keys that identify the owner of a row. Empty unless the entity has `part_of`.
 pub fn owner_columns(view: &CatalogView) -> Vec<usize> {
-    let has_owner = view.erasure_list.as_ref().is_some_and(|list| list.owner.is_some());
-    view.entity.shard_by.iter().filter(|_| has_owner).map(|index| usize::from(*index)).collect()
+    view.owner_keys().iter().map(|index| usize::from(*index)).collect()
 }
 
 /// The column of a feature keeps its first name: not all readers of Delta tables support renaming.

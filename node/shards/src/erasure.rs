@@ -49,30 +49,35 @@ pub(crate) fn find_erasure(
     if view.lists_of_keys().next().is_none() || !rows.may_have_erasures() {
         return Ok(None);
     }
-    let find_in = |row_set: RowSetId, key: &[u8]| {
+    let find_in = |list: RowSetId, listed_key: &[u8]| {
         // Nearly all keys are not erased, and their hash shows that without the cost of a digest.
-        if !rows.may_have_hash(row_set, KeyHash::from_canonical(key).with_row_set(row_set)) {
+        if !rows.may_have_hash(list, KeyHash::from_canonical(listed_key).with_row_set(list)) {
             return Ok(None);
         }
-        let digest = view.entity.digest(key, catalog.sharding()?);
-        read_entry(row_set, digest, catalog, rows).map(|entry| Some(entry?.erasure))
-    };
-    let mut own: Option<Erasure> = None;
-    for list in view.lists_of_keys() {
-        own = choose_stronger(own, find_in(list, key)?);
-    }
-    match view.list_of_owners() {
-        Some(owner) => {
-            Ok(choose_stronger(own, find_in(owner, view.entity.shard_key(key).as_bytes())?))
+        let sharding = catalog.sharding()?;
+        let entity = &view.entity;
+        let mut shard_hash = sharding.hash(entity.project, &entity.shard_key(key));
+        if view.list_of_owners() != Some(list) && listed_key != key {
+            // The owner is in another shard, and this one has a copy of its entry.
+            shard_hash =
+                sharding.copy_hash(sharding.shard_of_hash(shard_hash, entity.distribution));
         }
-        None => Ok(own),
+        let digest = KeyDigest::new(listed_key, shard_hash);
+        read_entry(list, digest, catalog, rows).map(|entry| Some(entry?.erasure))
+    };
+    let mut found = None;
+    for list in view.lists_of_keys() {
+        found = combine(found, find_in(list, key)?);
     }
+    if let Some(list) = view.local_list_of_owners() {
+        found = combine(found, find_in(list, view.owner_key(key).as_bytes())?);
+    }
+    Ok(found)
 }
 
-/// A migration lists an old erasure twice, for the entity and for each aggregate view. Only the view's
-/// entry removes the tombstone. It must win, or the result would depend on which entry arrives first.
-fn choose_stronger(one: Option<Erasure>, other: Option<Erasure>) -> Option<Erasure> {
-    one.into_iter().chain(other).max_by_key(|erasure| (erasure.through, !erasure.is_inherited))
+/// See [`Erasure::combine`].
+pub(crate) fn combine(one: Option<Erasure>, other: Option<Erasure>) -> Option<Erasure> {
+    one.into_iter().chain(other).reduce(Erasure::combine)
 }
 
 /// Finds an erasure that only a tombstone knows so far, while the entity's list is inheriting.
@@ -100,7 +105,7 @@ pub(crate) fn find_unlisted_erasure(
     Ok(latest)
 }
 
-fn read_entry(
+pub(crate) fn read_entry(
     list: RowSetId,
     digest: KeyDigest,
     catalog: &Catalog,
@@ -141,7 +146,7 @@ impl LocalShardReader {
         let view = find_view(view, &catalog)?;
         self.with_committed_rows(shard, |rows| {
             let unlisted = find_unlisted_erasure(view, key, &catalog, rows)?;
-            Ok(unlisted.max(find_erasure(view, key, &catalog, rows)?))
+            Ok(combine(unlisted, find_erasure(view, key, &catalog, rows)?))
         })
     }
 

@@ -5,7 +5,7 @@
 //! follower    on the primary of each partition: reads its chunks in order, and writes to the views
 //! fan_out     turns chunks into the writes for each generation of each view
 //! offsets     tells a build which Kafka records precede its cut
-//! superseded  remembers how many events of recent chunks belonged to deleted keys
+//! superseded  remembers how many events of recent chunks belonged to deleted or erased keys
 //! cleanup     saves how far a follower has got, and deletes the chunks that nobody needs any more
 //! ```
 //!
@@ -38,7 +38,7 @@ use raft::placement::Placement;
 use registry::Catalog;
 use runtime::{BlockingExecutor, Jobs};
 use std::{collections::BTreeMap, sync::Arc};
-pub(crate) use superseded::KEY_WAS_DELETED;
+pub(crate) use superseded::{KEY_IS_BLOCKED, KEY_WAS_DELETED};
 use tokio::sync::{Semaphore, watch};
 pub use writer::{AwaitCounted, CountWaiter, StreamWriter};
 

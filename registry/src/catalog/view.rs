@@ -15,6 +15,7 @@ use crate::{
 use aggregate::AggregateSchema;
 use proto::{
     id::{FeatureId, RegionId, RowSetId, SchemaVersion},
+    key::EntityKey,
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
     time::EventTime,
@@ -269,6 +270,25 @@ impl CatalogView {
     /// If the view's entity has `part_of`, the erasure list of that other entity.
     pub fn list_of_owners(&self) -> Option<RowSetId> {
         self.erasure_list.as_ref()?.owner
+    }
+
+    /// The list in which a row's own shard has the entry of the row's owner, or a copy of it.
+    pub fn local_list_of_owners(&self) -> Option<RowSetId> {
+        let list = self.erasure_list.as_ref()?;
+        if list.distant_owner_keys.is_empty() { list.owner } else { Some(list.row_set()) }
+    }
+
+    /// The indexes of the join keys that identify the owner of a row. Empty without `part_of`.
+    pub fn owner_keys(&self) -> &[u8] {
+        self.erasure_list.as_ref().map_or(&[], |list| list.owner_keys())
+    }
+
+    /// The key of the owner of a canonical key, if the view's entity has `part_of`.
+    pub fn owner_key(&self, key: &[u8]) -> EntityKey {
+        if self.entity.is_owner_key(key) {
+            return EntityKey::from_canonical(key);
+        }
+        EntityKey::from_values_at(key, self.owner_keys())
     }
 
     pub const fn is_erasure_list(&self) -> bool {

@@ -8,8 +8,9 @@ use super::{
     },
     draft::{ObjectInfoInput, PlanDraft, new_object_info},
 };
-use crate::state::Registry;
+use crate::{erasure_list::NO_OWNER, state::Registry};
 use proto::{
+    format::ClusterFormat,
     id::{EntityId, ProjectId},
     name::Name,
     reason::ErrorReason,
@@ -20,21 +21,20 @@ use std::sync::Arc;
 impl PlanDraft {
     pub(super) fn plan_entities(&mut self, file: &DefinitionFile) {
         let project = self.find_or_create_project(&file.project);
-        for definition in file.entities.iter().filter(|entity| entity.part_of.is_none()) {
-            self.plan_entity(project, definition);
+        for definition in &file.entities {
+            if self.named_owner(definition).is_none() {
+                self.plan_entity(project, definition);
+            }
         }
     }
 
-    /// Plans the entities with `part_of`. Their owners may be in any file, so this follows [`Self::plan_entities`].
+    /// Plans the entities with an owner. That may be in any file, so this follows [`Self::plan_entities`].
     pub(super) fn plan_parts(&mut self, file: &DefinitionFile) {
         let project = self.find_or_create_project(&file.project);
         for definition in &file.entities {
-            let Some(owner) = &definition.part_of else { continue };
-            match self.find_owner_keys(project, definition, owner) {
-                Ok(keys) => {
-                    let shard_by = Some(keys);
-                    self.plan_entity(project, &EntityDefinition { shard_by, ..definition.clone() });
-                }
+            let Some(owner) = self.named_owner(definition) else { continue };
+            match self.complete_part(project, definition, owner) {
+                Ok(definition) => self.plan_entity(project, &definition),
                 Err(problem) => {
                     let object = format!("entity {}", definition.name);
                     let message = format!("{object} cannot be part of {owner}: {problem}");
@@ -44,44 +44,65 @@ impl PlanDraft {
         }
     }
 
-    /// A part is sharded by the join keys of its owner, so that one shard has everything that an erasure removes.
-    fn find_owner_keys(
+    /// Returns `None` also for `part_of: none`. In earlier formats, that is the name of an entity.
+    fn named_owner<'a>(&self, definition: &'a EntityDefinition) -> Option<&'a Name> {
+        let owner = definition.part_of.as_ref()?;
+        let is_keyword =
+            owner.as_str() == NO_OWNER && self.registry.format >= ClusterFormat::SAFE_DEFAULTS;
+        if is_keyword { None } else { Some(owner) }
+    }
+
+    /// Checks the owner of a part, and fills in `shard_by`. A new part is stored in the shard of its
+    /// owner by default, which makes erasures cheaper. Existing rows cannot move.
+    fn complete_part(
         &self,
         project: ProjectId,
         part: &EntityDefinition,
         owner: &Name,
-    ) -> Result<Vec<Name>, String> {
-        let Some(owner) = self.registry.entity(project, owner.as_str()) else {
-            return Err(
-                "there is no such entity, or it has a `part_of` itself; define it as an entity \
-                 without `part_of`"
-                    .into(),
-            );
+    ) -> Result<EntityDefinition, String> {
+        const NEEDS_UPGRADE: &str = "finish the upgrade with `atoll upgrade finalize` first";
+        let owner = match self.registry.entity(project, owner.as_str()) {
+            Some(owner) if owner.part_of.is_none() => owner,
+            None if owner.as_str() == NO_OWNER => return Err(NEEDS_UPGRADE.into()),
+            Some(_) | None => {
+                return Err("there is no such entity, or it has an owner itself; name an entity \
+                            without an owner"
+                    .into());
+            }
         };
-        let name = &owner.name;
-        if [owner.distribution, part.copies].contains(&EntityDistribution::EveryNode) {
-            return Err("neither entity may have `copies: every_node`".into());
-        }
-        if !owner.is_sharded_by_whole_key() {
-            return Err(format!(
-                "{name} has a `part_of` or `shard_by` itself; name the entity that owns those join keys instead"
-            ));
-        }
         let has_key =
             |key: &JoinKey| part.keys.iter().any(|own| own.name == key.name && own.ty == key.ty);
         if let Some(key) = owner.keys.iter().find(|key| !has_key(key)) {
             return Err(format!("it needs the join key {} of type {}", key.name, key.ty.as_str()));
         }
         if part.keys.len() == owner.keys.len() {
+            let name = &owner.name;
             return Err(format!("it has no join key of its own; use {name} itself in its views"));
         }
-        let keys: Vec<_> = owner.keys.iter().map(|key| key.name.clone()).collect();
-        if part.shard_by.as_ref().is_some_and(|given| *given != keys) {
+        let mut entities = self.registry.entities.values();
+        if let Some(owned) = entities
+            .find(|other| other.project == project && other.part_of.as_ref() == Some(&part.name))
+        {
             return Err(format!(
-                "it must be sharded by the join keys of {name}; remove `shard_by`"
+                "it is the owner of {}, which an erasure of {} would not reach",
+                owned.name, owner.name
             ));
         }
-        Ok(keys)
+        let default: Vec<_> = match self.registry.entity(project, part.name.as_str()) {
+            Some(present) if present.keys == to_join_keys(part) => {
+                let indexes = present.shard_by.iter();
+                indexes.map(|index| present.keys[usize::from(*index)].name.clone()).collect()
+            }
+            Some(_) | None => owner.keys.iter().map(|key| key.name.clone()).collect(),
+        };
+        let shard_by = part.shard_by.clone().or(Some(default));
+        let part = EntityDefinition { shard_by, ..part.clone() };
+        let is_distant =
+            !new_entity(EntityId(0), project, &part).find_distant_owner_keys(owner).is_empty();
+        if is_distant && self.registry.format < ClusterFormat::SAFE_DEFAULTS {
+            return Err(format!("its rows are not in the shard of their owner; {NEEDS_UPGRADE}"));
+        }
+        Ok(part)
     }
 
     fn plan_entity(&mut self, project: ProjectId, definition: &EntityDefinition) {
@@ -100,6 +121,8 @@ impl PlanDraft {
         self.registry.next_ids.entity = EntityId(id.0 + 1);
         let mut entity = new_entity(id, project, definition);
         entity.info = new_object_info(object_info_input(definition));
+        entity.part_of = self.named_owner(definition).cloned();
+        entity.has_no_owner = definition.part_of.is_some() && entity.part_of.is_none();
         if let Some(owner) = self.find_earlier_owner(&entity)
             && entity.part_of.as_ref() != Some(&owner)
         {
@@ -131,19 +154,9 @@ impl PlanDraft {
             revisions: present.revisions,
             info: present.info.clone(),
             part_of: present.part_of.clone(),
+            has_no_owner: present.has_no_owner,
             ..new_entity(present.id, present.project, definition)
         };
-        if let (None, Some(owner)) = (&present.part_of, &definition.part_of)
-            && requested.keys == present.keys
-            && requested.shard_by != present.shard_by
-        {
-            let message = format!(
-                "{object} cannot get `part_of: {owner}`, because its rows are not sharded by the \
-                 keys of {owner}; define an entity with another name and with `part_of`, and \
-                 define new views for it"
-            );
-            return self.refuse(ErrorReason::IncompatibleChange, object, message);
-        }
         if requested != **present {
             let message = format!(
                 "the keys of {object} are fixed, since they determine where its rows are stored: it has {}, and the file \
@@ -153,42 +166,48 @@ impl PlanDraft {
             );
             return self.refuse(ErrorReason::IncompatibleChange, object, message);
         }
-        let part_of = self.resolve_owner(present, definition, object);
+        let requested = self.change_owner(requested, definition, object);
         let info = self.merge_object_info(
             present.project,
             object,
             &present.info,
             object_info_input(definition),
         );
-        if info != present.info || part_of != present.part_of {
-            let entity = Entity { info, part_of, ..requested };
+        let entity = Entity { info, ..requested };
+        if entity != **present {
             self.registry.entities.insert(entity.id, Arc::new(entity));
         }
     }
 
     /// An entity can get an owner, but never loses it: regions would not agree on which rows were erased before.
-    fn resolve_owner(
+    fn change_owner(
         &mut self,
-        present: &Entity,
+        present: Entity,
         definition: &EntityDefinition,
         object: &str,
-    ) -> Option<Name> {
-        match (&present.part_of, &definition.part_of) {
-            (None, Some(owner)) => {
-                let to = format!(
-                    "{owner}; this DELETES the rows and totals of each {owner} that was erased before"
-                );
-                self.add_setting_change(present.project, object, "part_of", String::new(), to);
-            }
-            (Some(old), Some(new)) if old != new => {
+    ) -> Entity {
+        let Some(stated) = &definition.part_of else { return present };
+        if let Some(old) = &present.part_of {
+            if old != stated {
                 let message = format!(
                     "{object} is part of {old}, which cannot change; define an entity with another name"
                 );
                 self.refuse(ErrorReason::IncompatibleChange, object, message);
             }
-            (Some(_), _) | (None, None) => {}
+            return present;
         }
-        present.part_of.clone().or_else(|| definition.part_of.clone())
+        let part_of = self.named_owner(definition).cloned();
+        let from = if present.has_no_owner { NO_OWNER } else { "" };
+        let to = match &part_of {
+            Some(owner) => format!(
+                "{owner}; this DELETES the rows and totals of each {owner} that was erased before"
+            ),
+            None => NO_OWNER.to_owned(),
+        };
+        if from != to {
+            self.add_setting_change(present.project, object, "part_of", from.to_owned(), to);
+        }
+        Entity { has_no_owner: part_of.is_none(), part_of, ..present }
     }
 }
 
@@ -208,6 +227,7 @@ impl Registry {
             shard_by: Vec::new(),
             distribution: EntityDistribution::EveryNode,
             part_of: None,
+            has_no_owner: false,
             info: Default::default(),
             revisions: Default::default(),
         });
@@ -221,9 +241,13 @@ fn object_info_input(definition: &EntityDefinition) -> ObjectInfoInput<'_> {
     ObjectInfoInput { owner, description, tags }
 }
 
+fn to_join_keys(definition: &EntityDefinition) -> Vec<JoinKey> {
+    definition.keys.iter().map(|key| JoinKey { name: key.name.clone(), ty: key.ty }).collect()
+}
+
+/// The caller adds the owner.
 fn new_entity(id: EntityId, project: ProjectId, definition: &EntityDefinition) -> Entity {
-    let keys: Vec<_> =
-        definition.keys.iter().map(|key| JoinKey { name: key.name.clone(), ty: key.ty }).collect();
+    let keys = to_join_keys(definition);
     let key_index = |name: &Name| {
         let index = keys
             .iter()
@@ -242,7 +266,8 @@ fn new_entity(id: EntityId, project: ProjectId, definition: &EntityDefinition) -
         keys,
         shard_by,
         distribution: definition.copies,
-        part_of: definition.part_of.clone(),
+        part_of: None,
+        has_no_owner: false,
         info: Default::default(),
         revisions: Default::default(),
     }

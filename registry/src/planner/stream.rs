@@ -321,15 +321,13 @@ impl PlanDraft {
     pub(super) fn warn_of_missing_owner(&self, entity: &Entity) -> Option<String> {
         let entities = self.registry.entities.values();
         let owners: Vec<_> = entities
-            .filter(|other| other.project == entity.project && other.part_of.is_none())
-            .filter(|other| (1..entity.keys.len()).contains(&other.keys.len()))
-            .filter(|other| other.keys.iter().all(|key| entity.keys.contains(key)))
+            .filter(|other| other.part_of.is_none() && entity.could_be_part_of(other))
             .map(|other| other.name.as_str())
             .collect();
-        (entity.part_of.is_none() && !owners.is_empty()).then(|| {
+        (!entity.declares_owner() && !owners.is_empty()).then(|| {
             format!(
-                "; WARNING: entity {} has no `part_of`, so this view serves an erased {} until its \
-                 next build; for personal data, use an entity with `part_of`",
+                "; WARNING: entity {} has no `part_of`, so Atoll refuses to erase a {}; name its \
+                 owner, or add `part_of: none`",
                 entity.name,
                 owners.join(" or ")
             )

@@ -90,18 +90,73 @@ fn part_is_sharded_by_its_owner_and_keeps_it() {
 }
 
 #[test]
-fn part_that_would_not_share_the_shard_of_its_owner_is_refused() {
+fn part_without_a_suitable_owner_is_refused() {
     let mut registry = empty_registry();
     for (settings, problem) in [
         (format!("{PAIR_KEYS}, part_of: nobody"), "no such entity"),
-        (format!("{PAIR_KEYS}, part_of: user, copies: every_node"), "every_node"),
-        (format!("{PAIR_KEYS}, part_of: user, shard_by: [tag]"), "remove `shard_by`"),
         ("keys: [{ name: user_id, type: string }], part_of: user".into(), "of type int64"),
         ("keys: [{ name: user_id, type: int64 }], part_of: user".into(), "no join key of its own"),
     ] {
         let yaml = file(&[USER, &format!("{{ name: pair, {settings} }}")]);
         check_refused(&mut registry, &yaml, ErrorReason::InvalidDefinition, &[problem]);
     }
+}
+
+/// Registries with the user, in the previous format and in the newest one.
+fn registries_by_format() -> [Registry; 2] {
+    [ClusterFormat::EVENT_STREAMS, ClusterFormat::SAFE_DEFAULTS].map(|format| {
+        crate::testing::catalog_in_format(format, &["eu"], &file(&[USER])).registry().clone()
+    })
+}
+
+fn pair_with(settings: &str) -> String {
+    file(&[USER, &format!("{{ name: pair, {PAIR_KEYS}{settings} }}")])
+}
+
+#[test]
+fn entity_can_get_an_owner_however_it_is_sharded() {
+    for sharding in ["", ", shard_by: [tag]", ", copies: every_node"] {
+        let [mut old, mut registry] = registries_by_format();
+        let owned = pair_with(&format!("{sharding}, part_of: user"));
+        apply(&mut old, &pair_with(sharding)).unwrap();
+        check_refused(&mut old, &owned, ErrorReason::InvalidDefinition, &["upgrade finalize"]);
+
+        apply(&mut registry, &pair_with(sharding)).unwrap();
+        let before = registry.entities.values().last().unwrap().clone();
+        apply(&mut registry, &owned).unwrap();
+        let pair = registry.entities.values().last().unwrap();
+        assert!(pair.has_same_digests(&before));
+        assert_eq!(pair.definition().shard_by.unwrap().len(), before.shard_by.len());
+        let list = registry.erasure_list(pair).unwrap();
+        assert_eq!(list.owner_keys(), [1]);
+        assert_eq!(registry.lists_of_distant_parts(list.owner.unwrap()).count(), 1);
+    }
+}
+
+#[test]
+fn entity_without_an_owner_can_get_one_but_not_lose_it() {
+    let [mut old, mut registry] = registries_by_format();
+    let unowned = pair_with(", part_of: none");
+    check_refused(&mut old, &unowned, ErrorReason::InvalidDefinition, &["upgrade finalize"]);
+    apply(&mut registry, &unowned).unwrap();
+    apply(&mut registry, &pair_with("")).unwrap();
+    let pair = registry.entities.values().last().unwrap();
+    assert_eq!(pair.definition().part_of.unwrap().as_str(), "none");
+    assert_eq!(registry.erasure_list(pair).unwrap().owner, None);
+
+    apply(&mut registry, &pair_with(", part_of: user")).unwrap();
+    assert!(!registry.entities.values().last().unwrap().has_no_owner);
+    check_refused(&mut registry, &unowned, ErrorReason::IncompatibleChange, &["cannot change"]);
+}
+
+#[test]
+fn owner_cannot_become_a_part() {
+    let [_, mut registry] = registries_by_format();
+    let keys = PAIR_KEYS.replace('[', "[{ name: day, type: int64 }, ");
+    apply(&mut registry, &pair_with("")).unwrap();
+    apply(&mut registry, &file(&[&format!("{{ name: daily, {keys}, part_of: pair }}")])).unwrap();
+    let owned = pair_with(", part_of: user");
+    check_refused(&mut registry, &owned, ErrorReason::InvalidDefinition, &["the owner of daily"]);
 }
 
 #[test]

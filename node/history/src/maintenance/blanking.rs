@@ -30,9 +30,10 @@ impl History {
         stream: &CatalogView,
         catalog: &Catalog,
     ) -> anyhow::Result<()> {
-        let erasures = StreamErasures::read(self, stream, catalog).await?;
         let mut table =
             TableMaintenance::open(self, TableDefinition::for_view(stream, catalog)).await?;
+        // The lists come second, so that no block is applied to the events that follow its lift.
+        let erasures = StreamErasures::read(self, stream, catalog).await?;
         let mut files = table.own_event_files();
         files.retain(|file| FileTag::AppliedEntries.get(file) != Some(erasures.entry_count));
         table.blank_files(files, &Arc::new(erasures)).await?;

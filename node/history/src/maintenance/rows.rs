@@ -121,7 +121,7 @@ impl Erasures {
         for (row, (key, version)) in rows.filter(|(row, _)| erased.value(*row)) {
             if batch.columns()[..self.key_count].iter().any(|column| column.is_null(row)) {
                 let owner = read_key(batch, self.owner_columns.iter().copied(), row);
-                let erasure = Erasure { through: to_event_time(version.0), is_inherited: false };
+                let erasure = Erasure::dated(to_event_time(version.0));
                 self.add_listed(KeyDigest::new(owner.as_bytes(), 0), erasure);
             } else {
                 let newest = self.versions.entry(key).or_insert(version);
@@ -130,8 +130,10 @@ impl Erasures {
         }
     }
 
+    /// Ignores a block, because another file of the list may lift it. No primary accepts a blocked
+    /// row, and the eraser archives a notice for the rows that came before the block had arrived.
     pub fn add_listed(&mut self, digest: KeyDigest, erasure: Erasure) {
-        self.listed.entry(digest.key_hash()).or_default().push((digest, erasure));
+        self.listed.entry(digest.key_hash()).or_default().push((digest, erasure.without_block()));
     }
 
     /// False for the logged lookup of an anonymous user. Its other keys, such as an item, must not

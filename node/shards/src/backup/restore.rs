@@ -72,6 +72,8 @@ impl RestoreWriter {
     ) -> BoxFuture<'a, Result<u64, ApiError>> {
         Box::pin(async move {
             let routed_rows = self.route_records(backup, records)?;
+            let copied = routed_rows.erasure_copies.write(self, &self.global.catalog()).await;
+            copied.map_err(|error| ApiError::new(ErrorReason::NotReady, format!("{error:#}")))?;
             let mut rows = routed_rows.skipped;
             for (region, records) in routed_rows.other_regions {
                 rows += self.send_to_region(region, backup, records.freeze()).await?;

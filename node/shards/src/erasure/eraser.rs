@@ -246,7 +246,7 @@ impl ShardRows {
         let mut by_hash = BTreeMap::<RowSetId, BTreeSet<RowSetId>>::new();
         let mut of_parts = BTreeSet::new();
         for view in self.catalog.views() {
-            if view.list_of_owners().is_some_and(|owner| erased.contains_key(&owner)) {
+            if view.local_list_of_owners().is_some_and(|owner| erased.contains_key(&owner)) {
                 of_parts.insert(view.row_set);
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Writes entries that the erasure lists lack, because they were lost or are older than the lists.
+//! Writes given entries to the erasure lists: lost ones, those that are older than the lists, lifts,
+//! and the copies that parts need of their owners' entries.
 
 use crate::backup::restore::RestoreWriter;
 use anyhow::Context as _;
@@ -12,13 +13,29 @@ use registry::Catalog;
 use std::collections::BTreeMap;
 
 /// The latest erasure of each key, by list.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct ListEntries(BTreeMap<RowSetId, BTreeMap<KeyDigest, Erasure>>);
 
 impl ListEntries {
     pub fn add(&mut self, list: RowSetId, digest: KeyDigest, erasure: Erasure) {
         let latest = self.0.entry(list).or_default().entry(digest).or_insert(erasure);
         *latest = erasure.max(*latest);
+    }
+
+    /// Adds the copies of an entry for the parts of its entity that are stored in other shards.
+    pub fn add_copies(
+        &mut self,
+        list: RowSetId,
+        digest: KeyDigest,
+        erasure: Erasure,
+        catalog: &Catalog,
+    ) {
+        let Ok(sharding) = catalog.sharding() else { return };
+        for part in catalog.registry().lists_of_distant_parts(list) {
+            for copy in part.address_copies(digest, *sharding) {
+                self.add(part.row_set(), copy, erasure);
+            }
+        }
     }
 
     pub async fn write(self, writer: &RestoreWriter, catalog: &Catalog) -> anyhow::Result<()> {

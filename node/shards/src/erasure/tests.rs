@@ -66,7 +66,7 @@ impl Lists {
     fn erase(&mut self, view: &str, values: &[i64], through: u64) {
         let list = self.catalog.view(self.view(view).entity.id.erasure_list()).unwrap();
         let digest = list.entity.digest(key(values).as_bytes(), self.catalog.sharding().unwrap());
-        let erasure = Erasure { through: EventTime::saturating(through), is_inherited: false };
+        let erasure = Erasure::dated(EventTime::saturating(through));
         let record = encode(
             &erasure.to_row(RegionId(1)),
             RecordKind::Image,
@@ -101,14 +101,4 @@ fn damaged_entry_never_counts_as_not_erased() {
     lists.records.values_mut().for_each(|record| record.truncate(40));
     assert_eq!(lists.erased_through("user", &[7]), Err(ErrorReason::Damaged));
     assert_eq!(lists.erased_through("pair", &[1, 7]), Err(ErrorReason::Damaged));
-}
-
-#[test]
-fn entry_of_a_view_wins_against_an_inherited_erasure_of_the_same_time() {
-    let entry = |micros, is_inherited| {
-        Some(Erasure { through: EventTime::saturating(micros), is_inherited })
-    };
-    assert_eq!(choose_stronger(entry(5, true), entry(5, false)), entry(5, false));
-    assert_eq!(choose_stronger(entry(5, false), entry(5, true)), entry(5, false));
-    assert_eq!(choose_stronger(entry(5, false), entry(6, true)), entry(6, true));
 }

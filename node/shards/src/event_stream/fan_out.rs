@@ -34,7 +34,7 @@ pub(super) struct FanOut<'a> {
 
 impl FanOut<'_> {
     /// Returns one batch for each sequence of offsets among the chunks, in the order in which to write them.
-    /// The number of each row is the index of its chunk.
+    /// The number of each row is the index of its chunk, and that of its write is the event's index in the chunk.
     pub fn to_batches(&self, chunks: &[Chunk]) -> Vec<(EventTopic, Vec<WritePart>)> {
         let mut batches = Vec::<(EventTopic, Vec<WritePart>)>::new();
         for topic in chunks.iter().filter_map(|chunk| self.topic_of(chunk)) {
@@ -126,6 +126,7 @@ impl FanOut<'_> {
             });
             let mut routed = route_row(view, shard, key, content);
             routed.row.row = index;
+            routed.row.write = (own_offset - chunk.first_offset) as u32;
             routed.row.event_time = Some(event.time);
             rows.push(routed);
         }

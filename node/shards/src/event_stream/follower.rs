@@ -6,7 +6,7 @@
 use super::{
     Assignment, FollowerEnvironment,
     fan_out::FanOut,
-    superseded::{CountedChunk, KEY_WAS_DELETED, SupersededEvents},
+    superseded::{CountedChunk, IgnoredEvents, KEY_IS_BLOCKED, KEY_WAS_DELETED, SupersededEvents},
 };
 use crate::shard::prepare::{CurrentRows, stream::read_stream_row};
 use anyhow::{Context, bail, ensure};
@@ -280,7 +280,11 @@ impl Follower {
                     appended_at_millis.push(row.written_at_millis);
                 }
                 let event_count = chunk.events.len() as u32;
-                counts.push(CountedChunk { position: row.position, event_count, superseded: 0 });
+                counts.push(CountedChunk {
+                    position: row.position,
+                    event_count,
+                    ignored: IgnoredEvents::default(),
+                });
                 chunks.push(chunk);
             }
             checkpoint.chunk_count += 1;
@@ -318,7 +322,7 @@ impl Follower {
     }
 
     /// Makes one attempt to write all parts, and returns the token that covers them. The events of
-    /// deleted keys are counted in `chunks`.
+    /// deleted and erased keys are counted in `chunks`.
     pub async fn write(
         &self,
         catalog: &Catalog,
@@ -342,6 +346,8 @@ impl Follower {
         });
         let outcomes = writer.write(Arc::clone(&batch)).await.parts;
         let mut token = ConsistencyToken::default();
+        // Several views can report the same event.
+        let mut reported = std::collections::BTreeSet::new();
         for (part, outcome) in batch.parts.iter().zip(outcomes) {
             add_to_token(region.id(), &outcome, part.shard, &mut token);
             match outcome {
@@ -349,13 +355,19 @@ impl Follower {
                 WriteOutcome::Written { receipt, .. } => {
                     let mut missed = None;
                     for rejection in receipt.outcome.rejected {
-                        if rejection.error.reason == KEY_WAS_DELETED
-                            && let Some(chunk) = chunks.get_mut(rejection.row as usize)
-                        {
-                            chunk.superseded += 1;
-                        } else {
-                            missed = Some(rejection);
-                        }
+                        let reason = rejection.error.reason;
+                        let chunk = chunks.get_mut(rejection.row as usize);
+                        let count = match chunk {
+                            Some(chunk) if reason == KEY_WAS_DELETED => {
+                                &mut chunk.ignored.superseded
+                            }
+                            Some(chunk) if reason == KEY_IS_BLOCKED => &mut chunk.ignored.erased,
+                            Some(_) | None => {
+                                missed = Some(rejection);
+                                continue;
+                            }
+                        };
+                        *count += u32::from(reported.insert((rejection.row, rejection.write)));
                     }
                     if let Some(rejection) = missed {
                         record_error(format!(

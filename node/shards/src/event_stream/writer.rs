@@ -3,7 +3,7 @@
 //! The write's token and its `ack` then cover the views' totals, so they mean the same as for any
 //! other write. If the wait fails, the outcome is unknown, and the caller may repeat the request.
 
-use super::StreamFollowers;
+use super::{StreamFollowers, superseded::IgnoredEvents};
 use async_trait::async_trait;
 use datapath::{
     deadline::Deadline,
@@ -56,7 +56,7 @@ struct Append {
 #[derive(Default)]
 struct Counted {
     token: ConsistencyToken,
-    superseded: u32,
+    ignored: IgnoredEvents,
 }
 
 /// Asks any node of the region that has accepted a write to wait until its events are counted.
@@ -77,8 +77,7 @@ pub struct CountReceipt {
     token: Vec<u8>,
     /// The other regions that are known to have all of that.
     confirmed_by: BTreeSet<RegionId>,
-    /// How many events belonged to deleted keys.
-    superseded: u32,
+    ignored: IgnoredEvents,
 }
 
 impl Call for AwaitCounted {
@@ -147,11 +146,11 @@ impl CountWaiter {
                 Some(self.wait_for_primary(*append, deadline).await)
             }
         });
-        let mut superseded = 0;
+        let mut ignored = IgnoredEvents::default();
         for counted in timeout(call.timeout, join_all(waits)).await.ok()? {
             let counted = counted?;
             token.merge(&counted.token);
-            superseded += counted.superseded;
+            ignored += counted.ignored;
         }
         let mut confirmed_by = BTreeSet::new();
         if call.ack != AckLevel::Region {
@@ -161,7 +160,7 @@ impl CountWaiter {
         Some(CountReceipt {
             token: token.encode_for_node(environment.cluster),
             confirmed_by,
-            superseded,
+            ignored,
         })
     }
 
@@ -197,7 +196,7 @@ impl CountWaiter {
         };
         let receipt = self.mesh.call(node, &call, call.timeout).await.ok()??;
         let token = ConsistencyToken::decode_from_node(&receipt.token, environment.cluster).ok()?;
-        Some(Counted { token, superseded: receipt.superseded })
+        Some(Counted { token, ignored: receipt.ignored })
     }
 
     /// Returns `None` if this node does not follow the partition now.
@@ -218,7 +217,7 @@ impl CountWaiter {
             if let Ok(Ok(progress)) = timeout(RETRY_PAUSE, counted).await {
                 return Some(Counted {
                     token: progress.checkpoint.as_ref()?.token.clone(),
-                    superseded: progress.superseded.count(append.position, append.event_count),
+                    ignored: progress.superseded.count(append.position, append.event_count),
                 });
             }
         }
@@ -307,12 +306,14 @@ impl StreamWriter {
         };
         let receipt = self.waiter.wait_in_region(origin, call, batch.deadline).await;
         // The response has only the sum of all parts, so the first part gets the whole count.
-        let mut superseded = receipt.as_ref().map_or(0, |receipt| receipt.superseded);
+        let mut ignored = receipt.as_ref().map(|receipt| receipt.ignored).unwrap_or_default();
         for (_, outcome) in parts {
             if let Some(receipt) = &receipt
                 && let WriteOutcome::Written { receipt: written, copies } = outcome
             {
-                written.outcome.superseded += std::mem::take(&mut superseded);
+                let IgnoredEvents { superseded, erased } = std::mem::take(&mut ignored);
+                written.outcome.superseded += superseded;
+                written.outcome.erased += erased;
                 copies.confirmed_by.clone_from(&receipt.confirmed_by);
             } else {
                 *outcome = WriteOutcome::Unknown;

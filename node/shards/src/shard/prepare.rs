@@ -8,7 +8,7 @@
 mod events;
 pub(crate) mod stream;
 
-use crate::erasure::{find_erasure, find_unlisted_erasure};
+use crate::erasure::{combine, find_erasure, find_unlisted_erasure, read_entry};
 use bytes::Bytes;
 use datapath::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
@@ -18,7 +18,8 @@ use prefetch_index::prefetch_index;
 use proto::{
     changelog::{date_change, is_order_unknown},
     codec::DecodeError,
-    erasure::Erasure,
+    erasure::{Erasure, ErasureKind, KeyDigest},
+    format::ClusterFormat,
     hlc::Hlc,
     id::{Incarnation, RegionId, RowSetId},
     injected_bug::{BugInjection, InjectedBug},
@@ -271,6 +272,8 @@ enum RowEffect {
     Superseded { by: Option<EventTime>, lost_values: u32 },
     /// The row is older than the view's TTL or its expiry watermark.
     Expired,
+    /// An erasure blocks the row's key.
+    Erased,
 }
 
 const SERVED: RowEffect = RowEffect::Served { lost_values: 0 };
@@ -287,6 +290,7 @@ impl AdmittedRow {
                 outcome.superseded_by = outcome.superseded_by.max(by);
             }
             RowEffect::Expired => outcome.expired += 1,
+            RowEffect::Erased => outcome.erased += 1,
         }
         prepared.rows.push(self.row);
         prepared.max_write_time = match (prepared.max_write_time, self.max_write_time) {
@@ -373,7 +377,13 @@ fn admit_change(
     }
     let key = row.key.as_bytes();
     let listed = context.find_erasure(view, key, current_rows)?;
-    let erasure = listed.max(find_unlisted_erasure(view, key, context.catalog, current_rows)?);
+    // A repeated erasure needs its tombstone, which tells the history to erase the key again.
+    if listed.is_some_and(Erasure::blocks_writes) && write.change != RowChange::Erase {
+        let row = PreparedRow { records: SmallVec::new(), order };
+        return Ok(AdmittedRow { row, effect: RowEffect::Erased, max_write_time });
+    }
+    let listed = listed.map(Erasure::without_block);
+    let erasure = combine(listed, find_unlisted_erasure(view, key, context.catalog, current_rows)?);
     let lost_values = write.change.cells().map_or(0, |cells| cells.count().into());
     if let Some(erasure) = erasure
         && date_of_change(row, write, view, context).is_some_and(|date| erasure.covers(date))
@@ -451,30 +461,6 @@ fn job_start(view: &CatalogView) -> Option<EventTime> {
     (view.replacement() == Some(view.row_set)).then(|| Hlc::from_millis(millis).event_time())
 }
 
-/// Whether some row is dated before `time`, but would be stored with the date of its arrival. An erasure that the shard
-/// learns of later would take such a row for new data.
-pub(super) fn would_redate_row_before(
-    rows: &[WriteRow],
-    time: EventTime,
-    catalog: &Catalog,
-) -> bool {
-    rows.chunk_by(|one, next| one.row_set == next.row_set).any(|rows| {
-        let Some(view) = catalog.view(rows[0].row_set).filter(|view| view.erasure_list.is_some())
-        else {
-            return false;
-        };
-        let is_old_job = job_start(view).is_some_and(|start| start < time);
-        // An erasure drops all totals that began before it had arrived, so events never have to wait.
-        let ignores_event_times =
-            view.definition.order_by == OrderBy::WriteTime && view.as_aggregate().is_none();
-        let is_redated = |row: &WriteRow| {
-            row.content.cells().is_some()
-                && row.event_time.map_or(is_old_job, |stated| ignores_event_times && stated < time)
-        };
-        (is_old_job || ignores_event_times) && rows.iter().any(is_redated)
-    })
-}
-
 /// Returns `None` if an erasure leaves nothing of the row.
 pub(super) fn without_erased(
     mut row: Row,
@@ -497,8 +483,19 @@ fn admit_list_entry(
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
-    let through = context.default_event_time.plus(context.catalog.erasure_lead());
-    let entry = Erasure { through, is_inherited: false }.to_row(context.region);
+    let catalog = context.catalog;
+    let mut erasure = Erasure::dated(context.default_event_time.plus(catalog.erasure_lead()));
+    if catalog.registry().format >= ClusterFormat::SAFE_DEFAULTS
+        && !catalog.is_deletion_list(list)
+        && let Some(digest) = KeyDigest::from_bytes(row.key.as_bytes())
+    {
+        erasure.kind = ErasureKind::Blocking;
+        // A lift can be dated ahead too, and this erasure must replace it.
+        if let Some(earlier) = read_entry(list.row_set, digest, catalog, current_rows)? {
+            erasure.through = erasure.through.max(earlier.erasure.next_date());
+        }
+    }
+    let entry = erasure.to_row(context.region);
     let current = read_merged_row(row, list, &entry, current_rows)?;
     let (records, effect) = encode_records(row, write, list, entry, current, current_rows)?;
     let row = PreparedRow { records, order: WriteOrder::EventTime };

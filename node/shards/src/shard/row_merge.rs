@@ -164,15 +164,21 @@ pub fn erase_stored_row(
     }];
     // Training sets know of the erasure from its tombstone. But that has not reached these cells, and in a view
     // that is ordered by write time it is dated too early for the writes that were still on their way.
+    // A block also removes later rows, which a region has accepted before it knew of the block.
+    let newest =
+        stored.version().into_iter().chain(stored.deletion).map(|version| version.event_time);
+    let through = newest.filter(|time| erasure.covers(*time)).fold(erasure.through, Ord::max);
     let is_news = match view.kind {
         ViewKind::Rows => {
-            remaining.cells != stored.cells || view.definition.order_by == OrderBy::WriteTime
+            through > erasure.through
+                || remaining.cells != stored.cells
+                || view.definition.order_by == OrderBy::WriteTime
         }
-        ViewKind::Aggregate(_) => remaining.cells != stored.cells && !erasure.is_inherited,
+        ViewKind::Aggregate(_) => remaining.cells != stored.cells && !erasure.is_inherited(),
         ViewKind::Stream(_) => false,
     };
     if is_news {
-        let version = CellVersion { event_time: erasure.through, ..record.version() };
+        let version = CellVersion { event_time: through, ..record.version() };
         records.push(encode_erasure_notice(version, key.key, view)?);
     }
     Ok(records)

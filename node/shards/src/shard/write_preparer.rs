@@ -202,8 +202,8 @@ impl PrepareTask {
             for list in view.lists_of_keys() {
                 probes.extend(rows.iter().map(|row| (list, row.hash.with_row_set(list))));
             }
-            if let Some(owner) = view.list_of_owners() {
-                let keys = rows.iter().map(|row| view.entity.shard_key(row.key.as_bytes()));
+            if let Some(owner) = view.local_list_of_owners() {
+                let keys = rows.iter().map(|row| view.owner_key(row.key.as_bytes()));
                 probes.extend(keys.map(|key| (owner, key.hash().with_row_set(owner))));
             }
         }

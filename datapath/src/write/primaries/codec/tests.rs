@@ -222,6 +222,7 @@ fn responses_round_trip() {
             accepted: 3,
             superseded: 1,
             expired: 1,
+            erased: 0,
             superseded_by: Some(EventTime::saturating(7)),
             rejected: vec![rejection],
         },

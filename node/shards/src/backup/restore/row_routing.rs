@@ -2,6 +2,7 @@
 //!
 //! This cluster may have another number of shards than the backup, and its regions have other ids.
 
+use crate::erasure::ListEntries;
 use bytes::{Bytes, BytesMut};
 use datapath::write::{
     primaries::rpc::shard_of,
@@ -10,6 +11,7 @@ use datapath::write::{
 };
 use proto::{
     codec::DecodeError,
+    erasure::{Erasure, KeyDigest},
     id::{Position, ProjectId, RegionId},
     key::EntityKey,
     record::{RecordView, encode, seal},
@@ -25,7 +27,9 @@ pub(super) struct RoutedRows {
     pub(super) own_region: Vec<(ProjectId, RoutedRow)>,
     /// Unchanged records for regions that hold views that this one does not.
     pub(super) other_regions: BTreeMap<RegionId, BytesMut>,
-    /// The number of rows whose views were removed while the backup was taken.
+    /// The copies of erasures for this cluster's shards. They replace the copies in the backup.
+    pub(super) erasure_copies: ListEntries,
+    /// The number of those copies, and of rows whose views were removed while the backup was taken.
     pub(super) skipped: u64,
 }
 
@@ -48,6 +52,16 @@ pub(super) fn route_rows(
             rows.skipped += 1;
             continue;
         };
+        if view.is_erasure_list()
+            && let Some(digest) = KeyDigest::from_bytes(record.key())
+        {
+            if digest.is_copy() {
+                rows.skipped += 1;
+                continue;
+            }
+            let erasure = Erasure::from_record(&record, view.newest_schema())?;
+            rows.erasure_copies.add_copies(view.row_set, digest, erasure, catalog);
+        }
         let is_local = view.regions.contains(&own_region_id);
         if let Some(region) = view.regions.first().filter(|_| !is_local) {
             let records = rows.other_regions.entry(*region).or_default();

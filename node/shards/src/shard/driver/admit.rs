@@ -5,7 +5,7 @@ use super::{PendingPart, PendingPiece, ShardDriver, effects::max_clock_lead};
 use crate::shard::{
     event::PartWriteRequest,
     pieces::{PartPieces, fingerprint},
-    prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare, would_redate_row_before},
+    prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
     write_preparer::{PreparedWrite, PrimaryRows, appends_to_stream, locate_rows},
 };
 use datapath::write::writer::{
@@ -13,13 +13,12 @@ use datapath::write::writer::{
 };
 use proto::{
     hlc::{Hlc, HybridClock},
-    id::{Incarnation, RegionId, ShardId, StreamKey},
+    id::{Incarnation, ShardId},
     injected_bug::InjectedBug,
     reason::{CallerAction, ErrorReason, RequestError},
     request::{RequestFingerprint, RequestId, RequestPartNumber},
     schema::SchemaProvider,
 };
-use registry::state::ALL_REGIONS;
 use replication::{
     FencingToken, ReplicaEvent, ReplicaProtocol,
     write::{ReplyId, ShardWrite, ShardWriteError, WriteOutcome},
@@ -121,7 +120,6 @@ impl ShardDriver {
                 retry_after: Some(RETRY_AFTER),
             });
         }
-        self.check_erasures_are_known(part)?;
         let rows = || part.rows.iter().map(|row| (row.row_set, row.hash.with_row_set(row.row_set)));
         let own_disk_check = if self.fills_new_generation(write) {
             self.writer.store().check_room_for_generation()
@@ -185,58 +183,6 @@ impl ShardDriver {
             self.catalog.view(row.row_set).is_some_and(|view| {
                 view.feed().is_some() || view.is_stream() && (is_build || !row.content.is_event())
             })
-        })
-    }
-
-    /// Lets old rows that would get a new date wait while the shard may lack an erasure. It need not know the most recent
-    /// erasures, because those are dated ahead, and so cover the new date too.
-    fn check_erasures_are_known(&self, part: &WritePart) -> Result<(), Refusal> {
-        let lead = self.catalog.erasure_lead();
-        let horizon = Hlc::from_micros(self.now.wall_micros).event_time().minus(lead);
-        let Some(replica) = self.replicas.get(&part.shard) else {
-            return Ok(());
-        };
-        if !would_redate_row_before(&part.rows, horizon, &self.catalog) {
-            return Ok(());
-        }
-        let statuses = self.status_table.read();
-        let is_cut_off = |region: RegionId| {
-            let heard_at =
-                statuses.get(part.shard).and_then(|status| status.origin_complete_as_of(region));
-            let silence = heard_at
-                .map(|at| Duration::from_micros(self.now.monotonic_micros().saturating_sub(at.0)));
-            // After a restart, only the log knows how far the other region's erasures have arrived.
-            let stored = self.writer.store().applied_watermark(
-                part.shard,
-                StreamKey { origin: region, residency: ALL_REGIONS },
-            );
-            silence.is_none_or(|silence| silence > self.catalog.max_future())
-                && stored.is_none_or(|stored| stored.closed.max(stored.hlc).event_time() < horizon)
-        };
-        let mut others = self
-            .catalog
-            .registry()
-            .regions
-            .values()
-            .filter(|region| region.id != self.host.region && region.state.accepts_writes());
-        let cause =
-            if self.status_table.may_have_lost_erasures(part.shard, replica.fence().incarnation) {
-                "the shard has lost data, and is restoring its erasures".to_owned()
-            } else if let Some(region) = others.find(|region| is_cut_off(region.id)) {
-                format!(
-                    "the erasures of region {} have not arrived here for longer than max_future",
-                    region.settings.name
-                )
-            } else {
-                return Ok(());
-            };
-        let message = format!(
-            "{cause}; old rows that would be stored with their arrival time are refused for now, \
-             because they could bring an erased person back; try again later"
-        );
-        Err(Refusal {
-            error: RequestError::new(ErrorReason::NotReady, message),
-            retry_after: Some(RETRY_AFTER),
         })
     }
 

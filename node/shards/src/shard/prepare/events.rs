@@ -8,13 +8,14 @@ use super::{
     damaged, decode_stored_row, encode_row, find_view, new_version, stream, too_large,
     without_erased, wrong_kind,
 };
-use crate::event_stream::KEY_WAS_DELETED;
+use crate::event_stream::{KEY_IS_BLOCKED, KEY_WAS_DELETED};
 use aggregate::{
     Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events,
     limits::SMALL_PARTIAL_BYTES,
 };
 use datapath::write::writer::{EventOrigin, WriteRow};
 use proto::{
+    erasure::Erasure,
     merge::merge,
     reason::{ErrorReason, RequestError},
     record::RecordKind,
@@ -192,6 +193,10 @@ fn change_key(
     let mut change = KeyChange::without_records(outcome);
     let overlay_view = find_view(aggregate.stored.overlay, context.catalog)?;
     let erasure = context.find_erasure(view, first.key.as_bytes(), current_rows)?;
+    if erasure.is_some_and(Erasure::blocks_writes) {
+        // This tells the follower which events to report to their writers as erased.
+        return Ok(reject_all(writes, &RequestError::new(KEY_IS_BLOCKED, "the key is erased")));
+    }
     let decode = |record: StoredRecord, view: &CatalogView| {
         let Some(bytes) = record? else { return Ok(Row::default()) };
         let row = decode_stored_row(&bytes, view)?;
@@ -219,7 +224,7 @@ fn change_key(
     };
     // New totals must record that they began after the erasure, as they would after a tombstone.
     let erased_base =
-        erasure.filter(|erasure| !erasure.is_inherited || base.is_empty()).map(|erasure| {
+        erasure.filter(|erasure| !erasure.is_inherited() || base.is_empty()).map(|erasure| {
             let deletion = CellVersion { event_time: erasure.through, ..update_context.version };
             Row { deletion: base.deletion.max(Some(deletion)), ..base.clone() }
         });
