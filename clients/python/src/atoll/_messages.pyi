@@ -2280,7 +2280,7 @@ class ListSourcesResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., sources: _Optional[_Iterable[_Union[SourceStatus, _Mapping]]] = ...) -> None: ...
 
 class SourceStatus(_message.Message):
-    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems", "last_refusal", "superseded", "expired", "newest_event_age_seconds", "recent_refusals")
+    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems", "last_refusal", "superseded", "expired", "newest_event_age_seconds", "recent_refusals", "silent_nodes", "dead_letter_topic")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -2302,6 +2302,8 @@ class SourceStatus(_message.Message):
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     NEWEST_EVENT_AGE_SECONDS_FIELD_NUMBER: _ClassVar[int]
     RECENT_REFUSALS_FIELD_NUMBER: _ClassVar[int]
+    SILENT_NODES_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     topic: str
@@ -2323,7 +2325,9 @@ class SourceStatus(_message.Message):
     expired: int
     newest_event_age_seconds: float
     recent_refusals: _containers.RepeatedCompositeFieldContainer[SourceProblem]
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., last_refusal: _Optional[_Union[SourceProblem, _Mapping]] = ..., superseded: _Optional[int] = ..., expired: _Optional[int] = ..., newest_event_age_seconds: _Optional[float] = ..., recent_refusals: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ...) -> None: ...
+    silent_nodes: _containers.RepeatedScalarFieldContainer[str]
+    dead_letter_topic: str
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., last_refusal: _Optional[_Union[SourceProblem, _Mapping]] = ..., superseded: _Optional[int] = ..., expired: _Optional[int] = ..., newest_event_age_seconds: _Optional[float] = ..., recent_refusals: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., dead_letter_topic: _Optional[str] = ...) -> None: ...
 
 class SourceProblem(_message.Message):
     __slots__ = ("node", "partition", "offset", "message")
