@@ -22,7 +22,7 @@ use registry::{
     Catalog,
     aggregation::{EventField, EventsStart},
     catalog::CatalogView,
-    source::{Source, ViewSourceDefinition},
+    source::{Source, SourceStart, ViewSourceDefinition},
     state::Feature,
 };
 use replication::PrimaryId;
@@ -67,6 +67,22 @@ impl SourceReadPlan {
     /// Whether the records are events. A source never feeds both events and rows.
     pub fn has_events(&self) -> bool {
         self.views.iter().any(|view| view.events_since.is_some())
+    }
+
+    /// Whether the source must not be read, because the registry does not say yet where it begins.
+    pub fn awaits_first_offsets(&self, catalog: &Catalog) -> bool {
+        self.source.lacks_first_offsets() && catalog.registry().has_safe_defaults()
+    }
+
+    /// The timestamp before which records are skipped. Only a replay of rows can reach back beyond
+    /// the source's start.
+    pub fn earliest_millis(&self, state: &SourceState) -> u64 {
+        let start_millis = match self.source.settings.start {
+            SourceStart::Earliest | SourceStart::Latest => 0,
+            SourceStart::At(_) => self.source.start_millis().unwrap_or(0),
+        };
+        let replay = state.replay.filter(|_| !self.has_events());
+        replay.map_or(start_millis, |replay| replay.from_millis.min(start_millis))
     }
 
     /// Whether the source must not be read, because one of its streams does not know yet which

@@ -11,6 +11,8 @@ mod batch;
 mod connector;
 mod decoder;
 mod delayed_deletions;
+mod first_offsets;
+mod losses;
 mod mapping_check;
 mod metrics;
 mod operator;
@@ -29,8 +31,10 @@ mod simulation;
 use assignment::plan_sources;
 use async_trait::async_trait;
 pub use connector::SourceConnector;
+use datapath::error::ApiError;
+pub use losses::FoundLosses;
 pub use mapping_check::check_mappings;
-use metadata::group::MetadataGroup;
+use metadata::{group::MetadataGroup, registry_client::RegistryClient};
 pub use metrics::SourceMetrics;
 pub use operator::SourceOperator;
 pub use progress::SourceProgressTable;
@@ -40,7 +44,7 @@ use raft::{
     placement::{Placement, PlacementCommand, source::SourceCommand},
 };
 pub use reader::{MAX_IN_FLIGHT_KIB, ReaderEnvironment};
-use registry::Catalog;
+use registry::{Catalog, RegistryRequest, source::positions::TopicFact};
 use replication::PrimaryId;
 use runtime::{
     Jobs,
@@ -76,6 +80,30 @@ impl PlacementProposer for MetadataGroup<Placement> {
     }
 }
 
+/// Stores facts about the topics of sources in the registry.
+#[async_trait]
+pub trait FactRecorder: Send + Sync {
+    async fn record(
+        &self,
+        source: SourceId,
+        topic_id: String,
+        fact: TopicFact,
+    ) -> Result<(), ApiError>;
+}
+
+#[async_trait]
+impl FactRecorder for RegistryClient {
+    async fn record(
+        &self,
+        source: SourceId,
+        topic_id: String,
+        fact: TopicFact,
+    ) -> Result<(), ApiError> {
+        let request = RegistryRequest::RecordTopicFact { source, topic_id, fact };
+        self.change("atoll", None, request).await.map(drop)
+    }
+}
+
 /// Reads the sources of this node's region.
 pub struct IngestService {
     pub region: RegionId,
@@ -85,6 +113,7 @@ pub struct IngestService {
     pub placements: watch::Receiver<Arc<Placement>>,
     /// Changes that state.
     pub proposer: Arc<dyn PlacementProposer>,
+    pub facts: Arc<dyn FactRecorder>,
     pub connector: SourceConnector,
     pub environment: Arc<ReaderEnvironment>,
     pub table: SourceProgressTable,

@@ -12,7 +12,8 @@ use proto::{
     id::{RowSetId, SourceId, SourcePartition},
     time::EventTime,
 };
-use raft::placement::source::{CheckpointUpdate, SourceCheckpoint};
+use raft::placement::source::{CheckpointUpdate, ReadMark, SourceCheckpoint};
+use registry::source::positions::kafka_offset;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -79,8 +80,6 @@ pub struct SourceProgress {
     rate: Mutex<RecordRate>,
     /// Why the source as a whole cannot be read.
     error: Mutex<Option<SourceError>>,
-    /// The last records that Kafka lost before they were read. Shown until the node restarts.
-    gap: Mutex<Option<PartitionProblem>>,
     /// The newest comes last.
     refusals: Mutex<Vec<RefusedRecord>>,
     observations: Mutex<SourceObservations>,
@@ -128,8 +127,10 @@ struct PartitionProgress {
     assignment: PartitionAssignment,
     /// How many partitions the topic had when this one was first read.
     known_partitions: u32,
-    /// The offset up to which every record is durable. `None` until the reader knows its start.
+    /// The position up to which every record is durable. `None` until the reader knows its start.
+    /// The ends below are Kafka's own offsets.
     next_offset: Option<u64>,
+    read_mark: Option<ReadMark>,
     is_saved: bool,
     /// The end of the partition, as last seen.
     end_offset: Option<u64>,
@@ -254,6 +255,7 @@ impl SourceProgress {
                 assignment: assignment.clone(),
                 known_partitions: known_partitions(*partition),
                 next_offset: None,
+                read_mark: None,
                 is_saved: true,
                 end_offset: None,
                 is_at_end: false,
@@ -322,7 +324,7 @@ impl SourceProgress {
         self.update(partition, assignment, |progress| {
             progress.is_saved = false;
             progress.next_offset = Some(next_offset);
-            progress.ends.pass(next_offset);
+            progress.ends.pass(kafka_offset(next_offset));
             progress.writes_since_millis = None;
             progress.behind_since_millis = None;
             progress.problem = None;
@@ -331,6 +333,42 @@ impl SourceProgress {
         for result in results {
             *counts.entry(*result).or_default() += 1;
         }
+    }
+
+    /// Records where a reader has found that Kafka lost records.
+    pub fn stop_at(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        next_offset: u64,
+    ) {
+        self.forget_ends(partition, assignment);
+        self.update(partition, assignment, |progress| {
+            progress.is_saved = false;
+            progress.next_offset = Some(next_offset);
+            progress.is_at_end = false;
+        });
+    }
+
+    /// Forgets which offsets are written and awaited. After a truncation, they mean other records.
+    pub fn forget_ends(&self, partition: SourcePartition, assignment: &PartitionAssignment) {
+        self.update(partition, assignment, |progress| {
+            progress.ends.awaited.clear();
+            progress.ends.written = None;
+        });
+    }
+
+    pub fn set_read_mark(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        mark: Option<ReadMark>,
+    ) {
+        self.update(partition, assignment, |progress| progress.read_mark = mark);
+    }
+
+    pub fn read_mark(&self, partition: SourcePartition) -> Option<ReadMark> {
+        self.partitions.lock().get(&partition)?.read_mark
     }
 
     /// Adds the rows and the newest event of a batch, and replaces what the decoder knows.
@@ -364,11 +402,6 @@ impl SourceProgress {
         is_new
     }
 
-    /// Records that Kafka no longer had records that were not read.
-    pub fn report_gap(&self, gap: PartitionProblem) {
-        *self.gap.lock() = Some(gap);
-    }
-
     /// Records a record that went to the dead-letter topic.
     pub fn report_refusal(&self, refusal: RefusedRecord) {
         let mut refusals = self.refusals.lock();
@@ -382,7 +415,7 @@ impl SourceProgress {
     /// that arrived during the pause, so it must not count as reached.
     pub fn pause(&self) {
         for progress in self.partitions.lock().values_mut() {
-            progress.reached_end = progress.reached_end.or(progress.next_offset);
+            progress.reached_end = progress.reached_end.or(progress.next_offset.map(kafka_offset));
         }
     }
 
@@ -478,7 +511,7 @@ impl SourceProgress {
         let partitions = self.partitions.lock();
         let offsets = partitions.iter().filter_map(|(number, progress)| {
             let reached_end = progress.reached_end.filter(|_| progress.is_at_end);
-            Some((*number, progress.next_offset?.max(reached_end.unwrap_or(0))))
+            Some((*number, kafka_offset(progress.next_offset?).max(reached_end.unwrap_or(0))))
         });
         offsets.collect()
     }
@@ -502,7 +535,7 @@ impl SourceProgress {
                         seen_features: observations.seen_features.clone(),
                         whole_rows: observations.whole_rows.clone(),
                         events: events.clone(),
-                        read_mark: None,
+                        read_mark: progress.read_mark,
                     },
                 })
             },
@@ -535,7 +568,6 @@ impl SourceProgress {
             problems: partitions
                 .iter()
                 .filter_map(|(number, progress)| progress.find_problem(*number, now_millis))
-                .chain(self.gap.lock().clone())
                 .collect(),
             refusals: self.refusals.lock().clone(),
         }
@@ -549,7 +581,7 @@ impl PartitionProgress {
         if self.is_at_end && self.behind_since_millis.is_none() {
             return Some(uncommitted);
         }
-        Some(self.end_offset?.saturating_sub(self.next_offset?) + uncommitted)
+        Some(self.end_offset?.saturating_sub(kafka_offset(self.next_offset?)) + uncommitted)
     }
 
     fn find_problem(

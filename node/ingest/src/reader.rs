@@ -4,6 +4,8 @@
 //! A reader handles one batch at a time, so that the rows of a key are written in the order of their
 //! records. It retries transient failures indefinitely, and never skips a record.
 
+mod fetch;
+
 use super::{
     assignment::{PartitionAssignment, SourceReadPlan, StartPosition, plan_source},
     batch::{
@@ -12,11 +14,12 @@ use super::{
     },
     decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
     delayed_deletions::{DelayedDeletions, DeletionExchange},
+    losses::describe_loss,
     progress::{PartitionProblem, REPORTED_REFUSALS, RefusedRecord, SourceProgress},
 };
 use crate::topic::{
-    DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic, SourceTopicError,
-    TopicPass, TopicRecord,
+    DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic, TopicPass,
+    TopicRecord,
 };
 use bytes::Bytes;
 use datapath::{
@@ -31,6 +34,7 @@ use datapath::{
         },
     },
 };
+use fetch::FetchError;
 use proto::{
     environment::{Clock, Entropy},
     id::{Revision, SourceId, SourcePartition},
@@ -40,7 +44,11 @@ use proto::{
     row::EventWriter,
     time::EventTime,
 };
-use registry::Catalog;
+use raft::placement::source::ReadMark;
+use registry::{
+    Catalog,
+    source::positions::{PartitionLosses, kafka_offset},
+};
 use runtime::BlockingExecutor;
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
@@ -65,6 +73,9 @@ const COLLECT_MICROS: u64 = 1_000_000;
 /// How many times an unknown schema is requested, since the schema registry's replicas may lag.
 /// Further unknown schemas of the batch are requested once.
 const SCHEMA_ATTEMPTS: usize = 5;
+/// How many times a reader must find a loss until it stops the source. This node may hear that the
+/// source was resumed before it hears that the loss was accepted.
+const LOSS_ATTEMPTS: usize = 3;
 
 /// What all readers of a node share.
 pub struct ReaderEnvironment {
@@ -95,6 +106,14 @@ pub struct PartitionReader {
     pub partition: SourcePartition,
     pub assignment: PartitionAssignment,
     pub start: StartPosition,
+    /// Whether an earlier reader may have written records after `start`.
+    pub may_repeat_records: bool,
+    /// How far the earlier readers have come.
+    pub start_mark: Option<ReadMark>,
+    /// The losses of records that an operator has accepted.
+    pub losses: PartitionLosses,
+    /// Records with an earlier timestamp are skipped.
+    pub earliest_millis: u64,
     /// Rejected records before this offset do not count towards the limit.
     pub error_limit_start_offset: u64,
 }
@@ -106,8 +125,8 @@ pub enum ReaderExit {
     Stopped,
     /// Another node reads the partition now.
     Fenced,
-    /// Too many successive records cannot be used. The source must stop.
-    TooManyRejections { reason: String },
+    /// Too many successive records cannot be used, or Kafka has lost records.
+    SourceMustStop { reason: String },
 }
 
 /// The next record to read.
@@ -118,6 +137,12 @@ struct ReadPosition {
     /// Whether the stream has reported the end of the partition, and no record since.
     is_at_end: bool,
     delayed: DelayedDeletions,
+    /// An earlier reader may have written the records before this position. Their rows would
+    /// supersede themselves, which says nothing about the topic.
+    repeats_before: u64,
+    mark: Option<ReadMark>,
+    /// The epoch of a new leader, until it is known that this leader has truncated nothing.
+    unchecked_epoch: Option<i32>,
     /// The monotonic time until which events are collected.
     next_write_micros: u64,
 }
@@ -141,6 +166,11 @@ impl ReadPosition {
             StartPosition::Beginning | StartPosition::Time { .. } => 0,
         }
     }
+
+    /// The position of the first record that is not written.
+    fn checkpoint(&self) -> u64 {
+        self.next_offset().min(self.delayed.first_offset().unwrap_or(u64::MAX))
+    }
 }
 
 impl PartitionReader {
@@ -159,15 +189,23 @@ impl PartitionReader {
             stream: None,
             is_at_end: false,
             delayed: DelayedDeletions::default(),
+            repeats_before: if self.may_repeat_records { u64::MAX } else { 0 },
+            mark: self.start_mark,
+            unchecked_epoch: None,
             next_write_micros: 0,
         };
         let mut rejections = ConsecutiveRejections::default();
         let mut checked_revision = None;
+        self.progress.forget_ends(self.partition, &self.assignment);
         loop {
-            let mut batch = tokio::select! {
+            let read = tokio::select! {
                 biased;
                 () = &mut stopped => return ReaderExit::Stopped,
-                batch = self.read_batch(&mut position) => batch,
+                read = self.read_batch(&mut position) => read,
+            };
+            let mut batch = match read {
+                Ok(batch) => batch,
+                Err(end) => return end,
             };
             if !self.is_plan_current(&mut checked_revision) {
                 // Until the supervisor has the new plan, it would start this reader again.
@@ -237,14 +275,17 @@ impl PartitionReader {
     }
 
     /// Reads and decodes the next records, or waits until a delayed deletion is due. Repeats what fails.
-    async fn read_batch(&self, position: &mut ReadPosition) -> PendingBatch {
+    async fn read_batch(&self, position: &mut ReadPosition) -> Result<PendingBatch, ReaderExit> {
         let now = || self.environment.clock.now().monotonic_micros();
+        let mut loss_attempts = 0;
         let mut records = loop {
             let deadline = position.delayed.deadline_micros();
             if let Some(stream) =
                 position.stream.as_ref().filter(|_| position.is_at_end && deadline.is_none())
             {
-                self.progress.reach_end(self.partition, &self.assignment, stream.position());
+                let end_offset = stream.position();
+                self.skip_to_end(position, end_offset);
+                self.progress.reach_end(self.partition, &self.assignment, end_offset);
             }
             // Opening a stream must not be interrupted.
             let read = match deadline.filter(|_| position.stream.is_some()) {
@@ -264,7 +305,19 @@ impl PartitionReader {
                 Ok(Err(error)) => {
                     position.stream = None;
                     position.is_at_end = false;
-                    self.report_and_back_off(position.next_offset(), &error.0).await;
+                    let message = match error {
+                        FetchError::NewLeader => continue,
+                        FetchError::Topic(error) => error.0,
+                        FetchError::Loss(loss) => {
+                            let reason = describe_loss(self.partition, loss);
+                            loss_attempts += 1;
+                            if loss_attempts == LOSS_ATTEMPTS {
+                                return Err(ReaderExit::SourceMustStop { reason });
+                            }
+                            reason
+                        }
+                    };
+                    self.report_and_back_off(position.next_offset(), &message).await;
                 }
                 Err(_) => break Vec::new(),
             }
@@ -282,7 +335,7 @@ impl PartitionReader {
             .iter()
             .map(|change| &change.row.row)
             .filter(|row| row.content.cells().is_some());
-        PendingBatch {
+        Ok(PendingBatch {
             newest_event: rows.filter_map(|row| row.event_time).max(),
             deletions: if self.environment.injected_bug.has(InjectedBug::DeletionNotDelayed) {
                 DeletionExchange::default()
@@ -293,7 +346,7 @@ impl PartitionReader {
             offset,
             decoded,
             records,
-        }
+        })
     }
 
     /// Adds further records to a batch, until it is full or all readers of the source write.
@@ -327,26 +380,12 @@ impl PartitionReader {
             - (clock.wall_micros + phase) % COLLECT_MICROS;
     }
 
-    async fn read(
-        &self,
-        position: &mut ReadPosition,
-    ) -> Result<Vec<TopicRecord>, SourceTopicError> {
-        if position.stream.is_none() {
-            let offset = self.find_offset(position.offset).await?;
-            position.offset = StartPosition::Offset(offset);
-            self.advance(position, &[]);
-            position.stream = Some(self.topic.read(self.partition, offset).await?);
-        }
-        let stream = position.stream.as_mut();
-        stream.expect("the stream was just opened").next().await
-    }
-
     /// Reads the first records of a batch. After a pause, they may be those of a new topic of the same name, whose
     /// reader will count them again.
     async fn read_first(
         &self,
         position: &mut ReadPosition,
-    ) -> Result<Vec<TopicRecord>, SourceTopicError> {
+    ) -> Result<Vec<TopicRecord>, FetchError> {
         let records = self.read(position).await?;
         let has_paused = || {
             self.environment.clock.now().monotonic_micros()
@@ -356,45 +395,6 @@ impl PartitionReader {
             self.check_same_topic().await?;
         }
         Ok(records)
-    }
-
-    /// If this fails, nothing is missing: the next reader starts at the beginning of the new topic.
-    async fn check_same_topic(&self) -> Result<(), SourceTopicError> {
-        if self.topic.describe().await?.identity != self.assignment.topic {
-            return Err(SourceTopicError("the topic was deleted and created again".into()));
-        }
-        Ok(())
-    }
-
-    /// Finds the offset at which to start. Kafka may have deleted records before they were read.
-    async fn find_offset(&self, start: StartPosition) -> Result<u64, SourceTopicError> {
-        let offsets = self.topic.offsets(self.partition).await?;
-        Ok(match start {
-            StartPosition::Offset(offset) if (offsets.start..=offsets.end).contains(&offset) => {
-                offset
-            }
-            // Beyond the end, other records have taken the place of those that were read.
-            StartPosition::Offset(offset) => {
-                self.check_same_topic().await?;
-                let message = format!(
-                    "the topic no longer has this offset, because its retention is too short or it lost data; \
-                     reading continued at offset {}; load the missing rows with `atoll load`",
-                    offsets.start
-                );
-                tracing::error!(source = %self.plan.source.name, partition = %self.partition, offset, "{message}");
-                self.progress.report_gap(PartitionProblem {
-                    partition: self.partition,
-                    offset,
-                    message,
-                });
-                offsets.start
-            }
-            StartPosition::Beginning => offsets.start,
-            StartPosition::Time { millis, latest_offset } => {
-                let offset = self.topic.offset_at(self.partition, millis).await?;
-                offset.min(latest_offset.unwrap_or(u64::MAX))
-            }
-        })
     }
 
     /// Sends the dead letters of a batch whose rows are written, and advances the checkpoint.
@@ -431,7 +431,17 @@ impl PartitionReader {
         let next_offset =
             records[..processed_count].last().map_or(batch.offset, |last| last.offset + 1);
         position.offset = StartPosition::Offset(next_offset);
-        self.progress.observe(&self.decoder, batch.unserved, batch.newest_event);
+        if let Some(mark) = &mut position.mark
+            && let Some(last) = records[..processed_count].last()
+        {
+            let now_millis = self.environment.clock.now().wall_millis();
+            mark.written_millis = last.millis().map(|millis| millis.min(now_millis));
+        }
+        let mut unserved = batch.unserved;
+        if batch.offset < position.repeats_before {
+            unserved.superseded = 0;
+        }
+        self.progress.observe(&self.decoder, unserved, batch.newest_event);
         let results = results.into_iter().enumerate().filter(|(index, _)| is_processed(*index));
         self.advance(position, &results.map(|(_, result)| result).collect::<Vec<_>>());
         if stop_before.is_none() {
@@ -439,11 +449,11 @@ impl PartitionReader {
         }
         let last_refusal = decoded.refusals.values().next_back();
         let cause = last_refusal.map_or("", |refusal| &refusal.error.message);
-        Err(ReaderExit::TooManyRejections {
+        Err(ReaderExit::SourceMustStop {
             reason: format!(
                 "{MAX_CONSECUTIVE_REJECTIONS} successive records of partition {} cannot be used, up to offset {}: {cause}",
                 self.partition,
-                records[records.len() - 1].offset
+                kafka_offset(records[records.len() - 1].offset)
             ),
         })
     }
@@ -658,7 +668,7 @@ impl PartitionReader {
                 refused_at_millis: self.environment.clock.now().wall_millis(),
                 record: PartitionProblem {
                     partition: self.partition,
-                    offset: letter.record.offset,
+                    offset: kafka_offset(letter.record.offset),
                     message: letter.error.message.clone(),
                 },
             });
@@ -667,9 +677,15 @@ impl PartitionReader {
 
     /// Moves the checkpoint to the first record that is not written.
     fn advance(&self, position: &ReadPosition, results: &[RecordResult]) {
-        let next_offset =
-            position.next_offset().min(position.delayed.first_offset().unwrap_or(u64::MAX));
-        self.progress.advance(self.partition, &self.assignment, next_offset, results);
+        self.publish_mark(position);
+        self.progress.advance(self.partition, &self.assignment, position.checkpoint(), results);
+    }
+
+    /// Adds the mark to the next checkpoint, if all nodes can read it.
+    fn publish_mark(&self, position: &ReadPosition) {
+        if self.environment.catalogs.borrow().registry().has_safe_defaults() {
+            self.progress.set_read_mark(self.partition, &self.assignment, position.mark);
+        }
     }
 
     /// Reports why the partition makes no progress, and waits.
@@ -678,7 +694,8 @@ impl PartitionReader {
         sleep(RETRY_BACKOFF).await;
     }
 
-    fn report(&self, offset: u64, message: &str) {
+    fn report(&self, position: u64, message: &str) {
+        let offset = kafka_offset(position);
         let problem =
             PartitionProblem { partition: self.partition, offset, message: message.to_owned() };
         if self.progress.report_problem(&self.assignment, problem) {
@@ -704,8 +721,7 @@ fn request_class(records: &[TopicRecord], now_millis: u64) -> RequestClass {
 
 /// The timestamp of the first record in milliseconds since 1970, if it has one.
 fn first_timestamp(records: &[TopicRecord]) -> Option<u64> {
-    let timestamp = records.first()?.timestamp_millis?;
-    u64::try_from(timestamp).ok()
+    records.first()?.millis()
 }
 
 #[cfg(test)]

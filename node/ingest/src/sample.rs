@@ -3,6 +3,7 @@
 use crate::topic::{SourceTopic, SourceTopicError, TopicRecord};
 use proto::id::SourcePartition;
 use raft::placement::source::SourceState;
+use registry::source::positions::kafka_offset;
 use std::{cmp::Reverse, ops::Range, time::Duration};
 use tokio::time::timeout;
 
@@ -27,7 +28,7 @@ pub async fn read_sample(
             let checkpoint = state.checkpoints.get(&partition);
             let checkpoint =
                 checkpoint.filter(|checkpoint| checkpoint.topic == description.identity);
-            let next = checkpoint.map_or(0, |checkpoint| checkpoint.next_offset);
+            let next = checkpoint.map_or(0, |checkpoint| kafka_offset(checkpoint.next_offset));
             unwritten.push((partition, next.max(offsets.start)..offsets.end));
         }
         unwritten.sort_by_key(|(_, offsets)| Reverse(offsets.end.saturating_sub(offsets.start)));

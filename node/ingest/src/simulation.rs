@@ -8,23 +8,28 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod region;
+mod topic_changes;
 
-use super::{IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
+use super::{FactRecorder, IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
 use crate::topic::{MemoryTopics, SourceTopicError, TopicRecord};
 use anyhow::bail;
 use datapath::{
     admission::{AdmissionController, RejectionMetrics},
+    error::ApiError,
     write::writer::RowChange,
 };
 use kafka::{BrokerConfig, settings::KafkaSettings};
 use proto::{
     environment::{Clock, ClockReading},
-    id::{FeatureId, NodeId, ProcessRunId, RegionId, RowSetId, SourcePartition},
+    id::{FeatureId, NodeId, ProcessRunId, RegionId, RowSetId, SourceId, SourcePartition},
     key::EntityKey,
     row::CellValue,
 };
 use region::{InjectedError, NODES, SimulatedProposer, SimulatedRegion, SimulatedWriter};
-use registry::{Catalog, region::KafkaConfig, testing::catalog_with};
+use registry::{
+    Catalog, RegistryCommand, RegistryRequest, region::KafkaConfig, source::positions::TopicFact,
+    testing::catalog_with,
+};
 use replication::PrimaryId;
 use runtime::{BlockingExecutor, workers::Workers};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -100,11 +105,36 @@ impl Clock for PausedClock {
     }
 }
 
+/// The registry, whose changes reach all nodes at once.
+#[async_trait::async_trait]
+impl FactRecorder for watch::Sender<Arc<Catalog>> {
+    async fn record(
+        &self,
+        source: SourceId,
+        topic_id: String,
+        fact: TopicFact,
+    ) -> Result<(), ApiError> {
+        self.send_modify(|catalog| {
+            let mut registry = catalog.registry().clone();
+            let request = RegistryRequest::RecordTopicFact { source, topic_id, fact };
+            let author = String::new();
+            registry.apply(RegistryCommand {
+                author,
+                at_millis: 0,
+                idempotency_key: None,
+                request,
+            });
+            *catalog = Arc::new(Catalog::from_registry(&Arc::new(registry), catalog));
+        });
+        Ok(())
+    }
+}
+
 /// Starts the readers of one node, and returns their progress.
 fn start_node(
     region: &Arc<SimulatedRegion>,
     node: usize,
-    catalogs: &watch::Receiver<Arc<Catalog>>,
+    catalogs: &watch::Sender<Arc<Catalog>>,
     topics: &MemoryTopics,
     workers: &Workers,
 ) -> SourceProgressTable {
@@ -115,7 +145,7 @@ fn start_node(
         violations: Arc::default(),
         writer: Arc::new(SimulatedWriter { region: Arc::clone(region), node }),
         admission: AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default()),
-        catalogs: catalogs.clone(),
+        catalogs: catalogs.subscribe(),
         clock,
         entropy: Arc::clone(region) as _,
         executor: BlockingExecutor::Inline,
@@ -126,11 +156,12 @@ fn start_node(
         own_id: PrimaryId { node: NodeId(node as u64), process_run: ProcessRunId(1) },
         placements: region.placements(node),
         proposer: Arc::new(SimulatedProposer { region: Arc::clone(region), node }),
+        facts: Arc::new(catalogs.clone()),
         connector: SourceConnector {
             region: RegionId(1),
             settings: Arc::new(NoKafka),
             topics: Arc::new(topics.clone()),
-            catalogs: catalogs.clone(),
+            catalogs: catalogs.subscribe(),
             clock: Arc::clone(&environment.clock),
             dead_letter_retention: kafka::retention::TopicRetention::from_millis(0),
         },
@@ -196,7 +227,7 @@ fn simulate(seed: u64, error: Option<InjectedError>) -> Result<(), String> {
     runtime.block_on(async {
         let topics = MemoryTopics::with_batches_of(BATCH_RECORDS);
         topics.create("activity", PARTITIONS);
-        let (_sender, catalogs) = watch::channel(Arc::new(catalog_with(&["eu"], DEFINITIONS)));
+        let catalogs = watch::Sender::new(Arc::new(catalog_with(&["eu"], DEFINITIONS)));
         let catalog = Arc::clone(&catalogs.borrow());
         let source = *catalog.registry().sources.keys().next().unwrap();
         let region = SimulatedRegion::start(seed, error);
@@ -250,11 +281,15 @@ impl QuietRegion {
     fn start() -> Self {
         let topics = MemoryTopics::default();
         topics.create("activity", 1);
-        let (catalogs, receiver) = watch::channel(Arc::new(catalog_with(&["eu"], DEFINITIONS)));
+        Self::start_with(topics, catalog_with(&["eu"], DEFINITIONS))
+    }
+
+    fn start_with(topics: MemoryTopics, catalog: Catalog) -> Self {
+        let catalogs = watch::Sender::new(Arc::new(catalog));
         let region = SimulatedRegion::start(0, None);
         let workers = Workers::default();
         Self {
-            table: start_node(&region, 0, &receiver, &topics, &workers),
+            table: start_node(&region, 0, &catalogs, &topics, &workers),
             region,
             topics,
             catalogs,

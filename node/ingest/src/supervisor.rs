@@ -13,10 +13,13 @@ use super::{
     },
     batch::UnservedRows,
     decoder::SourceDecoder,
+    first_offsets::find_first_offsets,
+    losses::has_survived,
     progress::SourceProgress,
     reader::{PartitionReader, ReaderExit},
 };
 use crate::topic::{SourceTopic, TopicDescription};
+use anyhow::Context as _;
 use datapath::deadline::MonotonicInstant;
 use kafka::settings::CredentialsWatch;
 use proto::{
@@ -28,6 +31,7 @@ use raft::placement::{
     Placement, PlacementCommand,
     source::{SourceCommand, SourceState},
 };
+use registry::source::positions::TopicFact;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -42,6 +46,8 @@ const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const OPEN_BACKOFF: Duration = Duration::from_secs(5);
 /// How long to wait until the placement shows that a source is stopped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the search for a source's first offsets may take.
+const FIRST_OFFSETS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after a failure.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -202,6 +208,13 @@ impl SourceSupervisor {
                     );
                     return TopicCheck::Recreated;
                 }
+                // The search reads the partitions, so their readers must have ended.
+                if self.readers.is_empty()
+                    && let Err(error) = self.record_first_offsets(&description).await
+                {
+                    self.service.report_error(&self.progress, &format!("{error:#}"));
+                    return TopicCheck::Unchanged;
+                }
                 self.progress.clear_error();
             }
             Err(error) => {
@@ -240,6 +253,29 @@ impl SourceSupervisor {
         TopicCheck::Unchanged
     }
 
+    /// Stores where a source with `start: latest` begins, if this node reads its first partition.
+    async fn record_first_offsets(&self, description: &TopicDescription) -> anyhow::Result<()> {
+        let environment = &self.service.environment;
+        let catalog = Arc::clone(&environment.catalogs.borrow());
+        let is_responsible = self.progress.partitions().contains(&SourcePartition(0));
+        if !is_responsible || !self.plan.awaits_first_offsets(&catalog) {
+            return Ok(());
+        }
+        let source = &self.plan.source;
+        let state = self.service.placement().sources.get(&source.id).cloned().unwrap_or_default();
+        let now_millis = environment.clock.now().wall_millis();
+        let period = source.start_millis().unwrap_or(now_millis)
+            ..=now_millis + catalog.max_offset().as_millis() as u64;
+        let search = find_first_offsets(&*self.topic, description, &state, period);
+        let found = timeout(FIRST_OFFSETS_TIMEOUT, search).await;
+        let fact =
+            TopicFact::FirstOffsets(found.context("the first offsets were not found in time")??);
+        let recorded = self.service.facts.record(source.id, description.identity.id.clone(), fact);
+        recorded.await.map_err(|error| {
+            anyhow::anyhow!("the first offsets cannot be stored: {}", error.message)
+        })
+    }
+
     /// Starts and stops readers as the placement says.
     fn update_readers(&mut self) {
         let Some(description) = &self.description else {
@@ -258,7 +294,9 @@ impl SourceSupervisor {
                 .map_or(partitions, |checkpoint| checkpoint.known_partitions)
         });
         let catalog = Arc::clone(&self.service.environment.catalogs.borrow());
-        let is_paused = state.pause.is_some() || self.plan.awaits_recovery(&catalog, &placement);
+        let is_paused = state.pause.is_some()
+            || self.plan.awaits_first_offsets(&catalog)
+            || self.plan.awaits_recovery(&catalog, &placement);
         self.readers.retain(|partition, reader| {
             let is_wanted = !is_paused && assignments.get(partition) == Some(&reader.assignment);
             if !is_wanted {
@@ -315,6 +353,11 @@ impl SourceSupervisor {
         }
         // The reader saves a checkpoint before its first batch.
         self.progress.observe(&self.decoder, UnservedRows::default(), None);
+        let losses = self.plan.source.losses(&assignment.topic.id, partition);
+        let saved =
+            state.checkpoints.get(&partition).filter(|saved| saved.topic == assignment.topic);
+        let mark = self.progress.read_mark(partition).or(saved.and_then(|saved| saved.read_mark));
+        let accepted_refusals = state.accepted_refusals.get(&partition).copied();
         let reader = PartitionReader {
             environment: Arc::clone(&self.service.environment),
             plan: Arc::clone(&self.plan),
@@ -324,7 +367,11 @@ impl SourceSupervisor {
             partition,
             assignment: assignment.clone(),
             start,
-            error_limit_start_offset: state.accepted_refusals.get(&partition).copied().unwrap_or(0),
+            may_repeat_records: written.is_none() && saved.is_some(),
+            start_mark: mark.filter(|mark| has_survived(mark, &losses)),
+            earliest_millis: self.plan.earliest_millis(state),
+            error_limit_start_offset: accepted_refusals.map_or(0, |end| losses.position_of(end)),
+            losses,
         };
         let task = self.tasks.spawn(async move { (partition, reader.run(stop_requests).await) });
         let running = RunningReader { assignment, stop, task, is_fenced: false };
@@ -338,7 +385,7 @@ impl SourceSupervisor {
         match end {
             ReaderExit::Stopped => {}
             ReaderExit::Fenced => reader.is_fenced = true,
-            ReaderExit::TooManyRejections { reason } => {
+            ReaderExit::SourceMustStop { reason } => {
                 tracing::error!(source = %self.plan.source.name, reason, "the source stops");
                 let assignment = reader.assignment.clone();
                 self.stop_source(partition, &assignment, reason).await;

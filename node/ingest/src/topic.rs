@@ -19,6 +19,7 @@ use bytes::Bytes;
 use kafka::{BrokerConfig, retention::TopicRetention};
 use proto::{id::SourcePartition, reason::RequestError};
 use raft::placement::source::TopicIdentity;
+use registry::source::positions::kafka_offset;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -129,7 +130,10 @@ pub struct TopicDescription {
 /// A record of a source's topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopicRecord {
+    /// A reader replaces it by the record's [position](registry::source::positions).
     pub offset: u64,
+    /// The epoch of the partition's leader that wrote the record, if the brokers report it.
+    pub leader_epoch: Option<i32>,
     /// Milliseconds since 1970; `None` if the record has no timestamp.
     pub timestamp_millis: Option<i64>,
     pub key: Option<Bytes>,
@@ -138,6 +142,11 @@ pub struct TopicRecord {
 }
 
 impl TopicRecord {
+    /// The timestamp, unless the record has none or is dated before 1970.
+    pub fn millis(&self) -> Option<u64> {
+        u64::try_from(self.timestamp_millis?).ok()
+    }
+
     /// The approximate size in memory.
     pub fn bytes(&self) -> usize {
         let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
@@ -176,7 +185,7 @@ impl DeadLetter {
             ("atoll-message", self.error.message.clone()),
             ("atoll-view", self.view.clone()),
             ("atoll-partition", self.partition.to_string()),
-            ("atoll-offset", self.record.offset.to_string()),
+            ("atoll-offset", kafka_offset(self.record.offset).to_string()),
         ]
     }
 }

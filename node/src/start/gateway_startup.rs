@@ -371,6 +371,7 @@ fn start_sources(
         own_id: PrimaryId { node: node.me().node, process_run: node.me().process_run },
         placements: node.regional.watch(),
         proposer: Arc::new(node.regional.clone()),
+        facts: Arc::clone(&operator.global) as _,
         connector: operator.connector.clone(),
         environment: Arc::new(environment),
         table: operator.table.clone(),

@@ -171,6 +171,13 @@ impl SimulatedRegion {
         })
     }
 
+    /// All rows that were written to a view, in the order of each shard's log.
+    pub fn rows_of(&self, view: RowSetId) -> Vec<WriteRow> {
+        let state = self.state.lock();
+        let rows = state.logs.values().flatten().flat_map(|part| &part.rows);
+        rows.filter(|row| row.row_set == view).cloned().collect()
+    }
+
     /// The last change of a row in the log of its shard.
     pub fn last_change(&self, view: RowSetId, key: &EntityKey) -> Option<RowChange> {
         let state = self.state.lock();
@@ -283,7 +290,7 @@ impl SimulatedRegion {
         written()
     }
 
-    fn apply(&self, mut command: PlacementCommand) {
+    pub fn apply(&self, mut command: PlacementCommand) {
         let mut state = self.state.lock();
         if self.error == Some(InjectedError::UncheckedCheckpoints)
             && let PlacementCommand::SaveCheckpoints { checkpoints } = &mut command

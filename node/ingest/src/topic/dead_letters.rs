@@ -7,7 +7,7 @@
 use super::{DeadLetter, TopicPass};
 use kafka::{BrokerConfig, KafkaLogContext, retention::TopicRetention};
 use parking_lot::Mutex;
-use proto::{environment::Clock as _, id::SourcePartition};
+use proto::id::SourcePartition;
 use rdkafka::{
     ClientContext, Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
@@ -16,7 +16,6 @@ use rdkafka::{
     message::{Header, OwnedHeaders},
     producer::{BaseProducer, BaseRecord, DeliveryResult, Producer as _, ProducerContext},
 };
-use runtime::clock::SystemClock;
 use serde::{Deserialize, Serialize};
 use std::{collections::VecDeque, sync::Arc, thread, time::Duration};
 
@@ -60,11 +59,8 @@ struct PartitionProducer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SentMark {
     pass: TopicPass,
+    /// A position, so that a mark does not cover the records that replace truncated ones.
     next_offset: u64,
-    /// The latest timestamp of the letters' records. If Kafka loses the end of a partition, other
-    /// records get the same offsets, and only their timestamps show that they are new. It is never
-    /// in the future, so that one wrong timestamp does not hide all of them.
-    timestamp_millis: Option<i64>,
 }
 
 /// Collects the indexes of the letters that were not delivered, with the reasons.
@@ -86,27 +82,15 @@ impl ProducerContext for FailedDeliveries {
 impl SentMark {
     /// Whether a letter need not be sent. A later replay reads the records of an earlier one again.
     fn covers(&self, pass: &TopicPass, letter: &DeadLetter) -> bool {
-        let is_sent = letter.record.offset < self.next_offset
-            && letter.record.timestamp_millis <= self.timestamp_millis;
+        let is_sent = letter.record.offset < self.next_offset;
         self.pass.topic_id == pass.topic_id
             && (self.pass.replay > pass.replay || self.pass.replay == pass.replay && is_sent)
     }
 
     /// The mark after `letters`, which must not be empty.
-    fn after(
-        earlier: Option<&Self>,
-        pass: &TopicPass,
-        letters: &[DeadLetter],
-        now_millis: i64,
-    ) -> Self {
-        let earlier =
-            earlier.filter(|mark| mark.pass == *pass).and_then(|mark| mark.timestamp_millis);
-        let timestamps = letters.iter().map(|letter| letter.record.timestamp_millis);
-        Self {
-            pass: pass.clone(),
-            next_offset: letters.last().map_or(0, |last| last.record.offset + 1),
-            timestamp_millis: timestamps.fold(earlier, Option::max).min(Some(now_millis)),
-        }
+    fn after(pass: &TopicPass, letters: &[DeadLetter]) -> Self {
+        let next_offset = letters.last().map_or(0, |last| last.record.offset + 1);
+        Self { pass: pass.clone(), next_offset }
     }
 }
 
@@ -218,8 +202,7 @@ impl DeadLetterWriter {
             );
         }
         if !letters.is_empty() {
-            let now_millis = SystemClock.now().wall_millis().cast_signed();
-            let mark = SentMark::after(mark, pass, letters, now_millis);
+            let mark = SentMark::after(pass, letters);
             open.producer.begin_transaction()?;
             let delivered = self.deliver(&open.producer, letters);
             if let Err(error) = delivered.and_then(|()| self.commit(&open, &mark)) {
@@ -356,13 +339,12 @@ mod tests {
 
     #[test]
     fn mark_covers_only_letters_that_were_sent_or_that_a_later_replay_sends() {
-        let first = SentMark::after(None, &pass("a", 1), &[letter(3, 700)], 1_000);
-        let mark = SentMark::after(Some(&first), &pass("a", 1), &[letter(5, 600)], 1_000);
+        let mark = SentMark::after(&pass("a", 1), &[letter(3, 700), letter(5, 600)]);
         for (pass, letter, is_covered) in [
             (pass("a", 1), letter(3, 700), true),
             (pass("a", 1), letter(5, 600), true),
             (pass("a", 1), letter(6, 600), false),
-            (pass("a", 1), letter(4, 701), false),
+            (pass("a", 1), letter(4, i64::MAX), true),
             (pass("a", 2), letter(3, 700), false),
             (pass("b", 1), letter(3, 700), false),
             (pass("a", 0), letter(9, 900), true),
@@ -392,8 +374,10 @@ mod tests {
     }
 
     #[test]
-    fn timestamp_in_the_future_does_not_hide_records_that_replace_lost_ones() {
-        let mark = SentMark::after(None, &pass("a", 0), &[letter(5, i64::MAX)], 1_000);
-        assert!(!mark.covers(&pass("a", 0), &letter(4, 1_001)));
+    fn mark_does_not_hide_an_older_record_that_replaces_a_truncated_one() {
+        let mark = SentMark::after(&pass("a", 0), &[letter(5, 700)]);
+        let mut losses = registry::source::positions::PartitionLosses::default();
+        losses.accept(losses.truncation_at(4));
+        assert!(!mark.covers(&pass("a", 0), &letter(losses.position_of(4), 600)));
     }
 }

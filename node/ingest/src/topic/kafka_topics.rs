@@ -9,7 +9,7 @@ use super::{
     SourceTopicConfig, SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
     dead_letter_retention,
     dead_letters::{DeadLetterWriter, REQUEST_TIMEOUT, partition_number},
-    native::{describe_topic, read_headers, read_high_watermark},
+    native::{describe_topic, read_headers, read_high_watermark, read_leader_epoch},
 };
 use async_trait::async_trait;
 use bytes::BytesMut;
@@ -415,6 +415,7 @@ fn to_record(message: &BorrowedMessage<'_>, buffer: &mut BytesMut) -> TopicRecor
     };
     TopicRecord {
         offset: to_offset(message.offset()),
+        leader_epoch: read_leader_epoch(message),
         timestamp_millis: message.timestamp().to_millis(),
         key: copy(message.key()),
         value: copy(message.payload()),

@@ -49,6 +49,7 @@ struct MemoryTopic {
 struct MemoryPartition {
     /// The offset of the first record.
     start: u64,
+    leader_epoch: i32,
     records: VecDeque<TopicRecord>,
 }
 
@@ -89,6 +90,7 @@ impl MemoryTopics {
     ) -> Result<(), SourceTopicError> {
         self.with_partition(name, partition, |partition| {
             record.offset = partition.offsets().end;
+            record.leader_epoch = Some(partition.leader_epoch);
             partition.records.push_back(record);
             if partition.records.len() > MAX_RECORDS {
                 partition.records.pop_front();
@@ -97,6 +99,17 @@ impl MemoryTopics {
         })?;
         self.published.send_modify(|published| *published += 1);
         Ok(())
+    }
+
+    /// Gives a partition a new leader, which has only the records with these offsets.
+    #[cfg(test)]
+    pub fn keep_only(&self, name: &str, partition: SourcePartition, offsets: Range<u64>) {
+        let changed = self.with_partition(name, partition, |partition| {
+            partition.records.retain(|record| offsets.contains(&record.offset));
+            partition.start = offsets.start;
+            partition.leader_epoch += 1;
+        });
+        changed.expect("the test has created the partition");
     }
 
     /// The records that were diverted from a topic.

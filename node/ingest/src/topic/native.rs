@@ -1,5 +1,5 @@
 //! What only the C interface of librdkafka provides: the id of a topic, the high watermark of a
-//! partition, and the headers of any record.
+//! partition, and the leader epoch and the headers of any record.
 //!
 //! The id tells a topic from one that was deleted and created again under the same name. Offsets of
 //! the old topic would skip records of the new one without an error.
@@ -136,6 +136,14 @@ pub(super) fn read_high_watermark<C: ClientContext>(
         );
     }
     u64::try_from(high).ok()
+}
+
+/// The epoch of the leader that wrote a record. Old and some managed brokers report none.
+#[expect(unsafe_code, reason = "calls a C function with a raw pointer")]
+pub(super) fn read_leader_epoch(message: &BorrowedMessage<'_>) -> Option<i32> {
+    // SAFETY: `message` keeps the pointer valid during the call.
+    let epoch = unsafe { c::rd_kafka_message_leader_epoch(message.ptr()) };
+    (epoch >= 0).then_some(epoch)
 }
 
 /// Copies the headers of a record. The iterator of `rdkafka` 0.39 panics on some records, and a record

@@ -1,0 +1,148 @@
+//! Finds out whether Kafka has lost records of a partition: whether it has deleted some before they
+//! were read, or has truncated the partition behind a reader.
+//!
+//! A reader that finds a loss stops its source. Resuming the source accepts the loss, which the
+//! registry then stores (`registry::source::positions`).
+
+use crate::topic::{SourceTopic, SourceTopicError, TopicRecord};
+use futures::future::try_join_all;
+use proto::id::SourcePartition;
+use raft::placement::source::{ReadMark, SourceState};
+use registry::source::{
+    Source,
+    positions::{PartitionLosses, RecordLoss, kafka_offset},
+};
+use std::{collections::BTreeMap, ops::Range};
+
+/// The beginning of the reason for which a loss stops a source.
+pub const LOSS_REASON: &str = "Kafka has lost records";
+
+/// The losses in a source's topic that nobody has accepted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundLosses {
+    pub topic_id: String,
+    pub losses: BTreeMap<SourcePartition, RecordLoss>,
+    /// The views may lack records from this time on, in milliseconds since 1970.
+    pub since_millis: u64,
+}
+
+/// Compares all checkpoints of a source with its topic.
+pub async fn find_losses(
+    topic: &dyn SourceTopic,
+    source: &Source,
+    state: &SourceState,
+) -> Result<Option<FoundLosses>, SourceTopicError> {
+    let identity = topic.describe().await?.identity;
+    let mut checks = Vec::new();
+    for (&partition, checkpoint) in &state.checkpoints {
+        if checkpoint.topic != identity {
+            continue;
+        }
+        let accepted = source.losses(&identity.id, partition);
+        checks.push(async move {
+            let offsets = topic.offsets(partition).await?;
+            let log = PartitionLog { topic, partition, offsets, accepted: &accepted };
+            let mark = checkpoint.read_mark.filter(|mark| has_survived(mark, &accepted));
+            let loss = log.find_loss(checkpoint.next_offset, mark).await?;
+            let written_millis = checkpoint.read_mark.and_then(|mark| mark.written_millis);
+            let since_millis = written_millis.or(source.topic_since_millis).unwrap_or(0);
+            Ok::<_, SourceTopicError>(loss.map(|loss| (partition, loss, since_millis)))
+        });
+    }
+    let found: Vec<_> = try_join_all(checks).await?.into_iter().flatten().collect();
+    let since_millis = found.iter().map(|(_, _, since_millis)| *since_millis).min();
+    Ok(since_millis.map(|since_millis| FoundLosses {
+        topic_id: identity.id,
+        losses: found.into_iter().map(|(partition, loss, _)| (partition, loss)).collect(),
+        since_millis,
+    }))
+}
+
+/// Whether no accepted truncation has removed the last record before a mark.
+pub fn has_survived(mark: &ReadMark, accepted: &PartitionLosses) -> bool {
+    accepted.offset_of(mark.next_position) == kafka_offset(mark.next_position)
+}
+
+/// Says why a source stops.
+pub fn describe_loss(partition: SourcePartition, loss: RecordLoss) -> String {
+    match loss {
+        RecordLoss::Deleted { before } => format!(
+            "{LOSS_REASON} of partition {partition}: it deleted those before offset {} before Atoll \
+             had read all of them",
+            kafka_offset(before)
+        ),
+        RecordLoss::Truncated { at } => format!(
+            "{LOSS_REASON} of partition {partition}: it truncated the partition at offset {}, and \
+             Atoll may not have read all that followed",
+            kafka_offset(at)
+        ),
+    }
+}
+
+/// A partition that nobody is reading through `topic`.
+pub struct PartitionLog<'a> {
+    pub topic: &'a dyn SourceTopic,
+    pub partition: SourcePartition,
+    /// See [`SourceTopic::offsets`].
+    pub offsets: Range<u64>,
+    pub accepted: &'a PartitionLosses,
+}
+
+impl PartitionLog<'_> {
+    /// Checks whether a reader can continue at `position`. A `mark` also reveals a truncation after
+    /// which the partition has grown again, but that takes further requests.
+    pub async fn find_loss(
+        &self,
+        position: u64,
+        mark: Option<ReadMark>,
+    ) -> Result<Option<RecordLoss>, SourceTopicError> {
+        if let Some(mark) = mark
+            && let Some(offset) = self.find_divergence(mark).await?
+        {
+            return Ok(Some(self.accepted.truncation_at(offset)));
+        }
+        let offset = self.accepted.offset_of(position);
+        if offset > self.offsets.end {
+            return Ok(Some(self.accepted.truncation_at(self.offsets.end)));
+        }
+        let is_accepted = self.accepted.position_of(offset) < self.accepted.deleted_before;
+        if offset < self.offsets.start && !is_accepted {
+            let before = self.accepted.position_of(self.offsets.start);
+            return Ok(Some(RecordLoss::Deleted { before }));
+        }
+        Ok(None)
+    }
+
+    /// Finds the offset from which the partition differs from what was read. Only a new leader
+    /// truncates, so the records that replace the lost ones have a later epoch than the mark.
+    async fn find_divergence(&self, mark: ReadMark) -> Result<Option<u64>, SourceTopicError> {
+        let read_end = kafka_offset(mark.next_position);
+        let was_read = |record: TopicRecord| {
+            record.offset < read_end && record.leader_epoch <= mark.leader_epoch
+        };
+        let mut low = self.offsets.start;
+        let mut high = read_end.min(self.offsets.end);
+        // This binary search begins with small steps from the end, where it usually succeeds.
+        let mut step = 1_u64;
+        while low < high {
+            let offset = high.saturating_sub(step).max(low.midpoint(high));
+            if self.read_one(offset).await?.is_some_and(was_read) {
+                low = offset + 1;
+            } else {
+                high = offset;
+            }
+            step = step.saturating_mul(2);
+        }
+        // Compaction and the markers of transactions leave offsets without a record too.
+        let is_truncated = self.offsets.end < read_end
+            || low < read_end
+                && self.read_one(low).await?.is_some_and(|record| record.offset < read_end);
+        Ok(is_truncated.then_some(low))
+    }
+
+    /// The first record at or after an offset.
+    async fn read_one(&self, offset: u64) -> Result<Option<TopicRecord>, SourceTopicError> {
+        let mut stream = self.topic.read(self.partition, offset).await?;
+        Ok(stream.next().await?.into_iter().next())
+    }
+}

@@ -1,0 +1,224 @@
+//! Where a source begins, and what it does when Kafka deletes or truncates records.
+
+use super::{DEFINITIONS, LAST_MESSAGES, QuietRegion, new_record};
+use crate::{
+    FactRecorder as _, SourceConnector,
+    assignment::plan_source,
+    losses::{FoundLosses, find_losses},
+    topic::{MemoryTopics, TopicRecord},
+};
+use proto::{
+    format::ClusterFormat,
+    id::{RegionId, SourcePartition},
+    row::CellValue,
+};
+use raft::placement::{
+    PlacementCommand,
+    source::{SourceCommand, SourcePause, SourceState},
+};
+use registry::{
+    Catalog,
+    source::{Source, positions::TopicFact},
+    testing::catalog_in_format,
+};
+use std::{ops::Range, sync::Arc, time::Duration};
+use tokio::time::sleep;
+
+const PARTITION: SourcePartition = SourcePartition(0);
+/// The time at which each test begins, and applies its source.
+const NOW_MILLIS: i64 = 1_795_000_000_000;
+
+/// Each record has a key of its own, so that no record hides another.
+fn publish(topics: &MemoryTopics, numbers: Range<u64>, timestamp_millis: i64) {
+    for number in numbers {
+        let timestamp_millis = Some(timestamp_millis);
+        let record = TopicRecord { timestamp_millis, ..new_record(number, number) };
+        topics.publish("activity", PARTITION, record).unwrap();
+    }
+}
+
+fn new_topic() -> MemoryTopics {
+    let topics = MemoryTopics::default();
+    topics.create("activity", 1);
+    topics
+}
+
+async fn start(topics: &MemoryTopics, start: &str) -> QuietRegion {
+    let definitions =
+        DEFINITIONS.replace("topic: activity", &format!("topic: activity, start: {start}"));
+    let catalog = catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], &definitions);
+    let mut registry = catalog.registry().clone();
+    for source in registry.sources.values_mut() {
+        Arc::make_mut(source).topic_since_millis = Some(NOW_MILLIS.cast_unsigned());
+    }
+    let catalog = Catalog::from_registry(&Arc::new(registry), &catalog);
+    let quiet = QuietRegion::start_with(topics.clone(), catalog);
+    sleep(LAST_MESSAGES).await;
+    quiet
+}
+
+impl QuietRegion {
+    fn source(&self) -> Arc<Source> {
+        Arc::clone(self.catalogs.borrow().registry().sources.values().next().unwrap())
+    }
+
+    fn state(&self) -> Arc<SourceState> {
+        Arc::clone(&self.region.placements(0).borrow().sources[&self.source().id])
+    }
+
+    async fn operate(&self, command: SourceCommand) {
+        self.region.apply(PlacementCommand::ChangeSource { source: self.source().id, command });
+        sleep(LAST_MESSAGES).await;
+    }
+
+    async fn resume(&self) {
+        self.operate(SourceCommand::Resume { accepted_refusals: [].into() }).await;
+    }
+
+    /// Does what `atoll ingest resume` does after a loss.
+    async fn accept_losses(&self) -> FoundLosses {
+        let connector = SourceConnector {
+            region: RegionId(1),
+            settings: Arc::new(super::NoKafka),
+            topics: Arc::new(self.topics.clone()),
+            catalogs: self.catalogs.subscribe(),
+            clock: Arc::new(super::PausedClock(tokio::time::Instant::now())),
+            dead_letter_retention: kafka::retention::TopicRetention::from_millis(0),
+        };
+        let source = self.source();
+        let plan = plan_source(&self.catalogs.borrow(), &source);
+        let topic = connector.open_topic(&plan).unwrap();
+        let found = find_losses(&*topic, &source, &self.state()).await.unwrap().unwrap();
+        let fact = TopicFact::Losses(found.losses.clone());
+        self.catalogs.record(source.id, found.topic_id.clone(), fact).await.unwrap();
+        self.resume().await;
+        found
+    }
+
+    #[track_caller]
+    fn assert_stopped(&self, words: &str) {
+        let pause = self.state().pause.clone();
+        let has_words =
+            matches!(&pause, Some(SourcePause::Refused { reason }) if reason.contains(words));
+        assert!(has_words, "{pause:?}");
+    }
+
+    /// The numbers of the written records, each as often as it was written.
+    fn written_numbers(&self) -> Vec<u64> {
+        let catalog = Arc::clone(&self.catalogs.borrow());
+        let view = catalog.views().find(|view| view.definition.label() == "log@1").unwrap();
+        let mut numbers = Vec::new();
+        for row in self.region.rows_of(view.row_set) {
+            for (_, cell) in row.content.cells().unwrap().to_values() {
+                let CellValue::Value(bytes) = cell else { panic!("a cell has no value") };
+                numbers.push(u64::from_le_bytes(bytes[..].try_into().unwrap()));
+            }
+        }
+        numbers.sort_unstable();
+        numbers
+    }
+
+    /// How long ago the partition had only records that are written.
+    fn staleness(&self, seconds_since_start: Duration) -> Duration {
+        let now = Duration::from_secs(100) + seconds_since_start;
+        self.table.sources()[0].1.watermarks(now.as_micros() as u64, 0)[0].age
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_stops_at_deleted_records_until_their_loss_is_accepted() {
+    let began = tokio::time::Instant::now();
+    let topics = new_topic();
+    publish(&topics, 0..2, NOW_MILLIS - 7);
+    let quiet = start(&topics, "earliest").await;
+    assert!(quiet.staleness(began.elapsed()) <= Duration::from_secs(2));
+    quiet.operate(SourceCommand::Pause).await;
+    publish(&topics, 2..102, NOW_MILLIS);
+    topics.keep_only("activity", PARTITION, 100..102);
+    quiet.resume().await;
+    quiet.assert_stopped("deleted those before offset 100");
+    assert_eq!(quiet.written_numbers(), [0, 1]);
+    assert!(quiet.staleness(began.elapsed()) >= LAST_MESSAGES);
+
+    let found = quiet.accept_losses().await;
+    assert_eq!(found.since_millis.cast_signed(), NOW_MILLIS - 7);
+    assert_eq!(quiet.written_numbers(), [0, 1, 100, 101]);
+    assert!(quiet.staleness(began.elapsed()) <= Duration::from_secs(2));
+
+    quiet.operate(SourceCommand::Pause).await;
+    publish(&topics, 102..104, NOW_MILLIS);
+    topics.keep_only("activity", PARTITION, 103..104);
+    quiet.resume().await;
+    quiet.assert_stopped("deleted those before offset 103");
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_that_replace_truncated_ones_are_written_once() {
+    for (kept, new_count) in [(0, 3), (4, 2), (4, 30), (9, 2)] {
+        let topics = new_topic();
+        publish(&topics, 0..10, NOW_MILLIS);
+        let quiet = start(&topics, "earliest").await;
+        quiet.operate(SourceCommand::Pause).await;
+        topics.keep_only("activity", PARTITION, 0..kept);
+        publish(&topics, 10..10 + new_count, NOW_MILLIS);
+        quiet.resume().await;
+        quiet.assert_stopped(&format!("truncated the partition at offset {kept},"));
+        quiet.accept_losses().await;
+        assert_eq!(quiet.written_numbers(), Vec::from_iter(0..10 + new_count));
+        assert_eq!(quiet.state().pause, None);
+        assert!(quiet.state().checkpoints[&PARTITION].next_offset > 10 + new_count);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_leader_and_deleted_records_that_were_read_stop_nothing() {
+    let topics = new_topic();
+    publish(&topics, 0..10, NOW_MILLIS);
+    let quiet = start(&topics, "earliest").await;
+    for (kept, new) in [(0..10, 10..12), (12..12, 12..14)] {
+        topics.keep_only("activity", PARTITION, kept);
+        publish(&topics, new, NOW_MILLIS);
+        sleep(LAST_MESSAGES).await;
+    }
+    assert_eq!(quiet.written_numbers(), Vec::from_iter(0..14));
+    assert_eq!(quiet.state().pause, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn latest_means_the_same_records_whatever_their_timestamps() {
+    let topics = new_topic();
+    publish(&topics, 0..1, NOW_MILLIS + 240_000);
+    publish(&topics, 1..51, NOW_MILLIS - 1);
+    let quiet = start(&topics, "latest").await;
+    publish(&topics, 51..52, NOW_MILLIS - 60_000);
+    publish(&topics, 52..53, NOW_MILLIS + 1);
+    sleep(LAST_MESSAGES).await;
+    assert_eq!(quiet.written_numbers(), [51, 52]);
+
+    // A restored cluster has the registry, but no checkpoints.
+    let registry = Arc::new(quiet.catalogs.borrow().registry().clone());
+    let restored =
+        QuietRegion::start_with(topics, Catalog::from_registry(&registry, &Catalog::default()));
+    sleep(LAST_MESSAGES).await;
+    assert_eq!(restored.written_numbers(), [51, 52]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn latest_includes_records_that_arrive_before_the_topic_is_reached() {
+    let topics = new_topic();
+    publish(&topics, 0..2, NOW_MILLIS - 1);
+    publish(&topics, 2..3, NOW_MILLIS);
+    assert_eq!(start(&topics, "latest").await.written_numbers(), [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_before_a_given_start_are_skipped_unless_a_replay_asks_for_them() {
+    let topics = new_topic();
+    publish(&topics, 0..1, 5_000);
+    publish(&topics, 1..3, 4_999);
+    let quiet = start(&topics, "1970-01-01T00:00:05Z").await;
+    assert_eq!(quiet.written_numbers(), [0]);
+    assert_eq!(quiet.state().checkpoints[&PARTITION].next_offset, 3);
+    quiet.operate(SourceCommand::Replay { from_millis: 0 }).await;
+    assert_eq!(quiet.written_numbers(), [0, 0, 1, 2]);
+}
