@@ -229,6 +229,7 @@ fn operate_regions(runbook: &mut Runbook) {
     runbook.run_block("regions", "atoll region add ap", &[]);
     let confirmation = [("--accept-loss", "--accept-loss --cluster shop-prod")];
     runbook.run_block("regions", "decommission ap --accept-loss", &confirmation);
+    let node_of_eu = runbook.wait_until_serving("eu-1");
     runbook.gateways = runbook.machines.gateways(&["us-1"]);
     runbook.run_block("regions", "atoll region drain eu", &[]);
     let removal = "atoll region decommission eu";
@@ -239,5 +240,9 @@ fn operate_regions(runbook: &mut Runbook) {
     wait_for("a change without region eu", || {
         let change = "atoll quota set shop --rows-per-second 1000";
         (runbook.machines.run(&runbook.gateways, change).status == Some(0)).then_some(())
+    });
+    wait_for("the nodes of eu to be locked out", || {
+        let history = runbook.machines.run(&runbook.gateways, "atoll registry history").stdout;
+        history.contains(&format!("node {node_of_eu} was removed")).then_some(())
     });
 }

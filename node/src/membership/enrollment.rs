@@ -6,6 +6,7 @@
 //! group all have the authority's key, so that the cluster survives the loss of one.
 
 mod client;
+mod decommissioned_regions;
 mod renewal;
 mod rotation;
 

@@ -151,6 +151,11 @@ fn start_certificates(
             signing: survey.signing.clone(),
         };
         issuer.register(peers);
+        workers.spawn(
+            "decommissioned-nodes",
+            issuer.clone(),
+            CertificateIssuer::remove_decommissioned_nodes,
+        );
         workers.spawn_consumer(
             "certificate-renewal",
             issuer.run_renewal(Arc::downgrade(storage), settings.clone()),
