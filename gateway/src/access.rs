@@ -343,7 +343,7 @@ fn read_bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
 fn to_api_error(error: TokenError) -> ApiError {
     let reason = match error {
         TokenError::KeysUnavailable { .. } => ErrorReason::NotReady,
-        TokenError::NoGrants { .. } => ErrorReason::Forbidden,
+        TokenError::NoGrants { .. } | TokenError::ClaimLeftOut { .. } => ErrorReason::Forbidden,
         _ => ErrorReason::Unauthenticated,
     };
     ApiError::new(reason, error.to_string())

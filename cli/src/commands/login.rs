@@ -41,10 +41,11 @@ pub async fn log_in(
     let tls = tls_options(globals)?;
     let gateways = GatewayClient::with_tls(&globals.gateway, None, &tls)?;
     let issuers = gateways.list_issuers(ListIssuersRequest {}, COMMAND_DEADLINE).await?.issuers;
-    let LoginIssuer { url, client_id, scopes, uses_id_token } =
+    let LoginIssuer { url, client_id, scopes, uses_id_token, parameters } =
         choose_issuer(issuers, arguments.issuer)?;
     let ca_file = arguments.issuer_ca_file.map(absolute).transpose()?;
-    let client = LoginClient { client_id, scopes, uses_id_token };
+    let parameters = parameters.into_iter().collect();
+    let client = LoginClient { client_id, scopes, uses_id_token, parameters };
     let mut login = SavedLogin::new(&globals.gateway, url.clone(), ca_file, client);
 
     let flow = login.start_flow().await?;

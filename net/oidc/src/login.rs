@@ -16,7 +16,7 @@ use ring::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// The pause between two polls if the issuer names none, and what `slow_down` adds to it.
@@ -33,6 +33,22 @@ pub struct LoginClient {
     pub scopes: String,
     /// Whether callers send the ID token instead of the access token.
     pub uses_id_token: bool,
+    /// What the issuer needs besides the standard parameters when a login begins.
+    #[serde(default)]
+    pub parameters: BTreeMap<String, String>,
+}
+
+impl LoginClient {
+    /// The parameters that the flows set themselves.
+    pub const STANDARD_PARAMETERS: [&str; 7] = [
+        "response_type",
+        "client_id",
+        "scope",
+        "redirect_uri",
+        "state",
+        "code_challenge",
+        "code_challenge_method",
+    ];
 }
 
 /// The result of a login.
@@ -119,6 +135,7 @@ impl LoginFlow<'_> {
             ("code_challenge", &challenge_of(code_verifier)),
             ("code_challenge_method", "S256"),
         ]);
+        url.query_pairs_mut().extend_pairs(&self.client.parameters);
         Ok(url.into())
     }
 
@@ -143,11 +160,15 @@ impl LoginFlow<'_> {
         let endpoint = endpoint.context("the issuer does not offer the device flow")?;
         // Keycloak demands PKCE here too if the client requires it for browsers.
         let code_verifier = new_secret();
-        let fields = [
+        let challenge = challenge_of(&code_verifier);
+        let mut fields = vec![
             ("scope", self.client.scopes.as_str()),
-            ("code_challenge", &challenge_of(&code_verifier)),
+            ("code_challenge", challenge.as_str()),
             ("code_challenge_method", "S256"),
         ];
+        for (name, value) in &self.client.parameters {
+            fields.push((name.as_str(), value.as_str()));
+        }
         Ok(DeviceLogin { code_verifier, ..self.post(endpoint, &fields).await? })
     }
 

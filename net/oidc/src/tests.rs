@@ -3,7 +3,7 @@
 
 use crate::{
     Issuer, IssuerConfig, KeySource, TokenError, Verifier, check_url,
-    login::{LoginClient, find_lifetime_seconds},
+    login::{LoginClient, LoginFlow, find_lifetime_seconds},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use registry::access::{AccessRole, RoleGrant};
@@ -141,8 +141,12 @@ async fn unknown_key_is_refused_for_good_only_after_the_issuer_was_asked() {
 #[tokio::test]
 async fn keys_of_a_file_are_used_while_the_addresses_for_logins_are_unknown() {
     let setup = Setup::new().await;
-    let login =
-        LoginClient { client_id: "atoll".into(), scopes: "openid".into(), uses_id_token: false };
+    let login = LoginClient {
+        client_id: "atoll".into(),
+        scopes: "openid".into(),
+        uses_id_token: false,
+        parameters: [].into(),
+    };
     let config = setup.verifier.issuers()[0].config.clone();
     let issuer = Issuer::new(IssuerConfig {
         url: "http://127.0.0.1:1".into(),
@@ -151,6 +155,31 @@ async fn keys_of_a_file_are_used_while_the_addresses_for_logins_are_unknown() {
     });
     assert!(issuer.refresh().await.is_err() && issuer.endpoints().is_err());
     assert!(issuer.find_key(None).is_ok());
+}
+
+#[tokio::test]
+async fn claim_that_the_issuer_has_left_out_is_explained() {
+    let changes = json!({ "example.com": null, "_claim_names": { "example.com.roles": "src1" } });
+    let refusal = Setup::new().await.refusal(&sign(1, changes));
+    assert!(refusal.contains("more than 200 groups"), "{refusal}");
+}
+
+#[test]
+fn login_has_the_parameters_of_its_settings() {
+    let client = LoginClient {
+        client_id: "atoll".into(),
+        scopes: "openid".into(),
+        uses_id_token: false,
+        parameters: [("audience".into(), "https://atoll".into())].into(),
+    };
+    let endpoints = json!({ "issuer": URL, "jwks_uri": URL, "authorization_endpoint": URL });
+    let flow = LoginFlow {
+        http: net::https::new_client(None).unwrap(),
+        endpoints: serde_json::from_value(endpoints).unwrap(),
+        client: &client,
+    };
+    let url = flow.authorization_url("https://console", "state", "verifier").unwrap();
+    assert!(url.ends_with("=S256&audience=https%3A%2F%2Fatoll"), "{url}");
 }
 
 #[test]

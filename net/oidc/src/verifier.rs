@@ -68,6 +68,11 @@ pub enum TokenError {
          that; ask an administrator"
     )]
     NoGrants { name: String, claim: String, found: String },
+    #[error(
+        "{name} has no role in Atoll: the issuer has left the claim {claim} out of the token, as Microsoft Entra does \
+         for more than 200 groups; ask an administrator to use app roles, or only the groups that are assigned to Atoll"
+    )]
+    ClaimLeftOut { name: String, claim: String },
 }
 
 /// Checks the tokens of several issuers.
@@ -172,6 +177,9 @@ fn identify(issuer: &Issuer, claims: &Value, now_millis: u64) -> Result<Identity
     grants.dedup();
     if grants.is_empty() {
         let claim = config.roles_claim.clone();
+        if roles.is_null() && claims["_claim_names"].get(&claim).is_some() {
+            return Err(TokenError::ClaimLeftOut { name, claim });
+        }
         return Err(TokenError::NoGrants { name, claim, found: quote(roles) });
     }
     let id = hash(&format!("{}\n{subject}", config.url));

@@ -32,6 +32,7 @@ impl AdminCallHandler<v1::ListIssuersRequest> for AccessHandler {
                 client_id: section.client_id.clone()?,
                 scopes: section.scopes.join(" "),
                 uses_id_token: section.use_id_token,
+                parameters: section.login_parameters.clone().into_iter().collect(),
             })
         });
         Ok(v1::ListIssuersResponse { issuers: issuers.collect() })

@@ -609,6 +609,7 @@ impl HistoryHandler {
                 .filter(|micros| *micros > 0),
             problem: report.problem.describe_to(caller).to_owned(),
             is_copying: report.is_copying,
+            maintenance_problem: String::new(),
             // Without a time, its tables may be out of reach, and must not be taken for empty.
             is_fully_archived: regions[&id].fully_archived_at.is_some()
                 && report.complete_through_millis > 0,

@@ -54,9 +54,12 @@ pub struct OidcSection {
     #[serde(default = "default_scopes")]
     pub scopes: Vec<String>,
     /// Whether a login uses the ID token instead of the access token. Turn this on if the issuer's
-    /// access tokens are not JSON Web Tokens.
+    /// access tokens are not JSON Web Tokens, or are meant only for the issuer itself.
     #[serde(default)]
     pub use_id_token: bool,
+    /// Further parameters to send when a user logs in, such as the `audience` that Auth0 requires.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub login_parameters: BTreeMap<String, String>,
 }
 
 fn default_name_claim() -> String {
@@ -89,6 +92,12 @@ impl OidcSection {
             self.audience
         );
         ensure!(!self.grants.is_empty(), "grants is empty, so no token would have a role");
+        for name in LoginClient::STANDARD_PARAMETERS {
+            ensure!(
+                !self.login_parameters.contains_key(name),
+                "login_parameters has {name}, which Atoll sends itself; leave it out"
+            );
+        }
         let keys = match (&self.keys_url, &self.keys_file) {
             (Some(_), Some(_)) => bail!("give keys_url or keys_file, not both"),
             (Some(url), None) => check_url(url).map(|_| KeySource::Url(url.clone()))?,
@@ -115,6 +124,7 @@ impl OidcSection {
                 client_id,
                 scopes: self.scopes.join(" "),
                 uses_id_token: self.use_id_token,
+                parameters: self.login_parameters.clone(),
             }),
         })
     }

@@ -356,7 +356,7 @@ class Backfill(_message.Message):
     def __init__(self, known_after_us: _Optional[int] = ..., sequence: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., replace: _Optional[bool] = ..., deleted_rows: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
-    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "backfill_time_us", "uncounted", "first_uncounted")
+    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "backfill_time_us", "uncounted", "first_uncounted", "erased")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
@@ -373,6 +373,7 @@ class WriteResponse(_message.Message):
     BACKFILL_TIME_US_FIELD_NUMBER: _ClassVar[int]
     UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     FIRST_UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
+    ERASED_FIELD_NUMBER: _ClassVar[int]
     request_id: bytes
     accepted: int
     superseded: int
@@ -389,7 +390,8 @@ class WriteResponse(_message.Message):
     backfill_time_us: int
     uncounted: int
     first_uncounted: RejectedRow
-    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., uncounted: _Optional[int] = ..., first_uncounted: _Optional[_Union[RejectedRow, _Mapping]] = ...) -> None: ...
+    erased: int
+    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., uncounted: _Optional[int] = ..., first_uncounted: _Optional[_Union[RejectedRow, _Mapping]] = ..., erased: _Optional[int] = ...) -> None: ...
 
 class RejectedRow(_message.Message):
     __slots__ = ("write", "row", "reason", "field", "message")
@@ -1808,7 +1810,7 @@ class HistoryStatusResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., has_one_clock: _Optional[bool] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
-    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch", "scope", "is_fully_archived")
+    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch", "scope", "maintenance_problem", "is_fully_archived")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_WRITING_FIELD_NUMBER: _ClassVar[int]
@@ -1821,6 +1823,7 @@ class HistoryRegion(_message.Message):
     IS_COPYING_FIELD_NUMBER: _ClassVar[int]
     STORE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
+    MAINTENANCE_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     IS_FULLY_ARCHIVED_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
@@ -1834,8 +1837,9 @@ class HistoryRegion(_message.Message):
     is_copying: bool
     store_epoch: int
     scope: str
+    maintenance_problem: str
     is_fully_archived: bool
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ..., store_epoch: _Optional[int] = ..., scope: _Optional[str] = ..., is_fully_archived: _Optional[bool] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ..., store_epoch: _Optional[int] = ..., scope: _Optional[str] = ..., maintenance_problem: _Optional[str] = ..., is_fully_archived: _Optional[bool] = ...) -> None: ...
 
 class HistoryTable(_message.Message):
     __slots__ = ("project", "view", "version", "url", "regions")
@@ -3064,16 +3068,25 @@ class ListIssuersResponse(_message.Message):
     def __init__(self, issuers: _Optional[_Iterable[_Union[LoginIssuer, _Mapping]]] = ...) -> None: ...
 
 class LoginIssuer(_message.Message):
-    __slots__ = ("url", "client_id", "scopes", "uses_id_token")
+    __slots__ = ("url", "client_id", "scopes", "uses_id_token", "parameters")
+    class ParametersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     URL_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     SCOPES_FIELD_NUMBER: _ClassVar[int]
     USES_ID_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    PARAMETERS_FIELD_NUMBER: _ClassVar[int]
     url: str
     client_id: str
     scopes: str
     uses_id_token: bool
-    def __init__(self, url: _Optional[str] = ..., client_id: _Optional[str] = ..., scopes: _Optional[str] = ..., uses_id_token: _Optional[bool] = ...) -> None: ...
+    parameters: _containers.ScalarMap[str, str]
+    def __init__(self, url: _Optional[str] = ..., client_id: _Optional[str] = ..., scopes: _Optional[str] = ..., uses_id_token: _Optional[bool] = ..., parameters: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class DescribeAuthorityRequest(_message.Message):
     __slots__ = ()
