@@ -10,7 +10,7 @@
 use super::{
     access::AccessControl,
     region::{LinkTransport, Region, RegionState},
-    restore::{RestoreProgress, RestoreSource},
+    restore::{RestoreProgress, RestoreSource, RestoreWithoutHistory},
     state::{NextIds, Registry, View},
 };
 use proto::{
@@ -118,6 +118,13 @@ impl Registry {
             source.id
         );
         self.replace_definitions(backup_registry, &region_ids)?;
+        if self.earlier_history.is_none() && self.has_safe_defaults() {
+            self.restore_without_history = Some(RestoreWithoutHistory {
+                revision: self.revision,
+                began_at_millis: now_millis,
+                ended_at_millis: now_millis,
+            });
+        }
         let part_count = source.part_count;
         let progress = RestoreProgress { source, loaded_parts: 0, region_ids };
         self.restore_progress = (part_count > 0).then(|| Arc::new(progress));
@@ -288,6 +295,7 @@ impl Registry {
         }
         self.next_ids = NextIds { region: self.next_ids.region, ..backup_registry.next_ids };
         self.is_copy = backup_registry.is_copy;
+        self.restore_without_history = backup_registry.restore_without_history;
         self.projects = backup_registry.projects;
         self.entities = backup_registry.entities;
         self.sources = backup_registry.sources;
@@ -344,6 +352,11 @@ impl Registry {
             self.switch_to_restored_rows(now_millis);
         } else {
             Arc::make_mut(progress).loaded_parts = loaded_parts;
+        }
+        if self.earlier_history.is_none()
+            && let Some(restore) = &mut self.restore_without_history
+        {
+            restore.ended_at_millis = now_millis;
         }
         Ok(vec![summary])
     }

@@ -405,6 +405,7 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut builds =
         registry.generations.values().flat_map(|generations| generations.builds.values());
     if registry.is_copy
+        || registry.restore_without_history.is_some()
         || builds.any(|build| !build.lists_with_long_texts.is_empty())
         || registry.views.values().any(|view| !view.feature_order.is_empty())
         || registry.entities.values().any(|entity| entity.has_no_owner)

@@ -1,7 +1,7 @@
 //! What the registry records about a restore: the backup, and how much of it is loaded. `backup`
 //! carries the restore out.
 
-use proto::id::RegionId;
+use proto::id::{RegionId, Revision};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -12,6 +12,17 @@ pub struct RestoreSource {
     pub id: String,
     /// The number of parts that contain its rows.
     pub part_count: u32,
+}
+
+/// A restore that brought rows back without their history. Times are milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreWithoutHistory {
+    /// The views that were created up to this revision came from the backup.
+    pub revision: Revision,
+    pub began_at_millis: u64,
+    /// When it last reported progress, which in the end is when the cluster began to serve.
+    pub ended_at_millis: u64,
 }
 
 /// A restore in progress, or one that was announced when the cluster was created. Until it ends,

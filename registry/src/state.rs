@@ -26,7 +26,7 @@ use super::{
     reference::{FeatureReference, Role},
     region::{ClusterSettings, Region, RegionState},
     removed_view::RemovedView,
-    restore::RestoreProgress,
+    restore::{RestoreProgress, RestoreWithoutHistory},
     source::{Source, ViewSource, is_default},
     stream::Stream,
 };
@@ -119,6 +119,9 @@ pub struct Registry {
     /// changes nothing that belongs to the original, in its object stores or in Kafka.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_copy: bool,
+    /// The last such restore of this cluster, or of a cluster whose history it has copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_without_history: Option<RestoreWithoutHistory>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_backups: LastBackups,
     /// The most recent changes, in the order in which they were applied.

@@ -4,7 +4,7 @@ use super::{
     access::{AccessControl, AuthorityRotation},
     command::{RegistryCommand, RegistryOutcome},
     region::ClusterSettings,
-    restore::RestoreProgress,
+    restore::{RestoreProgress, RestoreWithoutHistory},
     state::{HistoryEntry, NextIds, Registry},
 };
 use crate::{source::is_default, state::LastBackups};
@@ -49,6 +49,8 @@ struct RegistryHeader {
     last_backups: LastBackups,
     #[serde(default, skip_serializing_if = "is_default")]
     is_copy: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restore_without_history: Option<RestoreWithoutHistory>,
 }
 
 impl StateMachine for Registry {
@@ -79,6 +81,7 @@ impl StateMachine for Registry {
                 format: next.format,
                 last_backups: next.last_backups,
                 is_copy: next.is_copy,
+                restore_without_history: next.restore_without_history,
                 rotation: next.access.rotation.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
@@ -209,6 +212,7 @@ impl StateMachine for Registry {
             restore_progress: head.restore_progress,
             last_backups: head.last_backups,
             is_copy: head.is_copy,
+            restore_without_history: head.restore_without_history,
             earlier_history: entries
                 .get(EARLIER_HISTORY)
                 .map(|json| decode_entry(EARLIER_HISTORY, json))

@@ -390,7 +390,13 @@ def test_restored_cluster_knows_the_erasures_since_the_backup(tmp_path: Path) ->
     with start_cluster(tmp_path / "fourth", ["eu"]) as [region]:
         restore = ["restore", "--from", tmp_path / "later backup"]
         assert "history is missing" in run_atoll(region, *restore).stderr
+        before_restore = now()
         succeed(region, *restore, "--skip-old-history")
+        with pytest.raises(atoll.IncompleteHistory, match="restored without its earlier history"):
+            train(region.client, ["profile"], KEPT, before_restore)
+        assert all(train(region.client, ["profile"], KEPT, now()))
+        region.client.backfill("profile", new_rows(VIEWS["profile"], text="past")[1:], known_after="1s")
+        assert train(region.client, ["profile"], KEPT, before_restore) == [f"past of {KEPT}"]
         write_all(region.client, VIEWS)
         check_erased(region.client, list(VIEWS), "the backup itself has the first erasure")
 

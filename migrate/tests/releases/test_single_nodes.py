@@ -116,8 +116,7 @@ def test_single_node_opens(archive, way, folder):
         for question in answers["training_sets"]:
             if has_history and (question.get("is_in_backup", True) or not is_restored):
                 compare(f"training set of {question['name']}", train(client, question), question["expected"])
-        # A restore does not copy logged lookups.
-        if not is_restored:
+        if has_history:
             assert read_first_logged_prices(node.data_dir) == answers["first_logged_prices"]
 
         assert list(client.plan(folder / "features.yaml").changes) == []

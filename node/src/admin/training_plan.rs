@@ -193,6 +193,21 @@ fn describe_restore(view: &CatalogView, catalog: &Catalog) -> Option<v1::Trainin
     (!restore.transactions.is_empty()).then_some(restore)
 }
 
+/// The table of a stream records a gap instead.
+fn find_restore_without_history(
+    view: &CatalogView,
+    catalog: &Catalog,
+) -> Option<v1::TrainingPeriod> {
+    let restore = catalog.registry().restore_without_history?;
+    if view.definition.events().is_some() || view.definition.revisions.created > restore.revision {
+        return None;
+    }
+    Some(v1::TrainingPeriod {
+        since_us: restore.began_at_millis.cast_signed() * 1_000,
+        until_us: restore.ended_at_millis.cast_signed() * 1_000,
+    })
+}
+
 fn describe_keys(read: &FeatureSource) -> Vec<v1::TrainingKey> {
     let FeatureSource::View { view, entity, .. } = read else { return Vec::new() };
     let keys = view.entity.keys.iter().zip(&entity.keys).enumerate();
@@ -234,6 +249,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
             .collect(),
         purges: describe_purges(view),
         restore: describe_restore(archived, catalog),
+        restore_without_history: find_restore_without_history(view, catalog),
         stream: stream::describe_stream(view, catalog),
         other_ttls: list_periods(view, |earlier| earlier.ttl != view.definition.settings.ttl)
             .into_iter()

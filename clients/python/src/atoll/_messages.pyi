@@ -1910,7 +1910,7 @@ class ExpressionStep(_message.Message):
     def __init__(self, operator: _Optional[str] = ..., type: _Optional[str] = ..., operands: _Optional[_Iterable[int]] = ..., input: _Optional[str] = ..., bool_value: _Optional[bool] = ..., integer_value: _Optional[int] = ..., float_value: _Optional[float] = ..., string_value: _Optional[str] = ..., bytes_value: _Optional[bytes] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
 
 class TrainingView(_message.Message):
-    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls", "restore", "stream")
+    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls", "restore", "stream", "restore_without_history")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -1926,6 +1926,7 @@ class TrainingView(_message.Message):
     OTHER_TTLS_FIELD_NUMBER: _ClassVar[int]
     RESTORE_FIELD_NUMBER: _ClassVar[int]
     STREAM_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_WITHOUT_HISTORY_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     path: str
@@ -1941,7 +1942,8 @@ class TrainingView(_message.Message):
     other_ttls: _containers.RepeatedCompositeFieldContainer[TrainingPeriod]
     restore: TrainingRestore
     stream: TrainingStream
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ..., stream: _Optional[_Union[TrainingStream, _Mapping]] = ...) -> None: ...
+    restore_without_history: TrainingPeriod
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ..., stream: _Optional[_Union[TrainingStream, _Mapping]] = ..., restore_without_history: _Optional[_Union[TrainingPeriod, _Mapping]] = ...) -> None: ...
 
 class TrainingStream(_message.Message):
     __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules", "since_us", "inherited_before_us")

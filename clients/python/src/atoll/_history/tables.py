@@ -24,6 +24,9 @@ FOLD_REASON = "its changes are older than the `history` of the view"
 # The reason of a gap in which readers of the removed region's own tables lack nothing.
 EVACUATION_REASON = "a region was removed after it had archived all writes"
 
+# The clock that stamped a time may be this far from the one that stamped another.
+CLOCK_MARGIN_MICROS = 5_000_000
+
 # Takes the place of the view's id in a gap of the logged lookups.
 LOGGED_LOOKUPS = 0
 
@@ -138,7 +141,18 @@ def read_gaps(
     # records the arrival.
     if find_last_arrival:
         found = [replace(gap, end=find_last_arrival(gap.end)) for gap in merge_gaps(found)]
-    return merge_gaps(replaced + found)
+    return merge_gaps(replaced + found + _find_lost_beginning(view, changes))
+
+
+def _find_lost_beginning(view: messages.TrainingView, changes: Sequence[HistoryTable]) -> list[Gap]:
+    """Returns the time before a restore without the old history, as far as no backfill covers it."""
+    if not view.HasField("restore_without_history"):
+        return []
+    restore = view.restore_without_history
+    first_known = min(read_statistics(list(changes), "min._known_time"), default=restore.since_us)
+    is_backfilled = first_known < restore.since_us - CLOCK_MARGIN_MICROS
+    end = first_known if is_backfilled else restore.until_us
+    return [Gap(0, end - 1, "the cluster was restored without its earlier history")]
 
 
 def read_recorded_gaps(

@@ -17,7 +17,14 @@ from .. import _messages as messages
 from .._data.features import NEVER, format_micros
 from .._display import format_count
 from .._history.access import HistoryAccess
-from .._history.tables import Gap, read_gaps, read_recorded_gaps, read_statistics, select_regions
+from .._history.tables import (
+    CLOCK_MARGIN_MICROS,
+    Gap,
+    read_gaps,
+    read_recorded_gaps,
+    read_statistics,
+    select_regions,
+)
 from .._plan import expression_sql
 from .._plan.coverage import Coverage, Reason, Shortfall
 from .._plan.primitives import Primitive, check_plan, list_rounds, list_used_columns
@@ -35,9 +42,6 @@ from .outages import find_outages, warn_of_outages
 from .skipped_events import warn_of_long_texts, warn_of_unmatched_filters
 from .spark_engine import SparkEngine, is_spark_frame
 from .training_set import TrainingSet
-
-# The clock that stamped the examples may be this far ahead of the gateway's.
-CLOCK_MARGIN_MICROS = 5_000_000
 
 # The time to plan a query grows faster than the number of its columns.
 COLUMNS_PER_QUERY = 128

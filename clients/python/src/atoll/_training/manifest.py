@@ -52,7 +52,7 @@ class Manifest:
         plan = deepcopy(self.plan)
         # A rebuild gets these fields from the server again, or does not need them.
         for view in plan.views:
-            for name in ("path", "regions", "residency", "switches", "restore"):
+            for name in ("path", "regions", "residency", "switches", "restore", "restore_without_history"):
                 view.ClearField(name)
             if view.HasField("stream"):
                 suppliers = {supply.load for supply in list_supplies(view.stream.loads)}
