@@ -157,7 +157,10 @@ impl Conversion {
                 "{object} has no ttl in Atoll, because its ttl is longer than 100 years"
             ));
         }
-        add_metadata(&mut definition, &view.owner, &view.description, &view.tags);
+        // With this tag, the Feast API refuses other names that are the same in Atoll.
+        let mut tags = view.tags.clone();
+        tags.insert("feast:name".to_owned(), view.name.clone());
+        add_metadata(&mut definition, &view.owner, &view.description, &tags);
         definition.insert("features".into(), features.into());
         self.imported.insert(view.name.clone(), imported);
         self.views.insert(name, definition.into());
@@ -447,7 +450,7 @@ impl NameConverter {
         }
         let name = Name::from_foreign(name_in_feast).to_string();
         self.note(format!(
-            "{kind} {name_in_feast:?} has the name {name:?} in Atoll; Feast's clients can use both"
+            "{kind} {name_in_feast:?} has the name {name:?} in Atoll; Feast's clients need no change"
         ));
         name
     }

@@ -361,6 +361,29 @@ async fn keys_with_one_name_and_two_types_belong_to_their_views() {
 }
 
 #[tokio::test]
+async fn view_that_records_its_name_in_feast_refuses_similar_names() {
+    for tag in ["feast:view=Click-Stats", "feast:name=Click-Stats"] {
+        let user = entity("user", &[("id", "int64")]);
+        let mut clicks = view("click_stats", &user, vec![feature("count", "int64")]);
+        clicks["tags"] = json!([tag]);
+        let catalog = catalog(&[user], &[clicks], &[]);
+        let harness = GatewayHarness::with_feast(catalog, FeastConfig::default());
+        for (name, expected) in [("Click-Stats", 200), ("click-stats", 400), ("click_stats", 400)] {
+            let frame =
+                json!({ "id": [1], "count": [3], "event_timestamp": [fill_times("{T-5}")] });
+            let write = json!({ "feature_view_name": name, "df": frame });
+            let read = json!({ "entities": { "id": [1] }, "features": [format!("{name}:count")] });
+            for (path, body) in [("/write-to-online-store", write), ("/get-online-features", read)]
+            {
+                let (status, text) = post(&harness, path, &body).await;
+                assert_eq!(status, expected, "{name}: {text}");
+                assert_eq!(text.contains("Click-Stats"), expected == 400, "{text}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn materialize_says_how_to_load_rows_instead() {
     let harness = feast_harness(FeastCompatibility::Spec);
     for path in ["/materialize", "/feast/shop/materialize-incremental"] {

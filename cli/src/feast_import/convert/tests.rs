@@ -63,7 +63,11 @@ fn feast_registry_is_converted_to_valid_definitions() {
     let activity = find("views", "customer_activity");
     assert_eq!(
         (&activity["ttl"], &activity["owner"], &activity["tags"]),
-        (&json!("30d"), &json!("growth@shop.example"), &json!(["core=yes"]))
+        (
+            &json!("30d"),
+            &json!("growth@shop.example"),
+            &json!(["core=yes", "feast:name=customer_activity"])
+        )
     );
     assert_eq!(
         activity["features"][0],
@@ -162,8 +166,8 @@ fn notes_list_everything_that_was_not_imported() {
     let imported = convert(unsupported_objects(), "shop");
     let expected = [
         "feature view \"Clicks\": feature \"map\" was not imported: its type, map, is not supported",
-        "join key \"User-Id\" has the name \"user_id\" in Atoll; Feast's clients can use both",
-        "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
+        "join key \"User-Id\" has the name \"user_id\" in Atoll; Feast's clients need no change",
+        "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients need no change",
         "feature view \"global\": push to \"global\" instead of its push source \"clicks\"",
         "on-demand feature view \"ratio\" was not imported: Feast's registry does not contain its source code",
         "feature service \"model\" was not imported: it reads \"map\" of \"Clicks\", which was not imported",
@@ -191,13 +195,13 @@ fn views_with_one_name_in_atoll_are_both_left_out() {
 const NOTES: &[&str] = &[
     on_demand::CAVEATS[0],
     "entities User and item of feature view \"both\" became one entity \"user_item\" with several keys",
-    "entity \"User\" has the name \"user\" in Atoll; Feast's clients can use both",
-    "entity \"User_item\" has the name \"user_item\" in Atoll; Feast's clients can use both",
-    "feature \"Count\" has the name \"count\" in Atoll; Feast's clients can use both",
-    "feature \"event_time\" has the name \"event_time_\" in Atoll; Feast's clients can use both",
+    "entity \"User\" has the name \"user\" in Atoll; Feast's clients need no change",
+    "entity \"User_item\" has the name \"user_item\" in Atoll; Feast's clients need no change",
+    "feature \"Count\" has the name \"count\" in Atoll; Feast's clients need no change",
+    "feature \"event_time\" has the name \"event_time_\" in Atoll; Feast's clients need no change",
     "feature service \"model\" was not imported: it reads \"profile\" of \"Clicks\", which was not imported",
     "feature service \"nothing\" was not imported: it reads \"only_maps\", which was not imported",
-    "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
+    "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients need no change",
     "feature view \"Clicks\": feature \"colours\" was not imported: its type, set, is not supported",
     "feature view \"Clicks\": feature \"profile\" was not imported: its type, map, is not supported",
     "feature view \"Clicks\": feature \"session\" was not imported: its type, uuid, is not supported",
@@ -206,10 +210,10 @@ const NOTES: &[&str] = &[
     "feature view \"only_maps\" was not imported: none of its features could be imported",
     "feature view \"only_maps\": feature \"m\" was not imported: its type, map, is not supported",
     "feature view \"scores\" was not imported: its join key \"score\" has type double, which keys cannot have",
-    "join key \"UserId\" has the name \"userid\" in Atoll; Feast's clients can use both",
+    "join key \"UserId\" has the name \"userid\" in Atoll; Feast's clients need no change",
     "label view \"labels\" was not imported: labels serve training, not lookups",
     "on-demand feature view \"more\" was converted to computed features",
-    "project \"OddShapes\" has the name \"oddshapes\" in Atoll; Feast's clients can use both",
+    "project \"OddShapes\" has the name \"oddshapes\" in Atoll; Feast's clients need no change",
     on_demand::CAVEATS[1],
     "the entity of feature view \"pairs\" was named \"user_item_2\", because \"user_item\" has other keys or types",
 ];
@@ -235,7 +239,7 @@ fn registry_with_unusual_objects_is_converted() {
     let clicks =
         json["views"].as_array().unwrap().iter().find(|view| view["name"] == "clicks").unwrap();
     let expected = json!({
-        "name": "clicks", "entity": "user", "ttl": "5400s", "tags": ["core"],
+        "name": "clicks", "entity": "user", "ttl": "5400s", "tags": ["core", "feast:name=Clicks"],
         "features": [
             { "name": "count", "type": "int64" },
             { "name": "event_time_", "type": "timestamp" },

@@ -170,7 +170,7 @@ fn referenced_feature(
              '<feature_view>@<version>:<feature>'"
         )));
     };
-    let view = find_foreign_view(project, view_name).map_err(|_| {
+    let view = find_foreign_view(project, view_name, || {
         let message =
             format!("Feature view {view_name} does not exist in project {}", project.name);
         FeastError::feast(StatusCode::NOT_FOUND, "FeatureViewNotFoundException", message)

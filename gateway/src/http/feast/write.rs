@@ -97,7 +97,7 @@ fn find_view(
 ) -> Result<Arc<CatalogView>, FeastError> {
     let catalog = gateway.catalog().map_err(|_| not_found())?;
     let project = catalog.project(&call.project).map_err(|_| not_found())?;
-    let view = find_foreign_view(project, name).map_err(|_| not_found())?;
+    let view = find_foreign_view(project, name, not_found)?;
     view.check_is_not_fed_by_stream()?;
     if !name.contains('@') {
         project.view_to_write(view.definition.name.as_str())?;
