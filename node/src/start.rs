@@ -146,6 +146,10 @@ async fn run(
     let shard_status_table =
         ShardStatusTable::new(BackgroundPace::new(settings.store.max_background_slowdown));
     let me = mesh.local_node().clone();
+    let max_copy_staleness = settings
+        .node
+        .has_reference_store()
+        .then(|| shards::shard::CopyExpiry::max_silence(store.settings().erase_within));
     let node = Arc::new_cyclic(|node| Node {
         disk,
         call_memory: new_call_memory(&memory, &clock),
@@ -172,7 +176,8 @@ async fn run(
             Arc::clone(&clock),
             blocking,
             memory.key_cache(),
-        ),
+        )
+        .with_max_staleness(max_copy_staleness),
         writer: Arc::new(LocalShardWriter {
             shards: shard_events.clone(),
             preparer: WritePreparer::new(
@@ -302,7 +307,7 @@ pub fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
             "listen.max_connection_age is {age}; choose 1s or more, or leave it out"
         )));
     }
-    let HistorySection { interval, compact_every, url_lifetime } = settings.history;
+    let HistorySection { interval, compact_every, url_lifetime, .. } = settings.history;
     if !(Duration::from_secs(1)..=Duration::from_hours(1)).contains(&url_lifetime.0) {
         return Err(StartError::Setting(anyhow!(
             "history.url_lifetime is {url_lifetime}; choose 1s to 1h"

@@ -124,13 +124,14 @@ fn list_staging_files(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
         };
         for entry in entries {
             let path = entry?.path();
-            let relative = path.strip_prefix(root).expect("it is below the root").to_string_lossy();
+            let relative = path.strip_prefix(root).expect("it is below the root");
+            let relative = relative.to_string_lossy().into_owned();
             if path.is_dir() {
                 folders.push(path);
             } else if let Some((name, number)) = relative.rsplit_once('#')
                 && number.parse::<u64>().is_ok()
             {
-                files.push((name.to_owned(), path.clone()));
+                files.push((name.to_owned(), path));
             }
         }
     }

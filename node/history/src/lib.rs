@@ -171,6 +171,8 @@ pub struct History {
     /// Whether the folder is in the data directory, where it competes with the rows for space.
     pub shares_disk: bool,
     pub config: HistoryConfig,
+    /// How long the store can restore a deleted file.
+    pub soft_delete: Duration,
     pub regional: MetadataGroup<Placement>,
     pub shards: LocalShardReader,
     pub shard_statuses: ShardStatusTable,

@@ -16,8 +16,10 @@ mod related;
 mod retention;
 mod round;
 pub mod rows;
+mod soft_delete;
 #[cfg(test)]
 mod tests;
+mod unlinked_lookups;
 mod vacuum;
 mod widening;
 
@@ -396,6 +398,16 @@ impl TableMaintenance {
             }
         }
         Ok(true)
+    }
+
+    /// Deletes what is left of the uploads whose files can no longer be committed.
+    async fn delete_unfinished_uploads(&self, settled_before: u64) -> anyhow::Result<()> {
+        let owner = &self.owner;
+        let is_abandoned = |name: &str| {
+            FileName::parse(name)
+                .is_some_and(|name| owner.owns(name) && name.began_at_millis < settled_before)
+        };
+        Ok(self.table.folder.delete_unfinished_uploads(&is_abandoned).await?)
     }
 
     async fn replace(

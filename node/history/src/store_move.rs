@@ -219,6 +219,7 @@ async fn empty_store(history: &History, store: Option<&ObjectStoreConfig>) -> an
 }
 
 async fn empty_folder(folder: &ObjectLocation) -> anyhow::Result<()> {
+    folder.delete_unfinished_uploads(&|name| name != FORWARDING_ADDRESS).await?;
     let mut names = folder.list().await?;
     names.retain(|name| name != FORWARDING_ADDRESS);
     let deletions =

@@ -18,6 +18,7 @@ pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
 pub(crate) const LOOKUP_ID: &str = "_lookup_id";
 pub(crate) const LOOKUP_ROW: &str = "_row";
 pub(crate) const LOOKUP_REGION: &str = "_region";
+pub(crate) const SERVICE: &str = "_service";
 pub(crate) const REQUEST: &str = "_request";
 pub(crate) const REQUEST_ID: &str = "_request_id";
 pub(crate) const WRITE_TIME: &str = "_write_time";
@@ -226,7 +227,7 @@ impl TableDefinition {
             (LOOKUP_TIME, time_type()),
             (LOOKUP_ID, DataType::Int64),
             (LOOKUP_ROW, DataType::Int32),
-            ("_service", DataType::Utf8),
+            (SERVICE, DataType::Utf8),
             ("_role", DataType::Utf8),
             (LOOKUP_REGION, DataType::Int32),
             (REVISION, DataType::Int64),

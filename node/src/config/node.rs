@@ -607,6 +607,25 @@ pub struct HistorySection {
     /// their URLs automatically. The setting therefore only limits how long a client can keep using
     /// its existing URLs after its token is revoked.
     pub url_lifetime: ConfigDuration,
+    /// How long the buckets can restore a deleted object, through soft delete or old versions. An
+    /// erasure is complete only after this time. The default is 7 days for `gs://` and `az://`, as
+    /// in a new bucket there, and otherwise `"0s"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub soft_delete: Option<ConfigDuration>,
+}
+
+impl HistorySection {
+    /// How long a region's object store can restore a deleted object.
+    pub fn soft_delete_in(&self, store: Option<&registry::region::ObjectStoreConfig>) -> Duration {
+        let Some(store) = store else { return Duration::ZERO };
+        match self.soft_delete {
+            Some(period) => period.0,
+            None if store.url.starts_with("gs:") || store.url.starts_with("az:") => {
+                Duration::from_hours(7 * 24)
+            }
+            None => Duration::ZERO,
+        }
+    }
 }
 
 impl Default for HistorySection {
@@ -615,6 +634,7 @@ impl Default for HistorySection {
             interval: ConfigDuration(Duration::from_mins(5)),
             compact_every: ConfigDuration(Duration::from_hours(24)),
             url_lifetime: ConfigDuration(Duration::from_mins(5)),
+            soft_delete: None,
         }
     }
 }

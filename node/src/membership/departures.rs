@@ -7,6 +7,7 @@ use anyhow::bail;
 use metadata::group::MetadataGroup;
 use raft::placement::{Placement, PlacementCommand, PlacementOutcome, RegisteredNode};
 use runtime::{wait_for_next_period, workers::record_error};
+use shards::shard::CopyExpiry;
 use std::{sync::Arc, time::Duration};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +28,7 @@ pub async fn run((node, liveness): (Arc<Node>, Liveness)) {
         let placement = node.regional.latest();
         for member in placement.nodes.values() {
             let (command, reason) = if member.is_stateless() {
-                let is_due = silence(&node, &liveness, member) >= GATEWAY_EXPIRY;
+                let is_due = silence(&node, &liveness, member) >= gateway_expiry(&node, member);
                 (is_due.then(|| deregistration(member)), "the gateway is silent")
             } else {
                 let is_due = find_successors(&placement, member)
@@ -46,6 +47,14 @@ pub async fn run((node, liveness): (Arc<Node>, Liveness)) {
         }
         wait_for_next_period(CHECK_INTERVAL).await;
     }
+}
+
+/// No erasure waits for a forgotten gateway, so its copies of rows must have expired by then.
+fn gateway_expiry(node: &Node, gateway: &RegisteredNode) -> Duration {
+    if gateway.reference_store.is_none() {
+        return GATEWAY_EXPIRY;
+    }
+    GATEWAY_EXPIRY.max(CopyExpiry::max_silence(node.store.settings().erase_within) + MIN_SILENCE)
 }
 
 pub fn deregistration(member: &RegisteredNode) -> PlacementCommand {

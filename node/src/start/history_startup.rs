@@ -47,6 +47,7 @@ fn open(node: &Node, region: &Region) -> Option<History> {
             erase_within: node.settings.store.erase_within.0,
             batch_bytes: node.memory.history_batch_bytes(),
         },
+        soft_delete: node.settings.history.soft_delete_in(objects),
         regional: node.regional.clone(),
         shards: node.reader.clone(),
         shard_statuses: node.shard_status_table.clone(),

@@ -17,6 +17,7 @@ use proto::{
     name::EVENT_TIME,
 };
 use raft::placement::archive::Archive;
+use serde::{Deserialize, Serialize};
 use shards::erasure::ListedErasure;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -118,7 +119,7 @@ fn first_archived_at(entries: &ErasureFile) -> u64 {
 }
 
 /// Which erased keys are in no file of a region's history any more.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasureProgress {
     /// The entries up to these positions were archived when the maintenance began.
     positions: BTreeMap<ShardId, Position>,
@@ -146,6 +147,25 @@ impl ErasureProgress {
         let date = earliest_micros(&entries.file, EVENT_TIME).unwrap_or(0);
         self.first_pending_micros = self.first_pending_micros.min(date);
         self.erased_through_millis = self.erased_through_millis.min(first_archived_at(entries));
+    }
+
+    /// Counts only those keys as removed that an earlier round had removed.
+    pub(super) fn with_keys_of(self, earlier: Option<Self>) -> Self {
+        let Some(earlier) = earlier else {
+            return Self { positions: BTreeMap::new(), ..self };
+        };
+        let first_pending_micros = self.first_pending_micros.min(earlier.first_pending_micros);
+        Self { positions: earlier.positions, first_pending_micros, ..self }
+    }
+
+    #[cfg(test)]
+    pub(super) fn through(position: Option<u64>) -> Self {
+        let positions = position.into_iter().map(|position| (ShardId(0), Position(position)));
+        Self {
+            positions: positions.collect(),
+            first_pending_micros: i64::MAX,
+            erased_through_millis: 0,
+        }
     }
 
     pub fn has_removed(&self, shard: ShardId, entry: ListedErasure) -> bool {

@@ -1,6 +1,7 @@
 //! One round of maintenance over all tables of a region, and the order of its steps.
 
 mod stream;
+mod unlinked;
 
 use super::{
     RowFilter, TableMaintenance,
@@ -10,6 +11,7 @@ use super::{
     related::{self, Activity},
     retention::{self, RetentionPolicy},
     rows::{Erasures, find_other_lookups},
+    soft_delete::{self, SoftDelete},
     widening,
 };
 use crate::{
@@ -118,8 +120,11 @@ pub(super) async fn maintain_all(
         }
     }
     // During a move, the other store may still have the keys.
-    if round.progress.is_some() && history.store_move().is_none() {
-        history.erasure_progress.send_replace(round.progress.take());
+    if history.store_move().is_none()
+        && let Some(progress) = round.progress.take()
+        && let Err(error) = publish_progress(history, progress).await
+    {
+        round.report(soft_delete::FOLDER, error);
     }
     for table in plain_tables {
         let path = table.path.clone();
@@ -129,6 +134,17 @@ pub(super) async fn maintain_all(
     }
     history.maintenance_problem.send_replace(round.problem);
     sizes
+}
+
+async fn publish_progress(history: &History, progress: ErasureProgress) -> anyhow::Result<()> {
+    let bucket = SoftDelete {
+        folder: history.root()?.join(&format!("{}/{}", soft_delete::FOLDER, history.region)),
+        period: history.soft_delete,
+        erase_within: history.config.erase_within,
+    };
+    let progress = bucket.delay(progress, history.now_millis()).await?;
+    history.erasure_progress.send_replace(Some(progress));
+    Ok(())
 }
 
 impl Round<'_> {
@@ -175,6 +191,9 @@ impl Round<'_> {
         let mut table = self.open(tables, definition).await?;
         if !table.vacuum(self.settled_before).await? {
             self.progress = None;
+        }
+        if let Err(error) = table.delete_unfinished_uploads(self.settled_before).await {
+            self.report(&table.definition.path, error);
         }
         Ok(table)
     }
@@ -343,6 +362,7 @@ impl Round<'_> {
         self.add_pending(&entries, applied);
         self.drop_lookups_of_earlier_builds(tables, view, &mut lookups).await?;
         changes.erase(&mut lookups, self.settled_before).await?;
+        self.remove_unlinked_lookups(tables, view, &mut lookups).await?;
         for table in [&changes, &lookups] {
             if !entries.is_empty()
                 && let Err(error) = table.check_no_foreign_files().await

@@ -1,0 +1,211 @@
+//! Decides which logged lookups an erasure removes although no row of theirs has the erased key.
+//!
+//! Such a lookup can still tell of the person: in a search query that the caller sent, or in a key
+//! that the service took from a stream's erased field. Nothing says whose lookup it was, so all
+//! earlier lookups of that service go.
+
+use super::to_millis;
+use crate::{
+    data_file::times,
+    table::{LOOKUP_TIME, REQUEST, REQUEST_ID, SERVICE},
+};
+use arrow_array::{Array as _, BooleanArray, RecordBatch, cast::AsArray as _};
+use arrow_buffer::BooleanBuffer;
+use proto::{
+    id::RegionId,
+    types::{FeatureType, ScalarType},
+};
+use registry::{
+    Catalog,
+    catalog::{CatalogColumn, CatalogService, CatalogView, FeatureSource},
+    erasure_list::ErasureList,
+};
+use std::collections::BTreeMap;
+
+/// The times through which the lookups of one service are removed, in microseconds since 1970.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Cutoffs {
+    all: Option<u64>,
+    /// For the lookups with request features or a request id.
+    with_request: Option<u64>,
+}
+
+/// The lookups of one project that some erasures remove.
+#[derive(Debug, Default)]
+pub(super) struct UnlinkedLookups {
+    services: BTreeMap<String, Cutoffs>,
+    /// Nobody knows any more what a removed service has read.
+    of_removed_services: Cutoffs,
+}
+
+impl UnlinkedLookups {
+    /// Adds the erasures of one entity, the last of which this region got by a time.
+    pub fn add(&mut self, list: &ErasureList, millis: u64, region: RegionId, catalog: &Catalog) {
+        let erased_at = Some(millis * 1_000);
+        self.of_removed_services.with_request =
+            self.of_removed_services.with_request.max(erased_at);
+        let projects = catalog.projects().filter(|project| project.id == list.entity.project);
+        for (name, service) in projects.flat_map(|project| &project.services) {
+            let cutoffs = self.services.entry(name.to_string()).or_default();
+            if has_unlinked_requests(service, list, region) {
+                cutoffs.with_request = cutoffs.with_request.max(erased_at);
+            }
+            for view in list_key_suppliers(service) {
+                cutoffs.all = cutoffs.all.max(find_last_erased_value(view, list, millis, catalog));
+            }
+        }
+    }
+
+    /// Whether a service still gets erased values as keys, so that its later lookups must go too.
+    pub fn awaits_build(&self) -> bool {
+        self.services.values().any(|cutoffs| cutoffs.all == Some(u64::MAX))
+    }
+
+    pub fn find_remaining(&self, batch: &RecordBatch) -> BooleanArray {
+        let services = batch[SERVICE].as_string::<i32>();
+        let times = times(batch, LOOKUP_TIME).expect("a table of lookups has it");
+        let remains = |row: usize| {
+            let cutoffs = self.services.get(services.value(row));
+            let cutoffs = cutoffs.unwrap_or(&self.of_removed_services);
+            let time = Some(times[row].cast_unsigned());
+            let has_request = batch[REQUEST].is_valid(row) || batch[REQUEST_ID].is_valid(row);
+            time > cutoffs.all && (time > cutoffs.with_request || !has_request)
+        };
+        BooleanBuffer::collect_bool(batch.num_rows(), remains).into()
+    }
+}
+
+/// Whether the requests of a service may tell of a key of the list which its log lacks.
+fn has_unlinked_requests(service: &CatalogService, list: &ErasureList, region: RegionId) -> bool {
+    let mut is_logged_by_role = BTreeMap::new();
+    for column in service.read_columns() {
+        if let FeatureSource::View { view, role, .. } = &column.source
+            && is_keyed_by(view, list)
+        {
+            *is_logged_by_role.entry(role).or_insert(false) |=
+                view.definition.history().is_some() && view.regions.contains(&region);
+        }
+    }
+    if is_logged_by_role.is_empty() {
+        return service.read_columns().any(|column| may_identify(column, list));
+    }
+    is_logged_by_role.values().any(|is_logged| !is_logged)
+}
+
+/// The lookups that read the owner of an erased pair belong to that owner.
+fn is_keyed_by(view: &CatalogView, list: &ErasureList) -> bool {
+    let mut lists = view.lists_of_keys().chain(view.list_of_owners());
+    lists.any(|other| other == list.row_set() || Some(other) == list.owner)
+}
+
+/// Whether a column is a request feature that can identify somebody. A category cannot, and neither
+/// can a number such as the hour of the day, unless it is a join key.
+fn may_identify(column: &CatalogColumn, list: &ErasureList) -> bool {
+    let FeatureSource::Request(table) = &column.source else { return false };
+    let feature = &table[column.feature];
+    let is_free_form = match column.ty {
+        FeatureType::Scalar(ScalarType::String) => feature.categories.is_empty(),
+        FeatureType::Scalar(ScalarType::Bytes) | FeatureType::List(_) | FeatureType::Vector(..) => {
+            true
+        }
+        FeatureType::Scalar(_) => false,
+    };
+    is_free_form || list.entity.keys.iter().any(|key| key.name == feature.name)
+}
+
+/// The views with a feature that a service uses as the key of another view.
+fn list_key_suppliers(service: &CatalogService) -> Vec<&CatalogView> {
+    let keys = service.read_columns().filter_map(|column| column.source.feature_keys());
+    let labels: Vec<_> = keys.flat_map(|keys| keys.labels.iter().flatten()).collect();
+    let columns = service.read_columns().filter(|column| labels.contains(&&column.label));
+    columns.filter_map(|column| column.source.view()).map(|view| &**view).collect()
+}
+
+/// Until when a view may return values of a key that was erased by a time, in microseconds since
+/// 1970. `None` if it loses them at once.
+fn find_last_erased_value(
+    view: &CatalogView,
+    list: &ErasureList,
+    erased_at_millis: u64,
+    catalog: &Catalog,
+) -> Option<u64> {
+    let rules = catalog.registry().erasure_rules_needing_build(&view.definition);
+    rules.iter().find(|rule| rule.list.row_set() == list.row_set())?;
+    if view.feed()?.build.began_at_millis <= erased_at_millis {
+        return Some(u64::MAX);
+    }
+    let switched_millis = view.generations.as_ref()?.current.at_millis;
+    Some((switched_millis + 2 * to_millis(catalog.max_offset())) * 1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{delta::json_arrow, table::TableDefinition};
+    use proto::format::ClusterFormat;
+    use serde_json::json;
+
+    const SHOP: &str = r#"
+project: shop
+entities:
+  - { name: user, keys: [{ name: user_id, type: int64 }] }
+  - { name: item, keys: [{ name: item_id, type: int64 }] }
+  - { name: mailbox, keys: [{ name: address, type: string }] }
+streams:
+  - name: sales
+    fields:
+      - { name: item_id, type: int64 }
+      - { name: user_id, type: int64 }
+      - { name: email, type: string, erase_with: user }
+views:
+  - { name: profile, entity: user, features: [{ name: age, type: int64 }] }
+  - { name: session, entity: user, history: none, features: [{ name: step, type: int64 }] }
+  - { name: stock, entity: item, features: [{ name: units, type: int64 }] }
+  - { name: inbox, entity: mailbox, features: [{ name: unread, type: int64 }] }
+  - name: sold
+    entity: item
+    stream: sales
+    features: [{ name: buyer, aggregate: last, of: email, window: 7d }]
+services:
+  - { name: linked, features: ["profile:*", "session:*"], request: [{ name: query, type: string }] }
+  - { name: search, features: ["stock:*"], request: [{ name: query, type: string }] }
+  - { name: by_id, features: ["stock:*"], request: [{ name: user_id, type: int64 }] }
+  - { name: hourly, features: ["stock:*"], request: [{ name: hour, type: int32 }] }
+  - { name: unlogged, features: ["session:*", "stock:*"] }
+  - name: chained
+    features: [{ features: "inbox:*", as: last, keys: { address: "sold:buyer" } }]
+    inputs: ["sold:buyer"]
+"#;
+    const ERASED_AT_MILLIS: u64 = 5_000_000_000_000;
+
+    #[test]
+    fn erasure_removes_only_the_lookups_that_may_tell_of_the_person_without_the_key() {
+        let catalog =
+            registry::testing::catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], SHOP);
+        let stock = catalog.project("shop").unwrap().view("stock").unwrap();
+        let schema = TableDefinition::for_lookups(stock, &catalog).schema;
+        let mut lists = catalog.registry().entity_lists();
+        let users = lists.find(|list| list.entity.name.as_str() == "user").unwrap();
+        let mut unlinked = UnlinkedLookups::default();
+        unlinked.add(users, ERASED_AT_MILLIS, RegionId(1), &catalog);
+        assert!(unlinked.awaits_build());
+
+        for (service, request, micros_after, remains) in [
+            ("linked", Some("{}"), 0, true),
+            ("search", Some("{}"), 0, false),
+            ("search", Some("{}"), 1, true),
+            ("by_id", Some("{}"), 0, false),
+            ("hourly", Some("{}"), 0, true),
+            ("unlogged", Some("{}"), 0, false),
+            ("unlogged", None, 0, true),
+            ("removed", Some("{}"), 0, false),
+            ("removed", None, 0, true),
+            ("chained", None, 1, false),
+        ] {
+            let time = ERASED_AT_MILLIS * 1_000 + micros_after;
+            let row = json!({ "_service": service, "_request": request, "_lookup_time": time });
+            let batch = json_arrow::to_batch(&schema, &[row]).unwrap();
+            assert_eq!(unlinked.find_remaining(&batch).value(0), remains, "{service} {request:?}");
+        }
+    }
+}
