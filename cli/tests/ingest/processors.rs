@@ -222,8 +222,8 @@ fn kafka_key_that_was_not_the_join_key_is_still_known_after_restarts() {
     }
     send("2", Some(json!({ "id": 2, "cents": 6 })));
     send("2", None);
-    wait_for("the tombstone to be skipped", || {
-        (read_status(&node, "orders")["skipped"] == 1).then_some(())
+    wait_for("the tombstone to be refused", || {
+        (read_status(&node, "orders")["refused"] == 1).then_some(())
     });
     assert_eq!(node.row("orders", 2)["cents"][0], 6);
 }
