@@ -61,7 +61,8 @@ pub struct SourceCheckpoint {
     /// are read from their beginning.
     pub known_partitions: u32,
     /// Whether the Kafka key is a view's join key, as far as the records have shown it. The map's keys
-    /// are hashes of the view and of the settings that decide this.
+    /// are hashes of the view and of the settings that decide this. The key `change_events` says instead
+    /// that the topic has Debezium's change events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub key_checks: BTreeMap<String, bool>,
     /// For each view, the features whose fields the records' schemas had, as a bit set. A field that
