@@ -42,12 +42,13 @@ pub enum IngestCommand {
         /// Name of the source
         source: String,
     },
-    /// Continue reading a paused or stopped source where it left off
+    /// Continue reading a paused or stopped source where it left off. If the source stopped because
+    /// Kafka lost records, this records a gap in the history
     Resume {
         /// Name of the source
         source: String,
         /// Keep going past the invalid records that are in the topic now, however many there are.
-        /// These records go to the dead letter topic atoll.dead.SOURCE
+        /// These records go to the source's dead-letter topic
         #[arg(long)]
         skip_invalid: bool,
     },
@@ -151,10 +152,13 @@ fn format_sources(sources: &[SourceStatus]) -> String {
     let mut text = format_table(header, sources.iter().map(format_row));
     for source in sources {
         if !source.reason.is_empty() {
+            text.push_str(&format!("\n! {} is stopped: {}", source.name, source.reason));
+        }
+        if !source.silent_nodes.is_empty() {
             text.push_str(&format!(
-                "\n! {} is stopped: {}. Correct the definitions, then run `atoll ingest resume \
-                 {}`. Add --skip-invalid to send the invalid records to atoll.dead.{}",
-                source.name, source.reason, source.name, source.name
+                "\n! the numbers of {} are incomplete, because these nodes did not answer: {}",
+                source.name,
+                source.silent_nodes.join(", ")
             ));
         }
         for problem in &source.problems {
@@ -162,8 +166,8 @@ fn format_sources(sources: &[SourceStatus]) -> String {
         }
         if source.superseded > 0 {
             text.push_str(&format!(
-                "\nThe superseded rows of {} were ignored. An event is superseded if it was read \
-                 before, if a load covers its time, or if it is older than events.since. Otherwise \
+                "\nThe superseded rows of {} were ignored. An event is superseded if a load covers \
+                 its time, or if it is older than events.since. Otherwise \
                  the view already had a newer event or a deletion. If the last record for a key \
                  should always win, as with the output of a Top-N query, remove from.event_time \
                  from the view.",
@@ -181,6 +185,9 @@ fn format_sources(sources: &[SourceStatus]) -> String {
 fn format_row(source: &SourceStatus) -> [String; 15] {
     let (lag, records) = match source.state.as_str() {
         "remote" => ("-".to_owned(), "-".to_owned()),
+        _ if source.lag_records.is_none() && !source.silent_nodes.is_empty() => {
+            ("unknown".to_owned(), "unknown".to_owned())
+        }
         _ => (
             duration::format(Duration::from_secs_f64(source.lag_seconds.max(0.0))),
             source.lag_records.map_or_else(|| "unknown".to_owned(), |records| records.to_string()),

@@ -172,7 +172,7 @@ fn find_late_data(status: &v1::StatusResponse, sources: &v1::ListSourcesResponse
         let name = &source.name;
         let project = &source.project;
         let (tone, text) = match source.state.as_str() {
-            "stopped" => ("bad", format!("source {name} has stopped at records that it cannot use; repair them, then run \
+            "stopped" => ("bad", format!("source {name} has stopped; remove the cause that its page names, then run \
                  `atoll ingest resume {name} --project {project}`")),
             "paused" => ("warn", format!("source {name} is paused; `atoll ingest resume {name} --project {project}` continues it")),
             _ if source.problems.is_empty() => return None,

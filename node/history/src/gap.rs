@@ -20,6 +20,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 /// The reason for the gap between the end of an old cluster's history and the restore.
 pub(crate) const RESTORE: &str = "the cluster was restored from a backup";
+/// The reason for the gap that resuming a source records.
+pub const SOURCE_LOSS: &str = "Kafka lost records before a source had read them";
 
 /// Takes the place of the view in a gap of the logged lookups of all services. No view has this id,
 /// so training sets ignore such a gap.
@@ -82,7 +84,7 @@ impl Gap {
     pub fn is_accepted_loss(&self) -> bool {
         // If the gap reaches back to the beginning, the whole table of that region is missing.
         let is_tail = self.start_millis > Some(0);
-        [DATA_LOSS, LOST_REGION].contains(&&*self.reason)
+        [DATA_LOSS, LOST_REGION, SOURCE_LOSS].contains(&&*self.reason)
             || is_tail && [RESTORE, REMOVED_REGION].contains(&&*self.reason)
     }
 

@@ -11,7 +11,7 @@ use proto::{
     id::RegionId,
     reason::{ErrorReason, RequestError},
 };
-use registry::Catalog;
+use registry::{Catalog, source::Source};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -36,7 +36,7 @@ impl SourceConnector {
         let catalog = self.catalogs.borrow();
         let region = catalog.registry().regions.get(&self.region);
         let region_kafka = region.and_then(|region| region.settings.kafka.as_ref());
-        let name = &plan.source.name;
+        let name = plan.source.kafka_name();
         let suffix = catalog.registry().copy_suffix();
         let options = &plan.source.settings;
         let cluster = catalog.cluster_settings();
@@ -45,7 +45,7 @@ impl SourceConnector {
             name: options.topic.clone(),
             brokers: self.settings.source_brokers(options.brokers.as_deref(), region_kafka),
             group: format!("atoll.{name}{suffix}"),
-            dead_letter_topic: format!("atoll.dead.{name}{suffix}"),
+            dead_letter_topic: dead_letter_topic(&plan.source, &catalog),
             dead_letter_retention: self.dead_letter_retention,
             owner: format!("{cluster}.{}.{}", self.region, plan.source.id),
         };
@@ -72,4 +72,9 @@ impl SourceConnector {
             .map_err(|error| RequestError::new(ErrorReason::NotReady, error.to_string()))?;
         Ok(SchemaRegistryClient::new(&url, client))
     }
+}
+
+/// The topic for the records of a source that cannot be used.
+pub fn dead_letter_topic(source: &Source, catalog: &Catalog) -> String {
+    format!("atoll.dead.{}{}", source.kafka_name(), catalog.registry().copy_suffix())
 }

@@ -4,7 +4,8 @@
 use super::{
     assignment::plan_source,
     batch::RecordResult,
-    connector::SourceConnector,
+    connector::{SourceConnector, dead_letter_topic},
+    losses::{FoundLosses, LOSS_REASON, find_losses},
     progress::{PartitionProblem, REPORTED_REFUSALS, SourceProgressTable, SourceReport},
     sample::read_sample,
 };
@@ -37,6 +38,8 @@ use wire::v1;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a command waits for a quorum.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the search for lost records may take.
+const LOSS_SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 const DEFAULT_PEEK_RECORDS: usize = 10;
 const MAX_PEEK_RECORDS: usize = 100;
 
@@ -109,6 +112,26 @@ impl SourceOperator {
         Ok(topic.limit_dead_letter_retention().await?)
     }
 
+    /// The losses that resuming a source would accept. There are none unless a loss has stopped it,
+    /// so that nobody accepts a loss without having heard of it.
+    pub async fn find_losses(
+        &self,
+        catalog: &Catalog,
+        source: &Arc<Source>,
+    ) -> Result<Option<FoundLosses>, ApiError> {
+        let state = self.regional.latest().sources.get(&source.id).cloned().unwrap_or_default();
+        if !matches!(&state.pause, Some(SourcePause::Refused { reason }) if reason.starts_with(LOSS_REASON))
+        {
+            return Ok(None);
+        }
+        let topic =
+            self.connector.open_topic(&plan_source(catalog, source)).map_err(unavailable)?;
+        let found = timeout(LOSS_SEARCH_TIMEOUT, find_losses(&*topic, source, &state)).await;
+        found
+            .map_err(|_| unavailable("the brokers did not answer in time; try again"))?
+            .map_err(unavailable)
+    }
+
     /// The offset after the last record of each partition.
     async fn find_end_offsets(
         &self,
@@ -174,13 +197,14 @@ impl SourceOperator {
             region: registry.regions[&source.region].settings.name.to_string(),
             views: views.map(|view| view.label()).collect(),
             lag_records: Some(0),
+            dead_letter_topic: dead_letter_topic(source, catalog),
             ..Default::default()
         };
         let state = placement.sources.get(&source.id);
         let is_remote = source.region != self.region.id();
         let (state, reason) = describe_state(state, is_remote, status.views.is_empty());
         state.clone_into(&mut status.state);
-        status.reason = reason;
+        status.reason = reason.map(|reason| advise(reason, &status)).unwrap_or_default();
         if state == "reading" && plan_source(catalog, source).awaits_recovery(catalog, &placement) {
             "recovering".clone_into(&mut status.state);
             let message = "the events are being recovered after a data loss, a restore, an upgrade \
@@ -211,6 +235,8 @@ impl SourceOperator {
         status.last_refusal = status.recent_refusals.first().cloned();
         if is_remote {
             status.lag_records = None;
+        } else {
+            add_missing_reports(&mut status, &placement, reports);
         }
         status
     }
@@ -305,19 +331,52 @@ fn check_replay(
     }
 }
 
+/// Adds the remedy to the reason for which a source is stopped.
+fn advise(reason: &str, status: &v1::SourceStatus) -> String {
+    let resume = format!("`atoll ingest resume {} --project {}`", status.name, status.project);
+    if reason.starts_with(LOSS_REASON) {
+        return format!(
+            "{reason}. Run {resume} to continue without them, which records a gap in the history, \
+             and load the missing data with `atoll load`"
+        );
+    }
+    format!(
+        "{reason}. Correct the definitions, then run {resume}. Add --skip-invalid to send the \
+         invalid records to {}",
+        status.dead_letter_topic
+    )
+}
+
+/// Names the nodes that may have read records and did not answer. If one of them is a primary, it
+/// may be responsible for partitions, whose lag nobody has reported.
+fn add_missing_reports(
+    status: &mut v1::SourceStatus,
+    placement: &Placement,
+    reports: &NodeReports,
+) {
+    for (id, node) in &placement.nodes {
+        if node.store.is_some() && !reports.contains_key(id) {
+            status.silent_nodes.push(node.name.clone());
+        }
+    }
+    if placement.shards.values().any(|config| !reports.contains_key(&config.primary.node)) {
+        status.lag_records = None;
+    }
+}
+
 /// The state of a source, and the reason if it is stopped.
 fn describe_state(
     state: Option<&Arc<SourceState>>,
     is_remote: bool,
     is_unused: bool,
-) -> (&'static str, String) {
+) -> (&'static str, Option<&str>) {
     let pause = state.and_then(|state| state.pause.as_ref());
     match pause {
-        _ if is_remote => ("remote", String::new()),
-        Some(SourcePause::Requested) => ("paused", String::new()),
-        Some(SourcePause::Refused { reason }) => ("stopped", reason.clone()),
-        None if is_unused => ("unused", String::new()),
-        None => ("reading", String::new()),
+        _ if is_remote => ("remote", None),
+        Some(SourcePause::Requested) => ("paused", None),
+        Some(SourcePause::Refused { reason }) => ("stopped", Some(reason.as_str())),
+        None if is_unused => ("unused", None),
+        None => ("reading", None),
     }
 }
 
@@ -325,6 +384,12 @@ fn describe_state(
 fn add_report(status: &mut v1::SourceStatus, node: &str, report: &SourceReport) {
     status.partitions += report.partitions;
     status.lag_records = status.lag_records.zip(report.lag_records).map(|(one, other)| one + other);
+    if report.error.is_some() {
+        status.lag_records = None;
+        if status.state == "reading" {
+            "unreachable".clone_into(&mut status.state);
+        }
+    }
     status.lag_seconds = status.lag_seconds.max(report.lag_seconds);
     status.records_per_second += report.records_per_second;
     for (result, count) in &report.records {
@@ -356,5 +421,36 @@ fn describe_problem(node: &str, problem: &PartitionProblem) -> v1::SourceProblem
         partition: Some(problem.partition.0),
         offset: Some(problem.offset),
         message: problem.message.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::region::new_placement;
+
+    fn reading() -> v1::SourceStatus {
+        v1::SourceStatus { state: "reading".into(), lag_records: Some(87), ..Default::default() }
+    }
+
+    #[test]
+    fn silent_nodes_are_named_and_a_silent_primary_makes_the_lag_unknown() {
+        let check = |answering: [u64; 2]| {
+            let reports: NodeReports = answering.map(|node| (NodeId(node), BTreeMap::new())).into();
+            let mut status = reading();
+            add_missing_reports(&mut status, &new_placement(), &reports);
+            (status.silent_nodes, status.lag_records)
+        };
+        assert_eq!(check([0, 1]), (vec!["n2".to_owned()], Some(87)));
+        assert_eq!(check([1, 2]), (vec!["n0".to_owned()], None));
+    }
+
+    #[test]
+    fn source_whose_brokers_are_down_is_not_reading() {
+        let mut status = reading();
+        let error = Some("all brokers are down".to_owned());
+        let report = SourceReport { error, lag_records: Some(0), ..SourceReport::default() };
+        add_report(&mut status, "n0", &report);
+        assert_eq!((status.state.as_str(), status.lag_records), ("unreachable", None));
     }
 }

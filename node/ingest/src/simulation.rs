@@ -7,7 +7,7 @@
 )]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-mod region;
+pub mod region;
 mod topic_changes;
 
 use super::{FactRecorder, IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
@@ -124,7 +124,7 @@ impl FactRecorder for watch::Sender<Arc<Catalog>> {
                 idempotency_key: None,
                 request,
             });
-            *catalog = Arc::new(Catalog::from_registry(&Arc::new(registry), catalog));
+            *catalog = Arc::new(Catalog::from_registry(&registry, catalog));
         });
         Ok(())
     }

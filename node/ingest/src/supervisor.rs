@@ -257,12 +257,15 @@ impl SourceSupervisor {
     async fn record_first_offsets(&self, description: &TopicDescription) -> anyhow::Result<()> {
         let environment = &self.service.environment;
         let catalog = Arc::clone(&environment.catalogs.borrow());
-        let is_responsible = self.progress.partitions().contains(&SourcePartition(0));
-        if !is_responsible || !self.plan.awaits_first_offsets(&catalog) {
+        let placement = self.service.placement();
+        if !self.plan.awaits_first_offsets(&catalog)
+            || !assign_partitions(&placement, self.service.own_id, &self.plan, description)
+                .contains_key(&SourcePartition(0))
+        {
             return Ok(());
         }
         let source = &self.plan.source;
-        let state = self.service.placement().sources.get(&source.id).cloned().unwrap_or_default();
+        let state = placement.sources.get(&source.id).cloned().unwrap_or_default();
         let now_millis = environment.clock.now().wall_millis();
         let period = source.start_millis().unwrap_or(now_millis)
             ..=now_millis + catalog.max_offset().as_millis() as u64;

@@ -92,7 +92,7 @@ fn replica(node: usize) -> ReplicaId {
 }
 
 /// A region in which node 0 is the primary of every shard.
-fn new_placement() -> Placement {
+pub fn new_placement() -> Placement {
     let mut placement = Placement::default();
     let policy = PlacementPolicy {
         region: RegionId(1),

@@ -51,7 +51,7 @@ async fn start(topics: &MemoryTopics, start: &str) -> QuietRegion {
     for source in registry.sources.values_mut() {
         Arc::make_mut(source).topic_since_millis = Some(NOW_MILLIS.cast_unsigned());
     }
-    let catalog = Catalog::from_registry(&Arc::new(registry), &catalog);
+    let catalog = Catalog::from_registry(&registry, &catalog);
     let quiet = QuietRegion::start_with(topics.clone(), catalog);
     sleep(LAST_MESSAGES).await;
     quiet
@@ -196,7 +196,7 @@ async fn latest_means_the_same_records_whatever_their_timestamps() {
     assert_eq!(quiet.written_numbers(), [51, 52]);
 
     // A restored cluster has the registry, but no checkpoints.
-    let registry = Arc::new(quiet.catalogs.borrow().registry().clone());
+    let registry = quiet.catalogs.borrow().registry().clone();
     let restored =
         QuietRegion::start_with(topics, Catalog::from_registry(&registry, &Catalog::default()));
     sleep(LAST_MESSAGES).await;
@@ -221,4 +221,26 @@ async fn records_before_a_given_start_are_skipped_unless_a_replay_asks_for_them(
     assert_eq!(quiet.state().checkpoints[&PARTITION].next_offset, 3);
     quiet.operate(SourceCommand::Replay { from_millis: 0 }).await;
     assert_eq!(quiet.written_numbers(), [0, 0, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_records_that_are_read_for_the_first_time_count_as_superseded() {
+    let topics = new_topic();
+    let publish_late_update = |key| {
+        for at in [NOW_MILLIS, NOW_MILLIS - 1] {
+            let value = Some(format!(r#"{{"id": {key}, "at": {at}, "n": 1}}"#).into());
+            let timestamp_millis = Some(NOW_MILLIS);
+            let record = TopicRecord { value, timestamp_millis, ..TopicRecord::default() };
+            topics.publish("activity", PARTITION, record).unwrap();
+        }
+    };
+    publish_late_update(1);
+    let quiet = start(&topics, "earliest").await;
+    let superseded = || quiet.table.sources()[0].1.report(0).unserved.superseded;
+    assert_eq!(superseded(), 1);
+    quiet.operate(SourceCommand::Replay { from_millis: 0 }).await;
+    assert_eq!((quiet.written_numbers().len(), superseded()), (2, 1));
+    publish_late_update(2);
+    sleep(LAST_MESSAGES).await;
+    assert_eq!(superseded(), 2);
 }

@@ -7,9 +7,16 @@ use gateway::{
     access::{Caller, Permission},
     admin::{AdminCallHandler, AdminContext},
 };
-use ingest::SourceOperator;
+use history::{
+    gap::{Gap, SOURCE_LOSS},
+    maintenance::publish_gaps,
+};
+use ingest::{FactRecorder as _, SourceOperator};
 use proto::{reason::ErrorReason, suggestion};
-use registry::{Catalog, source::Source};
+use registry::{
+    Catalog,
+    source::{Source, positions::TopicFact},
+};
 use std::sync::Arc;
 use wire::v1;
 
@@ -82,8 +89,39 @@ impl SourceHandler {
             &request.project,
             &request.source,
         )?;
+        if request.operation == "resume" {
+            self.accept_losses(&catalog, source).await?;
+        }
         let status = self.source_operator.operate(&catalog, source, request).await?;
         Ok(redact(status, caller))
+    }
+
+    /// Lets a source pass the records that Kafka has lost. The gap comes first, so that no failure
+    /// leaves the history incomplete without one.
+    async fn accept_losses(&self, catalog: &Catalog, source: &Arc<Source>) -> Result<(), ApiError> {
+        let Some(found) = self.source_operator.find_losses(catalog, source).await? else {
+            return Ok(());
+        };
+        let now_millis = self.node.global.wall_millis();
+        let views = catalog.registry().views_of_source(source.id);
+        let gaps: Vec<_> = views
+            .filter(|view| view.history().is_some())
+            .map(|view| Gap {
+                start_millis: Some(found.since_millis.min(now_millis)),
+                ..Gap::until(view.id, source.region, now_millis, SOURCE_LOSS)
+            })
+            .collect();
+        if !gaps.is_empty()
+            && let Some(history) = self.node.history.current()
+        {
+            publish_gaps(&history, gaps).await.map_err(|error| {
+                let message = format!(
+                    "the source stays stopped, because its gap cannot be recorded: {error:#}"
+                );
+                ApiError::new(ErrorReason::NotReady, message)
+            })?;
+        }
+        self.node.global.record(source.id, found.topic_id, TopicFact::Losses(found.losses)).await
     }
 
     pub(super) async fn peek_source(
