@@ -18,12 +18,14 @@ const warningInterval = time.Minute
 
 // WriteResult says what happened to the rows of a write.
 type WriteResult struct {
-	// Accepted is the number of durable rows, including superseded and expired ones.
+	// Accepted is the number of durable rows, including superseded, expired and erased ones.
 	Accepted int
 	// Superseded counts accepted rows that changed nothing, because a newer event was stored already.
 	Superseded int
 	// Expired counts accepted rows that are older than the ttl of the view, so that lookups ignore them.
 	Expired int
+	// Erased counts accepted rows that Atoll dropped, because an erasure blocks their keys.
+	Erased int
 	// Rejected lists the rows that were not written.
 	Rejected []RejectedRow
 	// Unknown lists the rows without a result by the deadline. They may have been written. Repeat the whole request
@@ -57,6 +59,7 @@ func newWriteResult(id []byte, response *wire.WriteResponse) *WriteResult {
 		Accepted:   int(response.Accepted),
 		Superseded: int(response.Superseded),
 		Expired:    int(response.Expired),
+		Erased:     int(response.Erased),
 		Rejected:   convert(response.Rejected, newRejectedRow),
 		Unknown:    convert(response.Unknown, func(row uint32) int { return int(row) }),
 		Uncounted:  int(response.Uncounted),

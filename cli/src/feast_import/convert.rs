@@ -274,7 +274,7 @@ impl Conversion {
                 }
             }
             several => self.names.note(format!(
-                "entities {} of feature view {:?} became one entity {name:?} with several keys",
+                "entities {} of feature view {:?} became one entity {name:?} with several keys; give it a `part_of` if you erase people",
                 several.join(" and "),
                 view.name
             )),

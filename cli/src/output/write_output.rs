@@ -8,6 +8,16 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use wire::v1::{RejectedRow, WriteResponse};
 
+/// Returns a further line for a summary, or nothing if no row was erased.
+pub fn describe_erased_rows(count: u64) -> String {
+    if count == 0 {
+        return String::new();
+    }
+    format!(
+        "\nerased {count}: Atoll drops the data of an erased key until you run `atoll erase --lift`"
+    )
+}
+
 /// The counts of all requests that one command sent.
 #[derive(Debug, Default)]
 pub struct WriteSummary {
@@ -16,6 +26,7 @@ pub struct WriteSummary {
     /// The latest event time that superseded a row.
     superseded_by_us: Option<i64>,
     expired: u64,
+    erased: u64,
     rejected: Vec<(u64, RejectedRow)>,
     unknown: Vec<u64>,
     /// Rows without an answer, or refused only for the moment.
@@ -34,6 +45,7 @@ struct WriteJson<'a> {
     superseded: u64,
     superseded_by: Option<String>,
     expired: u64,
+    erased: u64,
     rejected: Vec<RejectedRowJson<'a>>,
     unknown: &'a [u64],
     uncounted: u64,
@@ -68,6 +80,7 @@ impl WriteSummary {
         self.superseded += response.superseded;
         self.superseded_by_us = self.superseded_by_us.max(response.superseded_by_us);
         self.expired += response.expired;
+        self.erased += response.erased;
         self.unknown.extend(response.unknown.iter().map(|row| number_of(*row)));
         let rejected = response.rejected.into_iter();
         self.rejected.extend(rejected.map(|rejected| (number_of(rejected.row), rejected)));
@@ -136,6 +149,7 @@ impl WriteSummary {
         if !self.unknown.is_empty() {
             text.push_str(&format!(", unknown {}", self.unknown.len()));
         }
+        text.push_str(&describe_erased_rows(self.erased));
         if let Some(micros) = self.superseded_by_us {
             let time = value_text::format_micros(micros);
             text.push_str(&format!(
@@ -182,6 +196,7 @@ impl WriteSummary {
             superseded: self.superseded,
             superseded_by: self.superseded_by_us.map(value_text::format_micros),
             expired: self.expired,
+            erased: self.erased,
             rejected: self.rejected.iter().map(RejectedRowJson::new).collect(),
             uncounted: self.uncounted.count,
             first_uncounted: self.uncounted.first.as_ref().map(RejectedRowJson::new),

@@ -84,12 +84,16 @@ pub struct UnservedRows {
     pub superseded: u64,
     /// They were older than the view's ttl when they arrived.
     pub expired: u64,
+    /// An erasure blocks their keys.
+    #[serde(default)]
+    pub erased: u64,
 }
 
 impl std::ops::AddAssign for UnservedRows {
     fn add_assign(&mut self, other: Self) {
         self.superseded += other.superseded;
         self.expired += other.expired;
+        self.erased += other.erased;
     }
 }
 
@@ -157,7 +161,7 @@ impl PendingWrite {
         Self {
             with_hidden_rows: hidden.keys,
             changes_with_hidden_rows,
-            unserved: UnservedRows { superseded: hidden.late_count, expired: 0 },
+            unserved: UnservedRows { superseded: hidden.late_count, ..UnservedRows::default() },
             ..Self::for_rows(changes)
         }
     }
@@ -233,6 +237,7 @@ impl PendingWrite {
                 WriteOutcome::Written { receipt: WriteReceipt { outcome, .. }, .. } => {
                     self.unserved.superseded += u64::from(outcome.superseded);
                     self.unserved.expired += u64::from(outcome.expired);
+                    self.unserved.erased += u64::from(outcome.erased);
                     for rejection in outcome.rejected {
                         self.refuse_row(rejection.row, rejection.error, refusals);
                     }

@@ -62,13 +62,15 @@ impl Collector for SourceMetrics {
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }
         }
-        let help = "Rows of a source's written records that are not served, by reason: superseded (the view has a newer event or a later deletion) or expired (older than its ttl on arrival)";
+        let help = "Rows of a source's written records that are not served, by reason: superseded (the view has a newer event or a later deletion), expired (older than its ttl on arrival) or erased (an erasure blocks the key)";
         let name = "atoll_ingest_unserved_rows";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (source, SourceReport { unserved, .. }) in &reports {
-            for (reason, count) in
-                [("superseded", unserved.superseded), ("expired", unserved.expired)]
-            {
+            for (reason, count) in [
+                ("superseded", unserved.superseded),
+                ("expired", unserved.expired),
+                ("erased", unserved.erased),
+            ] {
                 let labels = [("source", source.as_str()), ("reason", reason)];
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }

@@ -18,6 +18,7 @@ struct LoadJson<'a> {
     superseded_values: u64,
     superseded_by: Option<String>,
     expired: u64,
+    erased: u64,
     rejected: u64,
     resumed_after: u64,
     done: u64,
@@ -65,6 +66,7 @@ pub(super) fn print_summary(
             "accepted {}, superseded {}, rejected {} in {seconds:.1} s ({rate:.0} rows/s)",
             counts.accepted, counts.superseded, counts.rejected
         );
+        text.push_str(&crate::output::write_output::describe_erased_rows(counts.erased));
         if let Some(note) = describe_lost_values(counts) {
             text.push_str(&format!("\n{note}"));
         }
@@ -117,6 +119,7 @@ pub(super) fn print_summary(
         superseded_values: counts.superseded_values,
         superseded_by: counts.superseded_by_us.map(format_micros),
         expired: counts.expired,
+        erased: counts.erased,
         rejected: counts.rejected,
         resumed_after: summary.resumed_rows,
         done: summary.completed_rows,
@@ -134,7 +137,7 @@ pub(super) fn print_summary(
 /// Says how many values had no effect, and what to do about it.
 fn describe_lost_values(counts: RowCounts) -> Option<String> {
     let lost = counts.superseded_values;
-    let effect = if counts.superseded + counts.expired == counts.accepted {
+    let effect = if counts.superseded + counts.expired + counts.erased == counts.accepted {
         "the load changed nothing: "
     } else {
         ""

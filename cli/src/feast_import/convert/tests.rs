@@ -194,7 +194,7 @@ fn views_with_one_name_in_atoll_are_both_left_out() {
 /// In alphabetical order, because the order in which `feast apply` writes views is arbitrary.
 const NOTES: &[&str] = &[
     on_demand::CAVEATS[0],
-    "entities User and item of feature view \"both\" became one entity \"user_item\" with several keys",
+    "entities User and item of feature view \"both\" became one entity \"user_item\" with several keys; give it a `part_of` if you erase people",
     "entity \"User\" has the name \"user\" in Atoll; Feast's clients need no change",
     "entity \"User_item\" has the name \"user_item\" in Atoll; Feast's clients need no change",
     "feature \"Count\" has the name \"count\" in Atoll; Feast's clients need no change",

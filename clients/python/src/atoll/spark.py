@@ -150,6 +150,7 @@ class _TaskResult(WriterCommitMessage):
 def _add(total: LoadResult, part: LoadResult) -> None:
     total.accepted += part.accepted
     total.expired += part.expired
+    total.erased += part.erased
     total.rejected += part.rejected
     total.rejected_rows = [*total.rejected_rows, *part.rejected_rows][:NAMED_ROWS]
 

@@ -455,6 +455,7 @@ impl LoadRun {
             superseded_values: response.superseded_values,
             superseded_by_us: response.superseded_by_us,
             expired: response.expired.min(accepted),
+            erased: response.erased.min(accepted),
             rejected: batch.row_errors.len() as u64 + rejected_by_cluster,
         };
         self.state.rejects_bytes = self.rejects.bytes();

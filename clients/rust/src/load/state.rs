@@ -99,6 +99,9 @@ pub struct RowCounts {
     pub superseded_by_us: Option<i64>,
     /// Accepted rows that are too old to be served.
     pub expired: u64,
+    /// Accepted rows that were dropped, because an erasure blocks their keys.
+    #[serde(default)]
+    pub erased: u64,
     /// Rows that were rejected.
     pub rejected: u64,
 }
@@ -113,6 +116,7 @@ impl std::ops::Add for RowCounts {
             superseded_values: self.superseded_values + other.superseded_values,
             superseded_by_us: self.superseded_by_us.max(other.superseded_by_us),
             expired: self.expired + other.expired,
+            erased: self.erased + other.erased,
             rejected: self.rejected + other.rejected,
         }
     }

@@ -132,6 +132,7 @@ fn counts(accepted: u64, rejected: u64) -> RowCounts {
         accepted,
         superseded: 0,
         expired: 0,
+        erased: 0,
         rejected,
     }
 }

@@ -215,14 +215,16 @@ fn build_request(
 pub struct FrameCounts {
     superseded: u64,
     expired: u64,
+    erased: u64,
 }
 
 impl FrameCounts {
     /// Returns the counts as headers, because Feast's responses have no place for them.
-    pub fn to_headers(&self) -> [(&'static str, String); 2] {
+    pub fn to_headers(&self) -> [(&'static str, String); 3] {
         [
             ("atoll-superseded", self.superseded.to_string()),
             ("atoll-expired", self.expired.to_string()),
+            ("atoll-erased", self.erased.to_string()),
         ]
     }
 }
@@ -242,6 +244,7 @@ impl FrameOutcome {
     fn add(&mut self, first_row: usize, response: &packed::WriteResponse) {
         self.counts.superseded += response.superseded;
         self.counts.expired += response.expired;
+        self.counts.erased += response.erased;
         // Nothing is wrong with a row for which the time was too short.
         let rejections = response.rejected.iter();
         let (late, rejected): (Vec<_>, Vec<_>) =

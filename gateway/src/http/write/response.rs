@@ -24,7 +24,7 @@ pub struct WriteJsonResponse {
 #[schemars(rename = "WriteResponse")]
 pub struct WriteResponseBody<'a> {
     request_id: String,
-    /// The number of rows that are durable, including superseded and expired ones.
+    /// The number of rows that are durable, including superseded, expired and erased ones.
     accepted: u64,
     /// The number of accepted rows that changed nothing, because a newer event is already stored,
     /// and of deletions that left newer values.
@@ -35,6 +35,8 @@ pub struct WriteResponseBody<'a> {
     /// The number of accepted rows that lookups do not return, because they are older than the ttl
     /// of their view. They do not count as superseded.
     expired: u64,
+    /// How many of the accepted rows were dropped, because an erasure blocks their keys.
+    erased: u64,
     /// The number of accepted events that no view can count, for example because their join keys
     /// are null.
     uncounted: u64,
@@ -107,6 +109,7 @@ impl Serialize for WriteJsonResponse {
             superseded: response.superseded,
             superseded_by: response.superseded_by_us.and_then(format_timestamp),
             expired: response.expired,
+            erased: response.erased,
             uncounted: response.uncounted,
             first_uncounted: response.first_uncounted.as_ref().map(|row| self.describe_row(row)),
             rejected: response.rejected.iter().map(|row| self.describe_row(row)).collect(),

@@ -374,7 +374,7 @@ class LoadingMethods(ClientBase):
 
         Returns:
             A `LoadResult` if `data` is a Delta table, an Iceberg table or a stream, and otherwise a
-            `WriteResult`. Rows of erased keys are counted as `superseded`.
+            `WriteResult`. Rows of erased keys are counted as `erased`.
 
         Raises:
             Error: Any error that `Client.write` raises.

@@ -164,7 +164,7 @@ class OnlineMethods(ClientBase):
             timeout: The time limit for each request, in seconds.
 
         Returns:
-            A `WriteResult` with the row counts. Superseded and expired rows are no failure.
+            A `WriteResult` with the row counts. Superseded, expired and erased rows are no failure.
 
         Raises:
             NotFound: The project or view does not exist.

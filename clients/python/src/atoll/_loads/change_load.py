@@ -100,7 +100,7 @@ class ChangeLoader(Loader):
 
     def _count_deletions(self, deleted: WriteResult) -> None:
         self.result._accepted_deletions += deleted.accepted
-        self.result.deleted += deleted.accepted - deleted.superseded
+        self.result.deleted += deleted.accepted - deleted.superseded - deleted.erased
 
     def _note_removal(self, key: Key, time: int | None) -> None:
         if time is not None:

@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 from .._data.features import ViewSchema, split_time_unit, to_numbers
 from .._data.frames import require_package, without_views
 from .._data.tables import library_of, read_column, with_nan_as_value
-from .._writes.result import RejectedRow, WriteResult, describe_restated
+from .._writes.result import RejectedRow, WriteResult, describe_erased, describe_restated
 from .._writes.rule import WriteRule
 from ..errors import Error, InvalidArgument, renumber_rows
 
@@ -30,7 +30,7 @@ class LoadResult:
     """The outcome of `Client.load`.
 
     Attributes:
-        accepted, expired, restated: See `WriteResult`.
+        accepted, expired, erased, restated: See `WriteResult`.
         superseded: The number of rows and deletions that changed nothing, because Atoll already stored values
             with a later event time.
         deleted: The number of keys that an incremental load deleted, because they were removed from the Delta
@@ -61,6 +61,7 @@ class LoadResult:
     hidden: int | None = None
     consistency_token: bytes = b""
     unknown: list[int] = field(default_factory=list, repr=False)
+    erased: int = 0
     _accepted_deletions: int = field(default=0, repr=False, compare=False)
 
     def _count_rows(self) -> tuple[int, int]:
@@ -76,7 +77,7 @@ class LoadResult:
         return (
             f"LoadResult(accepted={self.accepted}, superseded={self.superseded}, expired={self.expired},"
             f" deleted={self.deleted}, rejected={self.rejected}, position={self.position!r}"
-            f"{describe_restated(self.restated)})"
+            f"{describe_erased(self.erased)}{describe_restated(self.restated)})"
         )
 
 
@@ -177,6 +178,7 @@ class Loader:
     def _count_writes(self, written: WriteResult) -> None:
         self.result.accepted += written.accepted
         self.result.expired += written.expired
+        self.result.erased += written.erased
 
     def _send(
         self, row_count: int, call: Callable[[], WriteResult], count: Callable[[WriteResult], None]

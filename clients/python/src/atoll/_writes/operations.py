@@ -334,6 +334,7 @@ def _add_response(result: WriteResult, response: messages.WriteResponse, start: 
     result.accepted += response.accepted
     result.superseded += response.superseded
     result.expired += response.expired
+    result.erased += response.erased
     result.rejected_rows += [read_rejected_row(row, start) for row in response.rejected]
     result.uncounted += response.uncounted
     if response.uncounted and result.first_uncounted is None:

@@ -32,12 +32,14 @@ class WriteResult:
     """The outcome of a write, a deletion or a backfill.
 
     Attributes:
-        accepted: The number of rows that Atoll durably accepted, including superseded and expired rows.
+        accepted: The number of rows that Atoll accepted, including superseded, expired and erased rows.
         superseded: The number of accepted rows that changed nothing, because Atoll already stored values with
             a later event time. For a stream, the number of events that do not count, because a load has
             replaced their period. They count only if you undo that load.
         expired: The number of accepted rows that lookups ignore, because the rows are older than the view's
             `ttl` or than all of its windows.
+        erased: The number of accepted rows that Atoll dropped, because their keys are erased. An event of an
+            erased key still counts in the views of other entities. See `Client.lift_erasure`.
         rejected_rows: A `RejectedRow` for each row that Atoll refused.
         unknown: In the `result` of an error, the positions of the rows that Atoll did not confirm before the
             timeout. Write these rows again with the same event times.
@@ -63,6 +65,7 @@ class WriteResult:
     restated: int | None = 0
     uncounted: int = 0
     first_uncounted: RejectedRow | None = None
+    erased: int = 0
     _data: Any = field(default=None, repr=False)
     _kind: str = field(default="view", repr=False, compare=False)
     _has_events: bool = field(default=False, repr=False, compare=False)
@@ -71,7 +74,7 @@ class WriteResult:
         return (
             f"<WriteResult: accepted {self.accepted}, superseded {self.superseded}, expired {self.expired},"
             f" rejected {len(self.rejected_rows)}, unknown {len(self.unknown)}"
-            f"{describe_restated(self.restated)}>"
+            f"{describe_erased(self.erased)}{describe_restated(self.restated)}>"
         )
 
     def _count_rows(self) -> tuple[int, int]:
@@ -117,6 +120,10 @@ class WriteResult:
             | {name: value for name, value in _row_of(data, row).items() if name not in reasons}
             for index, row in enumerate(rows)
         ]
+
+
+def describe_erased(count: int) -> str:
+    return f", erased {count}" if count else ""
 
 
 def describe_restated(count: int | None) -> str:

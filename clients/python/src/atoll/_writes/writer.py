@@ -63,8 +63,8 @@ class WriteTotals:
     """The running totals for all batches that a writer has sent.
 
     Attributes:
-        accepted, superseded, expired, uncounted, first_uncounted, unknown: See `WriteResult`. Row positions
-            count from the writer's first row.
+        accepted, superseded, expired, erased, uncounted, first_uncounted, unknown: See `WriteResult`.
+            Row positions count from the writer's first row.
         rejected_count: The number of rows that Atoll rejected.
         rejected: The first 10,000 rejected rows, as dicts that also contain `reason`, `field` and `message`.
         rejected_rows: A `RejectedRow` for each of those rows.
@@ -81,6 +81,7 @@ class WriteTotals:
         self.accepted = 0
         self.superseded = 0
         self.expired = 0
+        self.erased = 0
         self.rejected_count = 0
         self.rejected: list[dict[str, Any]] = []
         self.rejected_rows: list[RejectedRow] = []
@@ -108,6 +109,7 @@ class WriteTotals:
         self.accepted += result.accepted
         self.superseded += result.superseded
         self.expired += result.expired
+        self.erased += result.erased
         free = MAX_REJECTED_ROWS - len(self.rejected)
         self.rejected += [
             # The index of the row in its batch means nothing to the caller.

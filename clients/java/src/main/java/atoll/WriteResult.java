@@ -7,9 +7,10 @@ import java.util.Optional;
 /**
  * What happened to the rows of a write or deletion.
  *
- * @param accepted the number of durable rows, including superseded and expired rows
+ * @param accepted the number of durable rows, including superseded, expired and erased rows
  * @param superseded the number of accepted rows that changed nothing, because a newer event was stored already
  * @param expired the number of accepted rows that lookups ignore, because they are older than the view's {@code ttl}
+ * @param erased the number of accepted rows that Atoll dropped, because an erasure blocks their keys
  * @param rejected the rows that Atoll refused
  * @param unknown the indexes of the rows whose outcome was still open at the timeout. Send the same request again.
  * @param uncounted the number of accepted events that no view can count. The client also logs a warning about them.
@@ -22,6 +23,7 @@ public record WriteResult(
         long accepted,
         long superseded,
         long expired,
+        long erased,
         List<RejectedRow> rejected,
         List<Integer> unknown,
         long uncounted,
@@ -49,6 +51,7 @@ public record WriteResult(
                 response.getAccepted(),
                 response.getSuperseded(),
                 response.getExpired(),
+                response.getErased(),
                 response.getRejectedList().stream().map(RejectedRow::from).toList(),
                 List.copyOf(response.getUnknownList()),
                 response.getUncounted(),
