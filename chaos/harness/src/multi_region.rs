@@ -146,11 +146,16 @@ impl MultiRegionCluster {
 
     /// Accepts that rows of a region are lost, because no replica has them any more.
     pub fn accept_loss(&self, region: usize) {
+        self.accept_loss_with(region, &["--keep-sources-running"]);
+    }
+
+    /// Like [`Self::accept_loss`], with only these further options of `atoll recover`.
+    pub fn accept_loss_with(&self, region: usize, options: &[&str]) {
         let mut has_recovered = false;
         wait_for("the loss to be accepted", || {
             let recover =
                 ["recover", "--accept-loss", "--cluster=lab", "--region", REGIONS[region]];
-            let output = self.gateway(region).atoll(&recover);
+            let output = self.gateway(region).atoll(&[&recover[..], options].concat());
             // The region may not have noticed yet that the node is unreachable.
             has_recovered |= output.stdout.contains("done: incarnation");
             (has_recovered && output.status == Some(0)).then_some(())

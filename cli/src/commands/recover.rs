@@ -12,12 +12,9 @@ use proto::plural::counted;
 use serde_json::{Value as Json, json};
 use wire::v1::{RecoverRequest, RecoverResponse, RecoveredGroup, RecoveredShard};
 
-const WHAT_TO_REPEAT: &str = "Recovery can lose deletions, like any other write. Aggregate views \
-     would then count the deleted events again, because they recover their totals from the history \
-     and from Kafka. Erasures are restored from the history within seconds, if the region keeps a \
-     history.\nRun `atoll ingest pause` for the sources of those views first, and repeat the \
-     deletions before you resume them. Afterwards, `atoll view builds` shows whether you need to \
-     load any events again.";
+const WHAT_TO_REPEAT: &str = "Recovery can lose deletions, like any other write, so repeat recent \
+     deletions afterwards. Erasures are restored from the history within seconds, if the region \
+     keeps a history. `atoll view builds` shows whether you need to load any events again.";
 
 /// The arguments of `atoll recover`.
 #[derive(Debug, Args)]
@@ -48,6 +45,11 @@ pub struct RecoverArguments {
     #[arg(long, value_name = "NAME", requires = "accept_loss")]
     pub cluster: Option<String>,
 
+    /// Do not pause the Kafka sources of streams and of views that are ordered by write time. They
+    /// can then bring back data whose deletion was lost
+    #[arg(long)]
+    pub keep_sources_running: bool,
+
     #[command(flatten)]
     pub access: AccessArguments,
 }
@@ -60,6 +62,7 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
     let mut request = RecoverRequest {
         region: arguments.region.unwrap_or_default(),
         shards: arguments.shards,
+        keep_sources_running: arguments.keep_sources_running,
         ..Default::default()
     };
     let planned = context.gateways.recover(request.clone(), COMMAND_DEADLINE).await?;
@@ -113,7 +116,11 @@ async fn recover_group(
 ) -> anyhow::Result<()> {
     let gateways = &context.gateways;
     let output = &context.output;
-    let mut request = RecoverRequest { group: name.to_owned(), ..Default::default() };
+    let mut request = RecoverRequest {
+        group: name.to_owned(),
+        keep_sources_running: arguments.keep_sources_running,
+        ..Default::default()
+    };
     let planned = gateways.recover(request.clone(), CHANGE_DEADLINE).await?;
     print_notes(context, &planned);
     let Some(plan) = planned.group else {

@@ -379,10 +379,10 @@ fn region_that_lost_data_can_repeat_erasures_before_it_reads_its_events_again() 
     let cluster = lose_events(&broker, INLINE_VIEW);
     let run = |command: &str| cluster.gateway(1).atoll(&command.split(' ').collect::<Vec<_>>());
     wait_for("the advice", || {
-        run("recover --region b --dry-run").stderr.contains("atoll ingest pause").then_some(())
+        run("recover --region b --dry-run").stderr.contains("pauses source feed").then_some(())
     });
-    run("ingest pause feed").expect_success();
-    cluster.accept_loss(1);
+    assert_ne!(cluster.run_json(1, &["ingest", "status", "feed"])[0]["state"], "paused");
+    cluster.accept_loss_with(1, &[]);
     cluster.wait_until_fully_replicated(1);
     run("delete --project lab --view engagement id=0").expect_success();
     assert_eq!(cluster.run_json(1, &["ingest", "status", "feed"])[0]["state"], "paused");

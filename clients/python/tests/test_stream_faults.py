@@ -326,6 +326,7 @@ def test_totals_become_exact_again_after_a_data_loss(broker: Broker, tmp_path: P
         wait_for(
             "the recovery", lambda: "done: incarnation" in accept_loss(ap, "recover", "--region=ap").stdout
         )
+        succeed(ap, "ingest", "resume", "feed_ap")
         for region in activity.regions:
             wait_until_fresh(region)
             activity.write(region, 100)
@@ -361,6 +362,7 @@ def test_replay_without_a_store_gives_a_later_view_nothing_from_before_its_start
         wait_for(
             "the recovery", lambda: "done: incarnation" in accept_loss(eu, "recover", "--region=eu").stdout
         )
+        succeed(eu, "ingest", "resume", "feed_eu")
         wait_for_totals(eu, "user", activity.query("user"))
         activity.events = later_events
         wait_for_totals(eu, "item", activity.query("item"))

@@ -2,6 +2,7 @@
 
 mod lost_group;
 pub mod lost_shards;
+mod source_pauses;
 pub mod stream_losses;
 
 use super::status::replica_positions::PositionCollector;

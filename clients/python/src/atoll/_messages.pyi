@@ -2914,20 +2914,22 @@ class OutboxLag(_message.Message):
     def __init__(self, regions: _Optional[_Iterable[str]] = ..., shards: _Optional[int] = ..., entries: _Optional[int] = ..., bytes: _Optional[int] = ..., blocked: _Optional[_Iterable[_Union[BlockedLinks, _Mapping]]] = ...) -> None: ...
 
 class RecoverRequest(_message.Message):
-    __slots__ = ("region", "shards", "accept_loss_of", "request_id", "group", "lost_nodes")
+    __slots__ = ("region", "shards", "accept_loss_of", "request_id", "group", "lost_nodes", "keep_sources_running")
     REGION_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     ACCEPT_LOSS_OF_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     LOST_NODES_FIELD_NUMBER: _ClassVar[int]
+    KEEP_SOURCES_RUNNING_FIELD_NUMBER: _ClassVar[int]
     region: str
     shards: _containers.RepeatedScalarFieldContainer[int]
     accept_loss_of: str
     request_id: bytes
     group: str
     lost_nodes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, region: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., accept_loss_of: _Optional[str] = ..., request_id: _Optional[bytes] = ..., group: _Optional[str] = ..., lost_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+    keep_sources_running: bool
+    def __init__(self, region: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., accept_loss_of: _Optional[str] = ..., request_id: _Optional[bytes] = ..., group: _Optional[str] = ..., lost_nodes: _Optional[_Iterable[str]] = ..., keep_sources_running: _Optional[bool] = ...) -> None: ...
 
 class RecoverResponse(_message.Message):
     __slots__ = ("shards", "cluster_name", "group", "notes")

@@ -38,7 +38,11 @@ impl RecoveryHandler {
             self.recover_regional_group(&nodes, request).await?
         };
         let notes = if group.is_some() && request.group != "global" {
-            self.describe_shard_loss(self.node.region.placement().shards.keys().copied())
+            let mut notes =
+                self.describe_shard_loss(self.node.region.placement().shards.keys().copied());
+            // Before the rebuild, the group had no quorum for this.
+            notes.extend(self.pause_sources(request).await?);
+            notes
         } else {
             Vec::new()
         };

@@ -229,13 +229,16 @@ impl RecoveryHandler {
             let mut recovered = shards.iter();
             !recovered.any(|shard| shard.shard == u32::from(lost.shard.0))
         });
-        let notes = self.describe_shard_loss(lost_shards.iter().map(|lost| lost.shard));
+        let mut notes = self.describe_shard_loss(lost_shards.iter().map(|lost| lost.shard));
         if !confirmed_name.is_empty() && !lost_shards.is_empty() {
             sleep(clock_wait).await;
             let voters: Vec<NodeId> = self.node.regional.voters().into_keys().collect();
             let answering = self.node.regional.find_answering_voters(VOTER_TIMEOUT).await;
             check_quorum(&voters, &answering, &placement)
                 .map_err(|error| ApiError::new(ErrorReason::NotReady, error.to_string()))?;
+        }
+        if !lost_shards.is_empty() {
+            notes.extend(self.pause_sources(request).await?);
         }
         // After one proposal has failed, the others would wait as long and outlast the request.
         let mut has_failed = false;

@@ -194,6 +194,8 @@ pub async fn accept_loss(region: usize, have_faults_ended: impl Fn() -> bool) ->
     let request = v1::RecoverRequest {
         region: REGIONS[region].into(),
         accept_loss_of: "single".into(),
+        // The protocol must also be right for readers that run during the loss.
+        keep_sources_running: true,
         ..Default::default()
     };
     loop {
