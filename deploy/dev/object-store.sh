@@ -9,6 +9,7 @@
 # `start` takes the credentials from the same variables as `atoll`: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or
 # AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY. With s3, each folder in FOLDER is a bucket, and VGW_CERT
 # and VGW_KEY (PEM files) turn on TLS. SeaweedFS also uses the next seven ports, and creates a bucket with its first object.
+# s3 refuses requests for another region than AWS_REGION. AZURITE_ACCOUNTS=NAME:KEY;NAME:KEY gives azure several accounts.
 set -euo pipefail
 
 versitygw="v1.8.0"
@@ -20,7 +21,7 @@ tools="${ATOLL_TOOLS:-$HOME/.cache/atoll/tools}"
 fail() { echo "$*" >&2; exit 1; }
 
 usage() {
-    sed -n '2,11s/^# \{0,1\}//p' "$0"
+    sed -n '2,12s/^# \{0,1\}//p' "$0"
     exit 2
 }
 
@@ -55,7 +56,7 @@ start() {
     [[ -x "$server" ]] || fail "the server is not installed: run deploy/dev/object-store.sh install $store"
     if [[ "$store" == s3 ]]; then
         exec "$server" --access "$AWS_ACCESS_KEY_ID" --secret "$AWS_SECRET_ACCESS_KEY" \
-            --port "127.0.0.1:$1" posix "$2"
+            --region "${AWS_REGION:-us-east-1}" --port "127.0.0.1:$1" posix "$2"
     fi
     if [[ "$store" == seaweedfs ]]; then
         exec "$server" server -dir="$2" -ip=127.0.0.1 -s3 -s3.port="$1" -s3.port.grpc=$(($1 + 1)) -s3.port.iceberg=0 \
@@ -64,7 +65,7 @@ start() {
             -filer.port=$(($1 + 6)) -filer.port.grpc=$(($1 + 7)) \
             -filer.localSocket="$2/filer.socket" -s3.localSocket="$2/s3.socket"
     fi
-    export AZURITE_ACCOUNTS="$AZURE_STORAGE_ACCOUNT_NAME:$AZURE_STORAGE_ACCOUNT_KEY"
+    export AZURITE_ACCOUNTS="${AZURITE_ACCOUNTS:-$AZURE_STORAGE_ACCOUNT_NAME:$AZURE_STORAGE_ACCOUNT_KEY}"
     exec "$server" --blobHost 127.0.0.1 --blobPort "$1" --location "$2" --silent --disableTelemetry
 }
 

@@ -46,10 +46,14 @@ class SecureServer:
 
 
 @contextmanager
-def _run_with_credentials(log: Path, *command: str | Path) -> Iterator[subprocess.Popen[bytes]]:
+def _run_with_credentials(
+    log: Path, *command: str | Path, **variables: str
+) -> Iterator[subprocess.Popen[bytes]]:
     with (
         log.open("wb") as output,
-        subprocess.Popen(command, env=os.environ | CREDENTIALS, stdout=output, stderr=output) as process,
+        subprocess.Popen(
+            command, env=os.environ | CREDENTIALS | variables, stdout=output, stderr=output
+        ) as process,
     ):
         try:
             yield process
@@ -62,17 +66,25 @@ def _succeeds(*command: str | Path) -> bool:
 
 
 @contextmanager
-def run_object_store(folder: Path, kind: str) -> Iterator[str]:
-    """Runs "s3" or "seaweedfs" with the bucket `history`, and yields its endpoint."""
+def run_store_script(folder: Path, kind: str, **variables: str) -> Iterator[str]:
+    """Starts an object store, and yields its endpoint at once."""
     if not Path(subprocess.check_output([STORE_SCRIPT, "path", kind], text=True).strip()).exists():
         (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(f"run {STORE_SCRIPT} install {kind}")
     (folder / "history").mkdir(parents=True)
     port = find_port(STORE_PORTS)
     endpoint = f"http://127.0.0.1:{port}"
+    command = STORE_SCRIPT, "start", kind, str(port), folder
+    with _run_with_credentials(folder.with_suffix(".log"), *command, **variables):
+        yield endpoint
+
+
+@contextmanager
+def run_object_store(folder: Path, kind: str, region: str = "us-east-1") -> Iterator[str]:
+    """Runs "s3" or "seaweedfs" with the bucket `history`, and yields its endpoint."""
     account = f"{CREDENTIALS['AWS_ACCESS_KEY_ID']}:{CREDENTIALS['AWS_SECRET_ACCESS_KEY']}"
     put = ["curl", "--fail", "--noproxy", "*", "--request", "PUT", "--data", "1", "--user", account]
-    put += ["--aws-sigv4", "aws:amz:us-east-1:s3", "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
-    with _run_with_credentials(folder.with_suffix(".log"), STORE_SCRIPT, "start", kind, str(port), folder):
+    put += ["--aws-sigv4", f"aws:amz:{region}:s3", "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+    with run_store_script(folder, kind, AWS_REGION=region) as endpoint:
         wait_for("the bucket", lambda: _succeeds(*put, f"{endpoint}/history/first"))
         yield endpoint
 

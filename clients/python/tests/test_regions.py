@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 import signal
@@ -71,8 +72,16 @@ class Region:
     """One node, and a client that writes and looks up at random until it is stopped."""
 
     def __init__(
-        self, name: str, folder: Path, port: int, seeds: list[str], settings: str, region: str = ""
+        self,
+        name: str,
+        folder: Path,
+        port: int,
+        seeds: list[str],
+        settings: str,
+        region: str = "",
+        variables: dict[str, str] | None = None,
     ) -> None:
+        self.variables = variables or {}
         self.name, self._folder, self.port = name, folder, port
         listen = "".join(f'{it} = "127.0.0.1:{port + number}"\n' for number, it in enumerate(LISTENERS))
         node = f'name = "{name}-0"\nregion = "{region or name}"\ndata_dir = "{folder / name}"'
@@ -87,7 +96,7 @@ class Region:
     def start(self) -> None:
         command = [find_binary(), "serve", "--config", self._folder / f"{self.name}.toml"]
         with open(self._folder / f"{self.name}.log", "ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, env=os.environ | self.variables, stdout=log, stderr=log)
 
     def kill(self) -> None:
         self.process.kill()
@@ -134,21 +143,27 @@ def run_regions(
     settings: str = "",
     stores: dict[str, str] = STORES,
     cluster_settings: str = "shards = 4\n",
+    variables: dict[str, dict[str, str]] | None = None,
 ) -> Iterator[list[Region]]:
+    """A store is the name of a folder, or a table in TOML. `variables` has the environment of each region."""
     first = find_port(len(stores) * len(LISTENERS))
     ports = [first + number * len(LISTENERS) for number in range(len(stores))]
     seeds = [f"127.0.0.1:{port + LISTENERS.index('peer')}" for port in ports]
     cluster = '[cluster]\nname = "lab"\n' + cluster_settings
     for name, store in stores.items():
         cluster += f'[[region]]\nname = "{name}"\ncopies = 1\n'
-        if store:
+        if store.startswith("{"):
+            cluster += f"object_store = {store}\n"
+        elif store:
             (tmp_path / store).mkdir(exist_ok=True)
             cluster += f'object_store.url = "{(tmp_path / store).as_uri()}"\n'
     (tmp_path / "cluster.toml").write_text(cluster)
     with ExitStack() as cleanup:
         regions = []
         for name, port in zip(stores, ports):
-            regions.append(Region(name, tmp_path, port, seeds, settings))
+            regions.append(
+                Region(name, tmp_path, port, seeds, settings, variables=(variables or {}).get(name))
+            )
             cleanup.callback(regions[-1].kill)
             cleanup.enter_context(regions[-1].client)
         init = [find_binary(), "init", "--at", seeds[0], "--config", tmp_path / "cluster.toml"]

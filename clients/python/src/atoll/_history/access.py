@@ -124,7 +124,7 @@ class HistoryAccess:
         owners = []
         places = set()
         for region in sorted(regions, key=lambda region: not region.is_writing):
-            place = (region.url, region.endpoint)
+            place = find_place(region)
             if place not in places or (region.is_writing and not self._is_direct):
                 owners.append(region)
             places.add(place)
@@ -136,9 +136,9 @@ class HistoryAccess:
         url = f"{region.url}/{path}"
         if self._is_direct:
             options = _complete_options(url, region.endpoint, self._storage_options)
+            options = _add_scope(region, options)
             delta = _open_delta_table(url, options, url)
-            place = (region.url, region.endpoint)
-            for writer in (other for other in all_regions if (other.url, other.endpoint) == place):
+            for writer in (other for other in all_regions if find_place(other) == find_place(region)):
                 committed = _read_committed_transactions(writer, path, options)
                 if _lacks_commits(delta, committed, writer, path):
                     # The region may have committed since the table was opened.
@@ -164,6 +164,11 @@ class HistoryAccess:
         return HistoryTable(delta, shared)
 
 
+def find_place(region: messages.HistoryRegion) -> tuple[str, str, str]:
+    """Tells stores apart. Unlike the name of a bucket, that of a container is unique only in its account."""
+    return region.url, region.endpoint, region.scope if region.url.startswith("az:") else ""
+
+
 def _read_committed_transactions(
     region: messages.HistoryRegion, path: str, options: dict[str, str]
 ) -> dict[str, int]:
@@ -176,6 +181,11 @@ def _read_committed_transactions(
         with DeltaStorageHandler(region.url, options).open_input_file(name) as file:
             record = json.loads(file.read())
     except FileNotFoundError:
+        if region.url.startswith("az:") and not region.scope and not region.is_removed:
+            raise Error(
+                f"{region.url} has no history of region {region.name}, which may use another Azure"
+                ' account; use access="gateway"'
+            ) from None
         # A history can lack this record.
         return {}
     except (DeltaError, OSError, ValueError) as error:
@@ -264,3 +274,43 @@ def _complete_options(url: str, endpoint: str, options: Mapping[str, str]) -> di
         if "allow_http" not in by_name:
             added["allow_http"] = str(endpoint.startswith("http:")).lower()
     return added | dict(options)
+
+
+def _add_scope(region: messages.HistoryRegion, options: dict[str, str]) -> dict[str, str]:
+    """Sets the store's AWS region or Azure account. The caller's options cannot be right for all regions."""
+    if not region.scope:
+        return options
+    by_name = {
+        re.sub("^(aws|azure_storage|azure)_", "", name.lower()): (name, value)
+        for name, value in options.items()
+    }
+
+    def replace_option(name: str, full_name: str, value: str) -> None:
+        by_name[name] = full_name, value
+
+    def read_azure_option(name: str) -> str:
+        return by_name[name][1] if name in by_name else os.environ.get(f"AZURE_STORAGE_{name.upper()}", "")
+
+    if region.url.startswith("s3:"):
+        replace_option("region", "aws_region", region.scope)
+        return dict(by_name.values())
+    own_account = read_azure_option("account_name")
+    endpoint = read_azure_option("endpoint")
+    if endpoint and own_account not in ("", region.scope):
+        endpoint = region.endpoint or _find_endpoint_of(region.scope, own_account, endpoint)
+    elif "endpoint" not in by_name:
+        endpoint = region.endpoint or endpoint
+    replace_option("account_name", "azure_storage_account_name", region.scope)
+    if key := os.environ.get(f"AZURE_STORAGE_ACCOUNT_KEY_{region.scope.upper()}"):
+        replace_option("account_key", "azure_storage_account_key", key)
+    if endpoint:
+        replace_option("endpoint", "azure_storage_endpoint", endpoint)
+        by_name.setdefault("allow_http", ("allow_http", str(endpoint.startswith("http:")).lower()))
+    return dict(by_name.values())
+
+
+def _find_endpoint_of(account: str, own_account: str, own_endpoint: str) -> str:
+    """An Azure endpoint serves a single account, whose name begins the host or ends the path."""
+    name = re.escape(own_account)
+    endpoint, count = re.subn(rf"(?<=/){name}/?$|(?<=://){name}(?=\.)", account, own_endpoint)
+    return endpoint if count else f"https://{account}.blob.core.windows.net"

@@ -183,6 +183,8 @@ class SharedFiles:
             self._check_not_cancelled()
             time.sleep(attempt * URL_RETRY_SECONDS)
             url = self._find_url(name, is_retry=attempt > 0)
+            if url is None:
+                break
             try:
                 return _read_url(url, offset, length)
             except (OSError, http.client.HTTPException) as error:
@@ -193,15 +195,26 @@ class SharedFiles:
             self._url_problems[self.table.region] = problem
         return content
 
-    def _find_url(self, name: str, *, is_retry: bool) -> str:
-        """A URL can expire early, together with the server's credentials, so each retry gets a new one."""
+    def _find_url(self, name: str, *, is_retry: bool) -> str | None:
+        """Returns None if the server cannot sign URLs, which needs a permission of its own in some clouds.
+
+        A URL can expire early, together with the server's credentials, so each retry gets a new one.
+        """
         with self._signing:
+            if self.table.region in self._url_problems:
+                return None
             if is_retry or name not in self._urls or time.monotonic() >= self._renew_at:
                 requested_at = time.monotonic()
                 request = messages.SignHistoryFilesRequest(
                     project=self.gateway.project, table=self.table, names=self._batch
                 )
-                signed = self.gateway.call(SIGN_FILES, request)
+                try:
+                    signed = self.gateway.call(SIGN_FILES, request)
+                except Error as error:
+                    if error.reason != "HISTORY_UNAVAILABLE":
+                        raise
+                    self._url_problems[self.table.region] = f"the server cannot sign URLs: {error}"
+                    return None
                 self._urls = dict(zip(self._batch, signed.urls, strict=True))
                 self._renew_at = requested_at + signed.lifetime_seconds / 2
             return self._urls[name]

@@ -13,7 +13,7 @@ from typing import Any
 from .. import _messages as messages
 from .._data.features import format_micros
 from ..errors import Error, IncompleteHistory, InvalidArgument
-from .access import HistoryAccess, HistoryTable
+from .access import HistoryAccess, HistoryTable, find_place
 
 # The transaction in the table of gaps whose version is the millisecond through which a region is archived.
 COMPLETE_THROUGH = "atoll/region-{}/complete-through"
@@ -109,14 +109,14 @@ def select_store(
 ) -> list[messages.HistoryRegion]:
     """Returns the regions that share the table of the region `name`, or the only table of the view."""
     regions = select_regions(status, view, access, allow_gaps=True)
-    urls = {region.url for region in regions if name in (None, region.name)}
-    if len(urls) != 1:
+    places = {find_place(region) for region in regions if name in (None, region.name)}
+    if len(places) != 1:
         names = ", ".join(region.name for region in regions)
         raise InvalidArgument(
             f"view {view.name} has separate history tables in {names}; choose one with the argument `region`",
             argument="region",
         )
-    return [region for region in regions if region.url in urls]
+    return [region for region in regions if find_place(region) in places]
 
 
 def read_gaps(
