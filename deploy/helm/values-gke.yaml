@@ -1,5 +1,5 @@
 # A region on Google Kubernetes Engine. NEVER RUN ON GKE: the tests only render this file, and let an API server validate
-# the result. Atoll was never run with gs:// either. All of this follows Google's documentation. Replace each EXAMPLE.
+# the result. gs:// was only run against a stand-in. All of this follows Google's documentation. Replace each EXAMPLE.
 region:
   name: us
   # For a key of your own, set the bucket's default key.
@@ -16,7 +16,8 @@ gateways:
   autoscaling: { enabled: true }
 serviceAccount:
   annotations:
-    # Let the service accounts atoll-node and atoll-gateway use it through Workload Identity.
+    # Let the service accounts atoll-node and atoll-gateway use it through Workload Identity. To sign URLs for training
+    # sets, it needs the role Service Account Token Creator on itself.
     iam.gke.io/gcp-service-account: atoll@EXAMPLE.iam.gserviceaccount.com
 service:
   # Passes TLS through. Put its host name into tls.names.

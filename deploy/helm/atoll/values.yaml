@@ -129,6 +129,7 @@ service:
   annotations: {}
 
 # Each Ingress exists if it has a host. The pods speak only TLS, which a controller has to be told.
+# The annotations are for ingress-nginx, which is retired. Give another controller the same settings.
 ingress:
   className: ""
   grpc:
@@ -137,12 +138,15 @@ ingress:
     annotations:
       nginx.ingress.kubernetes.io/backend-protocol: GRPCS
       nginx.ingress.kubernetes.io/proxy-body-size: "0"
+      # Some calls, such as the restore of a view, are silent for longer than the default of a minute.
+      nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
   http:
     host: ""
     tlsSecretName: ""
     annotations:
       nginx.ingress.kubernetes.io/backend-protocol: HTTPS
       nginx.ingress.kubernetes.io/proxy-body-size: 64m
+      nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
       # The console's cookie holds a whole token.
       nginx.ingress.kubernetes.io/proxy-buffer-size: 16k
 
@@ -162,12 +166,17 @@ monitoring:
 backup:
   # A cron schedule, such as "17 3 * * *". One region backs up the whole cluster.
   schedule: ""
-  # Each backup gets a folder below it. Delete old ones with a lifecycle rule of the bucket.
+  # Each backup gets a folder below it. Delete old ones with a lifecycle rule of the bucket. For another AWS region or
+  # Azure account, write s3://BUCKET@REGION/PATH or az://CONTAINER@ACCOUNT/PATH.
   url: ""
   # A job that has not written and verified its backup by then fails, so that it does not hold up the next one.
   deadlineSeconds: 21600
   # Replaces serviceAccount.annotations for backups. With a cloud role of their own, no gateway can delete them.
   serviceAccountAnnotations: {}
+  # Workload identity on AKS needs azure.workload.identity/use: "true".
+  podLabels: {}
+  # Adds to `env`, and replaces variables of the same name, such as the KMS key of another AWS region.
+  env: []
   resources:
     requests: { cpu: 500m, memory: 1Gi }
 

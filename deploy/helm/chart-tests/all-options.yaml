@@ -45,4 +45,8 @@ networkPolicy:
   clients: [{ namespaceSelector: { matchLabels: { team: ml } } }]
   peers: [{ ipBlock: { cidr: 10.8.0.0/16 } }]
 monitoring: { enabled: true, labels: { release: prometheus } }
-backup: { schedule: "17 3 * * *", url: s3://backups/atoll/ }
+backup:
+  schedule: "17 3 * * *"
+  url: s3://backups@us-west-2/atoll/
+  podLabels: { azure.workload.identity/use: "true" }
+  env: [{ name: AWS_REGION, value: us-west-2 }]

@@ -88,6 +88,17 @@ def test_backups_can_have_a_cloud_role_of_their_own() -> None:
     assert node == gateway != backup
 
 
+def test_backups_have_their_own_labels_and_variables_and_the_ingress_waits_for_slow_calls() -> None:
+    objects = render("--values", ALL_OPTIONS)
+    pod = objects["CronJob/atoll-backup"]["spec"]["jobTemplate"]["spec"]["template"]
+    assert pod["metadata"]["labels"]["azure.workload.identity/use"] == "true"
+    (container,) = pod["spec"]["containers"]
+    assert [it["value"] for it in container["env"] if it["name"] == "AWS_REGION"] == ["us-west-2"]
+    for port in "grpc", "http":
+        annotations = objects[f"Ingress/atoll-{port}"]["metadata"]["annotations"]
+        assert int(annotations["nginx.ingress.kubernetes.io/proxy-read-timeout"]) > 60
+
+
 def test_optional_parts_have_the_alerts_and_the_dashboard_of_the_repository() -> None:
     objects, observability = render("--values", ALL_OPTIONS), HELM_FOLDER.parent / "observability"
     assert objects["PrometheusRule/atoll"]["spec"] == yaml.safe_load(

@@ -174,7 +174,8 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* The spec of a pod that runs `command` once, with the key `token` of the region's Secret. */}}
+{{/* The spec of a pod that runs `command` once, with the key `token` of the region's Secret. `env` replaces
+variables of all pods. */}}
 {{- define "atoll.commandPod" -}}
 {{- $authority := include "atoll.authority" .root | fromYaml }}
 {{- $v := .root.Values }}
@@ -193,7 +194,10 @@ containers:
       - { name: ATOLL_TOKEN_FILE, value: /etc/atoll/client/token }
       - { name: ATOLL_CA_FILE, value: /etc/atoll/client/authority.pem }
       - { name: JOB_NAME, valueFrom: { fieldRef: { fieldPath: "metadata.labels['batch.kubernetes.io/job-name']" } } }
-      {{- with $v.env }}{{ toYaml . | nindent 6 }}{{ end }}
+      {{- $replaced := dict }}
+      {{- range .env }}{{ $_ := set $replaced .name true }}{{ end }}
+      {{- range $v.env }}{{ if not (hasKey $replaced .name) }}{{ toYaml (list .) | nindent 6 }}{{ end }}{{ end }}
+      {{- with .env }}{{ toYaml . | nindent 6 }}{{ end }}
     {{- with $v.envFrom }}
     envFrom: {{- toYaml . | nindent 6 }}
     {{- end }}

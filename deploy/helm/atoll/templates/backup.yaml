@@ -22,8 +22,9 @@ spec:
           labels:
             {{- include "atoll.selector" $ | nindent 12 }}
             app.kubernetes.io/component: backup
+            {{- with .Values.backup.podLabels }}{{ toYaml . | nindent 12 }}{{ end }}
         spec:
           serviceAccountName: {{ $name }}-backup
           automountServiceAccountToken: false
-          {{- include "atoll.commandPod" (dict "root" . "command" $command "token" "admin-token" "resources" .Values.backup.resources) | nindent 10 }}
+          {{- include "atoll.commandPod" (dict "root" . "command" $command "token" "admin-token" "resources" .Values.backup.resources "env" .Values.backup.env) | nindent 10 }}
 {{- end }}
