@@ -31,7 +31,9 @@ impl Probes {
             let source = probes.clone();
             let router = gateway::http::probe_router(move || source.0.lock().borrow().clone());
             let stop = workers.wait_for_stop();
-            let server = listener.map_err(io(operation))?.serve_http(router, MAX_CONNECTIONS, stop);
+            let listener = listener.map_err(io(operation))?;
+            let idle_timeout = gateway::http::DEFAULT_IDLE_TIMEOUT;
+            let server = listener.serve_http(router, MAX_CONNECTIONS, idle_timeout, stop);
             workers.spawn_server("probe-server", server);
         }
         Ok(probes)
