@@ -21,7 +21,7 @@ use wire::v1::RecordBackupRequest;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct BackupArguments {
-    /// Empty folder to write the backup to: a local path, or an s3://, az://, gs:// (untested) or
+    /// Empty folder to write the backup to: a local path, or an s3://, az://, gs:// or
     /// file:// URL. Credentials come from the environment
     #[arg(long, value_name = "URL")]
     pub to: Option<String>,

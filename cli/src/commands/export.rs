@@ -31,7 +31,7 @@ pub struct ExportArguments {
     #[arg(long)]
     pub view: String,
 
-    /// Folder to write the files to: a local path, or an s3://, az://, gs:// (untested) or file://
+    /// Folder to write the files to: a local path, or an s3://, az://, gs:// or file://
     /// URL. Credentials come from the environment
     #[arg(long, value_name = "URL")]
     pub to: String,

@@ -75,7 +75,7 @@ pub struct LoadArguments {
     pub no_wait: bool,
 
     /// File or folder to load, in the format .parquet, .csv or .tsv (with a header), or .jsonl.
-    /// Give a local path, or an s3://, az://, gs:// (untested) or file:// URL. Credentials come
+    /// Give a local path, or an s3://, az://, gs:// or file:// URL. Credentials come
     /// from the environment
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,

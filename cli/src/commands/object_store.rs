@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub struct SetObjectStoreArguments {
     /// Name of the region. The gateway in --gateway must belong to this region
     pub region: String,
-    /// URL of the object store: s3://, az://, gs:// (untested) or file://. The nodes read the
+    /// URL of the object store: s3://, az://, gs:// or file://. The nodes read the
     /// credentials from their own environment
     pub url: String,
     /// Custom endpoint URL, for example for a self-hosted S3-compatible server

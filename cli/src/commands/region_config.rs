@@ -24,7 +24,7 @@ pub struct AddRegionArguments {
     /// is 2 from three copies up, and otherwise 1
     #[arg(long, value_name = "N")]
     pub min_in_sync: Option<u8>,
-    /// URL of the region's object store: s3://, az://, gs:// (untested) or file://
+    /// URL of the region's object store: s3://, az://, gs:// or file://
     #[arg(long, value_name = "URL")]
     pub object_store: Option<String>,
     /// Only show the steps, without carrying them out

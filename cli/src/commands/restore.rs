@@ -48,7 +48,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The arguments of `atoll restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
-    /// Folder that contains the backup: a local path, or an s3://, az://, gs:// (untested) or
+    /// Folder that contains the backup: a local path, or an s3://, az://, gs:// or
     /// file:// URL
     #[arg(long, value_name = "URL")]
     pub from: String,

@@ -69,7 +69,9 @@ def set_environment(monkeypatch: pytest.MonkeyPatch, variables: dict[str, str]) 
 
 
 def test_buckets_in_two_aws_regions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    set_environment(monkeypatch, CREDENTIALS | {"AWS_REGION": "eu-west-1"})
+    set_environment(
+        monkeypatch, CREDENTIALS | {"AWS_REGION": "eu-west-1", "AWS_EC2_METADATA_DISABLED": "true"}
+    )
     with (
         run_object_store(tmp_path / "first", "s3", "eu-west-1") as first,
         run_object_store(tmp_path / "second", "s3", "us-west-2") as second,
