@@ -307,6 +307,12 @@ pub fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
             "listen.max_connection_age is {age}; choose 1s or more, or leave it out"
         )));
     }
+    let idle_timeout = settings.listen.http_idle_timeout;
+    if !(Duration::from_secs(1)..=Duration::from_hours(2)).contains(&idle_timeout.0) {
+        return Err(StartError::Setting(anyhow!(
+            "listen.http_idle_timeout is {idle_timeout}; choose 1s to 2h"
+        )));
+    }
     let HistorySection { interval, compact_every, url_lifetime, .. } = settings.history;
     if !(Duration::from_secs(1)..=Duration::from_hours(1)).contains(&url_lifetime.0) {
         return Err(StartError::Setting(anyhow!(

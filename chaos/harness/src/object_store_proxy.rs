@@ -23,6 +23,8 @@ pub enum StoreFault {
     Full,
     /// A put-if-absent of an existing object seems to succeed.
     IgnorePutIfAbsent,
+    /// The next upload is refused, as by S3 during a concurrent write of the same object.
+    ConflictOnce,
 }
 
 #[derive(Default)]
@@ -98,6 +100,10 @@ fn serve(mut client: &TcpStream, server_port: u16, state: &ProxyState) -> io::Re
         StoreFault::Full if first_line.starts_with("PUT") => {
             new_response("403 Forbidden", "<Error><Code>QuotaExceeded</Code></Error>")
         }
+        StoreFault::ConflictOnce if first_line.starts_with("PUT") => {
+            *state.fault.lock().unwrap() = StoreFault::None;
+            new_response("409 Conflict", "<Error><Code>ConditionalRequestConflict</Code></Error>")
+        }
         StoreFault::IgnorePutIfAbsent => match forward()? {
             refusal if refusal.starts_with(b"HTTP/1.1 412") => new_response("200 OK", ""),
             response => response,
@@ -105,6 +111,7 @@ fn serve(mut client: &TcpStream, server_port: u16, state: &ProxyState) -> io::Re
         StoreFault::None
         | StoreFault::HoldRequest(_)
         | StoreFault::HoldResponse(_)
+        | StoreFault::ConflictOnce
         | StoreFault::Full => forward()?,
     };
     client.write_all(&response)

@@ -4,15 +4,17 @@
 use super::export::run_command;
 use bytes::Bytes;
 use net::object_location::ObjectLocation;
+use object_store::aws::AmazonS3Builder;
 use serde_json::{Value as Json, json};
-use std::{env, fs, process::Command};
+use std::{env, fs, process::Command, sync::Arc};
 use test_harness::{
+    object_store_proxy::{ObjectStoreProxy, StoreFault},
     object_store_server::{ObjectStoreKind, ObjectStoreServer},
     process::{CommandOutput, DEADLINE, atoll},
     single_node::SingleNode,
 };
 
-/// `gs://` is missing, because no emulator that can be installed here accepts its uploads.
+/// The Python client's `test_cloud_stores.py` tests `gs://`, through a proxy.
 const STORES: [ObjectStoreKind; 3] =
     [ObjectStoreKind::S3, ObjectStoreKind::S3OverTls, ObjectStoreKind::Azure];
 
@@ -106,6 +108,26 @@ fn server_with_a_certificate_of_an_unknown_authority_is_refused() {
     let command = command.args(["backup", "verify", &server.url("backups/1")]);
     let output = command.envs(environment).output().unwrap();
     CommandOutput::from(output).expect_failure(1, &["certificate", "AWS_ENDPOINT_URL"]);
+}
+
+#[tokio::test]
+async fn conditional_write_is_repeated_after_a_conflict() {
+    let Some(server) = ObjectStoreServer::start(ObjectStoreKind::S3) else {
+        return;
+    };
+    let proxy = ObjectStoreProxy::start(server.port());
+    let mut builder = AmazonS3Builder::new().with_url(server.url("")).with_allow_http(true);
+    for (name, value) in server.environment() {
+        if let Ok(key) = name.to_lowercase().parse() {
+            builder = builder.with_config(key, value);
+        }
+    }
+    let store = builder.with_endpoint(proxy.endpoint()).build().unwrap();
+    let object = ObjectLocation::in_store(Arc::new(store), "s3://test").join("commit");
+    proxy.set_fault(StoreFault::ConflictOnce);
+    assert!(object.put_if_absent("first".into()).await.unwrap());
+    assert!(!object.put_if_absent("second".into()).await.unwrap());
+    assert_eq!(object.get().await.unwrap().unwrap(), "first");
 }
 
 /// The variables that tell a child process of the next test which folder to use.
