@@ -10,7 +10,7 @@ use datapath::{
     error::ApiError,
     write::{backfill::BackfillBatch, erase::ListEntries},
 };
-use proto::id::ResidencyId;
+use proto::{id::ResidencyId, request::RowSummary};
 use std::{collections::BTreeSet, time::Duration};
 use wire::v1;
 
@@ -40,9 +40,9 @@ pub trait ClusterBackend: Send + Sync {
         deadline: Deadline,
     ) -> SettledErasure;
 
-    /// Adds past changes to the region's history, and returns when its tables have them. Returns the number of
+    /// Adds past changes to the region's history, and returns when its tables have them. Counts the
     /// rows that it left out because their keys were erased.
-    async fn backfill(&self, batch: BackfillBatch) -> Result<u64, ApiError>;
+    async fn backfill(&self, batch: BackfillBatch) -> Result<RowSummary, ApiError>;
 }
 
 /// How long bytes of erased rows can remain in a region.

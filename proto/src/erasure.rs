@@ -171,9 +171,9 @@ impl Erasure {
         matches!(self.kind, ErasureKind::Blocking | ErasureKind::Lifting)
     }
 
-    /// Whether a region drops new data of this time.
-    pub fn refuses(self, time: EventTime) -> bool {
-        self.blocks_writes() || self.covers(time)
+    /// A region drops the new data that is dated up to this time.
+    pub const fn refused_through(self) -> EventTime {
+        if self.blocks_writes() { EventTime::MAX } else { self.through }
     }
 
     /// What remains true after any lift. It is safe to apply without knowing the key's later entries.
@@ -316,7 +316,7 @@ mod tests {
         assert_eq!(steps.map(|step| step.through.micros()), [10, 11, 20]);
         assert_eq!(steps.map(|step| step.covers(later)), [true, false, false]);
         assert_eq!(steps.map(|step| step.covers_totals(later)), [true, false, false]);
-        assert_eq!(steps.map(|step| step.refuses(later)), [true, true, false]);
+        assert_eq!(steps.map(|step| later <= step.refused_through()), [true, true, false]);
         assert_eq!(lifted.lift(later), None);
     }
 

@@ -13,7 +13,7 @@ use proto::{
     name::KNOWN_TIME,
     panic_guard::catch_async_decoder_panic,
     reason::{ErrorReason, RequestError},
-    request::RowRejection,
+    request::{RowRejection, RowSummary},
     time::EventTime,
 };
 use registry::Catalog;
@@ -49,8 +49,8 @@ enum KnownTimes {
 
 impl WriteExecutor {
     /// Executes a write request that has [`packed::WriteRequest::backfill`]. `store` adds the rows to
-    /// the history, and returns how many of them were superseded.
-    pub async fn backfill<Stored: Future<Output = Result<u64, ApiError>>>(
+    /// the history, and returns how many of them were superseded or erased.
+    pub async fn backfill<Stored: Future<Output = Result<RowSummary, ApiError>>>(
         &self,
         catalog: &Catalog,
         request: &packed::WriteRequest,
@@ -107,7 +107,9 @@ impl WriteExecutor {
         let run = BackfillRun { began_at, replaces: backfill.replace };
         let batch = BackfillBatch { rows, value_region, sequence: backfill.sequence, run };
         let sent_at = MonotonicInstant(self.clock.now().monotonic_micros());
-        response.superseded = store(batch).await?;
+        let dropped = store(batch).await?;
+        response.superseded = dropped.superseded.into();
+        response.erased = dropped.erased.into();
         let replication_time = sent_at.age(self.clock.now().monotonic_micros());
         Ok(CompletedWrite { response, slowest: None, replication_time })
     }

@@ -45,7 +45,7 @@ impl ClusterBackend for ClusterQueries {
         Ok(self.regions.all_regions())
     }
 
-    async fn backfill(&self, batch: BackfillBatch) -> Result<u64, ApiError> {
+    async fn backfill(&self, batch: BackfillBatch) -> Result<proto::request::RowSummary, ApiError> {
         self.history.add_to_history(batch).await
     }
 

@@ -2,6 +2,7 @@
 //! proposed to the global group.
 
 mod calls;
+mod entities;
 mod objects;
 mod proposals;
 pub mod responses;
@@ -105,6 +106,7 @@ impl RegistryHandler {
         }
         let checked = check_mappings(&self.connector, &catalog, &next, reads_records).await;
         plan.refusals.extend(checked.refusals);
+        plan.refusals.extend(self.refuse_forgotten_erasures(catalog.registry(), &next).await);
         plan.refusals.extend(next.refuse_likely_mistakes(catalog.registry()));
         let projects: BTreeSet<_> =
             definitions.iter().filter_map(|file| next.project(file.project.as_str())).collect();
@@ -363,7 +365,9 @@ impl RegistryBackend for RegistryHandler {
         }
         let catalog = self.catalog();
         if let Ok((plan, next)) = catalog.registry().draft_rollback(Revision(request.revision)) {
-            self.review_streams(catalog.registry(), &next, &plan).check(&[])?;
+            let mut review = self.review_streams(catalog.registry(), &next, &plan);
+            review.refusals.extend(self.refuse_forgotten_erasures(catalog.registry(), &next).await);
+            review.check(&[])?;
         }
         let key = idempotency_key(&request.request_id, &request)?;
         let command = RegistryRequest::Rollback {

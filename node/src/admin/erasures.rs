@@ -4,6 +4,7 @@
 //! files, and the leader knows the maintenance of the history.
 
 pub mod erased_events;
+pub mod parts;
 mod retention;
 
 use super::status::replica_positions::PositionCollector;
@@ -139,6 +140,8 @@ impl Call for CheckErasedFiles {
 pub struct ErasureHandler {
     pub node: Arc<Node>,
     pub eraser: Arc<Eraser>,
+    pub parts: parts::PartProgress,
+    pub writer: shards::backup::restore::RestoreWriter,
     pub position_collector: PositionCollector,
 }
 
@@ -327,7 +330,7 @@ impl ErasureHandler {
         report.first_incomplete_at = keys.iter().map(|key| key.entry.written_at.micros()).min();
         if !request.checks_files {
             if report.unreadable >= request.entries.digests.len() as u64 {
-                self.wait_for_replicas(&keys).await;
+                self.wait_for_replicas(request.entries.list, &keys).await;
             }
             return Ok(());
         }
@@ -377,9 +380,14 @@ impl ErasureHandler {
     /// The primaries have removed the rows of these keys, but lookups also read other replicas, and
     /// no write waits for a read replica. One that does not catch up must not hold up the receipt.
     /// By the end of this wait, it is so stale that lookups prefer the primary.
-    async fn wait_for_replicas(&self, keys: &[ListedKey]) {
-        let shards = keys.iter().map(|key| key.shard).collect();
+    async fn wait_for_replicas(&self, list: RowSetId, keys: &[ListedKey]) {
         let placement = self.node.region.placement();
+        let catalog = self.node.global.catalog();
+        let shards = if catalog.registry().lists_of_distant_parts(list).next().is_some() {
+            placement.shards.keys().copied().collect()
+        } else {
+            keys.iter().map(|key| key.shard).collect()
+        };
         let wait = self.position_collector.wait_for_replicas(&shards, &placement);
         _ = timeout(MAX_READ_REPLICA_STALENESS, wait).await;
     }
@@ -412,6 +420,7 @@ impl ErasureHandler {
     async fn find_local_entries(&self, request: FindListEntries) -> anyhow::Result<Vec<ListedKey>> {
         let reader = self.node.reader.clone();
         let eraser = Arc::clone(&self.eraser);
+        let list = request.list;
         let find = move || {
             let mut found = Vec::new();
             for (shard, digest) in request.keys {
@@ -420,9 +429,13 @@ impl ErasureHandler {
                     found.push(ListedKey { shard, digest, entry, is_unreadable });
                 }
             }
-            Ok(found)
+            anyhow::Ok(found)
         };
-        self.node.components.blocking.run(find).await
+        let mut found = self.node.components.blocking.run(find).await?;
+        for key in &mut found {
+            key.is_unreadable &= self.has_reached_parts(list, key.shard, key.entry.position);
+        }
+        Ok(found)
     }
 
     async fn check_files(

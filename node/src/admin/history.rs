@@ -33,6 +33,7 @@ use proto::{
     duration::format_in_words,
     id::{Incarnation, NodeId, RegionId, RowSetId, ShardId},
     reason::ErrorReason,
+    request::RowSummary,
     time::EventTime,
 };
 use raft::placement::{RegisteredNode, archive::CopyState};
@@ -144,6 +145,7 @@ impl Call for ArchiveLookups {
 }
 
 /// Asks a primary up to which event time each of some keys is erased, in microseconds since 1970.
+/// For a blocked key, that is [`EventTime::MAX`].
 #[derive(Serialize, Deserialize)]
 pub struct FindErasures {
     pub(super) view: RowSetId,
@@ -212,7 +214,7 @@ impl Node {
         let find = move || {
             let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
                 let erasure = reader.find_erasure(*shard, request.view, key)?;
-                Ok(erasure.map(|erasure| erasure.through.micros()))
+                Ok(erasure.map(|erasure| erasure.refused_through().micros()))
             };
             request.keys.iter().map(find_one).collect()
         };
@@ -245,10 +247,10 @@ impl Node {
             .pop()?
     }
 
-    /// Removes the rows that an erasure hides, as it would in a write. Returns their number.
-    async fn remove_erased_rows(&self, batch: &mut BackfillBatch) -> anyhow::Result<u64> {
+    /// Removes the rows that an erasure hides, and counts them, as a write would.
+    async fn remove_erased_rows(&self, batch: &mut BackfillBatch) -> anyhow::Result<RowSummary> {
         let placement = self.regional.latest();
-        let row_count = batch.rows.len();
+        let mut dropped = RowSummary::default();
         let mut rows_by_node = BTreeMap::<NodeId, Vec<_>>::new();
         for row in batch.rows.drain(..) {
             let config = placement.shards.get(&row.0.shard).context("a shard has no primary")?;
@@ -259,13 +261,17 @@ impl Node {
                 rows.iter().map(|(routed, _)| (routed.shard, routed.row.key.as_bytes().to_vec()));
             let request = FindErasures { view: rows[0].0.row.row_set, keys: keys.collect() };
             let erasures = self.fetch_erasures(node, request, RESPONSE_TIMEOUT).await?;
-            let remaining =
-                rows.into_iter().zip(erasures).filter(|((routed, _), erased_through)| {
-                    routed.row.event_time.map(EventTime::micros) > *erased_through
-                });
-            batch.rows.extend(remaining.map(|(row, _)| row));
+            for (row, erased_through) in rows.into_iter().zip(erasures) {
+                if erased_through == Some(EventTime::MAX.micros()) {
+                    dropped.erased += 1;
+                } else if row.0.row.event_time.map(EventTime::micros) > erased_through {
+                    batch.rows.push(row);
+                } else {
+                    dropped.superseded += 1;
+                }
+            }
         }
-        Ok((row_count - batch.rows.len()) as u64)
+        Ok(dropped)
     }
 
     /// Lets all regions refuse the clients that would still read the rows which a backfill has taken back.
@@ -628,7 +634,10 @@ impl HistoryHandler {
     }
 
     /// Returns the number of rows whose keys were erased.
-    pub(super) async fn add_to_history(&self, batch: BackfillBatch) -> Result<u64, ApiError> {
+    pub(super) async fn add_to_history(
+        &self,
+        batch: BackfillBatch,
+    ) -> Result<RowSummary, ApiError> {
         let Some(history) = self.node.history.current() else {
             let message = format!("there is no history to add the rows to: {NO_OBJECT_STORE}");
             return Err(ApiError::new(ErrorReason::InvalidRequest, message));
@@ -642,8 +651,8 @@ impl HistoryHandler {
                 .check_backfill(view.definition.project)?;
         }
         let backfill = async {
-            let mut erased_count = 0;
-            let counter = &mut erased_count;
+            let mut dropped = RowSummary::default();
+            let counter = &mut dropped;
             let remove_erased = |mut batch| async move {
                 *counter = self.node.remove_erased_rows(&mut batch).await?;
                 Ok(batch)
@@ -654,7 +663,7 @@ impl HistoryHandler {
             if let Some(view) = replaced_view {
                 self.node.record_replaced_backfill(view).await?;
             }
-            Ok(erased_count)
+            Ok(dropped)
         };
         let Ok(result) = timeout(BACKFILL_TIMEOUT, backfill).await else {
             let message = "the rows did not reach the history in time; see `atoll history status`, and send them again";

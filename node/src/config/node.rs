@@ -522,8 +522,8 @@ pub struct StoreSection {
     pub sync_bytes: ByteSize,
     /// How long overwritten, deleted or erased data may remain in files before it is physically
     /// removed. Use the same value on all nodes, because `atoll erase` promises this deadline for
-    /// all of them. Outside tests, keep the value above 20 minutes. With less, a restarted node
-    /// forgets request IDs before the 10-minute deduplication window ends.
+    /// all of them. The minimum is 20 minutes. With less, a restarted node would
+    /// forget request IDs before the 10-minute deduplication window ends.
     pub erase_within: ConfigDuration,
     /// How much data this node may send per second when replicas are moved or copied, measured by
     /// the rows' size in memory. The minimum is 1 MiB. The value must exceed the write rate of the
@@ -555,6 +555,16 @@ impl StoreSection {
             (2 << 20..=256 << 20).contains(&self.segment_bytes.0),
             "store.segment_bytes is {}; choose a size from 2MiB to 256MiB",
             self.segment_bytes
+        );
+        Ok(())
+    }
+
+    /// Refuses a deadline for erasures that the node could not keep without forgetting recent requests.
+    pub fn check_erase_within(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.erase_within.0 >= 2 * limits::REQUEST_ID_WINDOW,
+            "store.erase_within is too short, so a restarted node could apply a retried write twice; \
+             set at least \"20m\""
         );
         Ok(())
     }
@@ -757,4 +767,18 @@ pub struct SchemaRegistrySection {
     /// The name of the `[credentials.NAME]` section to connect with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn erase_within_below_twenty_minutes_is_refused() {
+        for (seconds, is_allowed) in [(1_199, false), (1_200, true)] {
+            let erase_within = ConfigDuration(Duration::from_secs(seconds));
+            let store = StoreSection { erase_within, ..StoreSection::default() };
+            assert_eq!(store.check_erase_within().is_ok(), is_allowed);
+        }
+    }
 }

@@ -40,29 +40,31 @@ pub async fn restore_lost(node: Arc<Node>, writer: RestoreWriter) -> anyhow::Res
         let catalog = node.global.catalog();
         let lists: Vec<_> = catalog.views().filter(|view| view.is_erasure_list()).collect();
         for list in lists {
+            // A block must not come back ahead of its lift, because it would erase the key's new rows.
+            let mut lost = ListEntries::default();
             for file in ErasureFile::list(root, list, &catalog).await? {
-                let lost = find_lost(&node, list, &file, shards.keys().copied().collect()).await?;
-                lost.write(&writer, &catalog).await?;
+                lost = add_lost(&node, list, &file, shards.keys().copied().collect(), lost).await?;
             }
+            lost.write(&writer, &catalog).await?;
         }
         history::store_move::check_not_moved(root).await?;
         statuses.record_restored_erasures(shards);
     }
 }
 
-/// Returns the entries of a file that these shards lack.
-async fn find_lost(
+/// Adds the entries of a file that these shards lack.
+async fn add_lost(
     node: &Node,
     list: &Arc<CatalogView>,
     file: &ErasureFile,
     shards: BTreeSet<ShardId>,
+    mut lost: ListEntries,
 ) -> anyhow::Result<ListEntries> {
     let archived = file.read(node.components.blocking).await?;
     let sharding = *node.global.catalog().sharding()?;
     let reader = node.reader.clone();
     let list = Arc::clone(list);
     let compare = move || {
-        let mut lost = ListEntries::default();
         for (digest, erasure) in archived {
             let shard = sharding.shard_of_hash(digest.shard_hash(), list.entity.distribution);
             if !shards.contains(&shard) {

@@ -191,6 +191,8 @@ pub(super) fn start(
         erasures: Arc::new(ErasureHandler {
             node: Arc::clone(node),
             eraser: Arc::clone(&eraser),
+            parts: Default::default(),
+            writer: restore_writer.clone(),
             position_collector: position_collector.clone(),
         }),
         history: Arc::new(HistoryHandler {
@@ -284,6 +286,7 @@ pub(super) fn start(
     answer_other_nodes(peers, &handlers);
     peers.register::<AwaitRevision>(Arc::clone(catalog_feed));
     answer_about_history(node);
+    workers.spawn("erasure-parts", Arc::clone(&handlers.erasures), ErasureHandler::copy_to_parts);
     let builder = StreamBuilder::new(
         Arc::clone(node),
         Arc::clone(catalog_feed),

@@ -133,7 +133,7 @@ impl PlanDraft {
             return self.refuse(ErrorReason::IncompatibleChange, &object, message);
         }
         self.add_change(project, DefinitionAction::Create, object).to =
-            Some(describe_keys(&entity));
+            Some(entity.describe_keys());
         self.registry.entities.insert(id, Arc::new(entity));
     }
 
@@ -161,8 +161,8 @@ impl PlanDraft {
             let message = format!(
                 "the keys of {object} are fixed, since they determine where its rows are stored: it has {}, and the file \
                  asks for {}; define an entity with another name",
-                describe_keys(present),
-                describe_keys(&requested),
+                present.describe_keys(),
+                requested.describe_keys(),
             );
             return self.refuse(ErrorReason::IncompatibleChange, object, message);
         }
@@ -273,18 +273,21 @@ fn new_entity(id: EntityId, project: ProjectId, definition: &EntityDefinition) -
     }
 }
 
-fn describe_keys(entity: &Entity) -> String {
-    let keys: Vec<_> =
-        entity.keys.iter().map(|key| format!("{} {}", key.name, key.ty.as_str())).collect();
-    let shard_by: Vec<_> = entity
-        .shard_by
-        .iter()
-        .map(|index| entity.keys[usize::from(*index)].name.as_str())
-        .collect();
-    let copies = match entity.distribution {
-        EntityDistribution::Sharded => format!("sharded by {}", shard_by.join(", ")),
-        EntityDistribution::EveryNode => "on every node".to_owned(),
-    };
-    let owner = entity.part_of.as_ref().map(|owner| format!("; part of {owner}"));
-    format!("{}; {copies}{}", keys.join(", "), owner.unwrap_or_default())
+impl Entity {
+    /// Describes the join keys and how the rows are distributed, for plans and errors.
+    pub fn describe_keys(&self) -> String {
+        let keys: Vec<_> =
+            self.keys.iter().map(|key| format!("{} {}", key.name, key.ty.as_str())).collect();
+        let shard_by: Vec<_> = self
+            .shard_by
+            .iter()
+            .map(|index| self.keys[usize::from(*index)].name.as_str())
+            .collect();
+        let copies = match self.distribution {
+            EntityDistribution::Sharded => format!("sharded by {}", shard_by.join(", ")),
+            EntityDistribution::EveryNode => "on every node".to_owned(),
+        };
+        let owner = self.part_of.as_ref().map(|owner| format!("; part of {owner}"));
+        format!("{}; {copies}{}", keys.join(", "), owner.unwrap_or_default())
+    }
 }

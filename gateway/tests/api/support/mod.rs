@@ -236,7 +236,10 @@ impl ClusterBackend for SingleNodeCluster {
         })
     }
 
-    async fn backfill(&self, _: datapath::write::backfill::BackfillBatch) -> Result<u64, ApiError> {
+    async fn backfill(
+        &self,
+        _: datapath::write::backfill::BackfillBatch,
+    ) -> Result<proto::request::RowSummary, ApiError> {
         Err(ApiError::internal("this cluster has no history"))
     }
 

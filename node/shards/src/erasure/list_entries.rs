@@ -38,6 +38,10 @@ impl ListEntries {
         }
     }
 
+    pub fn into_lists(self) -> BTreeMap<RowSetId, BTreeMap<KeyDigest, Erasure>> {
+        self.0
+    }
+
     pub async fn write(self, writer: &RestoreWriter, catalog: &Catalog) -> anyhow::Result<()> {
         let origin = writer.region.id();
         for (list, entries) in self.0 {
