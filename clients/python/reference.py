@@ -82,6 +82,7 @@ CLASSES = [
     atoll.ErasedRegion,
     atoll.ErasureStatus,
     atoll.RegionErasureStatus,
+    atoll.LiftedErasure,
     atoll.Definitions,
     atoll.Description,
     atoll.Plan,

@@ -125,8 +125,8 @@ pub(crate) fn max_request_bytes(method: &AdminMethod) -> usize {
         Some(AccessRequirement::Open) => 1 << 10,
         // A service can have 4,096 columns, each with a summary, a computation and categories.
         _ if matches!(method.name, "RegisterModel" | "CheckManifest") => 16 << 20,
-        // It takes the keys of any erasure, and needs the same permission.
-        _ if method.name == "ErasureStatus" => MESSAGE_BYTES,
+        // They take the keys of any erasure, and need the same permission.
+        _ if matches!(method.name, "ErasureStatus" | "LiftErasure") => MESSAGE_BYTES,
         _ => 256 << 10,
     }
 }

@@ -1,5 +1,6 @@
 //! `atoll erase`: erases entity keys from all views and regions, and prints a receipt.
 
+mod lift;
 mod status;
 
 use super::{
@@ -23,7 +24,9 @@ use proto::{plural::counted, reason::ErrorReason, request::RequestId};
 use serde::Serialize;
 use std::{path::PathBuf, time::Duration};
 use uuid::Uuid;
-use wire::v1::{EraseRequest, EraseResponse, ErasedRegion, ErasureStatusRequest, KeyColumn};
+use wire::v1::{
+    EraseRequest, EraseResponse, ErasedRegion, ErasureStatusRequest, KeyColumn, LiftErasureRequest,
+};
 
 /// The arguments of `atoll erase`.
 #[derive(Debug, Args)]
@@ -40,14 +43,17 @@ pub struct EraseArguments {
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]
     pub deadline: Duration,
 
-    /// ID that an earlier run printed. Pass it to collect confirmations from the regions that had
-    /// not answered
+    /// ID for the receipt, such as the one that an earlier run printed
     #[arg(long, value_name = "ID")]
     pub id: Option<Uuid>,
 
     /// Show how far the erasure of these keys has progressed, without erasing anything
     #[arg(long, conflicts_with = "id")]
     pub status: bool,
+
+    /// Let these erased keys have new data. Their erased data does not come back
+    #[arg(long, conflicts_with_all = ["id", "status"])]
+    pub lift: bool,
 
     /// File or folder that lists up to 100,000 keys to erase. Use a format of `atoll load` with a
     /// column for each join key, or a .txt file with one value per line
@@ -90,6 +96,10 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
             key.name
         );
     }
+    if arguments.lift {
+        let request = LiftErasureRequest { project, entity, keys: columns };
+        return lift::run(context, request, arguments.deadline).await;
+    }
     let id = arguments.id.map(|id| RequestId::from_stored(*id.as_bytes()));
     let request = EraseRequest {
         project,
@@ -103,10 +113,8 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
     if !unconfirmed_regions.is_empty() {
         bail!(
             "not confirmed by {} yet. A region erases the key as soon as it is reachable again. \
-             To get the confirmation, run the same command with --id {} within five minutes, or \
-             without --id later",
-            unconfirmed_regions.join(", "),
-            format_request_id(&receipt)
+             Run the same command again to get the confirmation",
+            unconfirmed_regions.join(", ")
         );
     }
     Ok(())
@@ -128,9 +136,8 @@ fn parse_key(
 fn describe_not_erased(entities: &[String]) -> String {
     let describe = |entity| {
         format!(
-            "not erased: the rows of entity {entity} that contain this key; add `part_of` to \
-             that entity's definition, or find the rows with `atoll export` and erase each of \
-             their keys\n"
+            "not erased: the rows of entity {entity} that contain this key; erase the key in \
+             that entity too, or add `part_of` if it has further join keys\n"
         )
     };
     entities.iter().map(describe).collect()

@@ -73,6 +73,7 @@ const GROUPS: [CommandGroup; 4] = [
                 &[
                     "atoll erase --project shop --entity customer customer_id=17850",
                     "atoll erase --project shop --entity customer --keys-file customers.csv --status",
+                    "atoll erase --project shop --entity customer customer_id=17850 --lift",
                 ],
             ),
         ],

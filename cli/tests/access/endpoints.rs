@@ -107,7 +107,7 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "DescribeTrainingSet" => {
             v1::LookupRequest { project: project_name(), ..Default::default() }.encode_to_vec()
         }
-        "Erase" | "ErasureStatus" => erase_request(project).encode_to_vec(),
+        "Erase" | "ErasureStatus" | "LiftErasure" => erase_request(project).encode_to_vec(),
         "Plan" | "Apply" => {
             v1::ApplyRequest { files: definitions(project), ..Default::default() }.encode_to_vec()
         }

@@ -176,6 +176,7 @@ const ENDPOINTS: &[Endpoint] = &[
     audited_grpc_endpoint("/atoll.v1.AdminService/SignHistoryFiles", InProject(Read)),
     audited_grpc_endpoint("/atoll.v1.AdminService/ReadHistoryFile", InProject(Read)),
     grpc_endpoint("/atoll.v1.AdminService/ErasureStatus", InProject(Administer)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/LiftErasure", InProject(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/DescribeTrainingSet", InProject(See)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BeginReplacement", InProject(Write)),
     grpc_endpoint("/atoll.v1.AdminService/RenewReplacement", InProject(Write)),

@@ -66,7 +66,7 @@ routes! {
     diagnostics: DiagnosticsHandler {
         VerifyRequest, ExplainRequest, ListWorkersRequest, DebugBundleRequest
     }
-    erasures: ErasureHandler { ErasureStatusRequest }
+    erasures: ErasureHandler { ErasureStatusRequest, LiftErasureRequest }
     history: HistoryHandler { HistoryStatusRequest, FlushHistoryRequest }
     object_store: ObjectStoreHandler { SetObjectStoreRequest }
     sharing: SharingHandler {

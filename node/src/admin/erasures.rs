@@ -4,6 +4,7 @@
 //! files, and the leader knows the maintenance of the history.
 
 pub mod erased_events;
+pub mod lift;
 pub mod parts;
 mod retention;
 

@@ -7,7 +7,9 @@ use crate::{
         calls::CallHandlers,
         definitions::RegistryHandler,
         diagnostics::{DiagnosticsHandler, debug_bundle::DebugBundle, row_explainer::RowExplainer},
-        erasures::{CheckErasedFiles, ErasureHandler, FindListEntries, ReportErasures},
+        erasures::{
+            CheckErasedFiles, ErasureHandler, FindListEntries, ReportErasures, lift::SettleEntries,
+        },
         history::{
             ArchiveLookups, ArchiveReporter, ErasureFinder, HistoryHandler, ReportArchive,
             maintenance::ReportMaintenance,
@@ -369,6 +371,7 @@ fn start_shared_parts(
 /// Each handler also answers the same handler of other nodes.
 fn answer_other_nodes(peers: &Dispatcher, handlers: &CallHandlers) {
     peers.register::<ReportErasures>(Arc::clone(&handlers.erasures));
+    peers.register::<SettleEntries>(Arc::clone(&handlers.erasures));
     peers.register::<FindListEntries>(Arc::clone(&handlers.erasures));
     peers.register::<CheckErasedFiles>(Arc::clone(&handlers.erasures));
     peers.register::<ProbeStore>(Arc::clone(&handlers.object_store));

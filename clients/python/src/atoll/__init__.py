@@ -11,7 +11,7 @@ import importlib
 
 from . import definitions
 from ._admin.builds import BuildStatus
-from ._admin.erasure import ErasedRegion, ErasureReceipt, ErasureStatus, RegionErasureStatus
+from ._admin.erasure import ErasedRegion, ErasureReceipt, ErasureStatus, LiftedErasure, RegionErasureStatus
 from ._admin.registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
 from ._admin.view_stats import FeatureStats, ViewStats
 from ._client.async_client import AsyncClient
@@ -60,6 +60,7 @@ __all__ = [
     "HistoryWarning",
     "IncompleteHistory",
     "InvalidArgument",
+    "LiftedErasure",
     "LoadResult",
     "LocalClient",
     "LookupResult",

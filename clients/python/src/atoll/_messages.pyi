@@ -1656,6 +1656,26 @@ class ErasureStatusRequest(_message.Message):
     keys: _containers.RepeatedCompositeFieldContainer[KeyColumn]
     def __init__(self, project: _Optional[str] = ..., entity: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ...) -> None: ...
 
+class LiftErasureRequest(_message.Message):
+    __slots__ = ("project", "entity", "keys")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    ENTITY_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    entity: str
+    keys: _containers.RepeatedCompositeFieldContainer[KeyColumn]
+    def __init__(self, project: _Optional[str] = ..., entity: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ...) -> None: ...
+
+class LiftErasureResponse(_message.Message):
+    __slots__ = ("keys", "lifted", "accepted_after_us")
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    LIFTED_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_AFTER_US_FIELD_NUMBER: _ClassVar[int]
+    keys: int
+    lifted: int
+    accepted_after_us: int
+    def __init__(self, keys: _Optional[int] = ..., lifted: _Optional[int] = ..., accepted_after_us: _Optional[int] = ...) -> None: ...
+
 class ErasureStatusResponse(_message.Message):
     __slots__ = ("keys", "regions", "entities_not_erased")
     KEYS_FIELD_NUMBER: _ClassVar[int]
@@ -2286,7 +2306,7 @@ class ListSourcesResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., sources: _Optional[_Iterable[_Union[SourceStatus, _Mapping]]] = ...) -> None: ...
 
 class SourceStatus(_message.Message):
-    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems", "last_refusal", "superseded", "expired", "newest_event_age_seconds", "recent_refusals", "silent_nodes", "dead_letter_topic")
+    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems", "last_refusal", "superseded", "expired", "newest_event_age_seconds", "recent_refusals", "silent_nodes", "dead_letter_topic", "erased")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -2310,6 +2330,7 @@ class SourceStatus(_message.Message):
     RECENT_REFUSALS_FIELD_NUMBER: _ClassVar[int]
     SILENT_NODES_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
+    ERASED_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     topic: str
@@ -2333,7 +2354,8 @@ class SourceStatus(_message.Message):
     recent_refusals: _containers.RepeatedCompositeFieldContainer[SourceProblem]
     silent_nodes: _containers.RepeatedScalarFieldContainer[str]
     dead_letter_topic: str
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., last_refusal: _Optional[_Union[SourceProblem, _Mapping]] = ..., superseded: _Optional[int] = ..., expired: _Optional[int] = ..., newest_event_age_seconds: _Optional[float] = ..., recent_refusals: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., dead_letter_topic: _Optional[str] = ...) -> None: ...
+    erased: int
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., last_refusal: _Optional[_Union[SourceProblem, _Mapping]] = ..., superseded: _Optional[int] = ..., expired: _Optional[int] = ..., newest_event_age_seconds: _Optional[float] = ..., recent_refusals: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., dead_letter_topic: _Optional[str] = ..., erased: _Optional[int] = ...) -> None: ...
 
 class SourceProblem(_message.Message):
     __slots__ = ("node", "partition", "offset", "message")

@@ -19,6 +19,7 @@ from ..errors import DeadlineExceeded, InvalidArgument, require_type
 
 ERASE = Method("/atoll.v1.FeatureService/Erase", messages.EraseResponse)
 ERASURE_STATUS = Method("/atoll.v1.AdminService/ErasureStatus", messages.ErasureStatusResponse)
+LIFT_ERASURE = Method("/atoll.v1.AdminService/LiftErasure", messages.LiftErasureResponse)
 
 
 @dataclass(frozen=True)
@@ -54,11 +55,9 @@ class ErasureReceipt:
         archived: Whether the erasure is recorded in the history. Until it is recorded there, restoring the
             cluster from an older backup would bring the erased data back.
         regions: An `ErasedRegion` with the deadlines for each region.
-        entities_not_erased: Other entities that include the erased entity's join keys, such as customer-item
-            pairs when you erase a customer, but are not declared as `part_of` that entity. Atoll did not
-            erase their rows.
+        entities_not_erased: Other entities with the same join keys. Atoll did not erase their rows.
         views_awaiting_build: Views of streams that store the erased values under other keys, such as an
-            article's last readers, or pairs without `part_of`. They serve these values until their next
+            article's last readers, or pairs with another owner. They serve these values until their next
             build. If that takes longer than `store.erase_within`, the affected features become
             `UNAVAILABLE`, but remain stored until the build is done.
     """
@@ -75,6 +74,22 @@ class ErasureReceipt:
     def complete(self) -> bool:
         """Whether all regions have confirmed the erasure."""
         return all(region.unreadable_since is not None for region in self.regions)
+
+
+@dataclass(frozen=True)
+class LiftedErasure:
+    """The result of `Client.lift_erasure`.
+
+    Attributes:
+        keys: The number of distinct keys that you passed.
+        lifted: The number of those keys that were blocked.
+        accepted_after: Atoll accepts the keys' data if it is dated after this time. None if no key was ever
+            erased.
+    """
+
+    keys: int
+    lifted: int
+    accepted_after: datetime | None
 
 
 @dataclass(frozen=True)
@@ -111,8 +126,8 @@ class ErasureStatus:
     Attributes:
         keys: The number of distinct keys that you asked about.
         regions: A `RegionErasureStatus` for each region.
-        entities_not_erased: Other entities that include the erased entity's join keys, but are not declared
-            as `part_of` that entity. The erasure skips their rows, which remain even when `complete` is True.
+        entities_not_erased: Other entities with the same join keys. The erasure skips their rows, which
+            remain even when `complete` is True.
     """
 
     keys: int
@@ -192,6 +207,13 @@ def erase_keys(core: Core, entity: str, keys: object, timeout: float) -> Operati
             entity,
         )
     return receipt
+
+
+def lift_erasure(core: Core, entity: str, keys: object, timeout: float) -> Operation[LiftedErasure]:
+    columns = yield from _encode_entity_keys(core, entity, keys, timeout)
+    request = messages.LiftErasureRequest(project=core.project, entity=entity, keys=columns)
+    response = yield from core.call(LIFT_ERASURE, request, timeout)
+    return LiftedErasure(response.keys, response.lifted, _read_time(response, "accepted_after_us"))
 
 
 def read_erasure_status(core: Core, entity: str, keys: object, timeout: float) -> Operation[ErasureStatus]:

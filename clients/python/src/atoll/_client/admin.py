@@ -6,7 +6,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from .._admin.command import format_key
-from .._admin.erasure import ErasureReceipt, ErasureStatus, erase_keys, read_erasure_status
+from .._admin.erasure import (
+    ErasureReceipt,
+    ErasureStatus,
+    LiftedErasure,
+    erase_keys,
+    lift_erasure,
+    read_erasure_status,
+)
 from .._admin.operations import apply_changes, list_definitions, plan_changes, read_status, roll_back
 from .._admin.registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from .._admin.view_stats import ViewStats, read_sample, read_stats
@@ -157,8 +164,8 @@ class AdminMethods(ClientBase):
         rows of entities that are declared as `part_of` this entity, such as a customer's customer-item pairs.
         You need the admin role.
 
-        An erasure cannot be undone. Replaying a topic, loading a file or restoring a view does not bring the
-        erased data back.
+        An erasure cannot be undone. The keys stay blocked until you call `Client.lift_erasure`: Atoll drops
+        their rows, and counts them as `erased`.
 
         If a view of a stream keeps serving erased data until its next build, the client logs a warning, and
         the receipt lists the view in `views_awaiting_build`.
@@ -173,7 +180,8 @@ class AdminMethods(ClientBase):
             An `ErasureReceipt` that says by when each region will have removed the data from its storage.
 
         Raises:
-            InvalidArgument: A key is invalid, so no key was erased.
+            InvalidArgument: No key was erased, because a key is invalid, or because an entity with further
+                join keys has no `part_of`.
             DeadlineExceeded: A region has not confirmed the erasure. You can safely repeat the call.
 
         Examples:
@@ -182,6 +190,24 @@ class AdminMethods(ClientBase):
             (3, True)
         """
         return self._run(erase_keys(self._core, entity, keys, timeout))
+
+    def lift_erasure(self, entity: str, keys: Any, *, timeout: float = 60.0) -> LiftedErasure:
+        """Lets erased keys have new data, for example when a customer signs up again.
+
+        The erased data does not come back, and Atoll keeps ignoring data that is dated before the lift, or
+        within `max_future` after the erasure. You need the admin role.
+
+        Args:
+            entity, keys: The entity and the keys that you passed to `Client.erase`.
+            timeout: The time limit in seconds.
+
+        Returns:
+            A `LiftedErasure` that says from which time on data is accepted.
+
+        Raises:
+            DeadlineExceeded: A region has not confirmed the lift. You can safely repeat the call.
+        """
+        return self._run(lift_erasure(self._core, entity, keys, timeout))
 
     def erasure_status(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureStatus:
         """Checks how far each region has progressed in removing erased keys from its storage.

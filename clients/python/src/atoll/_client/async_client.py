@@ -13,7 +13,14 @@ import grpc
 import grpc.aio
 
 from .._admin.builds import BuildStatus, list_builds, wait_for_builds
-from .._admin.erasure import ErasureReceipt, ErasureStatus, erase_keys, read_erasure_status
+from .._admin.erasure import (
+    ErasureReceipt,
+    ErasureStatus,
+    LiftedErasure,
+    erase_keys,
+    lift_erasure,
+    read_erasure_status,
+)
 from .._admin.operations import apply_changes, list_definitions, plan_changes, read_status
 from .._admin.registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from .._admin.view_stats import ViewStats, read_sample, read_stats
@@ -163,6 +170,10 @@ class AsyncClient:
     async def erase(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureReceipt:
         """Permanently erases all data about some keys. See `Client.erase`."""
         return await self._run(erase_keys(self._core, entity, keys, timeout))
+
+    async def lift_erasure(self, entity: str, keys: Any, *, timeout: float = 60.0) -> LiftedErasure:
+        """Lets erased keys have new data. See `Client.lift_erasure`."""
+        return await self._run(lift_erasure(self._core, entity, keys, timeout))
 
     async def erasure_status(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureStatus:
         """Checks the progress of an erasure in each region. See `Client.erasure_status`."""
