@@ -310,7 +310,7 @@ mod tests {
         assert_eq!(state.complete_through(), Hlc(9));
         state.apply_commit(&EntryHeader { hlc: Hlc(7), ..write(3) }, None);
         assert_eq!(state.complete_through(), Hlc(6), "further old entries may follow");
-        // A hint file does not store the transport position.
+        // A shard is complete at least through its tombstone watermark.
         state.apply_commit(&header(EntryKind::Watermarks, 1, 8, 0), None);
         assert_eq!((state.tombstone_watermark, state.complete_through()), (Hlc(8), Hlc(8)));
         assert_eq!(state.largest_hlc, Hlc(20));

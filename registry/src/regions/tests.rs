@@ -70,6 +70,27 @@ fn cluster() -> Registry {
     registry
 }
 
+#[test]
+fn kafka_settings_that_release_0_3_0_cannot_read_need_the_new_format() {
+    use crate::state_machine::VersionedCommand as _;
+    use proto::format::ClusterFormat;
+    for (fields, format) in [
+        (r#""replication": 1,"#, ClusterFormat::EVENT_STREAMS),
+        ("", ClusterFormat::SAFE_DEFAULTS),
+        (r#""replication": 1, "compression": "gzip","#, ClusterFormat::SAFE_DEFAULTS),
+    ] {
+        let kafka = format!(
+            r#"{{{fields} "brokers": [], "partitions": 1, "retention_millis": 1, "security": "ssl"}}"#
+        );
+        let settings =
+            RegionConfig { kafka: Some(serde_json::from_str(&kafka).unwrap()), ..settings("sa") };
+        let request = RegistryRequest::AddRegion { settings };
+        let command =
+            RegistryCommand { idempotency_key: None, author: String::new(), at_millis: 7, request };
+        assert_eq!(command.required_format(), format, "{fields}");
+    }
+}
+
 fn start_operation(
     registry: &mut Registry,
     operation: RegionOperation,

@@ -89,6 +89,19 @@ fn write_and_open(content: &HintContent) -> (FaultDisk, HintFile) {
     (disk, found)
 }
 
+#[test]
+fn replay_of_a_hint_file_restores_the_complete_watermark() {
+    let mut watermarks = entry(1, 5);
+    watermarks.header.kind = EntryKind::Watermarks;
+    watermarks.header.transport_position = 900;
+    let (_disk, file) = write_and_open(&content(vec![entry(1, 4), watermarks], &[]));
+    let mut state = crate::state::ShardState::default();
+    for entry in file.entries(ShardId(1)).unwrap() {
+        state.apply_commit(&entry.header, entry.start_extras());
+    }
+    assert_eq!((state.tombstone_watermark, state.complete_through()), (Hlc(5), Hlc(900)));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]

@@ -218,6 +218,26 @@ async fn staleness_is_small_while_streams_flow_and_grows_while_they_stop() {
     }
 }
 
+/// A new primary has no proof that its link is up to date until a heartbeat arrives.
+#[tokio::test(start_paused = true)]
+async fn staleness_is_unknown_from_a_failover_until_the_partition_ends() {
+    let mut regions = LinkedTestRegions::new().await;
+    regions.us.write_all(10).await;
+    regions.settle().await;
+    sleep(Duration::from_secs(2)).await;
+    let is_known = || regions.eu.nodes[1].origin_complete_as_of(US).is_some();
+    regions.topics.set_down(US, true);
+    sleep(Duration::from_secs(1)).await;
+    assert!(is_known());
+    regions.eu.promote(1).await;
+    sleep(Duration::from_secs(11)).await;
+    assert!(!is_known());
+    assert_eq!(regions.eu.nodes[1].link_problems().await, [StreamProblem::Disconnected(None)]);
+    regions.topics.set_down(US, false);
+    sleep(Duration::from_secs(10)).await;
+    assert!(is_known());
+}
+
 /// If a region's log no longer has unread entries, no staleness is reported until a copy is merged.
 /// Meanwhile the region accepts writes and deletions, and receives entries.
 #[tokio::test(start_paused = true)]
