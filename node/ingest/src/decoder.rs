@@ -792,5 +792,10 @@ views:
         let batch = decode(&restarted, &catalog, key, &[""]);
         assert_eq!(batch.results, [RecordResult::Skipped]);
         assert_eq!(batch.refusals, RefusalMap::new());
+
+        let flattened = r#"{ "id": 1, "at": 1799999999, "n": 1 }"#;
+        decode(&restarted, &catalog, key, &[flattened]);
+        assert_eq!(decode(&restarted, &catalog, key, &[""]).results, [RecordResult::Deleted]);
+        assert!(!restarted.key_checks().contains_key(CHANGE_EVENTS_CHECK));
     }
 }

@@ -169,7 +169,7 @@ impl RecordDecoder {
             && !is_window()
     }
 
-    /// Whether the topic has had a change event of Debezium.
+    /// Whether the last record with a value was a change event of Debezium.
     pub fn has_change_events(&self) -> bool {
         self.observations.has_change_events.load(Ordering::Relaxed)
     }
@@ -621,6 +621,10 @@ impl RecordDecoder {
             if self.reader.format == RecordFormat::Debezium {
                 let message = "the record is not a change event with op and before or after; if the connector flattens its events, set the format to json or avro";
                 return Err(invalid(message).into());
+            }
+            // A connector that begins to flatten its events may send only a tombstone for a deletion.
+            if self.has_change_events() {
+                self.observations.has_change_events.store(false, Ordering::Relaxed);
             }
             return Ok(DescribedRow {
                 row: value,
