@@ -49,6 +49,27 @@ def test_stored_null_without_its_default_is_explained_by_the_definitions(address
         assert causes == {"in_flight", "definitions"}
 
 
+def test_value_that_does_not_fit_the_type_of_an_older_service_is_no_difference(address: str) -> None:
+    def define_views(integer: str, number: str) -> list[dict]:
+        features = [{"name": "count", "type": integer}, {"name": "price", "type": number}]
+        return [{"name": "profile", "entity": "user", "features": features}]
+
+    with atoll.Client(address, project="widened") as client:
+        client.apply(
+            {
+                "entities": [{"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}],
+                "views": define_views("int32", "float32"),
+                "services": [{"name": "old", "features": ["profile:*"], "log": "100%"}],
+            }
+        )
+        client.apply({"views": define_views("int64", "float64")})
+        client.write("profile", {"user_id": [1, 2], "count": [7, 2**40], "price": [0.1, 1e300]})
+        client.lookup("old", rows={"user_id": [1, 2]}, on_unavailable="serve", timeout=30)
+        report = client.skew_report("old", timeout=60)
+    assert report.to_pandas()["values"].tolist() == [2, 2]
+    assert set(report.differences["cause"].to_pylist()) <= {"unavailable"}
+
+
 def test_report_of_a_single_node_does_not_wait_for_other_clocks(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
