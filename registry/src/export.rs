@@ -201,9 +201,9 @@ impl Entity {
             self.shard_by.iter().map(|index| usize::from(*index)).eq(0..self.keys.len());
         let (owner, description, tags) = object_info_definition(&self.info);
         let key_name = |index: &u8| self.keys[usize::from(*index)].name.clone();
-        let no_owner = self.has_no_owner.then(|| {
-            proto::name::Name::new(crate::erasure_list::NO_OWNER).expect("it is a valid name")
-        });
+        let no_owner = self
+            .has_no_owner
+            .then(|| Name::new(crate::erasure_list::NO_OWNER).expect("it is a valid name"));
         EntityDefinition {
             name: self.name.clone(),
             keys: self

@@ -76,7 +76,7 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
         let output = erase(&cluster, &["--deadline", "3s", "--id", id]);
         output.stderr.contains("not confirmed by c yet").then_some(output)
     });
-    output.expect_failure(1, &["not confirmed by c", "--id"]);
+    output.expect_failure(1, &["not confirmed by c", "same command again"]);
     // This is three times the time after which tombstones are collected in a cluster without lag.
     thread::sleep(Duration::from_secs(15));
     // Each of the two running regions has two replicas. Each replica has tombstones of the deleted

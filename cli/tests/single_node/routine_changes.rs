@@ -165,13 +165,16 @@ fn load_counts_the_values_that_lost_and_says_why_it_changed_nothing() {
 }
 
 #[test]
-fn receipt_of_an_erasure_names_the_entities_that_still_have_the_key() {
+fn erasure_is_refused_while_an_entity_with_the_key_names_no_owner() {
     let node = SingleNode::start();
     let pair = "entities: [{ name: thing_shop, keys: [{ name: id, type: int64 }, { name: shop, type: string }] }, ";
     node.apply(&FIRST.replace("entities: [", pair));
-    let receipt =
-        node.atoll(&["erase", "--project", "lab", "--entity", "thing", "id=1"]).expect_success();
-    assert!(receipt.contains("not erased: the rows of entity thing_shop"), "{receipt}");
+    let erase = ["erase", "--project", "lab", "--entity", "thing", "id=1"];
+    let refusal = node.atoll(&erase);
+    assert!(refusal.status != Some(0) && refusal.stderr.contains("entity thing_shop"));
+    node.apply(&FIRST.replace("entities: [", &pair.replace("keys:", "part_of: none, keys:")));
+    let receipt = node.atoll(&erase).expect_success();
+    assert!(!receipt.contains("not erased"), "{receipt}");
 }
 
 #[test]

@@ -22,7 +22,7 @@ DEFINITIONS = """
 entities:
   - { name: agent, keys: [{ name: agent_id, type: int32 }] }
   - { name: office, keys: [{ name: city, type: string }] }
-  - { name: contact, keys: [{ name: id, type: int64 }, { name: agent_id, type: int32 }] }
+  - { name: contact, part_of: none, keys: [{ name: id, type: int64 }, { name: agent_id, type: int32 }] }
 views:
   - name: account
     ttl: 100d

@@ -188,12 +188,6 @@ def check_all_kinds_of_files(folder: Path, user: str) -> None:
 def erase_while_cut_off(eu: Region, us: Region, ap: Region) -> None:
     """Lets one region write rows that the others lack, and erases the key while that region is away."""
 
-    def is_replay_refused() -> bool:
-        # The gateway keeps trying until just before the deadline, so its answer can come too late.
-        with pytest.raises(atoll.Error) as error:
-            ap.client.write("session", new_rows(VIEWS["session"]), timeout=3)
-        return "could bring an erased person back" in str(error.value)
-
     def is_unconfirmed() -> bool:
         with pytest.raises(atoll.Error) as error:
             eu.client.erase("user", {"user_id": ERASED}, timeout=6)
@@ -203,15 +197,13 @@ def erase_while_cut_off(eu: Region, us: Region, ap: Region) -> None:
     wait_for("the definitions", lambda: ap.client.status().revision >= revision)
     eu.kill()
     us.kill()
-    write_all(ap.client, {name: view for name, view in VIEWS.items() if name != "session"})
-    wait_until_erasure_has_passed()
-    # These old rows would get today's date, which no erasure that is on its way could cover.
-    wait_for("the reason of the refusal", is_replay_refused)
-    ap.client.write("session", {"user_id": [ERASED, KEPT], "note": [ERASED, KEPT]})
+    write_all(ap.client, VIEWS)
     ap.kill()
     eu.start()
     us.start()
     wait_for("the erasure in two regions", is_unconfirmed)
+    with pytest.raises(atoll.DeadlineExceeded, match="needs all regions"):
+        eu.client.lift_erasure("user", {"user_id": ERASED}, timeout=120)
     ap.start()
     wait_until_removed(eu.client)
     for region in (eu, us, ap):
@@ -315,11 +307,23 @@ def test_key_leaves_the_disk_while_other_rows_keep_changing(tmp_path: Path) -> N
         assert client.stats("session").rows == len(users)
 
 
-def test_person_who_returns_gets_new_rows_and_no_old_ones(region: Region) -> None:
+def test_person_who_returns_gets_new_rows_only_after_a_lift_and_no_old_ones(region: Region) -> None:
     client = region.client
     write_all(client, VIEWS)
     client.erase("user", {"user_id": ERASED})
     wait_until_erasure_has_passed()
+    for name, view in VIEWS.items():
+        result = client.write(name, new_rows(view, now(), "blocked"))
+        assert (result.accepted, result.erased, result.superseded) == (2, 1, 0), name
+    rows = new_rows(VIEWS["profile"], now(), "blocked")
+    assert client.load("profile", rows).erased == client.replace("profile", rows).erased == 1
+    assert client.backfill("profile", rows, known_after="0s").erased == 1
+    check_erased(client, list(VIEWS), "new rows")
+    assert not any(train(client, list(VIEWS), ERASED, now()))
+
+    lift = ["erase", "--project", "shop", "--entity", "user", "--lift", f"user_id={ERASED}"]
+    assert "lifted the block of 1 key" in succeed(region, *lift)
+    assert client.lift_erasure("user", {"user_id": [ERASED, KEPT]}).lifted == 0
     client.delete("profile", {"user_id": ERASED})
     write_all(client, VIEWS, time=now(), text="news")
     write_all(client, VIEWS)
@@ -359,6 +363,7 @@ def test_job_that_began_before_an_erasure_cannot_write_its_rows_without_times(re
 
     def batches() -> Iterator[pa.RecordBatch]:
         client.erase("user", {"user_id": ERASED})
+        client.lift_erasure("user", {"user_id": ERASED})
         wait_until_erasure_has_passed()
         yield from table.to_batches()
 
@@ -401,22 +406,45 @@ def test_restored_cluster_knows_the_erasures_since_the_backup(tmp_path: Path) ->
         check_erased(region.client, list(VIEWS), "the backup itself has the first erasure")
 
 
-def test_entity_that_becomes_a_part_loses_the_erased_pairs_also_in_a_restore(tmp_path: Path) -> None:
-    pair = {"name": "user_category", "keys": [USER, {"name": "category", "type": "string"}]}
+@pytest.mark.parametrize("placement", [{"shard_by": ["user_id"]}, {}, {"copies": "every_node"}])
+def test_entity_that_becomes_a_part_loses_the_erased_pairs_also_in_a_restore(
+    tmp_path: Path, placement: dict[str, Any]
+) -> None:
+    pair = {"name": "user_category", "keys": [USER, {"name": "category", "type": "string"}], **placement}
     with start_cluster(tmp_path / "first", ["eu"]) as [region]:
         client = region.client
-        entities = [{"name": "user", "keys": [USER]}, pair | {"shard_by": ["user_id"]}]
+        entities = [{"name": "user", "keys": [USER]}, pair]
         client.apply({"entities": entities, "views": [{"name": "taste", **VIEWS["taste"]}]})
         write_all(client, {"taste": VIEWS["taste"]})
         succeed(region, "backup", "--to", tmp_path / "backup")
-        assert client.erase("user", {"user_id": ERASED}).entities_not_erased == ["user_category"]
+        with pytest.raises(atoll.InvalidArgument, match="entity user_category .* `part_of: none`"):
+            client.erase("user", {"user_id": ERASED})
+        client.apply({"entities": [pair | {"part_of": "none"}]})
+        assert client.erase("user", {"user_id": ERASED}).entities_not_erased == []
         assert all(look_up(client, ["taste"], ERASED))
         client.apply({"entities": [pair | {"part_of": "user"}]})
         wait_for("the eraser", lambda: not any(look_up(client, ["taste"], ERASED)))
         assert not any(train(client, ["taste"], ERASED, now()))
-    with start_cluster(tmp_path / "second", ["eu"]) as [region]:
+        # These pairs are in all shards, and the receipt covers each of them.
+        pairs = {"user_id": ["other"] * 40, "category": [str(number) for number in range(40)]}
+        client.write("taste", pairs | {"note": ["x"] * 40})
+        client.erase("user", {"user_id": "other"})
+        assert [row["user_id"] for row in client.sample("taste", 100)] == [KEPT]
+        assert client.write("taste", pairs | {"note": ["x"] * 40}).erased == 40
+    with start_cluster(tmp_path / "second", ["eu"], shards=7) as [region]:
         succeed(region, "restore", "--from", tmp_path / "backup")
         check_erased(region.client, ["taste"], "the restore")
+        assert region.client.write("taste", pairs | {"note": ["x"] * 40}).erased == 40
+
+
+def test_entity_with_erasures_cannot_return_with_other_keys(region: Region) -> None:
+    client = region.client
+    client.erase("user", {"user_id": ERASED})
+    client.apply({"entities": []}, prune=True, break_readers=True)
+    for changed in ({"keys": [USER | {"type": "bytes"}]}, {"keys": [USER], "copies": "every_node"}):
+        with pytest.raises(atoll.Error, match="entity user has erased keys"):
+            client.apply({"entities": [{"name": "user", **changed}]})
+    client.apply({"entities": [{"name": "user", "keys": [USER]}, {"name": "item", "keys": [NOTE]}]})
 
 
 @pytest.mark.long

@@ -135,7 +135,8 @@ def test_superseded_expired_and_erased_rows_are_no_failure(shop: Shop) -> None:
     times = [now() - HOUR, now() - 40 * DAY, now() - HOUR]
     rows = pa.table({"id": [1, 2, 3], "price": [2.0] * 3, "event_time": times})
     for call in (shop.write, shop.load):
-        assert call("listing", rows).accepted == 3
+        result = call("listing", rows)
+        assert (result.accepted, result.erased) == (3, 1)
     assert shop.served("listing:price", [1, 2, 3]) == [1.0, None, None]
 
 

@@ -31,6 +31,8 @@ REGRESSIONS = [
     " replace plain 12 -10m; backup; write plain 1 now v; flush; recover; restore plain 5",
     "create clicks; race clicks 1; write clicks 2 -3h v; backup; write clicks 1 now v; flush; recover;"
     " load clicks 1 -10d; extend clicks; erase 2",
+    "create spread; create kept; write spread 1 -10m v; write kept 1 -10m v; erase 1; write spread 1 now v;"
+    " backup; lift 1; flush; recover; write spread 1 -10m v; write spread 1 now v",
     "create small; create plain; rollback 1; backfill plain 1 -10m v",
 ]
 

@@ -265,8 +265,11 @@ def test_pairs_without_an_owner_cause_warnings(shop: Shop, caplog: pytest.LogCap
     shop.define(owned.replace("pair", "part"))
     assert "part_of" not in caplog.text
     shop.define(PAIRS)
+    assert "entity pair has no `part_of`" in caplog.text
+    with pytest.raises(atoll.InvalidArgument, match="rows of entity pair contain the key of item"):
+        shop.erase("item", {"code": 1})
+    shop.define(PAIRS.replace("name: pair,", "name: pair, part_of: none,"))
     shop.erase("item", {"code": 1})
     assert "until their next build: pairs@1." in caplog.text
-    assert "entity pair has no `part_of`" in caplog.text
-    with pytest.raises(atoll.Error, match="cannot get `part_of: item`"):
-        shop.define(owned)
+    shop.define(owned)
+    assert shop.erase("item", {"code": 1}).views_awaiting_build == []

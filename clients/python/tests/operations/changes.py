@@ -9,13 +9,20 @@ from typing import Any
 
 from .cluster import PROJECT, Cluster, Topic, wait_for_success, wait_until
 from .experiment import Backup, Experiment, Revision, operation, to_datetime
-from .model import Feature, View, new_generation
+from .model import Erasures, Feature, View, new_generation
 from .rows import EVENTS_SINCE, expect_replay, wait_for_source
 
 KEY = {"name": "k", "type": "int64"}
 ENTITIES = [
     {"name": "user", "keys": [KEY]},
     {"name": "user_category", "keys": [KEY, {"name": "category", "type": "string"}], "part_of": "user"},
+    {
+        "name": "user_tag",
+        "keys": [{"name": "tag", "type": "string"}, KEY],
+        "shard_by": ["tag", "k"],
+        "part_of": "user",
+    },
+    {"name": "user_day", "keys": [KEY, {"name": "day", "type": "string"}], "part_of": "none"},
     {"name": "place", "keys": [KEY], "copies": "every_node"},
 ]
 
@@ -113,7 +120,7 @@ def create(test: Experiment, label: str) -> None:
         "total": [counter | {"combine": "sum"}, {"type": "string"}],
     }.get(kind, [counter, {"type": "float32"}, {"type": "string"}])
     features = [Feature([f"f{index}"], dict(of_feature)) for index, of_feature in enumerate(settings)]
-    view = View(kind, int(version or 1), features, test.erasures)
+    view = View(kind, int(version or 1), features, Erasures() if kind == "kept" else test.erasures)
     for earlier in test.views:
         if earlier.kind == kind and earlier.state != "dropped":
             view.deletions.through |= earlier.deletions.through

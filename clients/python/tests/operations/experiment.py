@@ -139,7 +139,8 @@ class Experiment:
                 "float64": number + 0.1,
             }
             value = by_type.get(kind, f"secret{number}")
-            self.values_by_key[key].add(value)
+            if view.erasures is self.erasures:
+                self.values_by_key[key].add(value)
             if letter != "-":
                 values[index] = value if letter == "v" else None
         return values
@@ -158,7 +159,7 @@ class Experiment:
     ) -> None:
         """Adds a change to the model that the cluster has just acknowledged."""
         now = time.time()
-        if values and event_time <= self.erasures.through.get(key, 0):
+        if values and event_time <= view.erasures.through.get(key, 0):
             self.erased_values |= set(values.values()) - {None}
             return
         change = Change(now if view.kind == "last" else event_time, now, values, self.cluster.region)

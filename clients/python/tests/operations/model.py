@@ -18,9 +18,13 @@ ENTITY_OF_KIND = {
     "clicks": "user",  # an aggregate view
     "topic": "user",  # with a Kafka source
     "pair": "user_category",  # with `part_of: user`
+    "spread": "user_tag",  # the same, but sharded by both keys
+    "kept": "user_day",  # with `part_of: none`
     "small": "place",  # on every node
     "world": None,
 }
+
+SECOND_KEY_OF_KIND = {"pair": "category", "spread": "tag", "kept": "day"}
 
 # The values of a write by the index of their feature. An event has one value.
 Values = dict[int, Any]
@@ -55,7 +59,10 @@ def new_generation() -> Generation:
 
 
 class Erasures:
-    """Until when each key is erased. No copy of a view has its own, so no operation can take one back."""
+    """Until when each key is erased, which is `NEVER` while it is blocked.
+
+    No copy of a view has its own, so only a lift can take one back.
+    """
 
     def __init__(self) -> None:
         self.through: dict[int, float] = {}
@@ -141,8 +148,8 @@ class View:
         return self.kind == "clicks"
 
     def join_keys(self, key: int) -> dict[str, Any]:
-        if self.kind == "pair":
-            return {"k": key, "category": "books"}
+        if self.kind in SECOND_KEY_OF_KIND:
+            return {"k": key, SECOND_KEY_OF_KIND[self.kind]: "books"}
         return {"k": key} if self.entity else {}
 
     def generation(self, at: float = NEVER) -> Generation:
@@ -152,6 +159,9 @@ class View:
         """A sequence loads at most one event into each aggregate view."""
         changes = (change for of_key in self.generation().values() for change in of_key)
         return next((change for change in changes if self.has_events and change.is_backfill), None)
+
+    def is_blocked(self, key: int) -> bool:
+        return self.erasures.through.get(key) == NEVER
 
     def is_erased(self, key: int, event_time: float) -> bool:
         return event_time <= max(self.erasures.through.get(key, 0), self.deletions.through.get(key, 0))

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from .checks import look_up
 from .cluster import ERASURE_LEAD_SECONDS, PROJECT, TIMEOUT_SECONDS, wait_for_success, wait_until
-from .experiment import Experiment, Violation, operation, to_datetime
+from .experiment import Experiment, Rule, Violation, operation, to_datetime
 from .model import NEVER, Change, Generation, View, new_generation
 
 EVERYWHERE: dict[str, Any] = {"ack": "all", "timeout": TIMEOUT_SECONDS}
@@ -24,7 +24,7 @@ EVENTS_SINCE = "-26h"
 # A record with this key shows that a source has read all earlier ones.
 MARKER_KEY = 99
 
-ALLOWED_DURING_REPLACEMENT = ("erase", "backup", "write", "undo", "flush", "export")
+ALLOWED_DURING_REPLACEMENT = ("erase", "lift", "backup", "write", "undo", "flush", "export")
 
 
 def _to_key(view: View, word: str) -> int:
@@ -42,8 +42,15 @@ def write(test: Experiment, view: View, key_word: str, age: str, mask: str) -> N
     values = test.new_values(view, key, mask)
     row = test.to_row(view, key, event_time, values)
     must_fail = not view.has_events and (view.is_being_replaced or not values)
-    is_accepted = test.attempt(lambda: test.client.write(view.label, row, **EVERYWHERE), must_fail=must_fail)
     is_superseded = view.has_events and event_time < test.to_event_time(EVENTS_SINCE)
+
+    def call() -> None:
+        erased = test.client.write(view.label, row, **EVERYWHERE).erased
+        reaches_key = not view.has_events or (not is_superseded and values.get(0) is not None)
+        if reaches_key and erased != view.is_blocked(key):
+            raise Violation(Rule.ERASURE, f"the write of key {key} reports {erased} erased rows")
+
+    is_accepted = test.attempt(call, must_fail=must_fail)
     if is_accepted and not is_superseded:
         test.record(view, key, event_time, values)
 
@@ -117,7 +124,21 @@ def erase(test: Experiment, key_word: str) -> None:
     for entity in ("user", "place"):
         assert test.client.erase(entity, {"k": key}, timeout=TIMEOUT_SECONDS).archived
     test.erased_values |= test.values_by_key[key]
-    test.erasures.through[key] = _wait_until_erasure_has_passed()
+    test.erasures.through[key] = NEVER
+
+
+@operation
+def lift(test: Experiment, key_word: str) -> None:
+    key = int(key_word)
+    was_blocked = test.erasures.through.get(key) == NEVER
+    for entity in ("user", "place"):
+        result = test.client.lift_erasure(entity, {"k": key}, timeout=TIMEOUT_SECONDS)
+        if result.lifted != was_blocked:
+            raise Violation(Rule.ERASURE, f"the lift of {entity} {key} has found {result.lifted} blocks")
+        if was_blocked:
+            test.erasures.through[key] = result.accepted_after.timestamp()
+            # A row with the age `now` is dated a millisecond or two ago.
+            wait_until(test.erasures.through[key] + 0.01)
 
 
 def _wait_until_erasure_has_passed() -> float:

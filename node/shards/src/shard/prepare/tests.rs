@@ -392,6 +392,21 @@ fn erased_row_stays_erased_when_events_are_dated_ahead() {
 }
 
 #[test]
+fn erasure_blocks_later_rows_only_in_the_format_that_can_store_a_block() {
+    use proto::format::ClusterFormat;
+    for (format, erased) in [(ClusterFormat::EVENT_STREAMS, 0), (ClusterFormat::SAFE_DEFAULTS, 1)] {
+        let catalog = registry::testing::catalog_in_format(format, &["eu"], DEFINITIONS);
+        let mut rows = TestRows::default();
+        list_erasure(&catalog, &mut rows, 1);
+        let row = new_write(&catalog, "facts", EVENT_MICROS, set(&[(0, 1)]));
+        let outcome = prepare_one(&catalog, row, &rows).outcome;
+        assert_eq!((outcome.erased, outcome.superseded), (erased, 1 - erased));
+        let repeat = new_write(&catalog, "facts", EVENT_MICROS, RowChange::Erase);
+        assert_eq!(write(&catalog, &mut rows, 2, repeat), [RecordKind::Tombstone]);
+    }
+}
+
+#[test]
 fn row_drops_its_deletion_once_the_tombstone_watermark_passed_it() {
     let catalog = catalog();
     let mut rows = TestRows::default();
