@@ -417,7 +417,7 @@ def test_entity_that_becomes_a_part_loses_the_erased_pairs_also_in_a_restore(
         client.apply({"entities": entities, "views": [{"name": "taste", **VIEWS["taste"]}]})
         write_all(client, {"taste": VIEWS["taste"]})
         succeed(region, "backup", "--to", tmp_path / "backup")
-        with pytest.raises(atoll.InvalidArgument, match="entity user_category .* `part_of: none`"):
+        with pytest.raises(atoll.InvalidArgument, match=r"entity user_category .* `part_of: none`"):
             client.erase("user", {"user_id": ERASED})
         client.apply({"entities": [pair | {"part_of": "none"}]})
         assert client.erase("user", {"user_id": ERASED}).entities_not_erased == []

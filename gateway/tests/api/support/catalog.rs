@@ -21,6 +21,7 @@ entities:
   - { name: item, keys: [{ name: item, type: string }] }
   - name: customer_item
     keys: [{ name: customer_id, type: int64 }, { name: item, type: string }]
+    part_of: none
     shard_by: [customer_id]
 views:
   - name: activity
