@@ -194,6 +194,7 @@ fn operate_cluster(runbook: &mut Runbook) {
     runbook.run_block("back-up-and-restore", "atoll recover", &[]);
     runbook.run_block("erase-data", "atoll erase", &[]);
     runbook.run_block("erase-data", "--status", &[]);
+    runbook.run_block("erase-data", "--lift", &[]);
     let backup = runbook.machines.work_dir().join("backup");
     let backup = [("s3://bucket/shop/2026-11-25", backup.to_str().unwrap())];
     runbook.run_block("back-up-and-restore", "atoll backup --to", &backup);
