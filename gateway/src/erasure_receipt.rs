@@ -41,9 +41,12 @@ pub fn build_receipt(
         };
         let cached = retention.cache_retention.unwrap_or_default();
         let removed_after = |span: Duration| is_confirmed.then(|| micros_after(cached + span));
+        // Only by that deadline are the views that await a build rebuilt, or else unavailable.
+        let is_building = !erasure.views_awaiting_build.is_empty();
+        let served_for = if is_building { retention.disk_retention } else { Duration::ZERO };
         packed::ErasedRegion {
             region: retention.region.clone(),
-            unreadable_at_us: removed_after(Duration::ZERO),
+            unreadable_at_us: removed_after(served_for),
             erased_from_disks_at_us: removed_after(retention.disk_retention),
             erased_from_topics_at_us: retention.topic_retention.and_then(removed_after),
             erased_from_history_at_us: retention.history_retention.and_then(removed_after),
@@ -72,6 +75,14 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn receipt(confirmed: &[&str], retentions: &[ErasureRetention]) -> packed::EraseResponse {
+        receipt_with_builds(confirmed, retentions, Vec::new())
+    }
+
+    fn receipt_with_builds(
+        confirmed: &[&str],
+        retentions: &[ErasureRetention],
+        views_awaiting_build: Vec<String>,
+    ) -> packed::EraseResponse {
         let confirmed: Vec<_> = confirmed.iter().map(|name| (*name).to_owned()).collect();
         let erasure = CompletedErasure {
             id: RequestId::from_parts(1, 1),
@@ -82,7 +93,7 @@ mod tests {
             confirmed: confirmed.clone(),
             entries: ListEntries { list: RowSetId::NONE, digests: Vec::new() },
             entities_not_erased: Vec::new(),
-            views_awaiting_build: Vec::new(),
+            views_awaiting_build,
         };
         build_receipt(
             &erasure,
@@ -121,6 +132,12 @@ mod tests {
         let us = [Some(1_000_000), Some(11_000_000), Some(21_000_000)];
         assert_eq!(receipt_of(&["eu", "us"]), [eu, us]);
         assert_eq!(receipt_of(&[]), [[None; 3]; 2]);
+    }
+
+    #[test]
+    fn data_stays_readable_until_the_deadline_of_a_build() {
+        let receipt = receipt_with_builds(&["eu"], &retentions(), vec!["readers@1".into()]);
+        assert_eq!(receipt.regions[0].unreadable_at_us, Some(11_000_000));
     }
 
     #[test]

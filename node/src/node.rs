@@ -1,6 +1,7 @@
 //! The node: what its parts share once it belongs to a cluster.
 
 use crate::{
+    admin::erasures::key_filter::ErasedKeyFilter,
     components::Components,
     config::{MemoryBudget, NodeConfig},
     membership::clock_offsets::ClockOffsets,
@@ -72,6 +73,7 @@ pub struct Node {
     /// The entries of this node's shards that other regions have confirmed.
     pub confirmations: Confirmations,
     pub history: Arc<RegionHistory>,
+    pub erased_keys: ErasedKeyFilter,
 }
 
 impl Node {

@@ -153,6 +153,7 @@ async fn run(
     let node = Arc::new_cyclic(|node| Node {
         disk,
         call_memory: new_call_memory(&memory, &clock),
+        erased_keys: Default::default(),
         workers: workers.table(),
         is_stopping: watch::Sender::new(false),
         cluster: me.cluster.cluster().expect("a node with metadata belongs to a cluster"),

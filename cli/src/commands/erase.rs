@@ -112,8 +112,9 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
     let unconfirmed_regions: Vec<&str> = unconfirmed(&receipt).collect();
     if !unconfirmed_regions.is_empty() {
         bail!(
-            "not confirmed by {} yet. A region erases the key as soon as it is reachable again. \
-             Run the same command again to get the confirmation",
+            "not confirmed by {} yet. A region confirms once all its nodes have answered, and \
+             `atoll status` shows which are down. Each erases the key as soon as it is reachable \
+             again. Run the same command again to get the confirmation",
             unconfirmed_regions.join(", ")
         );
     }
@@ -170,7 +171,7 @@ fn format_receipt(receipt: &EraseResponse) -> String {
     };
     let header = [
         "region",
-        "unreadable since",
+        "unreadable from",
         "removed from disks by",
         "removed from topics by",
         "removed from history by",

@@ -168,8 +168,15 @@ async fn route_later_steps(
                     number(route_row(view, *shard, key, RowChange::Erase.into()))
                 };
                 tombstones.extend(generations.iter().map(|view| erase_in(view, row.key.clone())));
-                let notice = stream
-                    .and_then(|stream| route_notice(stream, list.row_set, &row.key, sharding));
+                let notice = stream.and_then(|stream| {
+                    route_notice(
+                        stream,
+                        list.row_set,
+                        &row.key,
+                        sharding,
+                        catalog.registry().format,
+                    )
+                });
                 tombstones.extend(notice.map(number));
                 let digest = list.entity.digest(row.key.as_bytes(), sharding);
                 entries.push(erase_in(list, digest.to_key()));

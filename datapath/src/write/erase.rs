@@ -178,7 +178,9 @@ impl<'a> ErasedKeys<'a> {
             for (row, key) in (0..).zip(&self.keys) {
                 yield_between_turns(parsed.rows.len()).await;
                 if view.is_stream() {
-                    if let Some(mut notice) = route_notice(view, self.list, key, sharding) {
+                    if let Some(mut notice) =
+                        route_notice(view, self.list, key, sharding, self.catalog.registry().format)
+                    {
                         notice.row.write = write;
                         notice.row.row = row;
                         parsed.rows.push(notice);
@@ -212,18 +214,20 @@ impl<'a> ErasedKeys<'a> {
     }
 }
 
-/// Returns `None` if the key is too long for a notice. Then only the list erases its events.
+/// Returns `None` if nodes of an earlier release would refuse so long a key. Then only the list
+/// erases its events.
 pub(super) fn route_notice(
     stream: &CatalogView,
     list: RowSetId,
     key: &EntityKey,
     sharding: &Sharding,
+    format: ClusterFormat,
 ) -> Option<RoutedRow> {
     let notice = StreamRowKey {
         partition: StreamPartition::for_number(key.hash().0),
         kind: StreamRowKind::Erasure { list, key: key.clone() },
     };
-    (notice.encode().as_bytes().len() <= KEY_BYTES)
+    (format >= ClusterFormat::SAFE_DEFAULTS || notice.encode().as_bytes().len() <= KEY_BYTES)
         .then(|| route_stream_row(stream, &notice, RowChange::Erase.into(), sharding))
 }
 

@@ -445,7 +445,7 @@ impl RowChanges<'_> {
             return Ok(WriteContent::Event(EventWrite {
                 fields: cells,
                 offset: None,
-                is_erased: false,
+                blanking: None,
             }));
         }
         if cells.count() == 0 {

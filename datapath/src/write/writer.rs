@@ -9,8 +9,8 @@ use bytes::Bytes;
 use proto::{
     cell_list::CellList,
     id::{
-        Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, RowSetId,
-        SchemaVersion, ShardId, SourcePartition,
+        Epoch, FeatureId, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision,
+        RowSetId, SchemaVersion, ShardId, SourcePartition,
     },
     key::{EntityKey, KeyHash},
     request::{RequestId, RequestPartNumber},
@@ -19,7 +19,7 @@ use proto::{
     version::ChangelogPosition,
 };
 use replication::write::WriteOutcome;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Writes rows to their shards.
 #[async_trait]
@@ -229,9 +229,34 @@ pub struct EventWrite {
     pub fields: CellList,
     /// Set in a batch of the kind [`BatchKind::Events`].
     pub offset: Option<EventOffset>,
-    /// Tells a stream to store the event without its fields. They are sent anyway, so that
+    /// Tells a stream to store the event without its erased fields. They are sent anyway, so that
     /// all attempts of a request have the same fingerprint.
-    pub is_erased: bool,
+    pub blanking: Option<Box<Blanking>>,
+}
+
+/// The fields that an event loses because one of its keys is erased.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Blanking {
+    /// All of them, because the event is dated before the erasure or deletion of its only key.
+    All,
+    /// This needs [`proto::format::ClusterFormat::SAFE_DEFAULTS`].
+    Fields {
+        fields: BTreeSet<FeatureId>,
+        /// Whether a key of the event can have no data at all, whatever its time.
+        is_blocked: bool,
+    },
+}
+
+impl Blanking {
+    /// Returns the fields that remain.
+    pub fn apply(&self, cells: &CellList) -> CellList {
+        match self {
+            Self::All => CellList::default(),
+            Self::Fields { fields, .. } => {
+                cells.to_values().filter(|(field, _)| !fields.contains(field)).collect()
+            }
+        }
+    }
 }
 
 /// The place of an event in its [`EventOrigin`].

@@ -513,7 +513,7 @@ impl DecodedBatch {
                         WriteContent::Event(EventWrite {
                             fields: row.cells,
                             offset: Some(EventOffset { partition, offset: position.offset }),
-                            is_erased: false,
+                            blanking: None,
                         })
                     }
                 };
@@ -559,7 +559,7 @@ fn check_row(
     let content = match &view.kind {
         ViewKind::Rows => RowChange::Set(row.cells).into(),
         ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
-            WriteContent::Event(EventWrite { fields: row.cells, offset: None, is_erased: false })
+            WriteContent::Event(EventWrite { fields: row.cells, offset: None, blanking: None })
         }
     };
     let uses_event_time = content.is_event() || view.definition.order_by == OrderBy::EventTime;

@@ -102,12 +102,13 @@ impl SourceOperator {
         Ok(self.describe(source, catalog, &self.collect_reports().await))
     }
 
-    /// Fails unless the dead letters of a source expire within `store.erase_within`.
+    /// Fails unless the dead letters of a source expire within `store.erase_within`. Returns whether
+    /// their topic exists.
     pub async fn limit_dead_letter_retention(
         &self,
         catalog: &Catalog,
         source: &Arc<Source>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let topic = self.connector.open_topic(&plan_source(catalog, source))?;
         Ok(topic.limit_dead_letter_retention().await?)
     }

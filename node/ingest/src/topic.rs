@@ -93,8 +93,9 @@ pub trait SourceTopic: Send + Sync {
         letters: Vec<DeadLetter>,
     ) -> Result<(), SourceTopicError>;
 
-    /// Shortens the retention of the topic for dead letters, if that exists and keeps them too long.
-    async fn limit_dead_letter_retention(&self) -> Result<(), SourceTopicError>;
+    /// Shortens the retention of the topic for dead letters, if it keeps them too long. Returns
+    /// whether that topic exists.
+    async fn limit_dead_letter_retention(&self) -> Result<bool, SourceTopicError>;
 
     /// Commits offsets to the consumer group. Failures are ignored, as nothing reads them back.
     fn commit(&self, offsets: &BTreeMap<SourcePartition, u64>);

@@ -4,8 +4,11 @@
 //! files, and the leader knows the maintenance of the history.
 
 pub mod erased_events;
+mod files;
+pub mod key_filter;
 pub mod lift;
 pub mod parts;
+pub mod replicas;
 mod retention;
 
 use super::status::replica_positions::PositionCollector;
@@ -15,10 +18,8 @@ use async_trait::async_trait;
 use datapath::{
     deadline::Deadline,
     error::ApiError,
-    lookup::replicas::MAX_READ_REPLICA_STALENESS,
     write::erase::{ErasedKeys, ListEntries},
 };
-use erased_events::is_chunk;
 use futures::future::{join_all, try_join_all};
 use gateway::{
     access::Permission,
@@ -26,23 +27,19 @@ use gateway::{
     cluster::SettledErasure,
 };
 use history::table::view_path;
+use ingest::SourceOperator;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
     backoff::Backoff,
     erasure::KeyDigest,
-    event_stream::StreamPartition,
     id::{NodeId, RegionId, RowSetId, ShardId},
     reason::ErrorReason,
-    record::RecordView,
     time::EventTime,
 };
 use registry::{Catalog, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
-use shards::{
-    erasure::{Eraser, ListedErasure},
-    local_reads::LocalShardReader,
-};
+use shards::erasure::{Eraser, ListedErasure};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -57,9 +54,8 @@ const FIRST_POLL_PAUSE: Duration = Duration::from_millis(20);
 const MAX_POLL_PAUSE: Duration = Duration::from_millis(500);
 /// An erasure holds without its archived copy, so its receipt waits no longer for a broken object store.
 const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
-/// Chunks normally die within this time after an erasure. Until then, a compaction may copy them.
-const MAX_CHUNK_LIFETIME: Duration = Duration::from_secs(3_600);
-const PAGE_BYTES: usize = 256 << 10;
+/// How long one report waits for the replicas that are behind their primaries.
+const REPLICA_WAIT: Duration = Duration::from_secs(5);
 
 /// Asks for the progress of the callee's region.
 #[derive(Serialize, Deserialize)]
@@ -77,8 +73,9 @@ pub struct ErasureReport {
     removed_from_disks: u64,
     /// `None` if the region has no history.
     removed_from_history: Option<u64>,
-    /// When the last key was erased, and the first one of which something is left, in microseconds since 1970.
+    /// When the last key was erased, in microseconds since 1970.
     last_erased_at: Option<u64>,
+    /// The earliest promised date for something that is left, minus `store.erase_within`.
     first_incomplete_at: Option<u64>,
     /// The views of streams that may still store values of the keys.
     views_awaiting_build: BTreeSet<String>,
@@ -141,6 +138,7 @@ impl Call for CheckErasedFiles {
 pub struct ErasureHandler {
     pub node: Arc<Node>,
     pub eraser: Arc<Eraser>,
+    pub source_operator: Arc<SourceOperator>,
     pub parts: parts::PartProgress,
     pub writer: shards::backup::restore::RestoreWriter,
     pub position_collector: PositionCollector,
@@ -214,11 +212,13 @@ impl ErasureHandler {
         let remaining = deadline.0.saturating_sub(self.node.clock().now().monotonic_micros());
         // The receipt has to reach the caller before the deadline.
         let end = Instant::now() + Duration::from_micros(remaining / 10 * 9);
+        // A node that is down must not use up the time for the archive.
+        let regions_end = end - ARCHIVE_WAIT.min(Duration::from_micros(remaining / 8));
         let catalog = &self.node.global.catalog();
         let request = &ReportErasures { entries, checks_files: false };
         let waits = regions.iter().map(|name| async move {
             let region = catalog.registry().region(name)?.id;
-            timeout_at(end, self.wait_until_unreadable(region, request)).await.ok()?;
+            timeout_at(regions_end, self.wait_until_unreadable(region, request)).await.ok()?;
             Some(name.clone())
         });
         let confirmed = join_all(waits).await.into_iter().flatten().collect();
@@ -276,7 +276,7 @@ impl ErasureHandler {
         let report = self.fetch_erasure_report(region.id, request).await;
         let within_micros = self.node.store.settings().erase_within.as_micros() as u64;
         let due_at = report.first_incomplete_at.map(|erased_at| erased_at + within_micros);
-        let topics = report.last_erased_at.zip(region.settings.kafka.as_ref());
+        let topics = report.last_erased_at.zip(self.find_topic_life(region));
         v1::RegionErasureStatus {
             region: region.settings.name.to_string(),
             listed: report.listed,
@@ -286,9 +286,8 @@ impl ErasureHandler {
             erased_at_us: report.last_erased_at.map(u64::cast_signed),
             due_at_us: due_at.map(u64::cast_signed),
             is_overdue: due_at.is_some_and(|due_at| due_at < self.node.clock().now().wall_micros),
-            erased_from_topics_at_us: topics.map(|(erased_at, kafka)| {
-                (erased_at + kafka.retention_millis * 1_000).cast_signed()
-            }),
+            erased_from_topics_at_us: topics
+                .map(|(erased_at, life)| (erased_at + life.as_micros() as u64).cast_signed()),
             problem: report.problem,
             views_awaiting_build: report.views_awaiting_build.into_iter().collect(),
         }
@@ -329,14 +328,19 @@ impl ErasureHandler {
         report.unreadable = keys.iter().filter(|key| key.is_unreadable).count() as u64;
         report.last_erased_at = keys.iter().map(erased_at).max();
         report.first_incomplete_at = keys.iter().map(|key| key.entry.written_at.micros()).min();
+        let list = request.entries.list;
         if !request.checks_files {
-            if report.unreadable >= request.entries.digests.len() as u64 {
-                self.wait_for_replicas(request.entries.list, &keys).await;
+            if report.unreadable < request.entries.digests.len() as u64 {
+                return Ok(());
+            }
+            if self.have_replicas_erased(list, &keys).await {
+                key_filter::announce(&self.node).await;
+            } else {
+                report.unreadable = 0;
             }
             return Ok(());
         }
         // A receipt does not wait for builds, but names their views instead.
-        let list = request.entries.list;
         let last_written_at = keys.iter().map(|key| key.entry.written_at.millis()).max();
         let mut served_since = u64::MAX;
         let mut stored_since = u64::MAX;
@@ -353,44 +357,69 @@ impl ErasureHandler {
                 report.views_awaiting_build.insert(view.definition.label());
             }
         }
-        report.unreadable =
-            keys.iter().filter(|key| key.is_gone_from_builds(served_since)).count() as u64;
+        let are_replicas_erased = self.have_replicas_erased(list, &keys).await;
+        let now_micros = self.node.clock().now().wall_micros;
+        let has_expired = |key: &ListedKey, life: Duration| {
+            key.entry.written_at.micros() + life.as_micros() as u64 <= now_micros
+        };
+        let cache_life = self.find_cache_life(list, &catalog);
+        let is_unreadable = |key: &&ListedKey| {
+            are_replicas_erased
+                && key.is_gone_from_builds(served_since)
+                && cache_life.is_none_or(|life| has_expired(key, life))
+        };
+        report.unreadable = keys.iter().filter(is_unreadable).count() as u64;
         let request = CheckErasedFiles { list, keys };
         let nodes: Vec<_> = self.node.region.placement().nodes.keys().copied().collect();
         let checks =
             try_join_all(nodes.into_iter().map(|node| self.check_files(node, &request))).await?;
+        let oldest_snapshot = self.find_oldest_snapshot(&catalog).await?;
+        let topic_life = self.check_topics(list, &catalog).await?;
+        let soft_delete = self.node.history.current().map(|history| history.soft_delete);
+        let erase_within = self.node.store.settings().erase_within;
         let mut incomplete = Vec::new();
         for (index, key) in request.keys.iter().enumerate() {
+            let written_at = key.entry.written_at.micros();
+            // Each part that is left, with the time that it may take beyond `store.erase_within`.
+            let mut add_incomplete =
+                |extra: Duration| incomplete.push(written_at + extra.as_micros() as u64);
             let of_nodes = || checks.iter().filter_map(|checks| checks.get(index));
-            let mut is_complete =
-                key.is_gone_from_builds(stored_since) && of_nodes().all(|check| check.is_off_disk);
-            report.removed_from_disks += u64::from(is_complete);
-            if let Some(count) = &mut report.removed_from_history {
-                let is_out_of_history = of_nodes().any(|check| check.is_out_of_history);
-                *count += u64::from(is_out_of_history);
-                is_complete &= is_out_of_history;
+            if key.is_gone_from_builds(stored_since)
+                && cache_life.is_none_or(|life| has_expired(key, life))
+                && of_nodes().all(|check| check.is_off_disk)
+            {
+                report.removed_from_disks += 1;
+            } else {
+                add_incomplete(cache_life.unwrap_or_default());
             }
-            if !is_complete {
-                incomplete.push(key.entry.written_at.micros());
+            if let Some(count) = &mut report.removed_from_history {
+                if of_nodes().any(|check| check.is_out_of_history)
+                    && oldest_snapshot.is_none_or(|began_at| began_at > written_at)
+                {
+                    *count += 1;
+                } else {
+                    add_incomplete(soft_delete.unwrap_or_default());
+                }
+            }
+            if let Some(life) = topic_life.filter(|life| !has_expired(key, *life)) {
+                add_incomplete(life.saturating_sub(erase_within));
             }
         }
         report.first_incomplete_at = incomplete.into_iter().min();
         Ok(())
     }
 
-    /// The primaries have removed the rows of these keys, but lookups also read other replicas, and
-    /// no write waits for a read replica. One that does not catch up must not hold up the receipt.
-    /// By the end of this wait, it is so stale that lookups prefer the primary.
-    async fn wait_for_replicas(&self, list: RowSetId, keys: &[ListedKey]) {
+    /// The primaries have removed the rows of these keys, but lookups also read other replicas.
+    async fn have_replicas_erased(&self, list: RowSetId, keys: &[ListedKey]) -> bool {
         let placement = self.node.region.placement();
         let catalog = self.node.global.catalog();
-        let shards = if catalog.registry().lists_of_distant_parts(list).next().is_some() {
-            placement.shards.keys().copied().collect()
-        } else {
-            keys.iter().map(|key| key.shard).collect()
-        };
-        let wait = self.position_collector.wait_for_replicas(&shards, &placement);
-        _ = timeout(MAX_READ_REPLICA_STALENESS, wait).await;
+        let shards: BTreeSet<_> =
+            if catalog.registry().lists_of_distant_parts(list).next().is_some() {
+                placement.shards.keys().copied().collect()
+            } else {
+                keys.iter().map(|key| key.shard).collect()
+            };
+        timeout(REPLICA_WAIT, self.wait_for_replicas(&shards)).await.is_ok()
     }
 
     /// Returns those of the keys that this region's list has.
@@ -455,84 +484,6 @@ impl ErasureHandler {
             format!("node {name} could not check its disk; see `atoll status`")
         })
     }
-
-    /// A key is off the disk if no file lists a record of it from before its erasure, and if the log up to the erasure and
-    /// the other files of that time with dead rows are gone. The second condition covers its pairs, its rows in dropped
-    /// generations, and the records that are never indexed. The earlier chunks of streams
-    /// must be gone too.
-    async fn check_local_files(&self, request: CheckErasedFiles) -> anyhow::Result<Vec<FileCheck>> {
-        let store = Arc::clone(&self.node.store);
-        let catalog = self.node.global.catalog();
-        let history = self.node.history.current().and_then(|history| history.erasure_progress());
-        let reader = self.node.reader.clone();
-        let check = move || {
-            let views = catalog.views().filter(|view| {
-                view.erasure_list.as_ref().is_some_and(|list| list.row_set() == request.list)
-            });
-            let row_sets: Vec<_> = views.map(|view| view.row_set).collect();
-            let mut hashes = BTreeMap::<ShardId, Vec<_>>::new();
-            for key in &request.keys {
-                hashes.entry(key.shard).or_default().push(key.digest.key_hash());
-            }
-            let mut oldest_records = BTreeMap::new();
-            let mut log_starts = BTreeMap::new();
-            for (shard, hashes) in hashes {
-                oldest_records.extend(store.find_oldest_records(shard, &row_sets, &hashes)?);
-                log_starts.insert(shard, store.find_oldest_logged_position(shard));
-            }
-            let compacted_through_micros = find_clean_time(&reader, request.list, &catalog)?;
-            let check_key = |key: &ListedKey| {
-                let oldest = oldest_records.get(&key.digest.key_hash());
-                FileCheck {
-                    is_off_disk: key.entry.written_at.micros() < compacted_through_micros
-                        && log_starts[&key.shard].is_none_or(|start| start > key.entry.position)
-                        && !oldest.is_some_and(|time| key.entry.erasure.covers(*time)),
-                    is_out_of_history: history
-                        .as_ref()
-                        .is_some_and(|history| history.has_removed(key.shard, key.entry)),
-                }
-            };
-            Ok(request.keys.iter().map(check_key).collect())
-        };
-        self.node.components.blocking.run(check).await
-    }
-}
-
-/// The time before which neither dead rows nor chunks of the list's streams are left in this
-/// node's files, in microseconds since 1970. May wait for the disk.
-fn find_clean_time(
-    reader: &LocalShardReader,
-    list: RowSetId,
-    catalog: &Catalog,
-) -> anyhow::Result<u64> {
-    let store = reader.store();
-    let sharding = catalog.sharding()?;
-    let mut oldest_chunk = u64::MAX;
-    let mut margin = Duration::ZERO;
-    for stream in catalog.streams() {
-        let rules = catalog.registry().erasure_rules(&stream.definition);
-        if rules.iter().all(|rule| rule.list.row_set() != list) {
-            continue;
-        }
-        margin = MAX_CHUNK_LIFETIME.min(store.settings().erase_within / 8);
-        let shards: BTreeSet<_> = StreamPartition::all()
-            .map(|partition| partition.shard(stream.row_set, sharding))
-            .filter(|shard| reader.begin_read(*shard).is_some())
-            .collect();
-        for shard in shards {
-            let mut scan = store.scan_row_set(shard, stream.row_set)?;
-            while let Some(page) = scan.next_records(PAGE_BYTES)? {
-                for record in RecordView::parse_all(&page) {
-                    let record = record?;
-                    if is_chunk(&record) {
-                        oldest_chunk = oldest_chunk.min(record.version().write_time.micros());
-                    }
-                }
-            }
-        }
-    }
-    let compacted_through = store.dead_rows_erased_through() * 1_000;
-    Ok(oldest_chunk.min(compacted_through.saturating_sub(margin.as_micros() as u64)))
 }
 
 /// If a generation loses the keys of a list only with a build: when the generation began, and

@@ -8,7 +8,10 @@ use crate::{
         definitions::RegistryHandler,
         diagnostics::{DiagnosticsHandler, debug_bundle::DebugBundle, row_explainer::RowExplainer},
         erasures::{
-            CheckErasedFiles, ErasureHandler, FindListEntries, ReportErasures, lift::SettleEntries,
+            CheckErasedFiles, ErasureHandler, FindListEntries, ReportErasures,
+            key_filter::{self, AnnounceErasure, ReadErasedHashes},
+            lift::SettleEntries,
+            replicas::ListReadableShards,
         },
         history::{
             ArchiveLookups, ArchiveReporter, ErasureFinder, HistoryHandler, ReportArchive,
@@ -193,6 +196,7 @@ pub(super) fn start(
         erasures: Arc::new(ErasureHandler {
             node: Arc::clone(node),
             eraser: Arc::clone(&eraser),
+            source_operator: Arc::clone(source_operator),
             parts: Default::default(),
             writer: restore_writer.clone(),
             position_collector: position_collector.clone(),
@@ -374,6 +378,9 @@ fn answer_other_nodes(peers: &Dispatcher, handlers: &CallHandlers) {
     peers.register::<SettleEntries>(Arc::clone(&handlers.erasures));
     peers.register::<FindListEntries>(Arc::clone(&handlers.erasures));
     peers.register::<CheckErasedFiles>(Arc::clone(&handlers.erasures));
+    peers.register::<ReadErasedHashes>(Arc::clone(&handlers.erasures));
+    peers.register::<AnnounceErasure>(Arc::clone(&handlers.erasures));
+    peers.register::<ListReadableShards>(Arc::clone(&handlers.erasures));
     peers.register::<ProbeStore>(Arc::clone(&handlers.object_store));
     peers.register::<AccessTable>(Arc::clone(&handlers.sharing));
     peers.register::<ReportStalenessWithout>(Arc::clone(&handlers.lag));
@@ -402,6 +409,7 @@ fn answer_about_history(node: &Arc<Node>) {
 /// Starts the workers that carry out erasures and keep their lists complete.
 fn start_erasure(node: &Arc<Node>, eraser: Arc<Eraser>, writer: RestoreWriter, workers: &Workers) {
     workers.spawn("eraser", eraser, Eraser::run);
+    workers.spawn("erased-key-filter", Arc::clone(node), key_filter::run);
     workers.spawn("erasure-recovery", (Arc::clone(node), writer), |(node, writer)| {
         erasure_recovery::restore_lost(node, writer)
     });

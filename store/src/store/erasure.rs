@@ -78,7 +78,7 @@ impl Store {
         Ok(oldest)
     }
 
-    /// Visits the records of these row sets that were removed, but are still in a base segment.
+    /// Visits the records of these row sets that were removed, but are still in a file.
     /// Compaction keeps a removal for as long as it hides such a record.
     pub fn visit_removed_records(
         &self,
@@ -96,8 +96,11 @@ impl Store {
                 }
             }
         }
+        if removals.is_empty() {
+            return Ok(());
+        }
         let mut buffer = Vec::new();
-        for tracked in segments.iter().filter(|tracked| tracked.is_base && !removals.is_empty()) {
+        for tracked in &segments {
             for row in self.segment_rows(tracked, shard)? {
                 if !row.is_removal() && removals.get(&row.hash) > Some(&row.position) {
                     visit(&read_record(tracked, &row, &mut buffer)?);

@@ -58,6 +58,7 @@ fn dead_records_are_found_in_base_segments_however_late_they_died() {
         let mut keys = Vec::new();
         let mut visit = |record: &RecordView<'_>| keys.push(record.key().to_vec());
         store.visit_removed_records(SHARD, &[ROW_SET], &mut visit).unwrap();
+        keys.dedup();
         keys
     };
     let find_oldest = || {

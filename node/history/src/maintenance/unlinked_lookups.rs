@@ -150,13 +150,13 @@ project: shop
 entities:
   - { name: user, keys: [{ name: user_id, type: int64 }] }
   - { name: item, keys: [{ name: item_id, type: int64 }] }
-  - { name: mailbox, keys: [{ name: address, type: string }] }
+  - { name: mailbox, keys: [{ name: address, type: int64 }] }
 streams:
   - name: sales
     fields:
       - { name: item_id, type: int64 }
       - { name: user_id, type: int64 }
-      - { name: email, type: string, erase_with: user }
+      - { name: mailbox_id, type: int64, erase_with: user }
 views:
   - { name: profile, entity: user, features: [{ name: age, type: int64 }] }
   - { name: session, entity: user, history: none, features: [{ name: step, type: int64 }] }
@@ -165,7 +165,7 @@ views:
   - name: sold
     entity: item
     stream: sales
-    features: [{ name: buyer, aggregate: last, of: email, window: 7d }]
+    features: [{ name: buyer, aggregate: max, of: mailbox_id, window: 7d }]
 services:
   - { name: linked, features: ["profile:*", "session:*"], request: [{ name: query, type: string }] }
   - { name: search, features: ["stock:*"], request: [{ name: query, type: string }] }

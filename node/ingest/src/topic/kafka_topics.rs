@@ -259,10 +259,10 @@ impl SourceTopic for KafkaTopic {
         }))
     }
 
-    async fn limit_dead_letter_retention(&self) -> Result<(), SourceTopicError> {
+    async fn limit_dead_letter_retention(&self) -> Result<bool, SourceTopicError> {
         let TopicClients { brokers, dead_letter_topic: name, .. } = &*self.0;
         if dead_letter_retention::limit(brokers, name, self.0.dead_letter_retention).await? {
-            return Ok(());
+            return Ok(true);
         }
         let exists = self.run(|clients| {
             let name = Some(clients.dead_letter_topic.as_str());
@@ -275,7 +275,7 @@ impl SourceTopic for KafkaTopic {
                  the operations DescribeConfigs and AlterConfigs on that topic"
             )));
         }
-        Ok(())
+        Ok(false)
     }
 
     async fn send_dead_letters(

@@ -232,8 +232,8 @@ impl SourceTopic for OpenMemoryTopic {
         })?
     }
 
-    async fn limit_dead_letter_retention(&self) -> Result<(), SourceTopicError> {
-        Ok(())
+    async fn limit_dead_letter_retention(&self) -> Result<bool, SourceTopicError> {
+        Ok(false)
     }
 
     fn commit(&self, _: &BTreeMap<SourcePartition, u64>) {}

@@ -122,7 +122,7 @@ impl FanOut<'_> {
             let content = WriteContent::Event(EventWrite {
                 fields: event.fields.clone(),
                 offset: Some(EventOffset { partition, offset }),
-                is_erased: false,
+                blanking: None,
             });
             let mut routed = route_row(view, shard, key, content);
             routed.row.row = index;

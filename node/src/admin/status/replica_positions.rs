@@ -1,13 +1,11 @@
 //! Collects the log positions of the replicas on the region's nodes, and the progress of the
 //! snapshots that each node sends.
 
-use crate::admin::{REPORT_TIMEOUT, members::nodes_with_store};
+use crate::admin::REPORT_TIMEOUT;
 use async_trait::async_trait;
-use datapath::routing::region_view::read_replicas;
 use futures::future::join_all;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{Epoch, NodeId, Position, ShardId};
-use raft::placement::Placement;
 use serde::{Deserialize, Serialize};
 use shards::{
     shard::LogThreadEvent,
@@ -16,15 +14,11 @@ use shards::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{sleep, timeout},
+    time::timeout,
 };
-
-/// A replica that keeps up learns of a commit within about this time.
-const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// The log positions of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,46 +100,6 @@ impl PositionCollector {
             .into_iter()
             .map(|(node, report)| (node, validated(report)))
             .collect()
-    }
-
-    /// Waits until all replicas of these shards have committed all that their primaries have now.
-    /// It waits forever for a node that is down, so the caller must limit the time.
-    pub(crate) async fn wait_for_replicas(
-        &self,
-        shards: &BTreeSet<ShardId>,
-        placement: &Placement,
-    ) {
-        // A node that has just been taken out of a shard may not know that, and still serve its rows.
-        let mut waiting: BTreeSet<_> = nodes_with_store(placement).into_iter().collect();
-        let mut primaries = BTreeMap::new();
-        for (shard, config) in placement.shards.iter().filter(|(shard, _)| shards.contains(shard)) {
-            primaries.insert(*shard, config.primary.node);
-            let read_replicas = read_replicas(*shard, config, placement);
-            waiting.extend(read_replicas.iter().map(|replica| replica.node));
-        }
-        let mut log_ends = BTreeMap::new();
-        loop {
-            let reports = self.collect(waiting.iter().copied().collect()).await;
-            for (shard, primary) in &primaries {
-                if let Some(position) =
-                    reports.get(primary).and_then(|report| report.replicas.get(shard))
-                {
-                    log_ends.entry(*shard).or_insert(position.end);
-                }
-            }
-            let has_caught_up = |report: &PositionReport| {
-                log_ends.iter().all(|(shard, end)| {
-                    report.replicas.get(shard).is_none_or(|position| position.committed >= *end)
-                })
-            };
-            if log_ends.len() == primaries.len() {
-                waiting.retain(|node| !reports.get(node).is_some_and(has_caught_up));
-            }
-            if waiting.is_empty() {
-                return;
-            }
-            sleep(POLL_PAUSE).await;
-        }
     }
 
     async fn request_report(&self, node: NodeId) -> Option<PositionReport> {

@@ -28,7 +28,8 @@ class ErasedRegion:
 
     Attributes:
         region: The name of the region.
-        unreadable_since: When lookups in this region stopped returning the data.
+        unreadable_since: From when no lookup in this region returns the data. That time is in the
+            future if a view is awaiting a build, or if the region caches rows of other regions.
         erased_from_disks_by: The deadline for removing the keys and their values from all files on the
             region's nodes.
         erased_from_topics_by: The deadline for removing the data from the Kafka topics between regions. None

@@ -7,8 +7,9 @@ use crate::{
     },
     trace::TraceContext,
     write::writer::{
-        AckLevel, BatchKind, EventBatch, EventOffset, EventOrigin, EventTopic, EventWrite,
-        ReaderToken, RowChange, RowWrite, WriteBatch, WriteContent, WritePart, WriteRow,
+        AckLevel, BatchKind, Blanking, EventBatch, EventOffset, EventOrigin, EventTopic,
+        EventWrite, ReaderToken, RowChange, RowWrite, WriteBatch, WriteContent, WritePart,
+        WriteRow,
     },
 };
 use bytes::Bytes;
@@ -17,8 +18,8 @@ use proto::{
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
     id::{
-        Epoch, Incarnation, ProjectId, RegionId, ResidencyId, Revision, RowSetId, SchemaVersion,
-        ShardId, SourcePartition,
+        Epoch, FeatureId, Incarnation, ProjectId, RegionId, ResidencyId, Revision, RowSetId,
+        SchemaVersion, ShardId, SourcePartition,
     },
     key::{EntityKey, KeyHash},
     limits::{CELL_BYTES, ENTRY_BYTES, FEATURES_PER_VIEW, ROW_KEY_BYTES, ROWS_PER_ENTRY},
@@ -43,15 +44,17 @@ const ERASE_ROW: u16 = u16::MAX - 2;
 const REPLACE_ROW: u16 = u16::MAX - 3;
 /// Precedes the number of cells of an event.
 const EVENT: u16 = u16::MAX - 4;
-/// The same for an event of an erased key.
+/// The same for an event that loses all its fields.
 const ERASED_EVENT: u16 = u16::MAX - 5;
+/// The same for an event that loses the fields whose ids follow.
+const BLANKED_EVENT: u16 = u16::MAX - 6;
 const HAS_READER: u8 = 1;
 const HAS_EVENT_ORIGIN: u8 = 2;
 const NULL: u32 = u32::MAX;
 /// Stands for a row without an event time.
 const NO_EVENT_TIME: u64 = u64::MAX;
 const FORMAT: &str = "part of a write";
-const _: () = assert!(FEATURES_PER_VIEW < ERASED_EVENT as usize && CELL_BYTES < NULL as usize);
+const _: () = assert!(FEATURES_PER_VIEW < BLANKED_EVENT as usize && CELL_BYTES < NULL as usize);
 
 /// A part of a write as it is sent between nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -182,11 +185,23 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
             encode_position(position.map(|position| [position.changelog, position.offset]), out);
             encode_change(change, out);
         }
-        WriteContent::Event(EventWrite { fields, offset, is_erased }) => {
+        WriteContent::Event(EventWrite { fields, offset, blanking }) => {
             encode_position(offset.map(|place| [place.partition.0.into(), place.offset]), out);
-            let marker = if *is_erased { ERASED_EVENT } else { EVENT };
-            out.extend(marker.to_le_bytes());
+            encode_blanking(blanking.as_deref(), out);
             encode_cells(fields, out);
+        }
+    }
+}
+
+fn encode_blanking(blanking: Option<&Blanking>, out: &mut Vec<u8>) {
+    match blanking {
+        None => out.extend(EVENT.to_le_bytes()),
+        Some(Blanking::All) => out.extend(ERASED_EVENT.to_le_bytes()),
+        Some(Blanking::Fields { fields, is_blocked }) => {
+            out.extend(BLANKED_EVENT.to_le_bytes());
+            out.push(u8::from(*is_blocked));
+            out.extend((fields.len() as u16).to_le_bytes());
+            out.extend(fields.iter().flat_map(|field| field.0.to_le_bytes()));
         }
     }
 }
@@ -315,19 +330,30 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
         1 => Some([reader.u64()?, reader.u64()?]),
         _ => return Err(reader.malformed("a row neither has nor lacks a position")),
     };
-    let count = reader.u16()?;
-    if count != EVENT && count != ERASED_EVENT {
-        let position = position.map(|[changelog, offset]| ChangelogPosition { changelog, offset });
-        let change = decode_change(count, reader, bytes)?;
-        return Ok(WriteContent::Row(RowWrite { change, position }));
-    }
+    let blanking = match reader.u16()? {
+        EVENT => None,
+        ERASED_EVENT => Some(Box::new(Blanking::All)),
+        BLANKED_EVENT => {
+            let is_blocked = reader.u8()? != 0;
+            let count = reader.u16()?;
+            let fields = (0..count).map(|_| reader.u16().map(FeatureId));
+            let fields = fields.collect::<Result<_, _>>()?;
+            Some(Box::new(Blanking::Fields { fields, is_blocked }))
+        }
+        count => {
+            let position =
+                position.map(|[changelog, offset]| ChangelogPosition { changelog, offset });
+            let change = decode_change(count, reader, bytes)?;
+            return Ok(WriteContent::Row(RowWrite { change, position }));
+        }
+    };
     let to_offset = |[partition, offset]: [u64; 2]| match partition.try_into() {
         Ok(partition) => Ok(EventOffset { partition: SourcePartition(partition), offset }),
         Err(_) => Err(reader.malformed("the partition of an event exceeds its limit")),
     };
     let offset = position.map(to_offset).transpose()?;
     let fields = decode_cells(reader.u16()?, reader, bytes)?;
-    Ok(WriteContent::Event(EventWrite { fields, offset, is_erased: count == ERASED_EVENT }))
+    Ok(WriteContent::Event(EventWrite { fields, offset, blanking }))
 }
 
 /// `count` is the number of cells, or the marker that takes its place.

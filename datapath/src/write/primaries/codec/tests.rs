@@ -1,6 +1,7 @@
 //! Tests that parts and responses round-trip, and that damaged or invalid ones are refused.
 
 use super::*;
+use crate::write::writer::Blanking;
 use crate::{
     deadline::Deadline,
     routing::message_header::{damage_payload, finish_message},
@@ -124,9 +125,18 @@ fn part_round_trips() {
 fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
     let position = Some(ChangelogPosition { changelog: u64::MAX, offset: 8 });
     let offset = Some(EventOffset { partition: SourcePartition(2), offset: 9 });
+    let blanked = |blanking| {
+        let blanking = Some(Box::new(blanking));
+        WriteContent::Event(EventWrite { fields: CellList::default(), offset, blanking })
+    };
     let contents = [
         WriteContent::Row(RowWrite { change: RowChange::Delete, position }),
-        WriteContent::Event(EventWrite { fields: CellList::default(), offset, is_erased: false }),
+        WriteContent::Event(EventWrite { fields: CellList::default(), offset, blanking: None }),
+        blanked(Blanking::All),
+        blanked(Blanking::Fields {
+            fields: [0, 300].map(proto::id::FeatureId).into(),
+            is_blocked: true,
+        }),
     ];
     let rows = contents.map(|content| WriteRow { content, ..row(0, "a", RowChange::Delete) });
     let events = |origin| BatchKind::Events(EventBatch { origin, incarnations: 64 });

@@ -175,7 +175,7 @@ impl RestoreWriter {
             let content = WriteContent::Event(EventWrite {
                 fields: CellList::default(),
                 offset: None,
-                is_erased: false,
+                blanking: None,
             });
             route_stream_row(stream, &key, content, &sharding)
         });

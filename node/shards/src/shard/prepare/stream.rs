@@ -11,10 +11,9 @@ use bytes::Bytes;
 use datapath::write::{
     event_time_limits::check_event_time,
     stream::check_event,
-    writer::{EventBatch, EventOrigin, EventTopic, WriteRow},
+    writer::{Blanking, EventBatch, EventOrigin, EventTopic, WriteRow},
 };
 use proto::{
-    cell_list::CellList,
     event_stream::{
         Chunk, ChunkOrigin, KafkaOffset, KafkaOffsets, KafkaPass, LogHead, LogId, StreamEvent,
         StreamRowKey, StreamRowKind, read_cell,
@@ -27,6 +26,12 @@ use proto::{
     row::{Cell, CellValue, EventWriter, Row},
 };
 use registry::catalog::CatalogView;
+
+struct AdmittedEvent {
+    event: StreamEvent,
+    /// Whether the event has lost the fields of a blocked key.
+    is_blocked: bool,
+}
 
 /// Appends adjacent events with the same key as one chunk, or writes a barrier.
 pub(super) fn append(
@@ -100,7 +105,7 @@ pub(super) fn append(
 /// Counts the events that lookups will not include. They are stored anyway, because the undo of a
 /// load or a longer window uncovers them.
 fn count_unserved(
-    events: &[StreamEvent],
+    events: &[AdmittedEvent],
     origin: ChunkOrigin,
     stream: &CatalogView,
     context: &ValidationContext<'_>,
@@ -113,9 +118,11 @@ fn count_unserved(
         views.filter_map(|view| Some(view.as_aggregate()?.expired_before(now))).min();
     let is_blanked = context.catalog.view_with_whole_events(id).is_some();
     let mut counts = RowSummary::default();
-    for event in events {
+    for AdmittedEvent { event, is_blocked } in events {
         let is_erased = is_blanked && event.fields.count() == 0;
-        if is_erased || (is_live && stream.stream_loads.load_at(event.time).is_some()) {
+        if *is_blocked {
+            counts.erased += 1;
+        } else if is_erased || (is_live && stream.stream_loads.load_at(event.time).is_some()) {
             counts.superseded += 1;
         } else if is_live && expired_before.is_some_and(|limit| event.time < limit) {
             counts.expired += 1;
@@ -130,11 +137,12 @@ fn add_chunk(
     log: LogId,
     cluster: ClusterId,
     origin: ChunkOrigin,
-    events: Vec<StreamEvent>,
+    events: Vec<AdmittedEvent>,
 ) -> Option<(StreamRowKind, Vec<u8>)> {
     if events.is_empty() {
         return None;
     }
+    let events = events.into_iter().map(|admitted| admitted.event).collect();
     let kind = StreamRowKind::Chunk { log, number: head.chunk_count };
     let chunk =
         Chunk { cluster, revision: head.revision, first_offset: head.event_count, origin, events };
@@ -211,15 +219,18 @@ fn admit_event(
     origin: ChunkOrigin,
     stream: &CatalogView,
     context: &ValidationContext<'_>,
-) -> Result<StreamEvent, RequestError> {
+) -> Result<AdmittedEvent, RequestError> {
     let time = row.event_time.ok_or_else(|| {
         let message = "an event needs an event_time, which decides the windows that it counts in";
         RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
     })?;
     check_event_time(time, stream, context.catalog, context.min_write_time)?;
     let event = row.content.as_event().expect("only events are appended");
-    let fields = check_event(stream, &event.fields)?;
-    let fields = if event.is_erased { CellList::default() } else { fields };
+    let mut fields = check_event(stream, &event.fields)?;
+    let blanking = event.blanking.as_deref();
+    if let Some(blanking) = blanking {
+        fields = blanking.apply(&fields);
+    }
     let mut record = None;
     if matches!(origin, ChunkOrigin::Kafka { .. }) {
         let place = event.offset.filter(|place| (place.partition.0 as usize) < PARTITIONS);
@@ -227,17 +238,20 @@ fn admit_event(
             .ok_or_else(|| stream.definition.describe_event_error(EventError::TooManyPartitions))?;
         record = Some((place.partition, place.offset));
     }
-    Ok(StreamEvent { time, record, fields })
+    Ok(AdmittedEvent {
+        event: StreamEvent { time, record, fields },
+        is_blocked: matches!(blanking, Some(Blanking::Fields { is_blocked: true, .. })),
+    })
 }
 
 /// Takes out the Kafka records that the stream already has, and advances `offsets` past the others.
 fn take_repeated_records(
-    events: &mut Vec<StreamEvent>,
+    events: &mut Vec<AdmittedEvent>,
     topic: u32,
     offsets: &mut KafkaOffsets,
     archived: &[&KafkaOffsets],
-) -> Vec<StreamEvent> {
-    let repeats = events.extract_if(.., |event| {
+) -> Vec<AdmittedEvent> {
+    let repeats = events.extract_if(.., |AdmittedEvent { event, .. }| {
         let (partition, offset) = event.record.expect("the event came from Kafka");
         let record = KafkaOffset { topic, offset };
         let is_repeated = offsets.covers(partition, record)
