@@ -4,7 +4,7 @@ use crate::{broker::KafkaBroker, process::wait_for};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
-    admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
+    admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication},
     client::DefaultClientContext,
     consumer::{BaseConsumer, Consumer as _},
     message::{Header, Headers as _, OwnedHeaders},
@@ -65,6 +65,15 @@ impl UserTopic {
                 results.unwrap().remove(0).is_ok().then_some(())
             })
         });
+    }
+
+    /// The value of one of the topic's settings, such as `retention.ms`.
+    pub fn setting(&self, key: &str) -> String {
+        self.with_admin(async |admin, options| {
+            let topics = [ResourceSpecifier::Topic(&self.name)];
+            let found = admin.describe_configs(&topics, options).await.unwrap().remove(0).unwrap();
+            found.get(key).unwrap().value.clone().unwrap()
+        })
     }
 
     pub fn delete(self) {

@@ -92,6 +92,19 @@ fn check_alerts(node: &SingleNode, topic: &UserTopic) {
     }
 }
 
+/// The topic was created to keep its records for ever.
+fn check_erasure_waits_for(dead_letters: &UserTopic, node: &SingleNode) {
+    wait_for("a limit for dead letters", || {
+        (dead_letters.setting("retention.ms") == "453600000").then_some(())
+    });
+    assert_eq!(dead_letters.setting("segment.ms"), "56700000");
+    let erase = ["erase", "--project", "lab", "--entity", "thing", "id=1", "--output", "json"];
+    for arguments in [erase.to_vec(), [&erase[..], &["--status"]].concat()] {
+        let output: Json = serde_json::from_str(&node.atoll(&arguments).expect_success()).unwrap();
+        assert!(output["regions"][0]["erased_from_topics_by"].is_string(), "{output}");
+    }
+}
+
 #[test]
 fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
     let Some(broker) = KafkaBroker::start("one-node") else {
@@ -102,6 +115,7 @@ fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
         command
     };
     let topic = UserTopic::create(&broker, "counts", PARTITIONS);
+    let dead_letters = UserTopic::create(&broker, "atoll.dead.counts", 1);
     let mut node = SingleNode::start_with(with_brokers);
     node.apply(DEFINITIONS);
     for part in 0..3 {
@@ -134,4 +148,5 @@ fn last_record_wins_across_kills_and_a_topic_that_is_created_again() {
     if has_promtool() {
         check_alerts(&node, &topic);
     }
+    check_erasure_waits_for(&dead_letters, &node);
 }

@@ -127,53 +127,45 @@ fn reference_gateway_answers_from_a_copy_that_no_file_keeps() {
     cluster[gateway].start_refused().expect_failure(1, &["the folder store/"]);
 }
 
-#[test]
-fn gateway_that_misses_an_erasure_does_not_return_the_row_as_fresh_after_the_receipt() {
-    let mut cluster = SingleRegionCluster::start_one_node();
-    write_places(&cluster);
-    let gateway = cluster.add_node(&["gateway", "reference"]);
-    for (row, code) in codes().iter().enumerate().take(3) {
-        wait_for("the gateway's copy", || has_read_replicas(&cluster).then_some(()));
-        cluster[gateway].signal(Signal::STOP);
-        let erasure = json!({ "project": "lab", "entity": "place", "keys": [{ "code": code }] });
-        let receipt = cluster.post(0, "/v1/erase", &erasure);
-        assert_eq!(receipt["complete"], true, "{receipt}");
-
-        // With the node frozen, only the copy can answer, and it reports its own staleness. A copy
-        // that knows itself to be behind does not answer at all.
-        cluster[0].signal(Signal::STOP);
-        cluster[gateway].signal(Signal::CONT);
-        let request = json!({
-            "project": "lab", "features": ["places:country"], "rows": { "code": codes() },
-            "deadline": "10s", "on_unavailable": "serve",
-        });
-        let response = cluster.post(gateway, "/v1/lookup", &request);
-        cluster[0].signal(Signal::CONT);
-        let is_erased = response["features"][0]["values"][row].is_null();
-        let is_too_stale = parse_staleness(&response).is_none_or(|seconds| seconds >= 2.0);
-        assert!(is_erased || is_too_stale, "{response}");
-    }
+/// Erases a key while a process with a replica is frozen, and again after it has woken up.
+fn erase_with_frozen(cluster: &SingleRegionCluster, frozen: usize, entity: &str, key: &str) {
+    let erase = ["erase", "--project", "lab", "--entity", entity, key];
+    cluster[frozen].signal(Signal::STOP);
+    // The erasure commits once a frozen node has been taken out of its shards.
+    wait_for("a receipt without a confirmation", || {
+        let output = cluster[0].atoll(&[&erase[..], &["--deadline", "8s"]].concat());
+        assert!(!output.stdout.contains("Z "), "the receipt has a date: {}", output.stdout);
+        output.stderr.contains("not confirmed by").then_some(())
+    });
+    cluster[frozen].signal(Signal::CONT);
+    wait_for("a complete receipt", || cluster[0].run_json(&erase));
 }
 
 #[test]
-fn secondary_that_misses_an_erasure_does_not_return_the_row_as_fresh_after_the_receipt() {
-    let cluster = SingleRegionCluster::start();
-    let rows: Json = (0..ROWS).map(|id| json!({ "id": id, "a": 7 })).collect();
-    let token = cluster.write_rows(0, "state", &rows);
-    let ids: Vec<i64> = (0..).take(ROWS).collect();
-    cluster.lookup(2, &ids, &token);
+fn erasure_is_not_confirmed_while_a_gateway_could_return_the_row() {
+    let mut cluster = SingleRegionCluster::start_one_node();
+    write_places(&cluster);
+    let gateway = cluster.add_node(&["gateway", "reference"]);
+    wait_for("the gateway's copy", || has_read_replicas(&cluster).then_some(()));
+    erase_with_frozen(&cluster, gateway, "place", &format!("code={}", codes()[0]));
 
-    // The erasure commits once the frozen node has been taken out of its shards.
-    cluster[2].signal(Signal::STOP);
-    let keys: Json = ids.iter().map(|id| json!({ "id": id })).collect();
-    let erasure = json!({ "project": "lab", "entity": "thing", "keys": keys });
-    wait_for("a complete receipt", || {
-        let (_, receipt) = cluster.try_post(0, "/v1/erase", &erasure)?;
-        (receipt["complete"] == true).then_some(())
+    // With the node frozen, only the copy can answer.
+    cluster[0].signal(Signal::STOP);
+    let request = json!({
+        "project": "lab", "features": ["places:country"], "rows": { "code": codes() },
+        "deadline": "5s", "on_unavailable": "serve",
     });
-    cluster[2].signal(Signal::CONT);
-    let response = cluster.lookup(2, &ids, &Json::Null);
-    let values = response["features"][0]["values"].as_array().unwrap();
-    let is_too_stale = parse_staleness(&response).is_none_or(|seconds| seconds >= 2.0);
-    assert!(values.iter().all(Json::is_null) || is_too_stale, "{response}");
+    let response = cluster.post(gateway, "/v1/lookup", &request);
+    cluster[0].signal(Signal::CONT);
+    assert!(response["features"][0]["values"][0].is_null(), "{response}");
+}
+
+#[test]
+fn erasure_is_not_confirmed_while_a_secondary_could_return_the_row() {
+    let cluster = SingleRegionCluster::start();
+    let token = cluster.write_rows(0, "state", &json!([{ "id": 1, "a": 7 }]));
+    cluster.lookup(2, &[1], &token);
+    erase_with_frozen(&cluster, 2, "thing", "id=1");
+    let response = cluster.lookup(2, &[1], &Json::Null);
+    assert!(response["features"][0]["values"][0].is_null(), "{response}");
 }

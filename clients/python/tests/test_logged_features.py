@@ -12,6 +12,7 @@ import pyarrow as pa
 import pytest
 import yaml
 from server import read_metrics, run_server, wait_for
+from test_erasure import find_in_files
 
 import atoll
 from atoll._monitoring.lookup_log import LookupLog
@@ -368,6 +369,63 @@ def test_erased_person_stays_hidden_while_the_maintenance_of_logged_lookups_fail
         damaged.write_bytes(content)
         wait_for("the notices to go", lambda: count_histories_with("77703") == 0, pause_seconds=0.5)
         assert_logs_show_only_bob()
+
+
+SELLERS = yaml.safe_load("""
+entities:
+  - { name: user, keys: [{ name: user_id, type: int64 }] }
+  - { name: item, keys: [{ name: item_id, type: int64 }] }
+  - { name: account, keys: [{ name: number, type: int64 }] }
+streams:
+  - name: offers
+    fields:
+      - { name: item_id, type: int64 }
+      - { name: user_id, type: int64 }
+      - { name: paid_to, type: int64, erase_with: user }
+views:
+  - { name: stock, entity: item, features: [{ name: price, type: float64 }] }
+  - { name: bank, entity: account, features: [{ name: risk, type: float64 }] }
+  - name: offered
+    entity: item
+    stream: offers
+    features: [{ name: payee, aggregate: max, of: paid_to, window: 7d }]
+services:
+  - { name: search, features: ["stock:*"], request: [{ name: query, type: string }], log: 100% }
+  - { name: shelf, features: ["stock:*"], request: [{ name: hour, type: int32 }], log: 100% }
+  - name: payout
+    features: [{ features: "bank:*", as: payee, keys: { number: "offered:payee" } }]
+    inputs: ["offered:payee"]
+    log: 100%
+""")
+
+
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+def test_lookups_without_the_erased_key_are_gone_when_the_status_is_complete(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    speed_up_maintenance(monkeypatch, erase_within="20s")
+    with run_server(tmp_path) as address, atoll.Client(address, project="market") as client:
+        client.apply(SELLERS)
+        client.wait_for_builds("offers")
+        offer = {"item_id": 2, "user_id": 1, "paid_to": 987654321987}
+        client.write("offers", offer | {"event_time": datetime.now(timezone.utc)})
+        for service, request in ("search", {"query": "ann's query"}), ("shelf", {"hour": 9}), ("payout", {}):
+            client.lookup(service, shared={"item_id": 2, **request}, timeout=30)
+            assert len(client.logged_features(service)) == 1
+
+        def find_secrets() -> list[str]:
+            [logs] = tmp_path.rglob("lookups")
+            return [secret for secret in ("ann's query", "987654321987") if find_in_files(logs, secret)]
+
+        assert len(find_secrets()) == 2
+        client.erase("user", {"user_id": 1})
+        wait_for(
+            "the history",
+            lambda: client.erasure_status("user", {"user_id": 1}).regions[0].removed_from_history,
+            pause_seconds=0.5,
+        )
+        assert find_secrets() == []
+        assert len(client.logged_features("shelf")) == 1
 
 
 def count_worker_errors(address: str) -> float:

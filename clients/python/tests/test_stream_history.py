@@ -89,6 +89,40 @@ def test_erasure_blanks_the_files_and_survives_a_reload(tmp_path: Path) -> None:
         assert client.erase("user", {"user_id": KEPT}).views_awaiting_build == ["readers@1"]
 
 
+def test_late_events_of_an_erased_user_reach_neither_other_views_nor_the_disks(tmp_path: Path) -> None:
+    with start_cluster(tmp_path / "cluster", ["eu", "us"]) as regions:
+        client = regions[0].client
+        distinct = {"aggregate": "count_distinct", "of": "user_id"}
+        define(client, FIELDS, new_view("readers", "page", distinct))
+        client.wait_for_builds("activity")
+        receipt = client.erase("user", {"user_id": ERASED})
+        assert all(region.unreadable_since > now() for region in receipt.regions)
+        wait_until_removed(client)
+        for region in regions:
+            assert region.client.write("activity", new_events(ts=now()), event_time="ts").erased == 1
+        wait_for("both regions' events", lambda: look_up(client, "hits") == [4])
+        assert look_up(client, "readers") == [1]
+        assert find_in_files(tmp_path, ERASED) == set()
+
+
+def test_training_set_at_once_loses_the_events_of_a_key_of_the_greatest_length(address: str) -> None:
+    users = [letter * 1_021 for letter in "ab"]
+    with atoll.Client(address, project="long_keys") as client:
+        view = {"name": "clicks", "entity": "user", "events": {"fields": [PAGE]}}
+        view["features"] = [{"name": "value", "window": "24h", **COUNT}]
+        client.apply({"entities": [{"name": "user", "keys": [USER]}], "views": [view]})
+        client.write("clicks", [{"user_id": user, "page_id": 7, "event_time": OLD} for user in users])
+
+        def count_clicks() -> list[int]:
+            examples = [{"user_id": user, "at": now()} for user in users]
+            training = client.training_set(examples, features=["clicks:value"], time="at", progress=False)
+            return training.to_arrow()["clicks:value"].to_pylist()
+
+        assert count_clicks() == [1, 1]
+        client.erase("user", {"user_id": users[0]})
+        assert count_clicks() == [0, 1]
+
+
 def test_restored_cluster_builds_a_new_view_over_the_whole_past(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with start_cluster(tmp_path / "first", ["eu"]) as [region]:

@@ -31,6 +31,7 @@ use crate::{
     gap::{Baselines, Gap},
     publisher::MAX_COMMIT_ATTEMPTS,
     run_in_background,
+    store_move::empty_cancelled_targets,
     table::TableDefinition,
 };
 use anyhow::{Context as _, bail};
@@ -127,6 +128,11 @@ async fn maintain_tables(
         if vacuum::can_delete_manifest(&name, history.region, settled_before) {
             manifests.join(&name).delete().await?;
         }
+    }
+    // The operator may have deleted such a bucket, which must not count as a failure.
+    let emptied = empty_cancelled_targets(root, history.cluster, history.now_millis()).await;
+    if let Err(error) = emptied {
+        tracing::warn!("the target of a cancelled move could not be emptied: {error:#}");
     }
     Ok(())
 }

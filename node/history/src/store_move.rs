@@ -19,7 +19,7 @@ use anyhow::{Context as _, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::registry_client::{RegistryClient, outcome_to_revision};
 use net::object_location::ObjectLocation;
-use proto::format::ClusterFormat;
+use proto::{format::ClusterFormat, id::ClusterId};
 use raft::placement::archive::ArchiveCommand;
 use registry::{
     RegistryRequest,
@@ -38,6 +38,10 @@ use tokio::sync::Semaphore;
 
 /// The only object that stays in a folder which a region has left. It says where the history is now.
 pub const FORWARDING_ADDRESS: &str = "moved-to.json";
+/// Names the targets of cancelled moves, each in an object that is named after the time of the cancellation.
+const CANCELLED_TARGETS: &str = "cancelled-moves";
+/// No process is expected to wake up after it was frozen for this long.
+const CANCELLED_TARGET_MILLIS: u64 = 30 * 24 * 3_600_000;
 const MAX_FOLLOWED_ADDRESSES: usize = 100;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FLUSH_WAIT: Duration = Duration::from_secs(5);
@@ -147,6 +151,8 @@ async fn advance(history: &History, store_move: &StoreMove) -> anyhow::Result<Op
         }
         StoreMove::Cancelled { target } => {
             empty_store(history, Some(target)).await?;
+            let name = format!("{CANCELLED_TARGETS}/{}", history.now_millis());
+            history.root()?.join(&name).put(serde_json::to_vec(target)?.into()).await?;
             Ok(Some(StoreChange::EndMove))
         }
     }
@@ -214,6 +220,37 @@ async fn empty_store(history: &History, store: Option<&ObjectStoreConfig>) -> an
             region.settings.name.as_str(),
         )?)
         .await?;
+    }
+    Ok(())
+}
+
+/// Empties the targets of cancelled moves again. A leader that was frozen during its copy can add
+/// files when it wakes up, and no erasure would reach those.
+pub(crate) async fn empty_cancelled_targets(
+    root: &ObjectLocation,
+    cluster: ClusterId,
+    now_millis: u64,
+) -> anyhow::Result<()> {
+    let records = root.join(CANCELLED_TARGETS);
+    let mut result = Ok(());
+    for name in records.list().await? {
+        let record = records.join(&name);
+        // One deleted bucket must not keep the files in the others.
+        result = result.and(empty_cancelled_target(&record, cluster).await);
+        if name.parse().is_ok_and(|millis: u64| millis + CANCELLED_TARGET_MILLIS < now_millis) {
+            record.delete().await?;
+        }
+    }
+    result
+}
+
+async fn empty_cancelled_target(record: &ObjectLocation, cluster: ClusterId) -> anyhow::Result<()> {
+    let Some(bytes) = record.get().await? else { return Ok(()) };
+    let store: ObjectStoreConfig = serde_json::from_slice(&bytes)?;
+    let target = crate::open_root(Some(&store), None, cluster)?;
+    // Without its address, the folder may be in use again.
+    if read_address(&target).await?.is_some() {
+        empty_folder(&target).await?;
     }
     Ok(())
 }
@@ -382,6 +419,27 @@ mod tests {
             copy.target.list_with_sizes().await.unwrap(),
             copy.source.list_with_sizes().await.unwrap()
         );
+    }
+
+    #[tokio::test]
+    async fn late_copy_is_deleted_from_the_target_of_a_cancelled_move() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("file://{}", folder.path().display());
+        let store = ObjectStoreConfig { url: url.clone(), endpoint: None, scope: None };
+        let cluster = ClusterId(7);
+        let target = crate::open_root(Some(&store), None, cluster).unwrap();
+        let root = new_copy().await.source;
+        let record = root.join(CANCELLED_TARGETS).join("5");
+        record.put(serde_json::to_vec(&store).unwrap().into()).await.unwrap();
+        target.join(DATA).put("rows".into()).await.unwrap();
+        empty_cancelled_targets(&root, cluster, 6).await.unwrap();
+        assert_eq!(target.list().await.unwrap(), [DATA], "the folder has not been left");
+
+        let address = serde_json::json!({ "region": 1, "region_name": "eu", "url": url });
+        target.join(FORWARDING_ADDRESS).put(address.to_string().into()).await.unwrap();
+        empty_cancelled_targets(&root, cluster, 6 + CANCELLED_TARGET_MILLIS).await.unwrap();
+        assert_eq!(target.list().await.unwrap(), [FORWARDING_ADDRESS]);
+        assert_eq!(record.get().await.unwrap(), None);
     }
 
     #[tokio::test]

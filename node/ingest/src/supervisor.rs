@@ -77,13 +77,6 @@ pub async fn supervise_source(service: Arc<IngestService>, mut plans: SourcePlan
     }
 }
 
-/// A failure does not hold up the source. `atoll erase --status` tries again, and reports it.
-async fn limit_dead_letter_retention(topic: Arc<dyn SourceTopic>) {
-    if let Err(error) = topic.limit_dead_letter_retention().await {
-        tracing::warn!(%error, "the retention of a source's dead letters could not be limited");
-    }
-}
-
 impl IngestService {
     fn report_error(&self, progress: &SourceProgress, error: &str) {
         let now = self.environment.clock.now().wall_millis();
@@ -131,7 +124,8 @@ impl SourceSupervisor {
         let decoder = connector.open_decoder(&plan);
         let topic = connector.open_topic(&plan)?;
         let decoder = Arc::new(decoder?);
-        tokio::spawn(limit_dead_letter_retention(Arc::clone(&topic)));
+        let shared = Arc::clone(&topic);
+        tokio::spawn(async move { crate::topic::try_to_limit_dead_letters(&*shared).await });
         Ok(Self {
             credentials,
             service: Arc::clone(service),

@@ -34,6 +34,13 @@ pub trait TopicProvider: Send + Sync {
     fn open(&self, config: SourceTopicConfig) -> Result<Arc<dyn SourceTopic>, SourceTopicError>;
 }
 
+/// A failure does not hold up the source. `atoll erase --status` tries again, and reports it.
+pub(crate) async fn try_to_limit_dead_letters(topic: &dyn SourceTopic) {
+    if let Err(error) = topic.limit_dead_letter_retention().await {
+        tracing::warn!(%error, "the retention of a source's dead letters could not be limited");
+    }
+}
+
 /// How to reach a source's topic.
 #[derive(Debug)]
 pub struct SourceTopicConfig {

@@ -294,8 +294,13 @@ impl SourceTopic for KafkaTopic {
                 clients.dead_letter_retention,
             )
         };
+        let is_first = !clients.dead_letters.initialized();
         let opened = clients.dead_letters.get_or_try_init(open).await;
         let refusal = opened.map_err(to_topic_error)?.topic_refusal;
+        // Somebody else may have created the topic since the source started.
+        if is_first {
+            super::try_to_limit_dead_letters(self).await;
+        }
         // A process that stops would wait for a task of `spawn_blocking`, and so for the brokers.
         let clients = Arc::clone(clients);
         let (reply, result) = oneshot::channel();
