@@ -138,7 +138,7 @@ fn erase_with_frozen(cluster: &SingleRegionCluster, frozen: usize, entity: &str,
         output.stderr.contains("not confirmed by").then_some(())
     });
     cluster[frozen].signal(Signal::CONT);
-    wait_for("a complete receipt", || cluster[0].run_json(&erase));
+    wait_for("a complete receipt", || cluster[0].run_json(&erase).ok());
 }
 
 #[test]
