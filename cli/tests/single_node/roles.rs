@@ -42,7 +42,7 @@ fn unjoined_node_binds_its_ports_and_reports_what_it_waits_for() {
     for path in ["/metrics", "/console/"] {
         let request =
             format!("GET {path} HTTP/1.1\r\nhost: page.test\r\nconnection: close\r\n\r\n");
-        let (status, body) = test_harness::http::send_request(node.http_port(), &request).unwrap();
+        let (status, body) = http::send_request(node.http_port(), &request).unwrap();
         assert!(status == 403 && body.contains("advertise.http"), "{status}: {body}");
     }
     assert_eq!(node.read_log().contains("This is a quick build"), cfg!(debug_assertions));

@@ -620,8 +620,7 @@ mod tests {
 
     #[test]
     fn replicated_durability_needs_two_copies_in_every_region() {
-        let (mut node, mut config) =
-            crate::config::single::config(std::path::Path::new("/tmp/x"), 6570);
+        let (mut node, mut config) = crate::config::single::config(Path::new("/tmp/x"), 6570);
         config.regions[0].copies = 2;
         node.store.durability = Durability::Replicated;
         check_can_init(&node, &config).unwrap();

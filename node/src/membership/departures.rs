@@ -40,7 +40,7 @@ pub async fn run((node, liveness): (Arc<Node>, Liveness)) {
             let Some(command) = command else { continue };
             match propose(&node.regional, &command).await {
                 Ok(()) => {
-                    tracing::info!(node = member.name, id = %member.node, reason, "a node has left the region")
+                    tracing::info!(node = member.name, id = %member.node, reason, "a node has left the region");
                 }
                 Err(error) => record_error(error),
             }
