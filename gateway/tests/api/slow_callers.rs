@@ -44,12 +44,11 @@ async fn silent_connection_is_closed() {
 #[tokio::test]
 async fn idle_connection_outlasts_that_of_a_load_balancer() {
     let mut connection = connect().await;
-    let started = tokio::time::Instant::now();
     connection.write_all(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     assert_eq!(connection.read_u8().await.unwrap(), b'H');
     // A paused clock would jump while the request is on its way.
     tokio::time::pause();
-    tokio::time::sleep_until(started + Duration::from_secs(61)).await;
+    tokio::time::sleep(Duration::from_secs(61)).await;
     tokio::time::resume();
     let last = b"GET /healthz HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
     connection.write_all(last).await.unwrap();
