@@ -38,10 +38,11 @@ def train(region: Region) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore::atoll.AtollWarning")
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 def test_source_stops_at_lost_records_and_training_sets_report_the_gap(
-    broker: Broker, tmp_path: Path
-) -> None:  # noqa: F811
+    broker: Broker,  # noqa: F811
+    tmp_path: Path,
+) -> None:
     def run_script(*arguments: str) -> subprocess.CompletedProcess[bytes]:
         variables = os.environ | {"ATOLL_KAFKA_DATA": str(tmp_path), "ATOLL_KAFKA_OWNER": str(os.getpid())}
         return subprocess.run([KAFKA, *arguments], env=variables, stdout=subprocess.PIPE)

@@ -18,8 +18,8 @@ impl fmt::Debug for SourceMetrics {
 }
 
 impl SourceMetrics {
-    /// The reports by the name of the source. Sources of the same name in several projects count
-    /// together.
+    /// The reports by the name of the source. Before cluster format 7, sources of the same name in
+    /// several projects count together.
     fn reports(&self) -> BTreeMap<String, SourceReport> {
         let catalog = self.0.global.catalog();
         let sources = &catalog.registry().sources;
@@ -28,7 +28,7 @@ impl SourceMetrics {
             let Some(source) = sources.get(&id) else {
                 continue;
             };
-            let total = reports.entry(source.name.to_string()).or_default();
+            let total = reports.entry(source.kafka_name().to_owned()).or_default();
             total.lag_seconds = total.lag_seconds.max(report.lag_seconds);
             total.unserved += report.unserved;
             let ages =

@@ -191,6 +191,8 @@ impl SourceSupervisor {
     /// Checks the topic's id, measures the lag of the readers, and commits the consumer group's
     /// offsets.
     async fn check_topic(&mut self) -> TopicCheck {
+        // The description lists each partition that had records at this time.
+        let asked_at = MonotonicInstant(self.service.environment.clock.now().monotonic_micros());
         match self.topic.describe().await {
             Ok(description) => {
                 let previous = self.description.replace(description.clone());
@@ -239,7 +241,7 @@ impl SourceSupervisor {
         if self.service.environment.injected_bug.has(InjectedBug::SourceLagIgnored) {
             ends.values_mut().for_each(|end| *end = 0);
         }
-        self.progress.await_ends(&ends, MonotonicInstant(now.monotonic_micros()));
+        self.progress.await_ends(&ends, asked_at);
         let offsets = self.progress.consumer_offsets();
         if !offsets.is_empty() {
             self.topic.commit(&offsets);
