@@ -10,9 +10,11 @@ use crate::{
     state::ALL_REGIONS,
 };
 use proto::{
+    format::ClusterFormat,
     id::{ClusterId, Epoch, Incarnation, NodeId, RegionId, Revision, Sequence, ShardId},
     reason::ErrorReason,
     shard::{ShardHashAlgorithm, Sharding},
+    state_machine::VersionedCommand as _,
 };
 use std::collections::BTreeMap;
 
@@ -72,8 +74,6 @@ fn cluster() -> Registry {
 
 #[test]
 fn kafka_settings_that_release_0_3_0_cannot_read_need_the_new_format() {
-    use crate::state_machine::VersionedCommand as _;
-    use proto::format::ClusterFormat;
     for (fields, format) in [
         (r#""replication": 1,"#, ClusterFormat::EVENT_STREAMS),
         ("", ClusterFormat::SAFE_DEFAULTS),
