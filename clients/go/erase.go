@@ -24,7 +24,7 @@ type ErasureReceipt struct {
 	// older backup.
 	Archived bool
 	Regions  []ErasedRegion
-	// EntitiesNotErased are other entities that contain these join keys, and whose rows stay because they lack part_of.
+	// EntitiesNotErased are other entities with the same join keys, whose rows stay.
 	EntitiesNotErased []string
 	// ViewsAwaitingBuild are views of streams that serve erased values until their next build, within store.erase_within.
 	ViewsAwaitingBuild []string

@@ -428,7 +428,9 @@ impl OldHistory {
                 && entity.part_of.is_none()
                 && entity.has_name_and_keys_of(part)
             {
-                Arc::make_mut(entity).part_of.clone_from(&part.part_of);
+                let entity = Arc::make_mut(entity);
+                entity.part_of.clone_from(&part.part_of);
+                entity.has_no_owner = false;
             }
         }
     }

@@ -88,7 +88,10 @@ fn format_explanation(response: &ExplainResponse) -> String {
     if let Some(served_from) = response.served_from_us {
         parts[0] += &format!("; events before {} are OUTSIDE_MAX_AGE", format_micros(served_from));
     }
-    if let Some(erased_through) = response.erased_through_us {
+    if response.erased_through_us == Some(proto::time::EventTime::MAX.micros().cast_signed()) {
+        parts
+            .push("This key was erased, and is blocked until you run `atoll erase --lift`.".into());
+    } else if let Some(erased_through) = response.erased_through_us {
         parts.push(format!(
             "This key was erased, so its data with event times up to {} is ignored.",
             format_micros(erased_through)

@@ -56,7 +56,7 @@ pub struct ReceiptBody {
     complete: bool,
     /// Whether the history has a copy of the erasure, so that it survives the restore of an older backup.
     archived: bool,
-    /// Other entities that contain these join keys, and whose rows stay because they lack `part_of`.
+    /// Other entities with the same join keys, whose rows stay.
     entities_not_erased: Vec<String>,
     /// Views of streams that serve erased values until their next build. If that takes longer than
     /// `store.erase_within`, the affected features become `UNAVAILABLE`, but remain stored.

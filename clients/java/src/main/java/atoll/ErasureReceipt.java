@@ -14,7 +14,7 @@ import java.util.UUID;
  * @param views the number of views in which the keys were erased
  * @param isArchived whether the history has a copy of the erasure, so that it survives the restore of an older backup
  * @param regions what each region promises
- * @param entitiesNotErased other entities with these join keys, whose rows stay because they lack {@code part_of}
+ * @param entitiesNotErased other entities with the same join keys, whose rows stay
  * @param viewsAwaitingBuild views of streams that serve erased values until their next build
  */
 public record ErasureReceipt(
