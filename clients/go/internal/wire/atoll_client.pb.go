@@ -1470,7 +1470,7 @@ func (x *Backfill) GetDeletedRows() []uint32 {
 type WriteResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// The number of durable rows, including superseded and expired ones.
+	// The number of durable rows, including superseded, expired and erased ones.
 	Accepted uint64 `protobuf:"varint,2,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	// How many of the accepted rows changed nothing, because a newer event was stored already, or are
 	// deletions that left newer values.
@@ -1504,8 +1504,11 @@ type WriteResponse struct {
 	Uncounted uint64 `protobuf:"varint,15,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
 	// The first of those events, and why no view counts it.
 	FirstUncounted *RejectedRow `protobuf:"bytes,16,opt,name=first_uncounted,json=firstUncounted,proto3" json:"first_uncounted,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// How many of the accepted rows were dropped, because an erasure blocks their keys until it is
+	// lifted. They do not count as superseded.
+	Erased        uint64 `protobuf:"varint,17,opt,name=erased,proto3" json:"erased,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WriteResponse) Reset() {
@@ -1648,6 +1651,13 @@ func (x *WriteResponse) GetFirstUncounted() *RejectedRow {
 		return x.FirstUncounted
 	}
 	return nil
+}
+
+func (x *WriteResponse) GetErased() uint64 {
+	if x != nil {
+		return x.Erased
+	}
+	return 0
 }
 
 // A row that was not accepted.
@@ -1980,7 +1990,8 @@ type EraseResponse struct {
 	Keys uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
 	// Whether the history has a copy of the erasure. Only then does it survive the restore of an older backup.
 	IsArchived bool `protobuf:"varint,6,opt,name=is_archived,json=isArchived,proto3" json:"is_archived,omitempty"`
-	// Other entities that contain these join keys, and whose rows stay because they lack `part_of`.
+	// Other entities with the same join keys, whose rows stay. Until an upgrade is finalized, it also
+	// lists the entities with further join keys that lack `part_of`.
 	EntitiesNotErased []string `protobuf:"bytes,7,rep,name=entities_not_erased,json=entitiesNotErased,proto3" json:"entities_not_erased,omitempty"`
 	// Views of streams that store values of these keys under other keys, such as an article's last readers.
 	// They serve these values until their next build, which Atoll runs within `store.erase_within`.
@@ -2610,7 +2621,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\areplace\x18\x04 \x01(\bR\areplace\x12!\n" +
 	"\fdeleted_rows\x18\x05 \x03(\rR\vdeletedRowsB\x11\n" +
 	"\x0f_known_after_usB\x13\n" +
-	"\x11_backfill_time_us\"\xf9\x04\n" +
+	"\x11_backfill_time_us\"\x91\x05\n" +
 	"\rWriteResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -2631,7 +2642,8 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x11superseded_values\x18\r \x01(\x04R\x10supersededValues\x12-\n" +
 	"\x10backfill_time_us\x18\x0e \x01(\x04H\x01R\x0ebackfillTimeUs\x88\x01\x01\x12\x1c\n" +
 	"\tuncounted\x18\x0f \x01(\x04R\tuncounted\x12E\n" +
-	"\x0ffirst_uncounted\x18\x10 \x01(\v2\x1c.atoll.client.v1.RejectedRowR\x0efirstUncountedB\x13\n" +
+	"\x0ffirst_uncounted\x18\x10 \x01(\v2\x1c.atoll.client.v1.RejectedRowR\x0efirstUncounted\x12\x16\n" +
+	"\x06erased\x18\x11 \x01(\x04R\x06erasedB\x13\n" +
 	"\x11_superseded_by_usB\x13\n" +
 	"\x11_backfill_time_us\"}\n" +
 	"\vRejectedRow\x12\x14\n" +
