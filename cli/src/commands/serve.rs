@@ -77,7 +77,7 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
     logging::init(logging::SERVER_FILTER, log_format);
     settings.store.check_sizes().map_err(StartError::Setting)?;
     // Tests run the quick build, and cannot wait that long for an erasure.
-    if !build_profile::IS_QUICK_BUILD {
+    if !IS_QUICK_BUILD {
         settings.store.check_erase_within().map_err(StartError::Setting)?;
     }
     if arguments.check {
