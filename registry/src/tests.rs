@@ -23,6 +23,7 @@ mod roles;
 mod rules;
 mod schema;
 mod sources;
+mod stores;
 mod streams;
 
 use super::{

@@ -226,7 +226,9 @@ impl OldHistory {
             registry.regions[&folder.region].state.is_required_for_operations()
         };
         let named: BTreeSet<_> = own.iter().filter(was_running).cloned().collect();
-        if named.is_empty() || named.iter().any(|folder| self.roots.contains_key(&folder.url)) {
+        if named.is_empty()
+            || named.iter().any(|folder| self.roots.contains_key(&folder.full_url()))
+        {
             return Ok(());
         }
         let missing = format!("the old cluster's history is missing from {}", join_urls(&named));

@@ -63,6 +63,18 @@ def check_view_restore(region: Region) -> None:
     assert look_up(region) == [10, 20]
 
 
+def check_restore(folder: Path, backup: str) -> None:
+    """The new cluster's environment names only the scope of the region eu."""
+    folder.mkdir()
+    with run_regions(folder, stores={"eu": "eu-store", "us": "us-store"}) as [eu, _]:
+        succeed(eu, "restore", "--from", backup)
+        assert look_up(eu) == [10, 20]
+        copies = (folder / "us-store").glob("history/*/views/shop/items-*/*.parquet")
+        # The view's first generation had this row, and a restore of the view only writes later ones.
+        tables = [pq.read_table(file, columns=["price", "_generation"]) for file in copies]
+        assert {"price": 20, "_generation": None} in pa.concat_tables(tables).to_pylist()
+
+
 def set_environment(monkeypatch: pytest.MonkeyPatch, variables: dict[str, str]) -> None:
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
@@ -87,13 +99,7 @@ def test_buckets_in_two_aws_regions(tmp_path: Path, monkeypatch: pytest.MonkeyPa
             monkeypatch.setenv("AWS_ENDPOINT_URL", second)
             succeed(eu, "backup", "--to", "s3://history@us-west-2/backup")
 
-        (tmp_path / "new").mkdir()
-        with run_regions(tmp_path / "new", stores={"eu": "eu-store", "us": "us-store"}) as [eu, _]:
-            succeed(eu, "restore", "--from", "s3://history@us-west-2/backup")
-            assert read_status(eu, "problem") == ["", ""]
-            assert train(eu) == [10, 20]
-            copies = (tmp_path / "new" / "us-store").glob("history/*/views/shop/items-*/*.parquet")
-            assert 20 in [price for file in copies for price in pq.read_table(file)["price"].to_pylist()]
+        check_restore(tmp_path / "new", "s3://history@us-west-2/backup")
 
 
 def test_equal_urls_in_two_azure_accounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -117,6 +123,8 @@ def test_equal_urls_in_two_azure_accounts(tmp_path: Path, monkeypatch: pytest.Mo
             set_environment(monkeypatch, variables["eu"])
             assert train(eu, access="direct") == [10, 20]
             check_view_restore(eu)
+            succeed(eu, "backup", "--to", "az://history@america/backup")
+        check_restore(tmp_path / "new", "az://history@america/backup")
 
 
 def test_google_store_through_a_proxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,10 +6,9 @@
 
 use super::ObjectStoreError;
 use object_store::{
-    ClientConfigKey,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
     azure::{AzureConfigKey, MicrosoftAzureBuilder},
-    gcp::{GoogleCloudStorageBuilder, GoogleConfigKey},
+    gcp::GoogleCloudStorageBuilder,
 };
 
 /// The library uses this region if the environment names none.
@@ -94,9 +93,6 @@ pub(super) fn google(
 ) -> (GoogleCloudStorageBuilder, Address) {
     if let Some(endpoint) = endpoint {
         builder = builder.with_base_url(endpoint);
-    }
-    if is_without_tls(builder.get_config_value(&GoogleConfigKey::BaseUrl)) {
-        builder = builder.with_config(GoogleConfigKey::Client(ClientConfigKey::AllowHttp), "true");
     }
     (builder, Address::new(endpoint))
 }
