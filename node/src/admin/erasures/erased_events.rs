@@ -263,7 +263,8 @@ impl Rules {
         let mut is_whole = false;
         for rule in &stream.rules {
             if let Some(key) = find_key(rule, cells).and_then(|key| self.to_list_key(rule, &key))
-                && let Some(erasure) = erasures.get(&key).filter(|erasure| erasure.refuses(time))
+                && let Some(erasure) =
+                    erasures.get(&key).filter(|erasure| time <= erasure.refused_through())
             {
                 fields.extend(&rule.blanked_fields);
                 is_blocked |= erasure.blocks_writes();
