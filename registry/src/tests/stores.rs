@@ -2,8 +2,7 @@
 
 use super::{command, registry_in_format};
 use crate::{Registry, RegistryRequest, region::ObjectStoreConfig, store_change::StoreChange};
-use proto::{format::ClusterFormat, id::RegionId};
-use state_machine::VersionedCommand as _;
+use proto::{format::ClusterFormat, id::RegionId, state_machine::VersionedCommand as _};
 
 const EU: RegionId = RegionId(1);
 const US: RegionId = RegionId(2);
