@@ -76,8 +76,8 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
     let log_format = settings.log.format;
     logging::init(logging::SERVER_FILTER, log_format);
     settings.store.check_sizes().map_err(StartError::Setting)?;
-    // Tests run the quick build, and cannot wait that long for an erasure.
-    if !IS_QUICK_BUILD {
+    // A node that no other machine can reach may be a test, which cannot wait that long for an erasure.
+    if settings.listen.unsecured_address().is_some() {
         settings.store.check_erase_within().map_err(StartError::Setting)?;
     }
     if arguments.check {

@@ -522,8 +522,8 @@ pub struct StoreSection {
     pub sync_bytes: ByteSize,
     /// How long overwritten, deleted or erased data may remain in files before it is physically
     /// removed. Use the same value on all nodes, because `atoll erase` promises this deadline for
-    /// all of them. The minimum is 20 minutes. With less, a restarted node would
-    /// forget request IDs before the 10-minute deduplication window ends.
+    /// all of them. The minimum is 20 minutes, because a restarted node would otherwise forget
+    /// request IDs too early. For tests, a node that listens only on loopback accepts less.
     pub erase_within: ConfigDuration,
     /// How much data this node may send per second when replicas are moved or copied, measured by
     /// the rows' size in memory. The minimum is 1 MiB. The value must exceed the write rate of the
