@@ -149,7 +149,7 @@ async fn run(
     let max_copy_staleness = settings
         .node
         .has_reference_store()
-        .then(|| shards::shard::CopyExpiry::max_silence(store.settings().erase_within));
+        .then(|| shard::CopyExpiry::max_silence(store.settings().erase_within));
     let node = Arc::new_cyclic(|node| Node {
         disk,
         call_memory: new_call_memory(&memory, &clock),
