@@ -145,7 +145,7 @@ mod tests {
 
     fn read(text: &str, bytes: &[u8]) -> serde_json::Value {
         let schema = ProtobufSchema::parse(text, []).unwrap();
-        schema.read(bytes, schema.message(&[0]).unwrap()).unwrap().to_json()
+        schema.read(bytes, schema.message_by_indexes(&[0]).unwrap()).unwrap().to_json()
     }
 
     #[test]
