@@ -21,7 +21,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("runtime", &["replication"]),
     ("raft", &["runtime", "store"]),
     ("peer", &["net", "registry"]),
-    ("kafka", &["registry"]),
+    ("kafka", &["net", "registry"]),
     ("oidc", &["net", "registry"]),
     ("datapath", &["peer", "raft", "wire"]),
     ("gateway", &["datapath", "oidc"]),

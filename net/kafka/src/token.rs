@@ -4,6 +4,7 @@ mod msk;
 
 use crate::Secret;
 use anyhow::{Context as _, anyhow, bail, ensure};
+use net::https;
 use object_store::aws::AmazonS3Builder;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Certificate, Client, StatusCode, header::CONTENT_TYPE, redirect};
@@ -22,7 +23,6 @@ const FILE_TOKEN_LIFETIME: Duration = Duration::from_secs(10);
 const DEFAULT_LIFETIME: Duration = Duration::from_mins(1);
 /// Tokens with a longer lifetime are replaced sooner, in case they are revoked.
 const MAX_LIFETIME: Duration = Duration::from_hours(24);
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// The codes of RFC 6749. Any other text of a refusal might repeat the secret.
 const REFUSAL_CODES: [&str; 6] = [
     "invalid_request",
@@ -109,6 +109,7 @@ fn escape(text: &str) -> String {
 
 impl ClientCredentials {
     async fn request_token(&self) -> anyhow::Result<Token> {
+        // The brokers often have a private authority while this server has a public one, so both count.
         let mut client = Client::builder().redirect(redirect::Policy::none());
         if let Some(file) = &self.ca_file {
             client = client.tls_certs_merge(Certificate::from_pem_bundle(&fs::read(file)?)?);
@@ -120,13 +121,8 @@ impl ClientCredentials {
             .basic_auth(escape(&self.client_id), Some(escape(&self.client_secret.0)))
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(format!("grant_type=client_credentials{}", scope.unwrap_or_default()));
-        let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url)? {
-            body.extend_from_slice(&chunk);
-            ensure!(body.len() <= MAX_RESPONSE_BYTES, "its response is too large");
-        }
-        parse_token_response(response.status(), &body)
+        let (status, body) = https::send(request).await?;
+        parse_token_response(status, &body)
     }
 }
 
