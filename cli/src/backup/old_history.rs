@@ -285,7 +285,7 @@ impl OldHistory {
             }
             if region.folder.is_none() && !region.was_removed {
                 self.warnings.push(format!("region {} has no history in {}, so the views that it held get a gap up to the restore", folder.region_name, folder.url));
-                self.earlier.missing_urls.insert(folder.url.clone());
+                self.earlier.missing_urls.insert(folder.full_url());
                 // If the folder returns, erasures must reach it.
                 self.earlier.related.insert(folder);
             }

@@ -295,13 +295,14 @@ impl TableCopy<'_> {
         &self,
         list: &CatalogView,
     ) -> anyhow::Result<Vec<ErasureFile>> {
-        let was_found = |folder: &&HistoryFolder| !self.earlier.missing_urls.contains(&folder.url);
+        let was_found =
+            |folder: &&HistoryFolder| !self.earlier.missing_urls.contains(&folder.full_url());
         let folders: BTreeMap<_, _> = self
             .earlier
             .related
             .iter()
             .filter(was_found)
-            .map(|folder| (&folder.url, folder))
+            .map(|folder| (folder.full_url(), folder))
             .collect();
         let mut files = Vec::new();
         for folder in folders.values() {

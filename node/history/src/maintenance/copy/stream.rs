@@ -24,6 +24,7 @@ use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
 use proto::{id::RegionId, name::KNOWN_TIME};
 use registry::earlier_history::EarlierHistory;
+use registry::earlier_history::HistoryFolder;
 use std::{collections::BTreeSet, sync::Arc};
 
 struct StreamTranslation {
@@ -51,7 +52,8 @@ fn assign_file(file: &AddFile, sharing_regions: &BTreeSet<RegionId>) -> Option<R
 impl TableCopy<'_> {
     /// Lists the files that belong to this copy, oldest first.
     pub(super) fn list_stream_files(&self, source: &Source) -> Vec<AddFile> {
-        let url_of = |id: RegionId| self.earlier.regions[&id].folder.as_ref().map(|root| &root.url);
+        let url_of =
+            |id: RegionId| self.earlier.regions[&id].folder.as_ref().map(HistoryFolder::full_url);
         let holders = self.earlier.assign_copies(&self.view.definition, self.catalog.registry());
         let sharing_regions: BTreeSet<_> =
             holders.into_keys().filter(|id| url_of(*id) == url_of(self.id)).collect();
