@@ -184,6 +184,9 @@ services:
             registry::testing::catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], SHOP);
         let stock = catalog.project("shop").unwrap().view("stock").unwrap();
         let schema = TableDefinition::for_lookups(stock, &catalog).schema;
+        let columns = [SERVICE, REQUEST, REQUEST_ID, LOOKUP_TIME];
+        let indexes = columns.map(|name| schema.index_of(name).unwrap());
+        let schema = std::sync::Arc::new(schema.project(&indexes).unwrap());
         let mut lists = catalog.registry().entity_lists();
         let users = lists.find(|list| list.entity.name.as_str() == "user").unwrap();
         let mut unlinked = UnlinkedLookups::default();

@@ -133,10 +133,7 @@ fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
         WriteContent::Row(RowWrite { change: RowChange::Delete, position }),
         WriteContent::Event(EventWrite { fields: CellList::default(), offset, blanking: None }),
         blanked(Blanking::All),
-        blanked(Blanking::Fields {
-            fields: [0, 300].map(proto::id::FeatureId).into(),
-            is_blocked: true,
-        }),
+        blanked(Blanking::Fields { fields: [0, 300].map(FeatureId).into(), is_blocked: true }),
     ];
     let rows = contents.map(|content| WriteRow { content, ..row(0, "a", RowChange::Delete) });
     let events = |origin| BatchKind::Events(EventBatch { origin, incarnations: 64 });
