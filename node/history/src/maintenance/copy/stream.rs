@@ -23,8 +23,7 @@ use arrow_schema::{Field, Schema, SchemaRef};
 use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
 use proto::{id::RegionId, name::KNOWN_TIME};
-use registry::earlier_history::EarlierHistory;
-use registry::earlier_history::HistoryFolder;
+use registry::earlier_history::{EarlierHistory, HistoryFolder};
 use std::{collections::BTreeSet, sync::Arc};
 
 struct StreamTranslation {
