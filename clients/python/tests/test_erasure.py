@@ -315,7 +315,7 @@ def test_person_who_returns_gets_new_rows_only_after_a_lift_and_no_old_ones(regi
     for name, view in VIEWS.items():
         result = client.write(name, new_rows(view, now(), "blocked"))
         assert (result.accepted, result.erased, result.superseded) == (2, 1, 0), name
-    rows = new_rows(VIEWS["profile"], now(), "blocked")
+    rows = pa.Table.from_pylist(new_rows(VIEWS["profile"], now(), "blocked"))
     assert client.load("profile", rows).erased == client.replace("profile", rows).erased == 1
     assert client.backfill("profile", rows, known_after="0s").erased == 1
     check_erased(client, list(VIEWS), "new rows")
