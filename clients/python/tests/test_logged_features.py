@@ -409,13 +409,13 @@ def test_lookups_without_the_erased_key_are_gone_when_the_status_is_complete(
         client.wait_for_builds("offers")
         offer = {"item_id": 2, "user_id": 1, "paid_to": 987654321987}
         client.write("offers", offer | {"event_time": datetime.now(timezone.utc)})
-        for service, request in ("search", {"query": "ann's query"}), ("shelf", {"hour": 9}), ("payout", {}):
+        for service, request in ("search", {"query": "rash cream"}), ("shelf", {"hour": 9}), ("payout", {}):
             client.lookup(service, shared={"item_id": 2, **request}, timeout=30)
             assert len(client.logged_features(service)) == 1
 
         def find_secrets() -> list[str]:
             [logs] = tmp_path.rglob("lookups")
-            return [secret for secret in ("ann's query", "987654321987") if find_in_files(logs, secret)]
+            return [secret for secret in ("rash cream", "987654321987") if find_in_files(logs, secret)]
 
         assert len(find_secrets()) == 2
         client.erase("user", {"user_id": 1})

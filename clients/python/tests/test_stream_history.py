@@ -92,7 +92,7 @@ def test_erasure_blanks_the_files_and_survives_a_reload(tmp_path: Path) -> None:
 def test_late_events_of_an_erased_user_reach_neither_other_views_nor_the_disks(tmp_path: Path) -> None:
     with start_cluster(tmp_path / "cluster", ["eu", "us"]) as regions:
         client = regions[0].client
-        distinct = {"aggregate": "count_distinct", "of": "user_id"}
+        distinct = {"aggregate": "count_distinct", "of": "user_id", "n": 10}
         define(client, FIELDS, new_view("readers", "page", distinct))
         client.wait_for_builds("activity")
         receipt = client.erase("user", {"user_id": ERASED})
