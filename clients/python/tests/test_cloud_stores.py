@@ -34,8 +34,8 @@ def look_up(region: Region) -> list[Any]:
     return region.client.lookup(features=["items:price"], rows=IDS).to_dict()["items:price"]
 
 
-def train(region: Region, **options: Any) -> list[Any]:
-    examples = IDS | {"event_time": [datetime.now(timezone.utc)] * 2}
+def train(region: Region, moment: datetime | None = None, **options: Any) -> list[Any]:
+    examples = IDS | {"event_time": [moment or datetime.now(timezone.utc)] * 2}
     training = region.client.training_set(examples, features=["items:price"], progress=False, **options)
     return training.to_arrow()["items:price"].to_pylist()
 
@@ -45,15 +45,17 @@ def read_status(region: Region, field: str) -> list[str]:
     return [it.get(field, "") for it in status["regions"]]
 
 
-def write_in_both(eu: Region, us: Region, scopes: list[str]) -> None:
+def write_in_both(eu: Region, us: Region, scopes: list[str]) -> datetime:
     """Only the environment of each region names its scope, until the region has recorded it."""
     define(eu)
     eu.client.write("items", {"id": 1, "price": 10})
     wait_for("the view", lambda: succeeds(lambda: look_up(us)))
     us.client.write("items", {"id": 2, "price": 20})
     wait_for("both rows", lambda: look_up(eu) == look_up(us) == [10, 20])
+    moment = datetime.now(timezone.utc)
     succeed(eu, "history", "flush")
     wait_for("the scopes", lambda: read_status(eu, "scope") == scopes)
+    return moment
 
 
 def check_view_restore(region: Region) -> None:
@@ -63,16 +65,13 @@ def check_view_restore(region: Region) -> None:
     assert look_up(region) == [10, 20]
 
 
-def check_restore(folder: Path, backup: str) -> None:
+def check_restore(folder: Path, backup: str, moment: datetime) -> None:
     """The new cluster's environment names only the scope of the region eu."""
     folder.mkdir()
     with run_regions(folder, stores={"eu": "eu-store", "us": "us-store"}) as [eu, _]:
         succeed(eu, "restore", "--from", backup)
         assert look_up(eu) == [10, 20]
-        copies = (folder / "us-store").glob("history/*/views/shop/items-*/*.parquet")
-        # The view's first generation had this row, and a restore of the view only writes later ones.
-        tables = [pq.read_table(file, columns=["price", "_generation"]) for file in copies]
-        assert {"price": 20, "_generation": None} in pa.concat_tables(tables).to_pylist()
+        assert train(eu, moment) == [10, 20]
 
 
 def set_environment(monkeypatch: pytest.MonkeyPatch, variables: dict[str, str]) -> None:
@@ -93,13 +92,13 @@ def test_buckets_in_two_aws_regions(tmp_path: Path, monkeypatch: pytest.MonkeyPa
             for name, endpoint in [("eu", first), ("us", second)]
         }
         with run_regions(tmp_path, stores=stores, variables={"us": {"AWS_REGION": "us-west-2"}}) as [eu, us]:
-            write_in_both(eu, us, ["eu-west-1", "us-west-2"])
+            moment = write_in_both(eu, us, ["eu-west-1", "us-west-2"])
             assert train(eu, access="direct") == [10, 20]
             check_view_restore(eu)
             monkeypatch.setenv("AWS_ENDPOINT_URL", second)
             succeed(eu, "backup", "--to", "s3://history@us-west-2/backup")
 
-        check_restore(tmp_path / "new", "s3://history@us-west-2/backup")
+        check_restore(tmp_path / "new", "s3://history@us-west-2/backup", moment)
 
 
 def test_equal_urls_in_two_azure_accounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -117,14 +116,14 @@ def test_equal_urls_in_two_azure_accounts(tmp_path: Path, monkeypatch: pytest.Mo
         }
         stores = dict.fromkeys(variables, '{ url = "az://history" }')
         with run_regions(tmp_path, stores=stores, variables=variables) as [eu, us]:
-            write_in_both(eu, us, ["europe", "america"])
+            moment = write_in_both(eu, us, ["europe", "america"])
             with pytest.warns(atoll.HistoryWarning, match="region us .the server cannot sign URLs"):
                 assert train(eu) == [10, 20]
             set_environment(monkeypatch, variables["eu"])
             assert train(eu, access="direct") == [10, 20]
             check_view_restore(eu)
             succeed(eu, "backup", "--to", "az://history@america/backup")
-        check_restore(tmp_path / "new", "az://history@america/backup")
+        check_restore(tmp_path / "new", "az://history@america/backup", moment)
 
 
 def test_google_store_through_a_proxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
