@@ -45,24 +45,24 @@ def read_status(region: Region, field: str) -> list[str]:
     return [it.get(field, "") for it in status["regions"]]
 
 
-def write_in_both(eu: Region, us: Region, scopes: list[str]) -> datetime:
+def write_in_both(eu: Region, us: Region, scopes: list[str]) -> None:
     """Only the environment of each region names its scope, until the region has recorded it."""
     define(eu)
     eu.client.write("items", {"id": 1, "price": 10})
     wait_for("the view", lambda: succeeds(lambda: look_up(us)))
     us.client.write("items", {"id": 2, "price": 20})
     wait_for("both rows", lambda: look_up(eu) == look_up(us) == [10, 20])
-    moment = datetime.now(timezone.utc)
     succeed(eu, "history", "flush")
     wait_for("the scopes", lambda: read_status(eu, "scope") == scopes)
-    return moment
 
 
-def check_view_restore(region: Region) -> None:
-    moment = datetime.now(timezone.utc).isoformat()
+def check_view_restore(region: Region) -> datetime:
+    """Returns the time to which it has restored the view."""
+    moment = datetime.now(timezone.utc)
     region.client.write("items", IDS | {"price": [0, 0]})
-    succeed(region, "view", "restore", "items", "--project", "shop", "--as-of", moment)
+    succeed(region, "view", "restore", "items", "--project", "shop", "--as-of", moment.isoformat())
     assert look_up(region) == [10, 20]
+    return moment
 
 
 def check_restore(folder: Path, backup: str, moment: datetime) -> None:
@@ -92,9 +92,9 @@ def test_buckets_in_two_aws_regions(tmp_path: Path, monkeypatch: pytest.MonkeyPa
             for name, endpoint in [("eu", first), ("us", second)]
         }
         with run_regions(tmp_path, stores=stores, variables={"us": {"AWS_REGION": "us-west-2"}}) as [eu, us]:
-            moment = write_in_both(eu, us, ["eu-west-1", "us-west-2"])
+            write_in_both(eu, us, ["eu-west-1", "us-west-2"])
             assert train(eu, access="direct") == [10, 20]
-            check_view_restore(eu)
+            moment = check_view_restore(eu)
             monkeypatch.setenv("AWS_ENDPOINT_URL", second)
             succeed(eu, "backup", "--to", "s3://history@us-west-2/backup")
 
@@ -116,12 +116,12 @@ def test_equal_urls_in_two_azure_accounts(tmp_path: Path, monkeypatch: pytest.Mo
         }
         stores = dict.fromkeys(variables, '{ url = "az://history" }')
         with run_regions(tmp_path, stores=stores, variables=variables) as [eu, us]:
-            moment = write_in_both(eu, us, ["europe", "america"])
+            write_in_both(eu, us, ["europe", "america"])
             with pytest.warns(atoll.HistoryWarning, match="region us .the server cannot sign URLs"):
                 assert train(eu) == [10, 20]
             set_environment(monkeypatch, variables["eu"])
             assert train(eu, access="direct") == [10, 20]
-            check_view_restore(eu)
+            moment = check_view_restore(eu)
             succeed(eu, "backup", "--to", "az://history@america/backup")
         check_restore(tmp_path / "new", "az://history@america/backup", moment)
 
