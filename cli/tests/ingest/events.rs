@@ -353,9 +353,21 @@ views:
     let mut node = with_brokers(NodeProcess::new("one", "local").unwrap());
     node.start().unwrap();
     wait_for("the node to listen", || node.get("/healthz").ok());
-    node.atoll(&["restore", "--from", &backup, "--shards=7", "--skip-old-history"])
-        .expect_success();
+    let restore = ["restore", "--from", &backup, "--shards=7", "--skip-old-history"];
+    let report = node.run_json(&restore).unwrap();
     check(&node, "taps", [80, 0, 80, 80]);
+    // A copy has its own consumer group, and the original's never gets past the records of its time.
+    let count_committed = |source: &str| {
+        topic
+            .committed_offsets(source, 3)
+            .into_iter()
+            .flatten()
+            .map(|offset| offset.max(0))
+            .sum::<i64>()
+    };
+    let of_copy = format!("taps_1.copy-{}", report[0]["cluster_id"].as_str().unwrap());
+    wait_for("the offsets of the copy", || (count_committed(&of_copy) == 320).then_some(()));
+    assert!(count_committed("taps_1") <= 300);
     node.apply_definitions(&define(2)).unwrap();
     check(&node, "taps@2", [80, 0, 80, 80]);
 }

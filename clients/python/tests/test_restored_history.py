@@ -134,7 +134,10 @@ def test_manifest_survives_a_restore_and_an_event_after_the_backup_counts_once(t
 
 
 @pytest.mark.slow
-def test_copy_gets_the_logged_lookups_and_never_changes_the_original(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_replaced", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_copy_gets_the_logged_lookups_and_never_changes_the_original(
+    tmp_path: Path, is_replaced: bool
+) -> None:
     def search(client: atoll.Client, user: str) -> None:
         shared = {"user_id": user, "query": f"query of {user}"}
         client.lookup("search", shared=shared, rows={"item_id": [1, 2]}, request_id=user, timeout=30)
@@ -164,9 +167,10 @@ def test_copy_gets_the_logged_lookups_and_never_changes_the_original(tmp_path: P
         drill.client.erase("user", {"user_id": ERASED})
         wait_until_removed(drill.client)
         assert find_in_files(tmp_path / "drill" / "bucket", ERASED) == set()
-    with start_cluster(tmp_path / "next drill", ["eu"]) as [drill]:
-        succeed(drill, "restore", "--from", tmp_path / "backup of the drill", "--replaces-original")
-        wait_until_removed(drill.client)
+    if is_replaced:
+        with start_cluster(tmp_path / "next drill", ["eu"]) as [drill]:
+            succeed(drill, "restore", "--from", tmp_path / "backup of the drill", "--replaces-original")
+            wait_until_removed(drill.client)
     assert read_original() == files
 
 
