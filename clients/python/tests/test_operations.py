@@ -90,7 +90,7 @@ def test_missing_refusal_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("step", "rule"), [("erase 1", Rule.ERASURE), ("flush", Rule.TRAINING)])
+@pytest.mark.parametrize(("step", "rule"), [("erase 1", Rule.ERASURE), ("flush", Rule.REFUSAL)])
 def test_restore_without_the_old_history_is_noticed(
     monkeypatch: pytest.MonkeyPatch, step: str, rule: Rule
 ) -> None:
