@@ -214,9 +214,9 @@ async fn latest_includes_records_that_arrive_before_the_topic_is_reached() {
 #[tokio::test(start_paused = true)]
 async fn records_before_a_given_start_are_skipped_unless_a_replay_asks_for_them() {
     let topics = new_topic();
-    publish(&topics, 0..1, 5_000);
-    publish(&topics, 1..3, 4_999);
-    let quiet = start(&topics, "1970-01-01T00:00:05Z").await;
+    publish(&topics, 0..1, NOW_MILLIS - 40_000);
+    publish(&topics, 1..3, NOW_MILLIS - 40_001);
+    let quiet = start(&topics, "2026-11-18T11:06:00Z").await;
     assert_eq!(quiet.written_numbers(), [0]);
     assert_eq!(quiet.state().checkpoints[&PARTITION].next_offset, 3);
     quiet.operate(SourceCommand::Replay { from_millis: 0 }).await;
