@@ -11,7 +11,7 @@ pub mod scan;
 
 pub mod admin;
 pub mod cluster;
-mod erasure_receipt;
+pub mod erasure_receipt;
 pub mod registry;
 mod service;
 pub mod traces;

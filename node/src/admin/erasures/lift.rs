@@ -10,12 +10,16 @@ use anyhow::ensure;
 use async_trait::async_trait;
 use datapath::{
     error::ApiError,
-    write::erase::{ErasedKeys, ListEntries},
+    write::{
+        erase::{ErasedKeys, ListEntries},
+        rows::count_rows,
+    },
 };
 use futures::future::{join_all, try_join_all};
 use gateway::{
     access::Permission,
     admin::{AdminCallHandler, AdminContext},
+    erasure_receipt::describe_for_audit_log,
 };
 use history::table::view_path;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
@@ -34,7 +38,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep, timeout};
-use wire::v1;
+use wire::{packed, v1};
 
 /// How long one step waits for the regions to agree.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -71,11 +75,13 @@ impl AdminCallHandler<v1::LiftErasureRequest> for ErasureHandler {
         context: &AdminContext,
         request: v1::LiftErasureRequest,
     ) -> Result<v1::LiftErasureResponse, ApiError> {
+        // The request has the fields of an erasure, whose keys the data path reads in their packed form.
+        let erasure: packed::EraseRequest = wire::codec::decode(request.encode_to_vec().into())
+            .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
+        let key_count = count_rows(&erasure.keys).unwrap_or(0);
+        context.note.write(describe_for_audit_log(&request.project, &request.entity, key_count));
         context.caller.require_in_project(Permission::Administer, &request.project)?;
         let catalog = self.node.global.catalog();
-        // The request has the fields of an erasure, whose keys the data path reads in their packed form.
-        let erasure = wire::codec::decode(request.encode_to_vec().into())
-            .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let entries = ErasedKeys::parse(&catalog, &erasure).await?.to_entries().await?;
         self.lift(SettleEntries(entries), &catalog).await
     }
