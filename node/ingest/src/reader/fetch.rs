@@ -4,7 +4,7 @@
 use super::{PartitionReader, ReadPosition};
 use crate::{
     assignment::StartPosition,
-    losses::PartitionLog,
+    losses::{PartitionLog, describe_loss},
     topic::{SourceTopicError, TopicRecord},
 };
 use raft::placement::source::ReadMark;
@@ -101,20 +101,29 @@ impl PartitionReader {
             offsets,
             accepted: &self.losses,
         };
+        let mut offset = self.losses.offset_of(next).max(log.offsets.start);
         if let Some(loss) = log.find_loss(next, doubtful_mark).await? {
             self.check_same_topic().await?;
-            position.offset = StartPosition::Offset(next);
-            self.publish_mark(position);
-            let checkpoint = position.checkpoint();
-            self.progress.stop_at(self.partition, &self.assignment, checkpoint);
-            return Err(FetchError::Loss(loss));
+            if self.environment.catalogs.borrow().registry().has_safe_defaults() {
+                position.offset = StartPosition::Offset(next);
+                self.publish_mark(position);
+                let checkpoint = position.checkpoint();
+                self.progress.stop_at(self.partition, &self.assignment, checkpoint);
+                return Err(FetchError::Loss(loss));
+            }
+            // The earlier format cannot record a loss, so nobody could resume the source. Its
+            // checkpoints also stay before the markers of transactions, whose expiry loses nothing.
+            let source = &self.plan.source.name;
+            tracing::error!(%source, "{}", describe_loss(self.partition, loss));
+            position.mark = None;
+            position.unchecked_epoch = None;
+            offset = log.offsets.start;
         }
         if let Some(mark) = &mut position.mark {
             mark.leader_epoch = mark.leader_epoch.max(position.unchecked_epoch.take());
         }
         let end = self.losses.position_of(log.offsets.end);
         position.repeats_before = position.repeats_before.min(end);
-        let offset = self.losses.offset_of(next).max(log.offsets.start);
         position.offset = StartPosition::Offset(self.losses.position_of(offset));
         self.advance(position, &[]);
         position.stream = Some(self.topic.read(self.partition, offset).await?);
