@@ -254,7 +254,11 @@ impl RegionConfig {
     /// Whether the Kafka settings have a form that release 0.3.0 cannot read.
     pub fn has_newer_kafka_settings(&self) -> bool {
         let kafka = self.kafka.as_ref();
-        kafka.is_some_and(|kafka| kafka.replication.is_none() || kafka.compression.is_some())
+        kafka.is_some_and(|kafka| {
+            kafka.replication.is_none()
+                || kafka.compression.is_some()
+                || kafka.mechanism.as_deref() == Some("OAUTHBEARER")
+        })
     }
 
     /// Checks the numbers of the settings.

@@ -62,7 +62,7 @@ impl PlanDraft {
     ) -> Result<EntityDefinition, String> {
         const NEEDS_UPGRADE: &str = "finish the upgrade with `atoll upgrade finalize` first";
         let owner = match self.registry.entity(project, owner.as_str()) {
-            Some(owner) if owner.part_of.is_none() => owner,
+            Some(owner) if owner.part_of.is_none() && !owner.keys.is_empty() => owner,
             None if owner.as_str() == NO_OWNER => return Err(NEEDS_UPGRADE.into()),
             Some(_) | None => {
                 return Err("there is no such entity, or it has an owner itself; name an entity \

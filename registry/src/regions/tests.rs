@@ -77,6 +77,7 @@ fn kafka_settings_that_release_0_3_0_cannot_read_need_the_new_format() {
     for (fields, format) in [
         (r#""replication": 1,"#, ClusterFormat::EVENT_STREAMS),
         ("", ClusterFormat::SAFE_DEFAULTS),
+        (r#""replication": 1, "mechanism": "OAUTHBEARER","#, ClusterFormat::SAFE_DEFAULTS),
         (r#""replication": 1, "compression": "gzip","#, ClusterFormat::SAFE_DEFAULTS),
     ] {
         let kafka = format!(
