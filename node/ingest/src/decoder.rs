@@ -8,6 +8,7 @@ use crate::{
     record::{
         EventTimeField, IngestOutcome, KeyCheck, RecordDecoder, RecordExplanation, RecordRow,
         SchemaReference, SkipReason, SourceRecord, SourceSettings, ViewFields, ViewMapping,
+        is_null_array_refusal,
         schema_registry::{RegisteredSchema, SchemaRegistryClient, SchemaRegistryError},
     },
     topic::TopicRecord,
@@ -116,7 +117,7 @@ pub struct DecodedBatch {
     pub changes: Vec<RecordChange>,
     pub refusals: RefusalMap,
     /// The refused records that do not stop the source: they are written in part or to another view, or
-    /// they are only late.
+    /// they have only an ambiguous null.
     pub partly_refused: BTreeSet<usize>,
     /// What becomes of each record if all its rows are written.
     pub results: Vec<RecordResult>,
@@ -264,13 +265,10 @@ impl SourceDecoder {
                                 catalog,
                                 now,
                             );
-                            if let Err(error) = checked {
-                                // A producer may well send many late records in a row.
-                                batch.partly_refused.insert(batch.results.len() - 1);
-                                batch.refuse(view, error);
-                            } else if let Err(error) =
-                                batch.add_outcome(outcome, view, partition, position, catalog)
-                            {
+                            // A late row is written all the same, because the history needs it.
+                            let added =
+                                batch.add_outcome(outcome, view, partition, position, catalog);
+                            if let Err(error) = added.and(checked) {
                                 batch.refuse(view, error);
                             }
                         }
@@ -534,11 +532,13 @@ impl DecodedBatch {
     /// Ends the last record. `unrelated` is a view for which it has nothing, with the reason.
     fn finish_record(&mut self, unrelated: Option<(&ViewDecoder, RequestError)>) {
         let record = self.results.len() - 1;
-        if self.results[record] == RecordResult::Skipped {
-            if let Some((view, error)) = unrelated {
-                self.refuse(view, error);
-            }
-        } else if self.refusals.contains_key(&record) {
+        let is_partly_used = self.results[record] != RecordResult::Skipped;
+        if let Some((view, error)) = unrelated.filter(|_| !is_partly_used) {
+            self.refuse(view, error);
+        }
+        // One bulk update of a table can have many ambiguous nulls and no other feature.
+        let refusal = self.refusals.get(&record);
+        if refusal.is_some_and(|refusal| is_partly_used || is_null_array_refusal(&refusal.error)) {
             self.partly_refused.insert(record);
         }
     }
@@ -761,6 +761,7 @@ views:
         let batch = decode(&new_decoder(&catalog), &catalog, "1", &[newer, older]);
         assert_eq!(batch.refusals[&1].error.field, "from.event_time");
         assert_eq!(batch.partly_refused, BTreeSet::from([1]));
+        assert_eq!(batch.changes.len(), 2, "the history gets the older row too");
 
         let window = r#"{ "id": 1, "at": 1799999999, "window_end": 1799999999, "n": 1 }"#;
         let batch = decode(&new_decoder(&catalog), &catalog, "1", &[window, older]);
@@ -774,6 +775,10 @@ views:
         let batch = decode(&new_decoder(&catalog), &catalog, "1", &[update]);
         assert_eq!(batch.changes[0].row.row.content.cells().unwrap().count(), 1);
         assert_eq!(batch.refusals[&0].error.field, "weights");
+        assert_eq!(batch.partly_refused, BTreeSet::from([0]));
+
+        let only_null = r#"{ "id": 1, "at": 1799999999, "weights": null, "__op": "u" }"#;
+        let batch = decode(&new_decoder(&catalog), &catalog, "1", &[only_null]);
         assert_eq!(batch.partly_refused, BTreeSet::from([0]));
     }
 

@@ -37,6 +37,7 @@ pub mod schema_registry;
 #[cfg(test)]
 mod injected_panics;
 
+pub(crate) use debezium::is_null_array_refusal;
 pub use decoder::RecordDecoder;
 pub use encryption::SchemaRules;
 pub use explanation::RecordExplanation;

@@ -1,7 +1,7 @@
 //! Notices when a topic of upserts replaces a row by one with an older event time, as Flink's Top-N does.
 //!
 //! Such a record is ambiguous. It may be a late event, which must lose, or the new content of the row,
-//! which must win. It would have no effect, so refusing it loses nothing and tells the user to decide.
+//! which must win. It is written as a late event, and its dead letter tells the user to decide.
 
 use crate::record::RecordRow;
 use parking_lot::Mutex;

@@ -170,12 +170,18 @@ pub fn is_null_array(feature: &MappedFeature, value: &FieldValue<'_>) -> bool {
         && matches!(feature.ty, FeatureType::List(_) | FeatureType::Vector(..))
 }
 
+const NULL_ARRAY_PROBLEM: &str = "Debezium sends null both for an array that is null and for a long one \
+     that did not change; set REPLICA IDENTITY FULL on the table and do not flatten its events, or set \
+     from.nulls: absent to ignore all nulls";
+
+pub fn is_null_array_refusal(error: &RequestError) -> bool {
+    error.message.ends_with(NULL_ARRAY_PROBLEM)
+}
+
 /// The refusal of an update with a field that [`is_null_array`], if nothing says what it was before.
 pub fn refuse_null_array(feature: &MappedFeature) -> RequestError {
     let message = format!(
-        "feature {} keeps its value, and the record's other values are written: Debezium sends null both \
-         for an array that is null and for a long one that did not change; set REPLICA IDENTITY FULL on \
-         the table and do not flatten its events, or set from.nulls: absent to ignore all nulls",
+        "feature {} keeps its value, and the record's other values are written: {NULL_ARRAY_PROBLEM}",
         feature.name
     );
     RequestError::for_field(ErrorReason::InvalidRequest, feature.path.text.as_str(), message)
