@@ -1,13 +1,18 @@
 //! The step of a round that removes the [logged lookups](UnlinkedLookups) which no erased key leads to.
 
 use super::{Round, Tables};
-use crate::maintenance::{
-    RowFilter, TableMaintenance,
-    erasure::{self, AppliedErasures},
-    files::archived_at,
-    unlinked_lookups::UnlinkedLookups,
+use crate::{
+    erasure_list::ErasureFile,
+    maintenance::{
+        RowFilter, TableMaintenance,
+        erasure::{self, AppliedErasures},
+        files::archived_at,
+        unlinked_lookups::UnlinkedLookups,
+    },
 };
+use proto::erasure::ErasureKind;
 use registry::catalog::CatalogView;
+use runtime::BlockingExecutor;
 use std::sync::Arc;
 
 impl Round<'_> {
@@ -25,8 +30,7 @@ impl Round<'_> {
         let scope = format!("{}/unlinked", self.name_scope(tables, &lookups.definition)?);
         let mut applied = AppliedErasures::read(&scope, &lookups.table.snapshot);
         let catalog = Arc::clone(&self.catalog);
-        let region = self.history.region;
-        let mut unlinked = UnlinkedLookups::default();
+        let mut lists = Vec::new();
         let mut entries = Vec::new();
         for list in catalog.registry().entity_lists() {
             if list.entity.project != view.definition.project {
@@ -35,13 +39,16 @@ impl Round<'_> {
             let table = catalog.view(list.row_set());
             let table = table.expect("the registry never drops an erasure list");
             let files = self.list_own_files_of(table).await?;
-            let last_archived_at = files.iter().map(|entries| archived_at(&entries.file)).max();
-            if let Some(millis) = last_archived_at.filter(|millis| *millis >= applied.through) {
-                unlinked.add(list, millis, region, &catalog);
-            }
+            lists.push((list, erasure::select_since(files, applied.through)));
             entries.extend_from_slice(files);
         }
         if self.are_entries_due(&erasure::select_since(&entries, applied.through), None) {
+            let mut unlinked = UnlinkedLookups::default();
+            for (list, new_files) in lists {
+                if let Some(millis) = find_last_block(new_files, self.history.blocking).await? {
+                    unlinked.add(list, millis, self.history.region, &catalog);
+                }
+            }
             let awaits_build = unlinked.awaits_build();
             let filter: RowFilter = Arc::new(move |_, _, batch| unlinked.find_remaining(batch));
             lookups.delete_rows(lookups.own_files(), &filter).await?;
@@ -55,4 +62,20 @@ impl Round<'_> {
         self.add_pending(&entries, applied);
         Ok(())
     }
+}
+
+/// When the last erasure in these files was archived. Lifts remove no lookups. Neither do the erasures
+/// of earlier formats, so that an upgrade deletes nothing.
+async fn find_last_block(
+    mut files: Vec<ErasureFile>,
+    blocking: BlockingExecutor,
+) -> anyhow::Result<Option<u64>> {
+    files.sort_by_key(|entries| archived_at(&entries.file));
+    for entries in files.iter().rev() {
+        let erasures = entries.read(blocking).await?;
+        if erasures.iter().any(|(_, erasure)| erasure.kind == ErasureKind::Blocking) {
+            return Ok(Some(archived_at(&entries.file)));
+        }
+    }
+    Ok(None)
 }
