@@ -80,8 +80,6 @@ impl AdminCallHandler<v1::LiftErasureRequest> for ErasureHandler {
             .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let key_count = count_rows(&erasure.keys).unwrap_or(0);
         context.note.write(describe_for_audit_log(&request.project, &request.entity, key_count));
-        // The audit log must not contain the keys.
-        context.note.write(format!("entity {} of project {}", request.entity, request.project));
         context.caller.require_in_project(Permission::Administer, &request.project)?;
         let catalog = self.node.global.catalog();
         let entries = ErasedKeys::parse(&catalog, &erasure).await?.to_entries().await?;
