@@ -253,6 +253,9 @@ class Cluster(ExitStack):
         first, *others = self.nodes
         self.start([first])
         init = ["init", "--at", first.peer_address, "--config", file]
+        # The releases whose samples this also makes do not wait for seeds, and lack the flag.
+        if "--ignore-silent-seeds" in subprocess.check_output([first.program, "init", "--help"], text=True):
+            init.append("--ignore-silent-seeds")
         wait_for("the new cluster", lambda: first.try_to_run(*init).returncode == 0)
         first.token_file.parent.mkdir()
         first.token_file.write_text((first.data_dir / "secrets/first-admin-token").read_text())
