@@ -285,7 +285,7 @@ fn erased_key_leaves_all_files_of_the_bucket() {
         let load =
             ["load", "--project", "lab", "--view", "places", "--backfill", "--known-after", "1h"];
         let summary = node.run_json(&[&load[..], &["--file", file.to_str().unwrap()]].concat());
-        assert_eq!(summary.unwrap()[0]["superseded"], 1);
+        assert_eq!(summary.unwrap()[0]["erased"], 1);
     }
     assert!(has_key(&changes, "old") && !has_key(&changes, "forget-me"));
     assert!(!files_contain(server.files(), "forget-me"));
