@@ -83,9 +83,11 @@ def check_lookups(test: Experiment) -> None:
         for region, client in enumerate(test.cluster.clients):
             seen = look_up(client, view, view.keys)
             _compare(test, Rule.LOOKUP, f"a lookup of {view.label} in region {region}", seen, expected)
-            # This one is logged, unless a rollback has removed the service.
+            # This one is logged, unless a rollback has removed the service. A value may not fit the type
+            # that the service has kept for a widened feature.
             with suppress(atoll.NotFound):
-                client.lookup(view.service, rows=_to_rows(view, view.keys), timeout=TIMEOUT_SECONDS)
+                rows = _to_rows(view, view.keys)
+                client.lookup(view.service, rows=rows, on_unavailable="serve", timeout=TIMEOUT_SECONDS)
             view.lookups.append(Lookup(time.time(), region, may_be_in_gap=not view.has_history))
     wait_until(time.time() + PRECISION_SECONDS)
 
