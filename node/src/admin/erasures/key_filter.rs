@@ -43,9 +43,11 @@ pub struct ErasedKeyFilter {
     words: OnceLock<Box<[AtomicU64]>>,
     /// The revision of the definitions when the lists were last read.
     revision: AtomicU64,
-    /// How far each shard was read. Positions are comparable only under one primary.
-    cursors: Mutex<BTreeMap<ShardId, ((Incarnation, Epoch), Position)>>,
+    cursors: Mutex<BTreeMap<ShardId, Cursor>>,
 }
+
+/// How far a shard was read. Positions are comparable only under one primary.
+type Cursor = ((Incarnation, Epoch), Position);
 
 /// Asks for the entries that the lists of these shards got after a position.
 #[derive(Serialize, Deserialize)]
