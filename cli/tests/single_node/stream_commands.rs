@@ -267,7 +267,8 @@ fn build_that_does_not_fit_frees_its_rows_and_waits_while_events_go_on() {
     load(&node, 10, 2, " --no-wait");
     let mut total = 1;
     let mut write_event = |node: &SingleNode| {
-        let event = json!({ "project": "lab", "view": "orders", "rows": [{ "id": 1 }] });
+        let event = json!({ "project": "lab", "view": "orders",
+            "rows": [{ "id": 1, "event_time": days_ago(0) }] });
         node.post_ok("/v1/write", &event);
         total += 1;
     };
