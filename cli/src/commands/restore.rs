@@ -147,7 +147,7 @@ pub async fn run(
     };
     let restored =
         restore::restore(&backup, &old_history, &gateways, options, |completed, total, rows| {
-            progress.show(completed as u64, total as u64, rows)
+            progress.show(completed as u64, total as u64, rows);
         })
         .await;
     progress.end();
