@@ -173,7 +173,7 @@ backup:
   deadlineSeconds: 21600
   # Replaces serviceAccount.annotations for backups. With a cloud role of their own, no gateway can delete them.
   serviceAccountAnnotations: {}
-  # Workload identity on AKS needs azure.workload.identity/use: "true".
+  # Workload identity on Azure needs azure.workload.identity/use: "true".
   podLabels: {}
   # Adds to `env`, and replaces variables of the same name, such as the KMS key of another AWS region.
   env: []
