@@ -498,7 +498,7 @@ func TestErasedKeyCannotBeWrittenAgain(t *testing.T) {
 		Keys:     atoll.Columns{"user_id": []int{9001, 9002, 9003}},
 		Features: atoll.Columns{"orders": []int64{1, 2, 3}},
 	})
-	if written.Superseded != 2 {
+	if written.Erased != 2 {
 		t.Errorf("the write has the result %+v, and two of its keys are erased", written)
 	}
 }

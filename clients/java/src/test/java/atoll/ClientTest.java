@@ -107,7 +107,7 @@ class ClientTest {
         ErasureReceipt receipt = client.erase("user", Map.of("user_id", Column.ofLongs(4, 4)), PATIENCE);
         assertEquals(1, receipt.keys());
         assertTrue(receipt.regions().get(0).unreadableSince().isPresent());
-        assertEquals(1, client.write(writeLevel(4, 2).build()).superseded());
+        assertEquals(1, client.write(writeLevel(4, 2).build()).erased());
         assertArrayEquals(
                 new ValueStatus[] {ValueStatus.NOT_FOUND, ValueStatus.NOT_FOUND, ValueStatus.PRESENT},
                 client.lookup(lookUp("scalars:level", 3, 4, 5).build()).statuses("scalars:level"));
