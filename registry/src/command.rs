@@ -281,9 +281,12 @@ impl RegistryRequest {
             | Self::ConvertView(_)
             | Self::RaiseFormat { .. }
             | Self::Restore { .. } => true,
-            Self::ChangeBuild { change, .. } => {
-                matches!(change, BuildChange::Complete { .. } | BuildChange::Withhold { .. })
-            }
+            Self::ChangeBuild { change, .. } => matches!(
+                change,
+                BuildChange::Complete { .. }
+                    | BuildChange::Withhold { .. }
+                    | BuildChange::Suspend { .. }
+            ),
             Self::ChangeGeneration { change, .. } => {
                 !matches!(change, GenerationChange::Renew { .. })
             }

@@ -510,6 +510,7 @@ fn suspended_build_frees_its_rows_and_older_generations_and_can_be_resumed() {
     assert_eq!(registry.views_with_expired_generations(soon), [VIEW]);
     let (waiting, build) = registry.generations[&VIEW].running_build().unwrap();
     assert_eq!((build.suspended_by, build.problem.as_deref()), (Some(NodeId(3)), Some("no room")));
+    assert_eq!(registry.definitions_revision, build.revision, "followers name this revision");
 
     assert!(change_build(&mut registry, waiting, BuildChange::Resume));
     assert!(!change_build(&mut registry, waiting, BuildChange::Resume));
