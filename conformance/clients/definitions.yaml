@@ -41,6 +41,8 @@ views:
   - name: offers
     entity: item
     ttl: 1d
+    # A purged row would be NOT_FOUND, and the case for the ttl has a fixed date.
+    purge_after: 36500d
     features: [{ name: discount, type: float64 }]
   - name: sensors
     entity: device
