@@ -44,7 +44,7 @@ use proto::{
     row::EventWriter,
     time::EventTime,
 };
-use raft::placement::source::ReadMark;
+use raft::placement::{Placement, source::ReadMark};
 use registry::{
     Catalog,
     source::positions::{PartitionLosses, kafka_offset},
@@ -99,6 +99,7 @@ pub struct ReaderEnvironment {
 /// Reads one partition.
 pub struct PartitionReader {
     pub environment: Arc<ReaderEnvironment>,
+    pub placements: watch::Receiver<Arc<Placement>>,
     pub plan: Arc<SourceReadPlan>,
     pub topic: Arc<dyn SourceTopic>,
     pub decoder: Arc<SourceDecoder>,
@@ -121,7 +122,7 @@ pub struct PartitionReader {
 /// Why a reader ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReaderExit {
-    /// It was asked to stop, or its plan is outdated.
+    /// It was asked to stop, its source is paused, or its plan is outdated.
     Stopped,
     /// Another node reads the partition now.
     Fenced,
@@ -207,8 +208,8 @@ impl PartitionReader {
                 Ok(batch) => batch,
                 Err(end) => return end,
             };
-            if !self.is_plan_current(&mut checked_revision) {
-                // Until the supervisor has the new plan, it would start this reader again.
+            if self.is_paused() || !self.is_plan_current(&mut checked_revision) {
+                // Until the supervisor knows of the change, it would start this reader again.
                 let _ = timeout(RETRY_BACKOFF, &mut stopped).await;
                 return ReaderExit::Stopped;
             }
@@ -260,6 +261,13 @@ impl PartitionReader {
         let exempt_count =
             records.partition_point(|record| record.offset < self.error_limit_start_offset);
         rejections.continue_with(&decoded.results[..records.len()], exempt_count)
+    }
+
+    /// Whether the source is paused. The supervisor may be waiting for a broker when that happens, and
+    /// a record that arrives after the pause must not be written.
+    fn is_paused(&self) -> bool {
+        let placement = self.placements.borrow();
+        placement.sources.get(&self.plan.source.id).is_some_and(|state| state.pause.is_some())
     }
 
     /// Whether the newest definitions still lead to this reader's plan. The supervisor may be

@@ -359,6 +359,7 @@ impl SourceSupervisor {
         let accepted_refusals = state.accepted_refusals.get(&partition).copied();
         let reader = PartitionReader {
             environment: Arc::clone(&self.service.environment),
+            placements: self.service.placements.clone(),
             plan: Arc::clone(&self.plan),
             topic: Arc::clone(&self.topic),
             decoder: Arc::clone(&self.decoder),
