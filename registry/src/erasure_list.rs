@@ -108,11 +108,17 @@ impl Entity {
         self.keys.len() > 1 && split_values(key).count() < self.keys.len()
     }
 
+    /// Whether this entity has a join key named like each one of the other entity. The types may
+    /// differ, because an `int32` or a text can hold the same person's id.
+    pub fn has_keys_of(&self, other: &Self) -> bool {
+        other.keys.iter().all(|key| self.keys.iter().any(|own| own.name == key.name))
+    }
+
     /// Whether the join keys of this entity strictly include those of the other one.
     pub fn could_be_part_of(&self, other: &Self) -> bool {
         self.project == other.project
             && (1..self.keys.len()).contains(&other.keys.len())
-            && other.keys.iter().all(|key| self.keys.contains(key))
+            && self.has_keys_of(other)
     }
 
     /// Whether the entity says which entity it is part of, or that there is none.

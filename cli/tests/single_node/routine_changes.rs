@@ -172,7 +172,14 @@ fn erasure_is_refused_while_an_entity_with_the_key_names_no_owner() {
     let erase = ["erase", "--project", "lab", "--entity", "thing", "id=1"];
     let refusal = node.atoll(&erase);
     assert!(refusal.status != Some(0) && refusal.stderr.contains("entity thing_shop"));
-    node.apply(&FIRST.replace("entities: [", &pair.replace("keys:", "part_of: none, keys:")));
+    let pair = pair.replace("keys:", "part_of: none, keys:");
+    let narrow =
+        "{ name: narrow, keys: [{ name: id, type: int32 }, { name: shop, type: string }] }, ";
+    node.apply(&FIRST.replace("entities: [", &format!("{pair}{narrow}")));
+    let refusal = node.atoll(&erase);
+    assert!(refusal.status != Some(0) && refusal.stderr.contains("entity narrow contain"));
+    let narrow = narrow.replace("keys:", "part_of: none, keys:");
+    node.apply(&FIRST.replace("entities: [", &format!("{pair}{narrow}")));
     let receipt = node.atoll(&erase).expect_success();
     assert!(!receipt.contains("not erased"), "{receipt}");
 }

@@ -106,12 +106,11 @@ impl<'a> ErasedKeys<'a> {
 
     /// The other entities that have all these join keys, and say nothing about their owner. Their rows stay.
     pub fn find_entities_not_erased(&self) -> Vec<String> {
-        let Entity { name, keys, .. } = self.entity;
         self.project
             .entities
             .values()
-            .filter(|other| other.name != *name && !other.declares_owner())
-            .filter(|other| keys.iter().all(|key| other.keys.contains(key)))
+            .filter(|other| other.name != self.entity.name && !other.declares_owner())
+            .filter(|other| other.has_keys_of(self.entity))
             .map(|other| other.name.to_string())
             .collect()
     }
