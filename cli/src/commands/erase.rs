@@ -15,12 +15,12 @@ use clap::Args;
 use client::{
     definition::{self, ClientJoinKey, LoadDefinitionError},
     duration,
-    load::{column_binding::ColumnBinding, keys::read_keys},
+    load::{column_binding::ColumnBinding, keys::read_keys, lookalikes::find_slip_in_key},
     request_id,
     time_zone::DeclaredZone,
     value_text::format_micros,
 };
-use proto::{plural::counted, reason::ErrorReason, request::RequestId};
+use proto::{plural::counted, reason::ErrorReason, request::RequestId, types::ScalarType};
 use serde::Serialize;
 use std::{path::PathBuf, time::Duration};
 use uuid::Uuid;
@@ -131,7 +131,25 @@ fn parse_key(
         let name = &missing.name;
         return Err(UsageError(format!("join key {name} is missing; add {name}=VALUE")));
     }
+    given.iter().try_for_each(|argument| check_text(argument, keys))?;
     given.iter().map(|key| key_values::single_value_column(key, keys, zone)).collect()
+}
+
+/// Any text is a valid string key, so a slip would give a receipt and leave the person in place.
+fn check_text(
+    KeyArgument { name, text }: &KeyArgument,
+    keys: &[ClientJoinKey],
+) -> Result<(), UsageError> {
+    let is_string = keys.iter().any(|key| key.name == *name && key.ty == ScalarType::String);
+    let problem = match find_slip_in_key(text) {
+        _ if text.is_empty() => "is empty; give the key after the =",
+        Some(slip) if is_string => slip,
+        Some(_) | None => return Ok(()),
+    };
+    Err(UsageError(format!(
+        "join key {name}: {text:?} {problem}, or pass --keys-file with a .jsonl file if the key is \
+         really written like this"
+    )))
 }
 
 fn describe_not_erased(entities: &[String]) -> String {
@@ -248,6 +266,27 @@ fn to_json(receipt: &EraseResponse) -> ReceiptJson {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn key_with_a_slip_is_refused() {
+        let keys = [ClientJoinKey { name: "email".to_owned(), ty: ScalarType::String }];
+        let parse =
+            |text: &str| parse_key(&[text.parse().unwrap()], &keys, &DeclaredZone::default());
+        assert_eq!(
+            client::key_column::column_texts(&parse("email=o'neil@x").unwrap()[0]),
+            ["o'neil@x"]
+        );
+        for (argument, words) in [
+            ("email=", "is empty"),
+            ("email=f@x ", "ends with a space"),
+            ("email=f@x\r", "ends with a space"),
+            ("email=\"f@x\"", "is in quotes"),
+            ("email=\u{feff}f@x", "invisible character"),
+        ] {
+            let message = parse(argument).unwrap_err().0;
+            assert!(message.contains(words), "{message}");
+        }
+    }
 
     #[test]
     fn receipt_shows_a_date_or_a_missing_confirmation_for_each_region() {

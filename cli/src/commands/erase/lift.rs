@@ -33,7 +33,10 @@ pub(super) async fn run(
 fn format_lift(result: &LiftJson) -> String {
     let mut text = format!("lifted the block of {}", counted(result.lifted, "key"));
     if result.lifted < result.keys {
-        text.push_str(&format!("; {} had none", counted(result.keys - result.lifted, "key")));
+        text.push_str(&format!(
+            "; {} had none. If a pair is blocked through its owner, lift the owner's block",
+            counted(result.keys - result.lifted, "key")
+        ));
     }
     if let Some(time) = &result.accepted_after {
         text.push_str(&format!("\nAtoll accepts data that is dated after {time}"));

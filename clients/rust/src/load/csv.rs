@@ -8,7 +8,7 @@ pub mod records;
 
 use super::{
     column_binding::{ColumnBinding, ColumnTarget, RowField},
-    lookalikes::is_id_saved_as_float,
+    lookalikes::{IN_QUOTES, find_slip_in_key},
     source_row::{FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
 };
 use crate::{InvalidValueError, rows::TypedRow, value_text};
@@ -261,28 +261,20 @@ impl<R: BufRead> CsvSource<R> {
     /// leave the person in place, which is why the rules for its keys are stricter.
     fn check_string_key(&self, cell: &CsvField<'_>) -> Result<(), InvalidValueError> {
         let key = &*cell.text;
-        let is_padded = key.trim() != key;
         if !self.binding.is_for_keys() {
-            if is_padded && !cell.is_quoted {
+            if key.trim() != key && !cell.is_quoted {
                 let problem = "begins or ends with a space; remove it, or quote the field if it is part of the key";
                 return Err(InvalidValueError::new(key, problem));
             }
             return Ok(());
         }
         let is_whole_line = self.columns.len() == 1 && !cell.is_quoted;
-        let has_quotes = key.starts_with(['\'', '‘', '“', '„', '`']) || key.contains(['"', '”']);
-        let problem = if is_padded {
-            "begins or ends with a space; remove it"
-        } else if key.contains(is_invisible) {
-            "has an invisible character; type the key again, and save the file as UTF-8"
-        } else if has_quotes || (cell.is_quoted && self.header.is_none()) {
-            "is in quotes or has a stray quote; remove the quotes"
+        let problem = if let Some(slip) = find_slip_in_key(key) {
+            slip
+        } else if cell.is_quoted && self.header.is_none() {
+            IN_QUOTES
         } else if is_whole_line && key.contains([';', '\t']) {
             "has a semicolon or a tab; put each key on its own line"
-        } else if key.contains(is_combining_accent) {
-            "has an accent as a separate character, unlike most text; normalize the file to NFC"
-        } else if is_id_saved_as_float(key) {
-            "looks like an id that was saved as a float; save the ids as text"
         } else {
             return Ok(());
         };
@@ -319,18 +311,6 @@ fn select_text<'a>(cell: &'a CsvField<'_>, ty: FeatureType) -> Option<&'a str> {
         _ => false,
     };
     if is_null { None } else { Some(text) }
-}
-
-fn is_invisible(character: char) -> bool {
-    let is_format_mark = matches!(
-        character,
-        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}'
-    );
-    is_format_mark || (character.is_control() && character != '\t')
-}
-
-const fn is_combining_accent(letter: char) -> bool {
-    matches!(letter, '\u{300}'..='\u{36f}')
 }
 
 const fn is_number(ty: FeatureType) -> bool {

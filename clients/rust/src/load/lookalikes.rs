@@ -12,6 +12,8 @@ use proto::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) const IN_QUOTES: &str = "is in quotes or has a stray quote; remove the quotes";
+
 /// Whether a text is a number such as `1001.0`, which pandas writes in a column with missing ids,
 /// or `1.23457E+15`, which Excel writes for long ids.
 pub fn is_id_saved_as_float(text: &str) -> bool {
@@ -20,6 +22,35 @@ pub fn is_id_saved_as_float(text: &str) -> bool {
         return mantissa.splitn(2, ['.', ',']).all(is_digits) && is_digits(exponent);
     }
     text.split_once(['.', ',']).is_some_and(|(whole, fraction)| is_digits(whole) && fraction == "0")
+}
+
+/// Says why a text that somebody has typed or saved is probably not the key that was meant.
+pub fn find_slip_in_key(key: &str) -> Option<&'static str> {
+    if key.trim() != key {
+        Some("begins or ends with a space; remove it")
+    } else if key.contains(is_invisible) {
+        Some("has an invisible character; type the key again, and save the file as UTF-8")
+    } else if key.starts_with(['\'', '‘', '“', '„', '`']) || key.contains(['"', '”']) {
+        Some(IN_QUOTES)
+    } else if key.contains(is_combining_accent) {
+        Some("has an accent as a separate character, unlike most text; normalize the file to NFC")
+    } else if is_id_saved_as_float(key) {
+        Some("looks like an id that was saved as a float; save the ids as text")
+    } else {
+        None
+    }
+}
+
+fn is_invisible(character: char) -> bool {
+    let is_format_mark = matches!(
+        character,
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}'
+    );
+    is_format_mark || (character.is_control() && character != '\t')
+}
+
+const fn is_combining_accent(letter: char) -> bool {
+    matches!(letter, '\u{300}'..='\u{36f}')
 }
 
 /// The string fields that identify something: join keys, and fields of events that are named like ids.
