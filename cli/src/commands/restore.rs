@@ -45,6 +45,9 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new cluster may take until it answers.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
+const SKIPPED_ERASURES: &str = "the keys that were erased after the backup are served again, because \
+                                the old history was skipped; repeat those erasures";
+
 /// The arguments of `atoll restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
@@ -160,6 +163,9 @@ pub async fn run(
     })?;
     let mut warnings = old_history.warnings.clone();
     warnings.extend(stream_warning);
+    if arguments.skip_old_history {
+        warnings.push(SKIPPED_ERASURES.to_owned());
+    }
     if arguments.replaces_original
         && let Err(error) = old_history.record_successor(&gateways).await
     {
@@ -194,7 +200,8 @@ pub async fn run(
         if let Some(micros) = old_history.complete_through_micros() {
             let end = format_micros(micros);
             text.push_str(&format!(
-                "\nthat history ends at {end}; repeat any erasure that was made later"
+                "\nthat history ends at {end}; repeat any erasure that was made later\n\
+                 repeat the loads of events that were made after the backup"
             ));
         }
         if !arguments.replaces_original {

@@ -130,6 +130,7 @@ fn backup_restores_into_a_cluster_with_another_number_of_shards() {
     let report = parse_output(run_command(new_node.grpc_port(), &restore_with_shards));
     assert_eq!((&report["shards"], &report["rows"]), (&json!(7), &backup["rows"]));
     assert_ne!(report["cluster_id"], backup["cluster_id"]);
+    assert!(report["warnings"].to_string().contains("repeat those erasures"), "{report}");
     new_node.wait_until_ready(DEADLINE).unwrap();
     assert_eq!(lookup_all(new_node.http_port()), before);
 
