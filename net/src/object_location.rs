@@ -147,6 +147,13 @@ pub fn is_url(text: &str) -> bool {
     text.contains("://")
 }
 
+/// Replaces the part of a URL that may be a key and its secret. A secret can contain a slash.
+fn hide_login(url: &str) -> String {
+    let parts =
+        url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
+    parts.map_or_else(|| url.to_owned(), |(scheme, rest)| format!("{scheme}://…@{rest}"))
+}
+
 impl ObjectLocation {
     /// Opens the location that a URL names. Sends no request yet.
     pub fn open(url: &str) -> Result<Self, ObjectStoreError> {
@@ -162,7 +169,7 @@ impl ObjectLocation {
     ) -> Result<Self, ObjectStoreError> {
         let (plain_url, scope_in_url) = split_scope(url);
         let scope = scope_in_url.or(scope);
-        let invalid_url = || ObjectStoreError::InvalidUrl(url.to_owned());
+        let invalid_url = || ObjectStoreError::InvalidUrl(hide_login(url));
         let store_error = |cause| ObjectStoreError::Store { url: url.to_owned(), cause };
         let (scheme, rest) = plain_url.split_once("://").ok_or_else(invalid_url)?;
         let (bucket, path) = match scheme {
@@ -171,7 +178,8 @@ impl ObjectLocation {
         };
         // The library understands az://CONTAINER@ACCOUNT.blob.core.windows.net. In other URLs, it
         // would take the part after the @ for the bucket.
-        if bucket.is_empty() != (scheme == "file") || bucket.contains('@') && scheme != "az" {
+        let has_login = bucket.contains(':') || bucket.contains('@') && scheme != "az";
+        if bucket.is_empty() != (scheme == "file") || has_login {
             return Err(invalid_url());
         }
         // This fails if the process has installed a provider already. Then that provider is used.
@@ -498,6 +506,10 @@ mod tests {
         for text in ["a/b", "ftp://a/b", "s3:///b", "s3://", "://", "s3://a@/b", "gs://a@eu/b"] {
             let message = ObjectLocation::open(text).unwrap_err().to_string();
             assert!(message.contains("write s3://BUCKET/PATH"), "{message}");
+        }
+        for text in ["s3://KEY:secret@bucket/a", "s3://KEY:sec/ret@bucket/a"] {
+            let message = ObjectLocation::open(text).unwrap_err().to_string();
+            assert!(message.starts_with("\"s3://…@bucket/a\" is not"), "{message}");
         }
         assert_eq!(local_path("file:///a/b"), Some(PathBuf::from("/a/b")));
     }
