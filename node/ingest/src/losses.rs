@@ -1,10 +1,10 @@
 //! Finds out whether Kafka has lost records of a partition: whether it has deleted some before they
-//! were read, or has truncated the partition behind a reader.
+//! were read, has truncated the partition behind a reader, or has replaced the whole topic.
 //!
 //! A reader that finds a loss stops its source. Resuming the source accepts the loss, which the
 //! registry then stores (`registry::source::positions`).
 
-use crate::topic::{SourceTopic, SourceTopicError, TopicRecord};
+use crate::topic::{SourceTopic, SourceTopicError, TopicDescription, TopicRecord};
 use futures::future::try_join_all;
 use proto::id::SourcePartition;
 use raft::placement::source::{ReadMark, SourceState};
@@ -32,18 +32,23 @@ pub async fn find_losses(
     source: &Source,
     state: &SourceState,
 ) -> Result<Option<FoundLosses>, SourceTopicError> {
-    let identity = topic.describe().await?.identity;
+    let TopicDescription { identity, partitions } = topic.describe().await?;
     let mut checks = Vec::new();
     for (&partition, checkpoint) in &state.checkpoints {
-        if checkpoint.topic != identity {
+        if checkpoint.topic.name != identity.name || partition.0 >= partitions {
             continue;
         }
         let accepted = source.losses(&identity.id, partition);
+        let is_replaced = checkpoint.topic.id != identity.id;
         checks.push(async move {
-            let offsets = topic.offsets(partition).await?;
-            let log = PartitionLog { topic, partition, offsets, accepted: &accepted };
-            let mark = checkpoint.read_mark.filter(|mark| has_survived(mark, &accepted));
-            let loss = log.find_loss(checkpoint.next_offset, mark).await?;
+            let loss = if is_replaced {
+                (!accepted.follows_deleted_topic).then_some(RecordLoss::DeletedTopic)
+            } else {
+                let offsets = topic.offsets(partition).await?;
+                let log = PartitionLog { topic, partition, offsets, accepted: &accepted };
+                let mark = checkpoint.read_mark.filter(|mark| has_survived(mark, &accepted));
+                log.find_loss(checkpoint.next_offset, mark).await?
+            };
             let written_millis = checkpoint.read_mark.and_then(|mark| mark.written_millis);
             let since_millis = written_millis.or(source.topic_since_millis).unwrap_or(0);
             Ok::<_, SourceTopicError>(loss.map(|loss| (partition, loss, since_millis)))
@@ -75,6 +80,10 @@ pub fn describe_loss(partition: SourcePartition, loss: RecordLoss) -> String {
             "{LOSS_REASON} of partition {partition}: it truncated the partition at offset {}, and \
              Atoll may not have read all that followed",
             kafka_offset(at)
+        ),
+        RecordLoss::DeletedTopic => format!(
+            "{LOSS_REASON} of partition {partition}: the topic was deleted and created again, and \
+             Atoll may not have read all of the old one"
         ),
     }
 }

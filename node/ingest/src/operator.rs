@@ -6,7 +6,9 @@ use super::{
     batch::RecordResult,
     connector::{SourceConnector, dead_letter_topic},
     losses::{FoundLosses, LOSS_REASON, find_losses},
-    progress::{PartitionProblem, REPORTED_REFUSALS, SourceProgressTable, SourceReport},
+    progress::{
+        PartitionProblem, REPORTED_REFUSALS, SourceProgress, SourceProgressTable, SourceReport,
+    },
     sample::read_sample,
 };
 use crate::{record::RecordExplanation, topic::TopicRecord};
@@ -257,7 +259,13 @@ impl SourceOperator {
     /// How far this node has read its sources.
     pub fn local_reports(&self) -> BTreeMap<SourceId, SourceReport> {
         let now = self.connector.clock.now().wall_millis();
-        self.table.sources().into_iter().map(|(id, progress)| (id, progress.report(now))).collect()
+        // A refusal is a copy of a dead letter, so it expires with the letter.
+        let retention_millis = self.connector.dead_letter_retention.0.as_millis() as u64;
+        let report = |(id, progress): (SourceId, Arc<SourceProgress>)| {
+            progress.forget_refusals(now.saturating_sub(retention_millis));
+            (id, progress.report(now))
+        };
+        self.table.sources().into_iter().map(report).collect()
     }
 }
 

@@ -12,7 +12,7 @@ use proto::{
     id::{RowSetId, SourceId, SourcePartition},
     time::EventTime,
 };
-use raft::placement::source::{CheckpointUpdate, ReadMark, SourceCheckpoint};
+use raft::placement::source::{CheckpointUpdate, ReadMark, SourceCheckpoint, TopicIdentity};
 use registry::source::positions::kafka_offset;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -76,6 +76,8 @@ impl SourceProgressTable {
 #[derive(Debug, Default)]
 pub struct SourceProgress {
     partitions: Mutex<BTreeMap<SourcePartition, PartitionProgress>>,
+    /// For each partition, the topic that this node had read to its end when another one replaced it.
+    finished_topics: Mutex<BTreeMap<SourcePartition, TopicIdentity>>,
     counts: Mutex<BTreeMap<RecordResult, u64>>,
     rate: Mutex<RecordRate>,
     /// Why the source as a whole cannot be read.
@@ -134,6 +136,8 @@ struct PartitionProgress {
     is_saved: bool,
     /// The end of the partition, as last seen.
     end_offset: Option<u64>,
+    /// An earlier end, after which the topic still existed. `end_offset` may be that of its successor.
+    confirmed_end: Option<u64>,
     /// Whether the reader has reached the end, and no record since.
     is_at_end: bool,
     /// The end that was first seen after the reader reached it. If the end is later now, the reader
@@ -248,6 +252,18 @@ impl SourceProgress {
         known_partitions: impl Fn(SourcePartition) -> u32,
     ) {
         let mut partitions = self.partitions.lock();
+        for (partition, assignment) in assignments {
+            if let Some(old) = partitions.get(partition)
+                && old.assignment.topic != assignment.topic
+            {
+                let mut finished = self.finished_topics.lock();
+                if old.has_reached_confirmed_end() {
+                    finished.insert(*partition, old.assignment.topic.clone());
+                } else {
+                    finished.remove(partition);
+                }
+            }
+        }
         partitions
             .retain(|partition, progress| assignments.get(partition) == Some(&progress.assignment));
         for (partition, assignment) in assignments {
@@ -258,6 +274,7 @@ impl SourceProgress {
                 read_mark: None,
                 is_saved: true,
                 end_offset: None,
+                confirmed_end: None,
                 is_at_end: false,
                 reached_end: None,
                 writes_since_millis: None,
@@ -269,6 +286,11 @@ impl SourceProgress {
             });
             progress.topic_partitions = topic_partitions;
         }
+    }
+
+    /// Whether this node had written all records that it knew of when the topic was replaced.
+    pub fn has_finished(&self, partition: SourcePartition, topic: &TopicIdentity) -> bool {
+        self.finished_topics.lock().get(&partition) == Some(topic)
     }
 
     /// Changes the state of a partition, unless it belongs to another reader by now.
@@ -411,6 +433,11 @@ impl SourceProgress {
         refusals.push(refusal);
     }
 
+    /// Forgets the refusals before a time. Their messages quote values, which may have been erased.
+    pub fn forget_refusals(&self, before_millis: u64) {
+        self.refusals.lock().retain(|refusal| refusal.refused_at_millis >= before_millis);
+    }
+
     /// Records that no reader follows the partitions. The next end that is seen may include records
     /// that arrived during the pause, so it must not count as reached.
     pub fn pause(&self) {
@@ -446,6 +473,13 @@ impl SourceProgress {
         });
         progress.behind_since_millis =
             if is_behind { progress.behind_since_millis.or(Some(now_millis)) } else { None };
+    }
+
+    /// Records that the topic has not been replaced since its ends were last seen.
+    pub fn confirm_ends(&self) {
+        for progress in self.partitions.lock().values_mut() {
+            progress.confirmed_end = progress.end_offset;
+        }
     }
 
     /// Records the ends that partitions had at a time, or later. An open transaction hides the true end, and holds
@@ -575,6 +609,11 @@ impl SourceProgress {
 }
 
 impl PartitionProgress {
+    fn has_reached_confirmed_end(&self) -> bool {
+        let next_offset = self.next_offset.map(kafka_offset);
+        self.confirmed_end.map_or(self.is_at_end, |end| next_offset >= Some(end))
+    }
+
     fn lag_records(&self) -> Option<u64> {
         let uncommitted =
             self.open_transaction.map_or(0, |open| open.high_watermark - open.first_offset);
@@ -681,5 +720,21 @@ mod tests {
         progress.pause();
         progress.set_end_offset(PARTITION, Some(9), Some(9), 17_000);
         assert_eq!(lag(18_000), (Some(1), 1.0));
+    }
+
+    #[test]
+    fn refusals_are_forgotten_when_they_expire() {
+        let progress = SourceProgress::default();
+        for refused_at_millis in [10, 20] {
+            let record = PartitionProblem {
+                partition: SourcePartition(0),
+                offset: 0,
+                message: String::new(),
+            };
+            progress.report_refusal(RefusedRecord { refused_at_millis, record });
+        }
+        progress.forget_refusals(20);
+        let refusals = progress.report(30).refusals;
+        assert_eq!(Vec::from_iter(refusals.iter().map(|refusal| refusal.refused_at_millis)), [20]);
     }
 }

@@ -106,6 +106,8 @@ pub struct PartitionReader {
     pub progress: Arc<SourceProgress>,
     pub partition: SourcePartition,
     pub assignment: PartitionAssignment,
+    /// Whether the previous topic of this name may have been deleted with unread records.
+    pub follows_unfinished_topic: bool,
     pub start: StartPosition,
     /// Whether an earlier reader may have written records after `start`.
     pub may_repeat_records: bool,

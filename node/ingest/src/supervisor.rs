@@ -200,10 +200,11 @@ impl SourceSupervisor {
                     tracing::warn!(
                         source = %self.plan.source.name,
                         topic = description.identity.name,
-                        "the topic was deleted and created again; it is read from its beginning"
+                        "the topic was deleted and created again"
                     );
                     return TopicCheck::Recreated;
                 }
+                self.progress.confirm_ends();
                 // The search reads the partitions, so their readers must have ended.
                 if self.readers.is_empty()
                     && let Err(error) = self.record_first_offsets(&description).await
@@ -366,6 +367,7 @@ impl SourceSupervisor {
             progress: Arc::clone(&self.progress),
             partition,
             assignment: assignment.clone(),
+            follows_unfinished_topic: self.has_unfinished_topic(partition, &assignment, state),
             start,
             may_repeat_records: written.is_none() && saved.is_some(),
             start_mark: mark.filter(|mark| has_survived(mark, &losses)),
@@ -376,6 +378,20 @@ impl SourceSupervisor {
         let task = self.tasks.spawn(async move { (partition, reader.run(stop_requests).await) });
         let running = RunningReader { assignment, stop, task, is_fenced: false };
         self.readers.insert(partition, running);
+    }
+
+    /// Whether the partition's checkpoint is from a deleted topic that may have had further records.
+    fn has_unfinished_topic(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        state: &SourceState,
+    ) -> bool {
+        state.checkpoints.get(&partition).is_some_and(|checkpoint| {
+            checkpoint.topic.name == assignment.topic.name
+                && checkpoint.topic.id != assignment.topic.id
+                && !self.progress.has_finished(partition, &checkpoint.topic)
+        })
     }
 
     async fn handle_end(&mut self, partition: SourcePartition, end: ReaderExit) {

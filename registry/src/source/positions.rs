@@ -37,6 +37,8 @@ pub struct PartitionLosses {
     pub deleted_before: u64,
     /// The first offset that each truncation has removed, the oldest truncation first.
     pub truncations: Vec<u64>,
+    /// A reader may begin although it has not finished the previous topic of this name.
+    pub follows_deleted_topic: bool,
 }
 
 /// Records of a partition that Kafka has lost.
@@ -47,6 +49,8 @@ pub enum RecordLoss {
     Deleted { before: u64 },
     /// The records from this position on were removed, and their offsets are used again.
     Truncated { at: u64 },
+    /// The previous topic of this name was deleted, possibly with unread records.
+    DeletedTopic,
 }
 
 /// A new fact about the topic of a source.
@@ -81,6 +85,7 @@ impl PartitionLosses {
     pub fn accept(&mut self, loss: RecordLoss) {
         match loss {
             RecordLoss::Deleted { before } => self.deleted_before = self.deleted_before.max(before),
+            RecordLoss::DeletedTopic => self.follows_deleted_topic = true,
             RecordLoss::Truncated { at } => {
                 if loss == self.truncation_at(kafka_offset(at)) {
                     self.truncations.push(kafka_offset(at));

@@ -73,7 +73,7 @@ impl PartitionReader {
         self.advance(position, &[]);
     }
 
-    /// If this fails, nothing is missing: the next reader starts at the beginning of the new topic.
+    /// If this fails, the supervisor will replace the reader by one of the new topic.
     pub(super) async fn check_same_topic(&self) -> Result<(), SourceTopicError> {
         if self.topic.describe().await?.identity != self.assignment.topic {
             return Err(SourceTopicError("the topic was deleted and created again".into()));
@@ -82,6 +82,12 @@ impl PartitionReader {
     }
 
     async fn open(&self, position: &mut ReadPosition) -> Result<(), FetchError> {
+        if self.follows_unfinished_topic
+            && !self.losses.follows_deleted_topic
+            && self.environment.catalogs.borrow().registry().has_safe_defaults()
+        {
+            return Err(FetchError::Loss(RecordLoss::DeletedTopic));
+        }
         let (wanted, latest) = match position.offset {
             StartPosition::Offset(next) => (u64::MAX, Some(next)),
             StartPosition::Beginning => (0, position.mark.map(|mark| mark.next_position)),

@@ -153,6 +153,33 @@ async fn source_stops_at_deleted_records_until_their_loss_is_accepted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_topic_stops_the_source_only_if_the_old_one_had_unread_records() {
+    let topics = new_topic();
+    publish(&topics, 0..2, NOW_MILLIS);
+    let quiet = start(&topics, "earliest").await;
+    topics.create("activity", 1);
+    sleep(LAST_MESSAGES).await;
+    publish(&topics, 2..4, NOW_MILLIS - 7);
+    sleep(LAST_MESSAGES).await;
+    assert_eq!(quiet.written_numbers(), [0, 1, 2, 3]);
+
+    quiet.operate(SourceCommand::Pause).await;
+    publish(&topics, 4..6, NOW_MILLIS);
+    sleep(LAST_MESSAGES).await;
+    topics.create("activity", 1);
+    publish(&topics, 6..8, NOW_MILLIS);
+    sleep(LAST_MESSAGES).await;
+    quiet.resume().await;
+    quiet.assert_stopped("the topic was deleted and created again");
+    assert_eq!(quiet.written_numbers(), [0, 1, 2, 3]);
+
+    let found = quiet.accept_losses().await;
+    assert_eq!(found.since_millis.cast_signed(), NOW_MILLIS - 7);
+    assert_eq!(quiet.written_numbers(), [0, 1, 2, 3, 6, 7]);
+    assert_eq!(quiet.state().pause, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_that_replace_truncated_ones_are_written_once() {
     for (kept, new_count) in [(0, 3), (4, 2), (4, 30), (9, 2)] {
         let topics = new_topic();
