@@ -363,6 +363,8 @@ impl FolderCopy {
         let present = self.target.list_with_sizes().await?;
         let mut missing = listing.clone();
         missing.retain(|path, size| is_selected(path) && present.get(path) != Some(size));
+        // A former leader finds the address after the switch. In the target, it would lead in a circle.
+        missing.remove(FORWARDING_ADDRESS);
         let max_bytes = u32::try_from(self.max_bytes).unwrap_or(u32::MAX);
         let memory = &Semaphore::new(max_bytes as usize);
         let copies = stream::iter(missing).map(|(path, size)| async move {
@@ -448,5 +450,13 @@ mod tests {
         copy.target.join(COMMIT).put("a later commit".into()).await.unwrap();
         copy.complete().await.unwrap();
         assert_eq!(copy.target.join(COMMIT).get().await.unwrap().unwrap(), "a later commit");
+    }
+
+    #[tokio::test]
+    async fn former_leader_does_not_copy_the_forwarding_address() {
+        let copy = new_copy().await;
+        copy.source.join(FORWARDING_ADDRESS).put("the target".into()).await.unwrap();
+        copy.complete().await.unwrap();
+        assert_eq!(copy.target.list().await.unwrap(), [COMMIT, DATA]);
     }
 }
