@@ -6,8 +6,8 @@ use proto::{codec::align16, entry, record};
 
 /// The memory that an index entry needs at most, in bytes.
 pub const INDEX_ROW_BYTES: u64 = index::ROW_BYTES_MAX;
-/// The fraction of the index memory above which the store refuses new keys.
-pub const INDEX_FULL_FRACTION: f64 = maintenance::MAX_INDEX_QUARTERS as f64 / 4.0;
+/// The fraction of the index memory above which builds and replacements stop. Other writes stop later.
+pub const INDEX_FULL_FRACTION: f64 = maintenance::GENERATION_INDEX_FRACTION;
 /// The store compacts a segment if a smaller fraction of its bytes is live.
 pub const COMPACTION_LIVE_FRACTION: f64 = maintenance::COMPACTION_LIVE_FRACTION;
 /// The fraction of the disk that the store keeps free.

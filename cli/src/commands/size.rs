@@ -264,7 +264,7 @@ mod tests {
                 .unwrap();
         let text = format_requirements(&needs);
         let index = text.lines().find(|line| line.contains("memory for the index"));
-        assert!(index.unwrap().contains("33.5 GiB"), "{text}");
+        assert!(index.unwrap().contains("35.9 GiB"), "{text}");
         assert!(needs.iter().all(|need| !need.source.is_empty()));
         assert_eq!(round_amount(Amount::Cores(0.901)), 1.0);
     }

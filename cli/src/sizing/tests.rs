@@ -44,7 +44,7 @@ fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
     let requirement = |name| amount(&needs, name);
     // A billion replicas of rows: 18 bytes of index each, and rows of 48 + 16 + 200 bytes, padded
     // to 272. On disk, the header is 20 bytes shorter, and the hint adds 17.
-    check_about(requirement("index_memory"), 1e9 * 18.0 / 0.75);
+    check_about(requirement("index_memory"), 1e9 * 18.0 / 0.7);
     check_about(requirement("row_cache"), 1e9 * 272.0 * 0.2);
     check_about(requirement("rows_disk"), 1e9 * 261.0 / 0.8);
     check_about(requirement("log_disk"), 50e3 * 2.0 * 352.0 * 600.0);
@@ -74,7 +74,7 @@ fn every_node_needs_room_for_all_items() {
         |item_rows| estimate_requirements(&SizingInput { item_rows, ..load() }, &machine);
     let [without, with] = [0.0, 10e6].map(|item_rows| estimate(item_rows).unwrap());
     let added = |name| amount(&with, name) - amount(&without, name);
-    check_about(added("node_memory"), 10e6 * (24.0 + 272.0));
+    check_about(added("node_memory"), 10e6 * (18.0 / 0.7 + 272.0));
     check_about(added("node_disk"), 10e6 * 261.0 / 0.8);
     assert!(estimate(100e6).unwrap_err().to_string().contains("GiB of memory"));
 }
@@ -87,7 +87,7 @@ fn event_counts_once_for_its_stream_and_once_for_each_view() {
     let added = |name| amount(&both, name) - amount(&rows, name);
     // 100 million replicas of keys, each with two rows that have 64 bytes besides their values.
     // A build doubles them. The stream takes 100 bytes for an event, which is 9 MB per second.
-    check_about(added("index_memory"), 4e8 * 18.0 / 0.75);
+    check_about(added("index_memory"), 4e8 * 18.0 / 0.7);
     check_about(added("rows_disk"), (2e8 * 1_328.0 + 9e6 * 2.0 * 300.0) / 0.8);
     check_about(added("log_disk"), 90e3 * 2.0 * (100.0 + 4.0 * 816.0) * 600.0);
     check_about(added("node_network"), 90e3 * (100.0 + 4.0 * 816.0) + 30e3 * 4.0 * 100.0);

@@ -9,10 +9,10 @@ pub(crate) const DISK_RESERVE_FRACTION: f64 = 0.05;
 /// The reserve is at least this many segments.
 const RESERVE_SEGMENTS: u64 = 4;
 /// New keys are accepted while the index uses at most this many quarters of its memory.
-pub(crate) const MAX_INDEX_QUARTERS: u64 = 3;
+const MAX_INDEX_QUARTERS: u64 = 3;
 /// A build or a replacement must leave live writes some of the index and the disk, so it stops at this
 /// share of the index memory, and at this multiple of the disk's reserve.
-const GENERATION_INDEX_FRACTION: f64 = 0.7;
+pub(crate) const GENERATION_INDEX_FRACTION: f64 = 0.7;
 const GENERATION_RESERVE_FACTOR: f64 = 1.25;
 
 /// How close the index is to refusing new keys.

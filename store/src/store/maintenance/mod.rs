@@ -12,7 +12,7 @@ mod sweep;
 pub(crate) use base_segment::{BaseSegmentWriter, PublishedSegment, RelocatedRow};
 pub(crate) use compact::COMPACTION_LIVE_FRACTION;
 pub use compact::CompactionOutcome;
-pub(crate) use limits::{DISK_RESERVE_FRACTION, MAX_INDEX_QUARTERS};
+pub(crate) use limits::{DISK_RESERVE_FRACTION, GENERATION_INDEX_FRACTION};
 
 pub(crate) use hints::base_group_rows;
 pub use limits::IndexSpace;
