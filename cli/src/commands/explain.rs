@@ -59,7 +59,8 @@ pub async fn run(context: &CommandContext, arguments: ExplainArguments) -> anyho
         ..Default::default()
     };
     let response = context.gateways.explain(request, COMMAND_DEADLINE).await?;
-    context.output.print_result(|| format_explanation(&response), || to_json(&response))?;
+    let text = || format_explanation(&response, schema.view.has_totals());
+    context.output.print_result(text, || to_json(&response))?;
     if response.replicas.iter().all(|replica| !replica.error.is_empty()) {
         bail!("no replica could read the row; `atoll status` shows which nodes are reachable");
     }
@@ -82,7 +83,7 @@ fn group_replicas(replicas: &[ExplainedReplica]) -> Vec<(&ExplainedReplica, Vec<
     groups
 }
 
-fn format_explanation(response: &ExplainResponse) -> String {
+fn format_explanation(response: &ExplainResponse, has_totals: bool) -> String {
     let groups = group_replicas(&response.replicas);
     let mut parts = vec![format!("{} in shard {}", response.view, response.shard)];
     if let Some(served_from) = response.served_from_us {
@@ -105,12 +106,12 @@ fn format_explanation(response: &ExplainResponse) -> String {
         );
     }
     for (replica, nodes) in groups {
-        parts.push(format!("{}: {}", nodes.join(", "), format_replica(replica)));
+        parts.push(format!("{}: {}", nodes.join(", "), format_replica(replica, has_totals)));
     }
     parts.join("\n\n")
 }
 
-fn format_replica(replica: &ExplainedReplica) -> String {
+fn format_replica(replica: &ExplainedReplica, has_totals: bool) -> String {
     if !replica.error.is_empty() {
         return replica.error.clone();
     }
@@ -125,7 +126,8 @@ fn format_replica(replica: &ExplainedReplica) -> String {
     if replica.cells.is_empty() {
         return deletion.unwrap_or_else(|| "no such row".into());
     }
-    let header = ["feature", "value", "event time", "write time", "region", "status"];
+    let time = if has_totals { "last update" } else { "event time" };
+    let header = ["feature", "value", time, "write time", "region", "status"];
     let rows = replica.cells.iter().map(format_row);
     let table = format_table(header, rows);
     match deletion {
@@ -242,9 +244,11 @@ mod tests {
             ],
             ..Default::default()
         };
-        let text = format_explanation(&response);
+        let text = format_explanation(&response, false);
         assert!(text.contains("eu-1, us-1:") && text.contains("PRESENT"), "{text}");
         assert!(!text.contains("differ"), "{text}");
+        let of_totals = format_explanation(&response, true);
+        assert!(text.contains("event time") && !of_totals.contains("event time"), "{of_totals}");
 
         response.replicas.push(replica("ap-1", "null", noon - 1, "OUTSIDE_MAX_AGE"));
         response.replicas.push(ExplainedReplica {
@@ -252,7 +256,7 @@ mod tests {
             error: "it does not answer".into(),
             ..Default::default()
         });
-        let text = format_explanation(&response);
+        let text = format_explanation(&response, false);
         assert!(text.contains("The replicas differ"), "{text}");
         assert!(text.contains("OUTSIDE_MAX_AGE") && text.contains("ap-2: it does not answer"));
         let json = to_json(&response);

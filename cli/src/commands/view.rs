@@ -102,8 +102,7 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
     let (response, text) = match arguments.command {
         ViewCommand::Stats(NamedView { view, project, .. }) => {
             let request = ViewStatsRequest { project, view, ..Default::default() };
-            let stats = context.gateways.view_stats(request, COMMAND_DEADLINE).await?;
-            return Ok(context.output.print_response(&stats, format_stats)?);
+            return print_stats(context, request).await;
         }
         ViewCommand::Sample { named: NamedView { view, project, .. }, rows } => {
             let request =
@@ -142,6 +141,13 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
     Ok(context.output.print_response(&response, |_| text.clone())?)
 }
 
+async fn print_stats(context: &CommandContext, request: ViewStatsRequest) -> anyhow::Result<()> {
+    let ViewStatsRequest { view: name, project, .. } = request.clone();
+    let stats = context.gateways.view_stats(request, COMMAND_DEADLINE).await?;
+    let view = definition::load_view_or_stream(&context.gateways, &project, &name).await?.view;
+    Ok(context.output.print_response(&stats, |stats| format_stats(stats, view.has_totals()))?)
+}
+
 async fn undo(context: &CommandContext, request: UndoReplacementRequest) -> anyhow::Result<()> {
     let UndoReplacementRequest { view: name, project, .. } = request.clone();
     let view = definition::load_view_or_stream(&context.gateways, &project, &name).await?.view;
@@ -154,7 +160,7 @@ async fn undo(context: &CommandContext, request: UndoReplacementRequest) -> anyh
     } else {
         view.is_stream
     };
-    let has_builds = view.events.is_some() || view.stream.is_some();
+    let has_builds = view.is_stream || view.has_totals();
     let text = if is_load {
         let kind = if view.is_stream { "stream" } else { "view" };
         format!(
@@ -186,7 +192,8 @@ async fn undo(context: &CommandContext, request: UndoReplacementRequest) -> anyh
     Ok(())
 }
 
-fn format_stats(stats: &ViewStatsResponse) -> String {
+fn format_stats(stats: &ViewStatsResponse, has_totals: bool) -> String {
+    let label = if has_totals { "last update of the totals" } else { "newest event time" };
     let newest = stats.newest_event_time_us.map_or_else(|| "none".into(), format_micros);
     let freshness = match stats.is_fresh {
         Some(true) => ", within its freshness",
@@ -204,7 +211,7 @@ fn format_stats(stats: &ViewStatsResponse) -> String {
     };
     let header = ["feature", "type", "nulls", "min", "25 %", "median", "75 %", "max"];
     let mut text = format!(
-        "view {}: {}, {}\nnewest event time: {newest}{freshness}\nlast write: {}\nlast hour: {} \
+        "view {}: {}, {}\n{label}: {newest}{freshness}\nlast write: {}\nlast hour: {} \
          written, {}\n\nfrom a sample of {}:\n{}",
         stats.view,
         counted(stats.rows, "row"),

@@ -152,6 +152,12 @@ fn check_inspection(cluster: &MultiRegionCluster) {
     let sample = run(&["view", "sample", "engagement"]);
     assert!(!sample.is_empty() && sample.iter().all(|row| row["views_30d"] == 72), "{sample:?}");
 
+    for command in [&["view", "stats", "engagement"][..], &["explain", "--view=engagement", "id=7"]]
+    {
+        let (_, text) = cluster.run(2, &[command, &["--project=lab"]].concat());
+        assert!(text.contains("last update") && !text.contains("event time"), "{text}");
+    }
+
     let explained = &run(&["explain", "--view=engagement", "id=7"])[0];
     let cells = explained["replicas"][0]["cells"].as_array().unwrap().iter();
     let clicks = cells.filter(|cell| cell["feature"] == "clicks_1h");

@@ -65,6 +65,11 @@ pub struct ClientEvents {
 }
 
 impl ClientView {
+    /// Whether it is an aggregate view. Its rows are dated by their last update, and not by an event.
+    pub const fn has_totals(&self) -> bool {
+        !self.is_stream && (self.events.is_some() || self.stream.is_some())
+    }
+
     /// The columns of a write, besides the join keys and the event time.
     pub fn written_columns(&self) -> &[ClientFeature] {
         self.events.as_ref().map_or(&self.features, |events| &events.fields)
