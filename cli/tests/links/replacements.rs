@@ -121,6 +121,13 @@ fn no_lookup_mixes_two_nights_and_undo_brings_the_old_one_back() {
         let complete = json!({ "project": "lab", "target": "state@1#3" });
         let (_, refusal) = cluster.post(0, "/v1/admin/CompleteReplacement", &complete);
         assert!(refusal.to_string().contains("c may not have all new rows"), "{refusal}");
+        wait_for("the warning of a node that the load does not call", || {
+            let status = cluster.region(0)[1].run_json(&["status"]).ok()?;
+            let warnings = status[0]["warnings"].to_string();
+            warnings
+                .contains("a load or build of view lab/state@1 waits until region")
+                .then_some(())
+        });
         assert_eq!((load.exit_status(), look_up_night(ports[0])), (None, 0));
         relay.set_cut(false);
         wait_for_success(&cluster, load);

@@ -40,6 +40,7 @@ pub struct LagHandler {
     pub node: Arc<Node>,
     pub members: Members,
     pub lag_collector: LagCollector,
+    pub region_waits: staleness::RegionWaits,
 }
 
 impl AdminCallHandler<v1::LagRequest> for LagHandler {

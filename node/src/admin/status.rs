@@ -120,12 +120,13 @@ impl StatusHandler {
         let placement = self.node.region.placement();
         let identity = self.identity()?;
         let alive = self.members.present_members(&placement);
-        let (freshness, unvalidated, blocked_streams, moves, failed_workers) = tokio::join!(
+        let (freshness, unvalidated, blocked_streams, moves, failed_workers, region_waits) = tokio::join!(
             self.freshness.check_freshness(),
             self.find_unvalidated_replicas(&placement, &alive),
             self.lag.describe_blocked_streams(&placement, &alive),
             self.replica_moves(&placement),
-            self.node.describe_failed_workers(&alive)
+            self.node.describe_failed_workers(&alive),
+            self.lag.describe_region_waits()
         );
         let counts = ShardCounts::without_replicas(&placement, &alive, &unvalidated);
         Ok(v1::StatusResponse {
@@ -146,6 +147,7 @@ impl StatusHandler {
             warnings: [
                 self.warnings(&placement, unvalidated, blocked_streams),
                 failed_workers,
+                region_waits,
                 describe_late_history(&self.node),
                 self.describe_incomplete_data(),
                 self.upgrade.describe_open_upgrade(),

@@ -19,7 +19,11 @@ use crate::{
             object_store::{ObjectStoreHandler, ProbeStore},
             sharing::{AccessTable, SharingHandler},
         },
-        lag::{LagHandler, collector::LagCollector, staleness::ReportStalenessWithout},
+        lag::{
+            LagHandler,
+            collector::LagCollector,
+            staleness::{ReportRegionWaits, ReportStalenessWithout},
+        },
         members::Members,
         monitoring::{
             activity::{ActivityHandler, ReportActivity, ReportLoad},
@@ -138,6 +142,7 @@ pub(super) fn start(
         node: Arc::clone(node),
         members: members.clone(),
         lag_collector: shared.lag_collector.clone(),
+        region_waits: Default::default(),
     });
     let view_stats = Arc::new(ViewStatsHandler {
         node: Arc::clone(node),
@@ -384,6 +389,7 @@ fn answer_other_nodes(peers: &Dispatcher, handlers: &CallHandlers) {
     peers.register::<ProbeStore>(Arc::clone(&handlers.object_store));
     peers.register::<AccessTable>(Arc::clone(&handlers.sharing));
     peers.register::<ReportStalenessWithout>(Arc::clone(&handlers.lag));
+    peers.register::<ReportRegionWaits>(Arc::clone(&handlers.lag));
     peers.register::<ReportActivity>(Arc::clone(&handlers.activity));
     peers.register::<ReportLoad>(Arc::clone(&handlers.activity));
     peers.register::<AddSummaries>(Arc::clone(&handlers.statistics));

@@ -5,14 +5,18 @@ use super::LagHandler;
 use async_trait::async_trait;
 use datapath::error::ApiError;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    id::{NodeId, RegionId},
+    id::{NodeId, RegionId, ViewId},
     reason::ErrorReason,
 };
 use registry::catalog::CatalogView;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
 /// How long one call waits for the other regions. Callers repeat it.
@@ -23,6 +27,46 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONTACTS: usize = 3;
 /// More than the staleness of a healthy secondary. Without that pause before a switch, only primaries could answer.
 const SECONDARY_PAUSE: Duration = Duration::from_millis(500);
+/// A wait that no caller has repeated during this time was given up, or has ended on another node.
+const WAIT_LEASE: Duration = Duration::from_secs(30);
+
+/// The views for which a call on this node has waited in vain, each with its warning.
+#[derive(Default)]
+pub struct RegionWaits(Mutex<BTreeMap<ViewId, (Instant, String)>>);
+
+impl RegionWaits {
+    fn record(&self, view: ViewId, warning: String) {
+        self.0.lock().insert(view, (Instant::now(), warning));
+    }
+
+    fn end(&self, view: ViewId) {
+        self.0.lock().remove(&view);
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut waits = self.0.lock();
+        waits.retain(|_, (recorded_at, _)| recorded_at.elapsed() < WAIT_LEASE);
+        waits.values().map(|(_, warning)| warning.clone()).collect()
+    }
+}
+
+/// Asks for the warnings of the callee's [`RegionWaits`].
+#[derive(Serialize, Deserialize)]
+pub struct ReportRegionWaits;
+
+impl Call for ReportRegionWaits {
+    const NUMBER: u8 = 99;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = Vec<String>;
+    type Encoding = Postcard;
+}
+
+#[async_trait]
+impl Handler<ReportRegionWaits> for LagHandler {
+    async fn call(&self, _: NodeId, _: ReportRegionWaits) -> Result<Vec<String>, PeerHandlerError> {
+        Ok(self.region_waits.warnings())
+    }
+}
 
 /// Asks for the largest staleness in the callee's region, against all regions except these. `None` means unknown.
 #[derive(Serialize, Deserialize)]
@@ -96,11 +140,19 @@ impl LagHandler {
                 stalenesses.next().flatten().is_none_or(|staleness| staleness > elapsed)
             });
             if late.is_empty() {
+                self.region_waits.end(view.definition.id);
                 return Ok(());
             }
             if elapsed > ARRIVAL_WAIT {
                 let names: Vec<_> =
                     late.iter().map(|region| region.settings.name.as_str()).collect();
+                let warning = format!(
+                    "a load or build of {} waits until region {} has all new rows; see `atoll lag` \
+                     there",
+                    catalog.registry().qualified_name(&view.definition),
+                    names.join(", ")
+                );
+                self.region_waits.record(view.definition.id, warning);
                 let message = format!(
                     "region {} may not have all new rows of {} yet; see `atoll lag` there",
                     names.join(", "),
@@ -109,6 +161,17 @@ impl LagHandler {
                 return Err(ApiError::new(ErrorReason::Deadline, message));
             }
         }
+    }
+
+    /// The warnings of `atoll status` about what waits for a region. Any node may have the caller.
+    pub(crate) async fn describe_region_waits(&self) -> Vec<String> {
+        if self.node.global.catalog().registry().regions.len() == 1 {
+            return Vec::new();
+        }
+        let own = || self.region_waits.warnings();
+        let reports = self.members.ask_live_nodes(&ReportRegionWaits, own).await;
+        let warnings: BTreeSet<String> = reports.into_values().flatten().collect();
+        warnings.into_iter().collect()
     }
 
     async fn fetch_staleness(&self, region: RegionId, ignored: &[String]) -> Option<Duration> {
@@ -135,5 +198,24 @@ impl LagHandler {
             .map(|origin| origin.staleness_us)
             .collect();
         micros?.into_iter().max().map(Duration::from_micros)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_is_reported_until_it_ends_or_is_no_longer_repeated() {
+        let waits = RegionWaits::default();
+        for (view, warning) in [(1, "ended"), (2, "given up"), (3, "repeated")] {
+            waits.record(ViewId(view), warning.into());
+        }
+        waits.end(ViewId(1));
+        sleep(WAIT_LEASE / 2).await;
+        assert_eq!(waits.warnings(), ["given up", "repeated"]);
+        waits.record(ViewId(3), "repeated".into());
+        sleep(WAIT_LEASE / 2).await;
+        assert_eq!(waits.warnings(), ["repeated"]);
     }
 }
