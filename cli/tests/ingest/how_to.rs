@@ -92,7 +92,11 @@ fn page_about_kafka_topics_is_right() {
         let status = run(&node, "atoll ingest status --output json");
         status.contains("\"state\":\"stopped\"").then_some(())
     });
+    let status = run(&node, "atoll status");
+    assert!(status.contains("! source shop/activity has stopped"), "{status}");
     let resumed = run(&node, &resume.replace("activity", "activity --skip-invalid"));
+    let status = run(&node, "atoll status");
+    assert!(!status.contains("has stopped"), "{status}");
     assert!(resumed.contains("activity"), "{resumed}");
     assert_eq!(topic.dead_letters("activity", 101).len(), 101);
     let operated = run(&node, operate);

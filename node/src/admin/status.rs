@@ -33,7 +33,7 @@ use proto::{
 };
 use raft::{
     group::RaftGroupStatus,
-    placement::{Placement, ShardConfig},
+    placement::{Placement, ShardConfig, source::SourcePause},
 };
 use replica_positions::{LogValidity, PositionCollector};
 use shard_counts::ShardCounts;
@@ -147,6 +147,7 @@ impl StatusHandler {
             warnings: [
                 self.warnings(&placement, unvalidated, blocked_streams),
                 failed_workers,
+                self.describe_stopped_sources(&placement),
                 region_waits,
                 describe_late_history(&self.node),
                 self.describe_incomplete_data(),
@@ -209,6 +210,26 @@ impl StatusHandler {
         }
         let positions = self.position_collector.collect(nodes_with_store(placement)).await;
         replica_moves::list_replica_moves(placement, &positions)
+    }
+
+    /// Names the sources of this region that have stopped. Their reasons can quote records, so they are left out.
+    fn describe_stopped_sources(&self, placement: &Placement) -> Vec<String> {
+        let catalog = self.node.global.catalog();
+        let registry = catalog.registry();
+        let stopped = registry.sources.values().filter(|source| {
+            let pause = placement.sources.get(&source.id).and_then(|state| state.pause.as_ref());
+            source.region == self.node.region.id()
+                && matches!(pause, Some(SourcePause::Refused { .. }))
+        });
+        let warnings = stopped.map(|source| {
+            let project = &registry.projects[&source.project];
+            format!(
+                "source {project}/{} has stopped, so its views get no new records; `atoll ingest \
+                 status --project {project}` says why, and how to resume it",
+                source.name
+            )
+        });
+        warnings.collect()
     }
 
     /// Names a restore that has not finished, and the views whose new windows are not filled yet.
