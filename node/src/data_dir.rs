@@ -10,6 +10,7 @@
 //! The id of the store is in `store/`, together with the rows.
 
 use migrate::format::StoredFormatError;
+use peer::security::OWN_SECRETS;
 use proto::{
     format::{ClusterFormat, FormatRange},
     id::{ClusterId, NodeId},
@@ -27,6 +28,7 @@ use std::{
 const FORMAT_FILE: &str = "format";
 
 const LOCK_FILE: &str = "LOCK";
+const NODE_FILE: &str = "node-id";
 /// The folder of files that only the node's user may read.
 const SECRETS: &str = "secrets";
 /// The file with the node's id that exists once the node was removed from its cluster.
@@ -103,7 +105,7 @@ impl DataDir {
         let format = read_or_write(&path.join(FORMAT_FILE), FormatRange::SUPPORTED.oldest.0)?;
         let checked = migrate::format::check_stored(ClusterFormat(format));
         checked.map_err(|reason| DataDirError::Format { path: path.to_owned(), reason })?;
-        let node = read_or_write(&path.join("node-id"), new_id)?;
+        let node = read_or_write(&path.join(NODE_FILE), new_id)?;
         Ok(Self { path: path.to_owned(), node, _lock: lock })
     }
 
@@ -160,6 +162,22 @@ impl DataDir {
             }
             Ok(()) | Err(_) => Ok(()),
         }
+    }
+
+    /// Deletes the node's key and certificate, and then its id. After a crash in between, the node
+    /// requests a new certificate for its old id.
+    pub fn forget_identity(&self) -> Result<(), DataDirError> {
+        let secrets = OWN_SECRETS.map(|name| self.join(SECRETS).join(name));
+        for path in secrets.into_iter().chain([self.join(NODE_FILE)]) {
+            let folder = path.parent().expect("files of a data directory have a folder");
+            match fs::remove_file(&path).and_then(|()| File::open(folder)?.sync_all()) {
+                Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                    return Err(DataDirError::Io { operation: "delete", path, source });
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Whether the node was removed from its cluster.

@@ -22,6 +22,7 @@ use crate::{
     membership::{
         clock_offsets::ClockOffsets,
         cluster_format, cluster_init, departures,
+        enrollment::GatewayRetirement,
         gossip::{self, liveness::Liveness, usage},
         node_registration,
         safe_stop::SafeStop,
@@ -241,6 +242,7 @@ async fn run(
         registration_failure,
         is_stopping: node.is_stopping.clone(),
         member,
+        retirement: GatewayRetirement::new(&node).map(Box::new),
         stop_within: node.settings.node.stop_within.0,
         safe_stop,
         stateful_set,

@@ -53,6 +53,9 @@ pub trait NodeStorage: SecretStore + Send + Sync {
 
     fn is_removed(&self) -> Result<bool, DataDirError>;
 
+    /// Deletes the node's key, certificate and id, so that its next start joins as a new node.
+    fn forget_identity(&self) -> Result<(), DataDirError>;
+
     /// The directory of the audit log, or `None` in the simulator.
     fn audit_log_directory(&self) -> Option<PathBuf>;
 
@@ -111,6 +114,10 @@ impl NodeStorage for DataDir {
 
     fn is_removed(&self) -> Result<bool, DataDirError> {
         Self::is_removed(self)
+    }
+
+    fn forget_identity(&self) -> Result<(), DataDirError> {
+        Self::forget_identity(self)
     }
 
     fn audit_log_directory(&self) -> Option<PathBuf> {

@@ -26,6 +26,8 @@ use std::{
 
 /// How long an expired token stays listed.
 const EXPIRED_TOKEN_RETENTION_MILLIS: u64 = 30 * 24 * 3_600_000;
+/// How long a gateway that has given up its id is refused: a day longer than a certificate lasts.
+const RETIREMENT_MILLIS: u64 = 31 * 24 * 3_600_000;
 
 /// The tokens and the certificate authority of a cluster. Tokens are shared, so that a comparison
 /// of pointers finds the differences between two copies.
@@ -38,6 +40,10 @@ pub struct AccessControl {
     /// The nodes that operators removed from any region. No node accepts them again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_nodes: BTreeSet<NodeId>,
+    /// The gateways that gave up their ids when they stopped, and when. They are refused like removed
+    /// nodes. An autoscaler adds many, so they are forgotten once their certificates have expired.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired_gateways: BTreeMap<NodeId, u64>,
     #[serde(default, skip_serializing_if = "AuthorityRotation::is_unused")]
     pub rotation: AuthorityRotation,
 }
@@ -358,6 +364,13 @@ impl AccessControl {
     pub(super) fn record_removal(&mut self, node: NodeId) -> Vec<String> {
         let is_new = self.removed_nodes.insert(node);
         is_new.then(|| format!("node {node} was removed")).into_iter().collect::<Vec<_>>()
+    }
+
+    pub(super) fn retire_gateway(&mut self, node: NodeId, at_millis: u64) -> Vec<String> {
+        let oldest_millis = at_millis.saturating_sub(RETIREMENT_MILLIS);
+        self.retired_gateways.retain(|_, retired_at_millis| *retired_at_millis >= oldest_millis);
+        self.retired_gateways.insert(node, at_millis);
+        vec![format!("gateway {node} gave up its certificate")]
     }
 
     fn remove_expired_tokens(&mut self, at_millis: u64) {

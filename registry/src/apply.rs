@@ -51,6 +51,7 @@ impl Registry {
             RegistryRequest::RecordRestoreProgress { .. }
                 | RegistryRequest::RecordBackup { .. }
                 | RegistryRequest::RecordTopicFact { .. }
+                | RegistryRequest::RetireGateway { .. }
                 | RegistryRequest::ChangeModel { change: ModelChange::RecordSkewReport { .. } }
                 | RegistryRequest::ChangeBuild {
                     change: BuildChange::FinishSlices { .. } | BuildChange::ReportProblem { .. },
@@ -242,6 +243,9 @@ impl Registry {
                 rules.execute_migration(self, request, at_millis)
             }
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
+            RegistryRequest::RetireGateway { node } => {
+                Ok(self.access.retire_gateway(node, at_millis))
+            }
             RegistryRequest::UseJoinToken { id, node } => {
                 self.access.use_join_token(id, node, at_millis)
             }

@@ -145,6 +145,11 @@ pub enum RegistryRequest {
     RecordNodeRemoval {
         node: NodeId,
     },
+    /// Records that a gateway has left and given up its id, so that all regions refuse its
+    /// certificate. Since version 14.
+    RetireGateway {
+        node: NodeId,
+    },
     /// Starts an operation on a region for an operator. Since version 4.
     StartRegionOperation {
         region: RegionId,
@@ -312,6 +317,7 @@ impl RegistryRequest {
             | Self::RevokeToken { .. }
             | Self::UseJoinToken { .. }
             | Self::RecordNodeRemoval { .. }
+            | Self::RetireGateway { .. }
             | Self::StartRegionOperation { .. }
             | Self::CompleteRegionOperation { .. }
             | Self::RecordFinalArchive { .. }
@@ -380,6 +386,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 ClusterFormat::SAFE_DEFAULTS
             }
             RegistryRequest::RecordTopicFact { .. }
+            | RegistryRequest::RetireGateway { .. }
             | RegistryRequest::RecordFinalArchive { .. } => ClusterFormat::SAFE_DEFAULTS,
             RegistryRequest::ChangeBuild {
                 change: BuildChange::Suspend { .. } | BuildChange::Resume,

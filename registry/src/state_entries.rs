@@ -20,7 +20,10 @@ use proto::{
     },
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 const HEAD: &str = "head";
 
@@ -41,6 +44,8 @@ struct RegistryHeader {
     restore_progress: Option<Arc<RestoreProgress>>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed_nodes: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    retired_gateways: BTreeMap<NodeId, u64>,
     #[serde(default, skip_serializing_if = "ClusterFormat::is_unnamed")]
     format: ClusterFormat,
     #[serde(default, skip_serializing_if = "AuthorityRotation::is_unused")]
@@ -78,6 +83,7 @@ impl StateMachine for Registry {
                 authority: next.access.authority.clone(),
                 restore_progress: next.restore_progress.clone(),
                 removed_nodes: next.access.removed_nodes.clone(),
+                retired_gateways: next.access.retired_gateways.clone(),
                 format: next.format,
                 last_backups: next.last_backups,
                 is_copy: next.is_copy,
@@ -206,6 +212,7 @@ impl StateMachine for Registry {
             access: AccessControl {
                 authority: head.authority,
                 removed_nodes: head.removed_nodes,
+                retired_gateways: head.retired_gateways,
                 rotation: head.rotation,
                 tokens: decode_family(entries, "token", |id| Some(TokenId(id)))?,
             },

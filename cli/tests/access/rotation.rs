@@ -139,6 +139,54 @@ fn rotation_drops_a_silent_gateway_which_joins_again_when_it_returns() {
 }
 
 #[test]
+fn gateway_that_can_join_again_gives_up_its_certificate_when_it_stops() {
+    let mut nodes = SecuredTestNodes::new();
+    nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
+    let admin = nodes.init_cluster(0);
+    let token = create_reusable_token(&nodes, &admin, &["eu", "--gateways-only"]);
+    let token_of_other_region = create_reusable_token(&nodes, &admin, &["us"]);
+    let seeds = [nodes[0].peer_address()];
+    let options = SecuredNodeOptions { seeds: &seeds, token: Some(&token), ..Default::default() };
+    let gateway = nodes.add_node_with("front", &options, |node| {
+        node.configure("node.roles = ['gateway']");
+    });
+    let data_dir = nodes[gateway].data_dir.clone();
+    let files =
+        ["node-id", "secrets/identity.json", "secrets/node.key"].map(|name| data_dir.join(name));
+    let read_files = || files.each_ref().map(|file| std::fs::read_to_string(file).ok());
+    // Returns the files as they were while the gateway ran.
+    let serve_and_stop = |nodes: &mut SecuredTestNodes| {
+        wait_for("the certificate", || files[1].exists().then_some(()));
+        wait_for("the gateway to be ready", || nodes.get(gateway, "/readyz", &admin));
+        wait_for("the gateway to be listed", || {
+            let members = nodes.atoll(gateway, 0, &admin, &["node", "list"]);
+            members.stdout.contains("front").then_some(())
+        });
+        let contents = read_files();
+        assert!(nodes[gateway].stop(DEADLINE).unwrap().success());
+        contents
+    };
+    let first = serve_and_stop(&mut nodes);
+    assert_eq!(read_files(), [None, None, None], "{}", nodes[gateway].read_log());
+
+    // The next start has another id. It keeps that id, because its new token would not admit it.
+    nodes[gateway].start().unwrap();
+    wait_for("the certificate", || files[1].exists().then_some(()));
+    nodes[gateway].write_file("join", &token_of_other_region);
+    let second = serve_and_stop(&mut nodes);
+    assert_ne!(second[0], first[0]);
+    assert_eq!(read_files(), second);
+
+    // A copy of the first certificate is refused.
+    for (file, content) in files.iter().zip(first) {
+        std::fs::write(file, content.unwrap()).unwrap();
+    }
+    nodes[gateway].start().unwrap();
+    let (_, log) = nodes.wait_for_exit(gateway);
+    assert!(log.contains("was removed from its cluster"), "{log}");
+}
+
+#[test]
 fn rotation_locks_out_a_copy_of_a_disk_that_has_its_join_token() {
     let mut nodes = SecuredTestNodes::new();
     nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });

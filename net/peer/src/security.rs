@@ -29,8 +29,8 @@ pub use join_token::{JoinToken, JoinTokenError};
 pub use link_tls::LinkTlsConfig;
 pub use net::tls::CredentialsError;
 pub use node_identity::{
-    AUTHORITY, CertificateRequest, NodeCredentials, NodeIdentity, NodeKey, SecretStore,
-    public_key_bytes,
+    AUTHORITY, CertificateRequest, NodeCredentials, NodeIdentity, NodeKey, OWN_SECRETS,
+    SecretStore, public_key_bytes,
 };
 pub use peer_tls::{AcceptedPeerConnection, PeerProof, PeerSecurity};
 pub use previous_certificate::PreviousCertificate;

@@ -8,9 +8,11 @@
 mod client;
 mod decommissioned_regions;
 mod renewal;
+mod retirement;
 mod rotation;
 
 pub use client::{certificate_request, load_credentials, request_credentials, run_reenrollment};
+pub use retirement::GatewayRetirement;
 
 use crate::{start_error::NodeRemovedError, storage::NodeStorage};
 use anyhow::{Context as _, bail, ensure};
@@ -317,8 +319,10 @@ impl CertificateIssuer {
     }
 
     fn has_removal_record(&self, node: NodeId) -> bool {
+        let registry = self.global.latest();
         self.regional.latest().removed_nodes.contains(&node)
-            || self.global.latest().access.removed_nodes.contains(&node)
+            || registry.access.removed_nodes.contains(&node)
+            || registry.access.retired_gateways.contains_key(&node)
     }
 
     /// Checks the join token of a node, and binds one that is not reusable to that node in the registry.

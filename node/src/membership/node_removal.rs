@@ -38,7 +38,8 @@ impl RemovalEnforcer {
                 has_no_vote(**node, voters.map(|voters| voters.into_keys().collect()))
             });
             let only_in_region: Vec<NodeId> = only_in_region.copied().collect();
-            for node in in_registry.iter().chain(&only_in_region) {
+            let retired = registry.access.retired_gateways.keys();
+            for node in in_registry.iter().chain(&only_in_region).chain(retired) {
                 self.removed_nodes.insert(*node);
             }
             if let Some(node) = only_in_region.first()

@@ -2,7 +2,7 @@
 
 use crate::{
     kubernetes::stateful_set::StatefulSet,
-    membership::{departures, safe_stop::SafeStop},
+    membership::{departures, enrollment::GatewayRetirement, safe_stop::SafeStop},
     start_error::NodeRemovedError,
     storage::NodeStorage,
 };
@@ -58,6 +58,7 @@ pub struct RunningNode {
     pub(crate) is_stopping: watch::Sender<bool>,
     /// The node as it has registered.
     pub(crate) member: RegisteredNode,
+    pub(crate) retirement: Option<Box<GatewayRetirement>>,
     pub(crate) stop_within: Duration,
     pub(crate) safe_stop: SafeStop,
     pub(crate) stateful_set: Option<StatefulSet>,
@@ -200,11 +201,17 @@ impl RunningNode {
         self.workers.stop_servers().await;
         self.archive_lookups().await;
         self.workers.stop().await;
+        let mut is_retiring = false;
         if self.member.is_stateless() && *self.is_stopping.borrow() {
             // If this fails, the region's leader drops the gateway after a while.
             let command = departures::deregistration(&self.member);
             if let Err(error) = departures::propose(&self.groups.regional, &command).await {
                 tracing::info!(%error, "this gateway could not leave its region");
+            } else if let Some(retirement) = &self.retirement {
+                is_retiring = true;
+                if let Err(error) = retirement.run(&self.groups.global, &*self.storage).await {
+                    tracing::warn!(id = %self.member.node, %error, "the certificate of this gateway may still be valid");
+                }
             }
         }
         let (reply, stopped) = oneshot::channel();
@@ -218,8 +225,9 @@ impl RunningNode {
         let _ = timeout(STOP_TIMEOUT, shards_end.wait_for(Option::is_some)).await;
         self.groups.regional.stop().await;
         self.groups.global.stop().await;
-        // No task can write a secret any more.
+        // No task can write a secret any more. A gateway that retires may hear that its old id is refused.
         if self.removed_nodes.contains(self.member.node)
+            && !is_retiring
             && let Err(error) = self.storage.record_removal()
         {
             tracing::error!(%error, "this node was removed but could not delete its secrets; delete its data directory");

@@ -8,6 +8,7 @@ use crate::{
     },
 };
 use proto::{
+    format::ClusterFormat,
     id::{NodeId, TokenId},
     state_machine::{StateMachine as _, VersionedCommand as _},
 };
@@ -136,6 +137,22 @@ fn tokens_are_stored_and_removed_as_state_entries() {
     expect_success(&mut registry, revoke);
     let changes = before.changes_to(&registry);
     assert!(changes.iter().any(|(key, value)| key.starts_with("token/") && value.is_none()));
+}
+
+#[test]
+fn retired_gateway_is_stored_until_its_certificate_has_expired() {
+    let mut registry = secured_registry();
+    let history = registry.history.clone();
+    for (node, day) in [(1, 0), (2, 2), (3, 32)] {
+        let mut retirement = command(RegistryRequest::RetireGateway { node: NodeId(node) });
+        retirement.at_millis = NOW + day * 86_400_000;
+        assert_eq!(retirement.required_format(), ClusterFormat::SAFE_DEFAULTS);
+        registry.apply(retirement);
+    }
+    let retired: Vec<_> = registry.access.retired_gateways.keys().copied().collect();
+    assert_eq!(retired, [NodeId(2), NodeId(3)]);
+    assert_eq!(registry.history, history);
+    assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), registry);
 }
 
 #[test]

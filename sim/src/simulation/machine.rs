@@ -264,6 +264,13 @@ impl NodeStorage for SimulatedMachine {
         Ok(self.identity().is_removed)
     }
 
+    fn forget_identity(&self) -> Result<(), DataDirError> {
+        let mut identity = self.identity();
+        identity.node = None;
+        identity.secrets.retain(|name, _| !peer::security::OWN_SECRETS.contains(&name.as_str()));
+        Ok(())
+    }
+
     fn audit_log_directory(&self) -> Option<PathBuf> {
         None
     }

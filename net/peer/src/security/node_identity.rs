@@ -12,6 +12,8 @@ use std::io;
 const KEY: &str = "node.key";
 /// The secret with the node's credentials.
 const IDENTITY: &str = "identity.json";
+/// The secrets with which a node proves who it is.
+pub const OWN_SECRETS: [&str; 2] = [IDENTITY, KEY];
 
 /// The authority's certificate, for administrators who give it to clients. The registry has it as
 /// well.

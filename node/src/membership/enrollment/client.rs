@@ -125,7 +125,10 @@ pub async fn run_reenrollment(
 }
 
 /// Reads the join token; `None` if the file does not exist yet.
-fn read_token(file: &Path, report: &impl Fn(String)) -> anyhow::Result<Option<JoinToken>> {
+pub(super) fn read_token(
+    file: &Path,
+    report: &impl Fn(String),
+) -> anyhow::Result<Option<JoinToken>> {
     let with_file =
         |reason: &dyn Display| anyhow!("cluster.join_token_file {}: {reason}", file.display());
     match std::fs::read_to_string(file) {
