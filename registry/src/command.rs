@@ -416,6 +416,7 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
         registry.generations.values().flat_map(|generations| generations.builds.values());
     if registry.is_copy
         || registry.restore_without_history.is_some()
+        || registry.earlier_history.as_ref().is_some_and(|earlier| earlier.divides_by_origin)
         || builds.any(|build| !build.lists_with_long_texts.is_empty())
         || registry.views.values().any(|view| !view.feature_order.is_empty())
         || registry.entities.values().any(|entity| entity.has_no_owner)

@@ -7,6 +7,7 @@ use crate::{
     Registry,
     generation::{Generations, Switch},
     region::Region,
+    source::is_default,
     state::View,
 };
 use proto::{
@@ -42,6 +43,10 @@ pub struct EarlierHistory {
     pub first_regions: BTreeSet<RegionId>,
     /// When this cluster began to serve. `None` while its rows are being loaded.
     pub restored_at_millis: Option<u64>,
+    /// Whether the copies divide a shared table by the origins of its rows, and not by the names of its files.
+    /// All copies must use one rule, so an upgrade does not change it. Since format 7.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub divides_by_origin: bool,
 }
 
 /// Where one region of some cluster keeps its history. Several regions can share a folder.
@@ -170,7 +175,9 @@ impl Registry {
     ) {
         // A finished restore is that of the backup's own cluster.
         self.earlier_history = earlier.filter(|earlier| earlier.restored_at_millis.is_none());
+        let has_safe_defaults = self.has_safe_defaults();
         if let Some(earlier) = self.earlier_history.as_mut().map(Arc::make_mut) {
+            earlier.divides_by_origin = has_safe_defaults;
             for (id, region) in &mut earlier.regions {
                 region.successor = *region_ids.get(id).unwrap_or(id);
             }

@@ -29,6 +29,7 @@ from test_erasure import (
     wait_until_removed,
     write_all,
 )
+from test_regions import run_regions, succeeds
 
 import atoll
 
@@ -284,6 +285,71 @@ def test_damaged_old_table_holds_up_only_the_past_of_its_own_view(tmp_path: Path
             file.write_bytes(content)
         wait_for("the copy", lambda: "copied" not in succeed(region, "history", "status"))
         assert all(train(client, ["profile"], KEPT, before))
+
+
+@pytest.mark.slow
+def test_each_row_is_copied_once_although_the_original_rewrites_a_shared_table(tmp_path: Path) -> None:
+    def read_tables(store: Path, pattern: str) -> list[DeltaTable]:
+        first_commits = store.glob(f"history/*/{pattern}/_delta_log/{0:020}.json")
+        return [DeltaTable(commit.parents[1]) for commit in first_commits]
+
+    def list_users(store: Path, pattern: str) -> list[str]:
+        """Leaves out the rows that the restore has loaded from the backup."""
+        [table] = read_tables(store, pattern)
+        rows = pa.table(table.scan()).to_pylist()
+        return [row["user_id"] for row in rows if row[patterns[pattern]] < before_restore]
+
+    def list_files_of_us() -> list[Path]:
+        tables = [table for pattern in patterns for table in read_tables(bucket, pattern)]
+        files = [Path(uri.removeprefix("file://")) for table in tables for uri in table.file_uris()]
+        return [file for file in files if file.name.startswith("part-2-")]
+
+    def wait_for_copy(name: str) -> list[list[str]]:
+        def is_copied() -> bool:
+            tables = [table for pattern in patterns for table in read_tables(copy / stores[name], pattern)]
+            transaction = f"atoll/copied/region-{list(stores).index(name) + 1}"
+            return [table.transaction_version(transaction) for table in tables] == [1, 1]
+
+        wait_for(f"the copy of {name}", is_copied)
+        return [list_users(copy / stores[name], pattern) for pattern in patterns]
+
+    patterns = {"views/shop/session-*": "_known_time", "lookups/shop/session-*": "_lookup_time"}
+    bucket = tmp_path / "original" / "bucket"
+    copy = tmp_path / "copy"
+    copy.mkdir()
+    stores = {"eu": "eu-bucket", "us": "us-bucket"}
+    with (
+        start_cluster(tmp_path / "original", ["eu", "us"]) as [eu, us],
+        run_regions(copy, stores=stores) as copies,
+    ):
+        define(eu.client, VIEWS)
+        wait_for("the views", lambda: succeeds(lambda: look_up(us.client, ["session"], KEPT)))
+        for region, user in (eu, "in.eu"), (us, ERASED), (us, KEPT):
+            region.client.write("session", {"user_id": user, "note": "note"}, ack="all", timeout=60)
+            shared = {"user_id": user, "query": "books"}
+            region.client.lookup("search", shared=shared, rows={"item_id": [1]}, timeout=30)
+        assert len(eu.client.logged_features("search")) == 3
+        succeed(eu, "backup", "--to", tmp_path / "backup")
+        before_restore = now()
+
+        # Without these files, `us` cannot copy before it is stopped.
+        files = {file: file.read_bytes() for file in list_files_of_us()}
+        for file in files:
+            file.unlink()
+        assert "cannot be copied" in succeed(copies[0], "restore", "--from", tmp_path / "backup")
+        copies[1].kill()
+        for file, content in files.items():
+            file.write_bytes(content)
+        assert wait_for_copy("eu") == [["in.eu"], ["in.eu"]]
+        for operation in "evacuate", "decommission":
+            wait_for(operation, lambda it=operation: run_atoll(eu, "region", it, "us").returncode == 0)
+        eu.client.erase("user", {"user_id": ERASED})
+        wait_for("the rewrite", lambda: all(ERASED not in list_users(bucket, it) for it in patterns))
+
+        copies[1].start()
+        changes, lookups = wait_for_copy("us")
+        # The original has archived the values of the removed region again.
+        assert (set(changes), lookups) == ({KEPT}, [KEPT])
 
 
 def test_writes_that_a_shard_has_lost_stop_counting_after_its_baseline(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ use registry::{
     state::{Entity, View},
 };
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 const FOLDER: &str = "definitions";
 
@@ -44,11 +44,22 @@ impl ViewRecord {
 
     /// Returns each view that a region has ever archived below `root`.
     pub async fn read_all(root: &ObjectLocation, region: RegionId) -> anyhow::Result<Vec<Self>> {
+        Self::read_with_ending(root, &format!("-region-{region}.json")).await
+    }
+
+    /// Returns the newest record of each view that any region has ever archived below `root`.
+    pub(crate) async fn read_newest(root: &ObjectLocation) -> anyhow::Result<Vec<Self>> {
+        let mut records = Self::read_with_ending(root, ".json").await?;
+        records.sort_by_key(|record| (record.view.id, Reverse(record.revision)));
+        records.dedup_by_key(|record| record.view.id);
+        Ok(records)
+    }
+
+    async fn read_with_ending(root: &ObjectLocation, ending: &str) -> anyhow::Result<Vec<Self>> {
         let folder = root.join(FOLDER);
-        let ending = format!("-region-{region}.json");
         let mut records = Vec::new();
         for name in folder.list().await? {
-            if name.ends_with(&ending) {
+            if name.ends_with(ending) {
                 records.extend(read_record(&folder.join(&name)).await?);
             }
         }
@@ -105,4 +116,30 @@ pub(crate) async fn read_cutover(
 async fn read_record(location: &ObjectLocation) -> anyhow::Result<Option<ViewRecord>> {
     let record = location.get().await?.map(|bytes| serde_json::from_slice(&bytes)).transpose();
     record.with_context(|| format!("{} is damaged", location.url()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use object_store::memory::InMemory;
+
+    #[tokio::test]
+    async fn newest_record_counts_whichever_region_wrote_it() {
+        let root = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://").join("history");
+        let catalog = crate::testing::stream_catalog();
+        let view = catalog.views().next().unwrap();
+        for (region, revision) in [(1, 5), (2, 9), (3, 7)] {
+            let record = ViewRecord {
+                view: Arc::clone(&view.definition),
+                entity: Arc::clone(&view.entity),
+                switches: Vec::new(),
+                revision: Revision(revision),
+            };
+            let bytes = serde_json::to_vec(&record).unwrap();
+            locate(&root, view.definition.id, RegionId(region)).put(bytes.into()).await.unwrap();
+        }
+        let records = ViewRecord::read_newest(&root).await.unwrap();
+        let revisions: Vec<_> = records.iter().map(|record| record.revision).collect();
+        assert_eq!(revisions, [Revision(9)]);
+    }
 }

@@ -1,8 +1,8 @@
 //! Tests of a restore from a backup: definitions first, then the progress of the rows.
 
 use super::{
-    SHOP, apply, cluster_creation, command, region, repeated_requests::identified_command,
-    shop_registry,
+    SHOP, apply, cluster_creation, command, raise_format, region,
+    repeated_requests::identified_command, shop_registry,
 };
 use crate::{
     BreakingChanges, Catalog, Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
@@ -11,6 +11,7 @@ use crate::{
     restore::RestoreSource,
 };
 use proto::{
+    format::ClusterFormat,
     id::{RegionId, RowSetId},
     state_machine::StateMachine as _,
 };
@@ -96,6 +97,20 @@ fn copy_has_its_own_names_in_kafka_and_stays_a_copy_until_its_restore_ends() {
     assert_eq!(Registry::from_entries(&copy.entries()).as_ref(), Ok(&copy));
     let refusal = restore(&mut copy, &original, 3).unwrap_err();
     assert!(refusal.contains("begun without --replaces-original"), "{refusal}");
+}
+
+#[test]
+fn rule_that_divides_shared_tables_is_fixed_when_the_restore_begins() {
+    let backup = Registry { earlier_history: Some(Arc::default()), ..shop_registry() };
+    for (format, expected) in
+        [(ClusterFormat::EVENT_STREAMS, false), (ClusterFormat::SAFE_DEFAULTS, true)]
+    {
+        let mut registry = registry_with_regions(&["eu"]);
+        raise_format(&mut registry, format);
+        restore(&mut registry, &backup, 1).unwrap();
+        raise_format(&mut registry, ClusterFormat::SAFE_DEFAULTS);
+        assert_eq!(registry.earlier_history.unwrap().divides_by_origin, expected);
+    }
 }
 
 #[test]

@@ -1,17 +1,18 @@
 //! Copies the history from before a restore into this region's tables. The old tables are only read, because their
 //! cluster may still be running.
 //!
-//! One commit adds all files that one old region had in a table, together with a transaction that says so. Training sets
+//! One commit adds all rows that one old region had in a table, together with a transaction that says so. Training sets
 //! look for that transaction. The copy is a step of the maintenance, so no erasure is applied to a table meanwhile.
 
 mod lookups;
+mod share;
 mod stream;
 mod translation;
 
 use super::{
     EVENTS_DELETED_AT, RowFilter, TableMaintenance,
     erasure::AppliedErasures,
-    files::{FileOwner, archived_at, generation_of, inherit_tags},
+    files::{archived_at, generation_of, inherit_tags},
     publish_gaps, read_next_erasures,
     rows::Erasures,
 };
@@ -36,6 +37,7 @@ use registry::{
     catalog::CatalogView,
     earlier_history::{EarlierHistory, EarlierRegion, EarlierView, HistoryFolder},
 };
+use share::Share;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use translation::Translation;
@@ -115,10 +117,21 @@ struct TableCopy<'a> {
     region: &'a EarlierRegion,
 }
 
-/// A table of the old cluster, and the files in it that are to be copied.
+/// A table of the old cluster, and the files in it that may have rows for this copy.
 struct Source {
     table: DeltaTable,
     files: Vec<AddFile>,
+}
+
+impl Source {
+    fn list_written_by(&self, region: RegionId) -> impl Iterator<Item = &AddFile> {
+        self.files.iter().filter(move |file| share::writer_of(file) == Some(region))
+    }
+
+    /// About the size of a region's copy.
+    fn bytes_written_by(&self, region: RegionId) -> u64 {
+        self.list_written_by(region).map(|file| file.size).sum()
+    }
 }
 
 impl TableCopy<'_> {
@@ -190,7 +203,7 @@ impl TableCopy<'_> {
         // `atoll restore` has found the folder, so it may be on a volume that this node lacks.
         ensure!(crate::exists(&root).await?, "this node finds no history in {}", folder.url);
         let table = DeltaTable::open(root.join(&definition.path)).await?;
-        let files = FileOwner::only(self.id).list_files(&table.snapshot);
+        let files = share::list_files(self.earlier, self.id, &table.snapshot);
         Ok(table.snapshot.version.is_some().then_some(Source { table, files }))
     }
 
@@ -219,8 +232,10 @@ impl TableCopy<'_> {
             let mut copies = Vec::new();
             for file in &source.files {
                 let earlier = Arc::clone(self.earlier);
-                let translate =
-                    move |bytes, writer: &mut _| translation::copy_delays(&earlier, bytes, writer);
+                let share = Share::new(&earlier, self.id, |_| true);
+                let translate = move |bytes, writer: &mut _| {
+                    translation::copy_delays(&earlier, &share, bytes, writer)
+                };
                 copies.extend(self.copy_file(&source, file, &mut target, translate).await?);
             }
             self.commit(&mut target, began, &copies).await?;
@@ -236,14 +251,16 @@ impl TableCopy<'_> {
         copies: &mut Vec<AddFile>,
     ) -> anyhow::Result<u64> {
         let definition = Arc::clone(&target.definition);
-        let bytes = source.files.iter().map(|file| file.size).sum();
-        self.history.check_space(bytes)?;
+        self.history.check_space(source.bytes_written_by(self.id))?;
         let mut lists = self.list_erasure_files().await?;
         let mut erasures = read_next_erasures(self.history, &mut lists, &definition).await?;
         self.add_erasures_in_table(source, &definition, &mut erasures).await?;
         let through_millis = self.copied_through_millis(source);
+        let copies_of_view =
+            self.earlier.assign_copies(&self.view.definition, self.catalog.registry());
         let translation = Arc::new(Translation::new(
             self.earlier,
+            Share::new(self.earlier, self.id, |id| copies_of_view.contains_key(&id)),
             self.view,
             &definition,
             erasures,
@@ -434,7 +451,8 @@ impl TableCopy<'_> {
         });
         let interval_millis = self.history.config.batch_interval().as_millis() as u64;
         Ok(declared.unwrap_or_else(|| {
-            source.files.last().map_or(0, archived_at).saturating_sub(interval_millis)
+            let newest = source.list_written_by(self.id).map(archived_at).max();
+            newest.unwrap_or(0).saturating_sub(interval_millis)
         }))
     }
 

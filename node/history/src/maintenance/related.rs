@@ -83,11 +83,22 @@ pub(super) async fn list_views(
     region: RegionId,
     catalog: &Catalog,
 ) -> anyhow::Result<Vec<Arc<CatalogView>>> {
+    Ok(describe_views(&ViewRecord::read_all(root, region).await?, catalog))
+}
+
+/// Like [`list_views`], with the definitions that can read the files of all regions in the folder.
+pub(super) async fn list_newest_views(
+    root: &ObjectLocation,
+    catalog: &Catalog,
+) -> anyhow::Result<Vec<Arc<CatalogView>>> {
+    Ok(describe_views(&ViewRecord::read_newest(root).await?, catalog))
+}
+
+fn describe_views(records: &[ViewRecord], catalog: &Catalog) -> Vec<Arc<CatalogView>> {
     let registry = catalog.registry();
-    let records = ViewRecord::read_all(root, region).await?;
     if records.is_empty() {
         let restored = registry.earlier_history.iter().flat_map(|earlier| earlier.views.keys());
-        return Ok(restored.filter_map(|id| catalog.current_view(*id)).cloned().collect());
+        return restored.filter_map(|id| catalog.current_view(*id)).cloned().collect();
     }
     let describe = |record: &ViewRecord| {
         let mut view = catalog.dropped_view(&record.view, &record.entity);
@@ -98,9 +109,9 @@ pub(super) async fn list_views(
             .cloned();
         Arc::new(view)
     };
-    Ok(records
+    records
         .iter()
         .filter(|record| registry.projects.contains_key(&record.view.project))
         .map(describe)
-        .collect())
+        .collect()
 }

@@ -2,6 +2,7 @@
 
 use super::{
     Source, TableCopy, copy_transaction_id, remove_rows,
+    share::{self, Share},
     translation::{map_regions, narrow},
 };
 use crate::{
@@ -56,7 +57,7 @@ pub(super) async fn copy_all(
     for (id, region) in &earlier.regions {
         if let Some(folder) = &region.folder {
             let root = open_present_folder(folder).await?;
-            let views = related::list_views(&root, *id, catalog).await?;
+            let views = related::list_newest_views(&root, catalog).await?;
             old_regions.push((*id, root, views));
         }
     }
@@ -93,10 +94,14 @@ async fn find_personal_lookups(logs: &[OldLog<'_>]) -> anyhow::Result<Arc<BTreeS
     let mut ids = BTreeSet::new();
     for log in logs {
         let history = log.copy.history;
+        // A shared table is read only once.
+        if !Share::new(log.copy.earlier, log.copy.id, |_| true).has_other_origins {
+            continue;
+        }
         let owner = FileOwner::only(log.copy.id);
         let table =
             TableMaintenance::open_in(history, log.root, owner, log.definition.clone()).await?;
-        let files = table.own_files();
+        let files = share::list_files(log.copy.earlier, log.copy.id, &table.table.snapshot);
         if files.is_empty() {
             continue;
         }
@@ -124,7 +129,7 @@ impl<'a> OldLog<'a> {
         // The two clusters may have given one id to different views.
         if definition.path != self.definition.path
             || view.definition.history().is_none()
-            || self.find_copier(view) != Some(history.region)
+            || self.find_copier(view, id) != Some(history.region)
             || self.open_source().await?.is_none()
         {
             return Ok(None);
@@ -137,8 +142,8 @@ impl<'a> OldLog<'a> {
     }
 
     /// The lookups of a stream's view go to the region that copies the stream's events.
-    fn find_copier(&self, view: &CatalogView) -> Option<RegionId> {
-        let TableCopy { catalog, earlier, id, .. } = self.copy;
+    fn find_copier(&self, view: &CatalogView, id: RegionId) -> Option<RegionId> {
+        let TableCopy { catalog, earlier, .. } = self.copy;
         let registry = catalog.registry();
         let stream = view.definition.stream_id().and_then(|stream| registry.views.get(&stream));
         let mut candidates = [&view.definition].into_iter().chain(stream);
@@ -186,7 +191,7 @@ impl<'a> OldLog<'a> {
         through_millis: u64,
     ) -> anyhow::Result<Vec<AddFile>> {
         let history = copy.history;
-        history.check_space(source.files.iter().map(|file| file.size).sum())?;
+        history.check_space(source.bytes_written_by(copy.id))?;
         let definition = Arc::clone(&target.definition);
         let mut lists = copy.list_erasure_files().await?;
         let mut erasures = read_next_erasures(history, &mut lists, &definition).await?;
@@ -196,6 +201,9 @@ impl<'a> OldLog<'a> {
         }
         let translation = Arc::new(LookupTranslation {
             earlier: Arc::clone(copy.earlier),
+            share: Share::new(copy.earlier, copy.id, |id| {
+                self.find_copier(copy.view, id).is_some()
+            }),
             source: Arc::clone(&self.definition.schema),
             target: Arc::clone(&definition.schema),
             erasures,
@@ -259,6 +267,7 @@ async fn may_contain_erased_values(copy: &TableCopy<'_>) -> anyhow::Result<bool>
 
 struct LookupTranslation {
     earlier: Arc<EarlierHistory>,
+    share: Share,
     source: SchemaRef,
     target: SchemaRef,
     erasures: Erasures,
@@ -281,11 +290,13 @@ impl LookupTranslation {
     fn find_copied_rows(&self, batch: &RecordBatch) -> BooleanBuffer {
         let lookup_times = times(batch, LOOKUP_TIME).expect("the table of lookups has it");
         let regions = map_regions(&self.earlier, &batch[LOOKUP_REGION]);
+        let is_own = self.share.find_rows(&batch[LOOKUP_REGION]);
         let without_erased_key = self.erasures.find_remaining_lookups(batch);
         let of_other_people = find_other_lookups(batch, &self.erased_ids);
         BooleanBuffer::collect_bool(batch.num_rows(), |row| {
             lookup_times[row] <= self.through_micros
                 && regions.is_valid(row)
+                && is_own.value(row)
                 && without_erased_key.value(row)
                 && of_other_people.value(row)
         })

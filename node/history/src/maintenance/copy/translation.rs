@@ -1,5 +1,6 @@
 //! Turns the rows of an old cluster's table into rows of the restored cluster's table. It has no IO.
 
+use super::share::Share;
 use crate::{
     data_file::{DataFileWriter, read_batches, read_column, times},
     delta::AddFile,
@@ -28,6 +29,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 pub(super) struct Translation {
     earlier: Arc<EarlierHistory>,
+    share: Share,
     view: ViewId,
     has_events: bool,
     target: SchemaRef,
@@ -44,6 +46,7 @@ pub(super) struct Translation {
 impl Translation {
     pub fn new(
         earlier: &Arc<EarlierHistory>,
+        share: Share,
         view: &CatalogView,
         target: &TableDefinition,
         erasures: Erasures,
@@ -63,6 +66,7 @@ impl Translation {
             earlier.last_events.iter().filter(|event| event.residency == view.definition.residency);
         Self {
             earlier: Arc::clone(earlier),
+            share,
             view: id,
             has_events: view.as_aggregate().is_some(),
             target: Arc::clone(&target.schema),
@@ -106,8 +110,8 @@ impl Translation {
         let is_newer = schema_version > Some(self.earlier.views[&self.view].schema.0.into());
         for batch in read_batches(bytes, if is_newer { &self.widened } else { &self.shared })? {
             let batch = batch?;
-            let is_copied =
-                &self.find_rows_in_time(&batch) & self.erasures.find_remaining(&batch).values();
+            let is_own = &self.share.find_rows(&batch[ORIGIN]) & &self.find_rows_in_time(&batch);
+            let is_copied = &is_own & self.erasures.find_remaining(&batch).values();
             let batch = filter_record_batch(&batch, &is_copied.into())?;
             let columns =
                 self.target.fields().iter().map(|field| self.translate(&batch, field, generation));
@@ -182,6 +186,7 @@ pub(super) fn read_without_features(
 /// Writes the delays of the changes that were known before the restore.
 pub(super) fn copy_delays(
     earlier: &EarlierHistory,
+    share: &Share,
     bytes: Bytes,
     writer: &mut DataFileWriter,
 ) -> anyhow::Result<()> {
@@ -193,7 +198,8 @@ pub(super) fn copy_delays(
             .iter()
             .map(|micros| Some(micros.cast_unsigned() / 1_000) < earlier.restored_at_millis)
             .collect();
-        let mut columns = filter_record_batch(&batch, &is_earlier.into())?.columns().to_vec();
+        let is_copied = &is_earlier & &share.find_rows(&batch["region"]);
+        let mut columns = filter_record_batch(&batch, &is_copied.into())?.columns().to_vec();
         for name in ["region", "origin"] {
             let column = &mut columns[schema.index_of(name)?];
             *column = map_regions(earlier, column);
