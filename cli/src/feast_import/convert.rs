@@ -146,7 +146,7 @@ impl Conversion {
         }
         let entity = (!keys.is_empty()).then(|| self.convert_entity(view, specs, keys));
         let name = self.names.convert("feature view", &view.name);
-        self.check_source(&object, view, &name);
+        self.check_source(&object, view);
         let mut definition = Map::new();
         definition.insert("name".into(), name.clone().into());
         definition.extend(entity.map(|entity| ("entity".into(), entity.into())));
@@ -157,9 +157,7 @@ impl Conversion {
                 "{object} has no ttl in Atoll, because its ttl is longer than 100 years"
             ));
         }
-        // With this tag, the Feast API refuses other names that are the same in Atoll.
-        let mut tags = view.tags.clone();
-        tags.insert("feast:name".to_owned(), view.name.clone());
+        let tags = record_name(&view.tags, &view.name);
         add_metadata(&mut definition, &view.owner, &view.description, &tags);
         definition.insert("features".into(), features.into());
         self.imported.insert(view.name.clone(), imported);
@@ -190,7 +188,7 @@ impl Conversion {
             let mut feature = Map::new();
             feature.insert("name".into(), self.names.convert("feature", &field.name).into());
             feature.insert("type".into(), ty.into());
-            put_text(&mut feature, "description", &field.description);
+            put_text(&mut feature, "description", &describe_feature(field));
             features.push(feature.into());
         }
         (features, imported)
@@ -198,7 +196,8 @@ impl Conversion {
 
     /// Notes a push source whose name differs from the view's, because in Atoll clients push rows
     /// to the view itself.
-    fn check_source(&mut self, object: &str, view: &ViewSpec, view_name: &str) {
+    fn check_source(&mut self, object: &str, view: &ViewSpec) {
+        let view_name = &view.name;
         if let Some(DataSource { name }) = &view.stream_source
             && !name.is_empty()
             && name != view_name
@@ -338,7 +337,8 @@ impl Conversion {
         definition.insert("name".into(), name.clone().into());
         let owner = &service.owner;
         let description = &service.description;
-        add_metadata(&mut definition, owner, description, &service.tags);
+        let tags = record_name(&service.tags, &service.name);
+        add_metadata(&mut definition, owner, description, &tags);
         definition.insert("features".into(), references.into());
         // Clients ask for a service by its name in Feast, so a service that grew keeps its name.
         // Computed features must stay the last columns, so their services cannot grow.
@@ -377,6 +377,21 @@ impl Conversion {
         };
         part.features.iter().map(convert).collect()
     }
+}
+
+/// Adds the tag with which the Feast API refuses other names that are the same in Atoll.
+fn record_name(tags: &BTreeMap<String, String>, name: &str) -> BTreeMap<String, String> {
+    let mut tags = tags.clone();
+    tags.insert("feast:name".to_owned(), name.to_owned());
+    tags
+}
+
+/// A feature has no tags, so its description records a name that changes, as the plugin does.
+fn describe_feature(Field { name, description, .. }: &Field) -> String {
+    if Name::new(name).is_ok() {
+        return description.clone();
+    }
+    format!("{description} (in Feast: {name})").trim_start().to_owned()
 }
 
 fn put_text(definition: &mut Map<String, Value>, field: &str, text: &str) {

@@ -137,6 +137,7 @@ def test_converted_views_return_what_feast_computes(address: str, tmp_path: Path
     assert stored_only["services"] == [
         {
             "name": "stored",
+            "tags": ["feast:name=stored"],
             "features": [f"stats:{field.name}" for field in STATS.features],
             "add_columns": True,
         }

@@ -9,6 +9,7 @@
 mod data_frame;
 mod describe;
 mod error;
+mod names;
 mod read;
 mod time;
 mod validate;
@@ -31,11 +32,7 @@ use axum::{
 };
 use error::FeastError;
 use proto::name::Name;
-use registry::catalog::{CatalogProject, CatalogView};
 use std::sync::Arc;
-
-/// The starts of the tags in which the plugin and `atoll import feast` record a view's name in Feast.
-const NAME_TAGS: [&str; 2] = ["feast:view=", "feast:name="];
 
 type GatewayState = State<Arc<Gateway>>;
 
@@ -106,38 +103,6 @@ fn find_only_project(gateway: &Gateway, caller: &Caller, path: &str) -> Result<S
         visible.len()
     );
     Err(FeastError::text(StatusCode::NOT_FOUND, message))
-}
-
-/// Finds a view by its name in Feast, which may have a version, as in `view@v2`. Several names of Feast
-/// have the same name in Atoll, so a view that records its own refuses the others.
-fn find_foreign_view<'a>(
-    project: &'a CatalogProject,
-    reference: &str,
-    not_found: impl FnOnce() -> FeastError,
-) -> Result<&'a Arc<CatalogView>, FeastError> {
-    let (name, found) = match reference.split_once('@') {
-        None => (reference, project.view(Name::from_foreign(reference).as_str())),
-        Some((name, version)) => {
-            let version = version.strip_prefix('v').unwrap_or(version);
-            (name, project.view(&format!("{}@{version}", Name::from_foreign(name))))
-        }
-    };
-    let view = found.map_err(|_| not_found())?;
-    let mut tags = view.definition.settings.tags.iter();
-    let recorded = tags.find_map(|tag| NAME_TAGS.iter().find_map(|key| tag.strip_prefix(*key)));
-    // The plugin replaces the end of a very long name by a digest.
-    let is_same = |recorded: &str| {
-        recorded == name
-            || recorded.split_once('…').is_some_and(|(start, _)| name.starts_with(start))
-    };
-    match recorded {
-        Some(recorded) if !is_same(recorded) => Err(FeastError::caller(format!(
-            "feature view {name:?} would be view {} in Atoll, which contains the rows of feature view \
-             {recorded:?}; use that name, or rename one of the two in Feast",
-            view.definition.name
-        ))),
-        Some(_) | None => Ok(view),
-    }
 }
 
 async fn get_online_features(

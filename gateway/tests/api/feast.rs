@@ -6,7 +6,7 @@ use crate::{
     admission::late_body,
     support::{
         GatewayHarness, START_MICROS,
-        catalog::{catalog, entity, feature, view},
+        catalog::{after_applying, catalog, entity, feature, view},
     },
 };
 use datapath::{admission::RequestClass, deadline::Deadline};
@@ -380,6 +380,61 @@ async fn view_that_records_its_name_in_feast_refuses_similar_names() {
                 assert_eq!(text.contains("Click-Stats"), expected == 400, "{text}");
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn features_and_services_that_record_their_names_in_feast_refuse_similar_names() {
+    for tag in ["feast:view=clicks", "feast:name=clicks"] {
+        let user = entity("user", &[("id", "int64")]);
+        let mut count = feature("count", "int64");
+        count["description"] = "all of them (in Feast: Count)".into();
+        let mut clicks = view("clicks", &user, vec![count, feature("total", "int64")]);
+        clicks["tags"] = json!([tag]);
+        let model =
+            json!({ "name": "model", "features": ["clicks:count"], "tags": ["feast:name=Model"] });
+        let file = json!({ "project": "shop", "entities": [user], "views": [clicks], "services": [model] });
+        let catalog = after_applying(&[file.to_string()]);
+        let harness = GatewayHarness::with_feast(catalog, FeastConfig::default());
+        let check = async |path: &str, body: Value, name: &str, recorded: &str| {
+            let (status, text) = post(&harness, path, &body).await;
+            if name == recorded {
+                assert_eq!(status, 200, "{name}: {text}");
+            } else {
+                assert!(status == 400 && text.contains("use that name"), "{name}: {status} {text}");
+            }
+        };
+        for (name, recorded) in
+            [("Count", "Count"), ("count", "Count"), ("total", "total"), ("Total", "total")]
+        {
+            let frame = json!({ "id": [1], name: [3], "event_timestamp": [fill_times("{T-5}")] });
+            let write = json!({ "feature_view_name": "clicks", "df": frame });
+            check("/write-to-online-store", write, name, recorded).await;
+            let read = json!({ "entities": { "id": [1] }, "features": [format!("clicks:{name}")] });
+            check("/get-online-features", read, name, recorded).await;
+        }
+        for name in ["Model", "model"] {
+            let read = json!({ "entities": { "id": [1] }, "feature_service": name });
+            check("/get-online-features", read, name, "Model").await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn request_with_two_names_for_one_object_is_refused() {
+    let harness = feast_harness(FeastCompatibility::Spec);
+    let key = json!({ "customer_id": [1] });
+    let keys = json!({ "customer_id": [1], "Customer_ID": [2] });
+    for (entities, other, name) in [
+        (&key, "Customer_Activity:segment", "customer_activity"),
+        (&key, "customer_activity:Orders_30d", "orders_30d"),
+        (&keys, "customer_activity:segment", "customer_id"),
+    ] {
+        let body =
+            json!({ "entities": entities, "features": ["customer_activity:orders_30d", other] });
+        let (status, text) = post(&harness, "/get-online-features", &body).await;
+        let expected = format!("both have the name {name} in Atoll");
+        assert!(status == 400 && text.contains(&expected), "{status} {text}");
     }
 }
 

@@ -168,6 +168,7 @@ fn notes_list_everything_that_was_not_imported() {
         "feature view \"Clicks\": feature \"map\" was not imported: its type, map, is not supported",
         "join key \"User-Id\" has the name \"user_id\" in Atoll; Feast's clients need no change",
         "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients need no change",
+        "feature view \"Clicks\": push to \"Clicks\" instead of its push source \"clicks\"",
         "feature view \"global\": push to \"global\" instead of its push source \"clicks\"",
         "on-demand feature view \"ratio\" was not imported: Feast's registry does not contain its source code",
         "feature service \"model\" was not imported: it reads \"map\" of \"Clicks\", which was not imported",
@@ -206,7 +207,7 @@ const NOTES: &[&str] = &[
     "feature view \"Clicks\": feature \"profile\" was not imported: its type, map, is not supported",
     "feature view \"Clicks\": feature \"session\" was not imported: its type, uuid, is not supported",
     "feature view \"Clicks\": feature \"settings\" was not imported: its type, json, is not supported",
-    "feature view \"Clicks\": push to \"clicks\" instead of its push source \"clicks_push\"",
+    "feature view \"Clicks\": push to \"Clicks\" instead of its push source \"clicks_push\"",
     "feature view \"only_maps\" was not imported: none of its features could be imported",
     "feature view \"only_maps\": feature \"m\" was not imported: its type, map, is not supported",
     "feature view \"scores\" was not imported: its join key \"score\" has type double, which keys cannot have",
@@ -241,8 +242,8 @@ fn registry_with_unusual_objects_is_converted() {
     let expected = json!({
         "name": "clicks", "entity": "user", "ttl": "5400s", "tags": ["core", "feast:name=Clicks"],
         "features": [
-            { "name": "count", "type": "int64" },
-            { "name": "event_time_", "type": "timestamp" },
+            { "name": "count", "type": "int64", "description": "(in Feast: Count)" },
+            { "name": "event_time_", "type": "timestamp", "description": "(in Feast: event_time)" },
             { "name": "embedding", "type": "vector<float32, 4>" },
             { "name": "seen", "type": "list<timestamp>" },
         ],
@@ -250,6 +251,7 @@ fn registry_with_unusual_objects_is_converted() {
     assert_eq!(*clicks, expected);
     let expected = json!([{
         "name": "more",
+        "tags": ["feast:name=more"],
         "features": [],
         "request": [{ "name": "extra", "type": "int64" }],
         "inputs": ["request:extra"],

@@ -1,6 +1,6 @@
 //! The data frames of Feast's writes: converts named columns into the rows of a view.
 
-use super::{error::FeastError, time, value};
+use super::{error::FeastError, names::check_feature, time, value};
 use crate::{FeastCompatibility, http::body::JsonObject};
 use proto::{name::Name, suggestion, types::FeatureType};
 use registry::catalog::CatalogView;
@@ -72,6 +72,7 @@ impl DataFrame {
                     view.definition.name
                 )));
             }
+            check_feature(view, &given_name)?;
             match assigned.entry(name.to_string()) {
                 Entry::Vacant(entry) => drop(entry.insert(column)),
                 Entry::Occupied(_) => {

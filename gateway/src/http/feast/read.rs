@@ -3,7 +3,8 @@
 use super::{
     FeastCall,
     error::FeastError,
-    find_foreign_view, time,
+    names::{check_distinct, check_feature, check_service, find_foreign_view},
+    time,
     validate::{BodyValidator, Flag},
     value,
 };
@@ -101,7 +102,7 @@ pub async fn get_online_features(
     let catalog = gateway.catalog()?;
     let project = catalog.project(&call.project)?;
     let features = match service.filter(|name| !name.is_empty()) {
-        Some(service) => service_features(project, &service)?,
+        Some(service) => service_features(&catalog, project, &service)?,
         None => referenced_features(project, &references)?,
     };
     let names = build_feature_names(&features, full_names)?;
@@ -124,15 +125,17 @@ pub async fn get_online_features(
 }
 
 fn service_features(
+    catalog: &Catalog,
     project: &CatalogProject,
     name: &str,
 ) -> Result<Vec<RequestedFeature>, FeastError> {
     let service = Name::from_foreign(name);
     let found = project.service(service.as_str());
-    let CatalogService { columns, inputs, .. } = found.map_err(|_| {
+    let CatalogService { id, columns, inputs, .. } = found.map_err(|_| {
         let message = format!("Feature service {name} does not exist in project {}", project.name);
         FeastError::feast(StatusCode::NOT_FOUND, "FeatureServiceNotFoundException", message)
     })?;
+    check_service(name, &catalog.registry().services[id].info.tags)?;
     let is_plain = |source: &FeatureSource| source.view().is_some() && source.role().is_none();
     let is_whole = !inputs.is_empty() || !columns.iter().all(|column| is_plain(&column.source));
     let column = |(index, column): (usize, &CatalogColumn)| {
@@ -156,7 +159,17 @@ fn referenced_features(
     if references.is_empty() {
         return Err(FeastError::caller("No features specified for retrieval"));
     }
-    references.iter().map(|reference| referenced_feature(project, reference)).collect()
+    let features = references.iter().map(|reference| referenced_feature(project, reference));
+    let features: Vec<RequestedFeature> = features.collect::<Result<_, _>>()?;
+    let mut by_view = BTreeMap::<&str, Vec<&str>>::new();
+    for feature in &features {
+        by_view.entry(&feature.view_name).or_default().push(&feature.feature_name);
+    }
+    check_distinct("feature views", by_view.keys().copied())?;
+    for names in by_view.into_values() {
+        check_distinct("features", names)?;
+    }
+    Ok(features)
 }
 
 /// Parses `view:feature` or `view@v2:feature`.
@@ -186,6 +199,7 @@ fn referenced_feature(
             ),
         });
     }
+    check_feature(view, feature_name)?;
     let (view_name, _) = view_name.split_once('@').unwrap_or((view_name, ""));
     Ok(RequestedFeature {
         source: FeatureSource::for_view(view),
@@ -265,6 +279,12 @@ impl RequestedEntities {
         if entities.iter().any(|(_, values)| values.len() != row_count) {
             return Err(FeastError::caller("All entity rows must have the same columns."));
         }
+        let names = entities.iter().map(|(name, _)| name.as_str());
+        let used_names = names.filter(|name| {
+            find_request_feature(features, name).is_some()
+                || find_key(project, features, name).is_some()
+        });
+        check_distinct("join keys", used_names)?;
         let mut columns = BTreeMap::new();
         for (name, values) in entities {
             let request_feature = find_request_feature(features, &name);

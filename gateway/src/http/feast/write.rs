@@ -8,7 +8,7 @@ use super::{
     FeastCall,
     data_frame::DataFrame,
     error::FeastError,
-    find_foreign_view,
+    names::find_foreign_view,
     validate::{BodyValidator, Flag},
 };
 use crate::{FeastCompatibility, Gateway, http::write::columns::ViewRowsBuilder};
