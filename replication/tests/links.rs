@@ -46,6 +46,7 @@ const REQUIRED_STATES: &[&str] = &[
     "closed timestamp of a replaced primary counted",
     "start applied after more entries than the origin retained",
     "start applied after the origin lost its whole log",
+    "start applied after the origin lost a whole incarnation",
     "lost cell reissued",
     "position unavailable",
     "topic recreated",

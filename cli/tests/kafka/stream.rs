@@ -255,7 +255,12 @@ impl StreamReceiver {
         match decode(record).unwrap() {
             LinkRecord::Entry(entry) => {
                 let block_reason = None;
-                self.step(LinkEvent::Entry { entry, position, block_reason });
+                self.step(LinkEvent::Entry {
+                    entry,
+                    position,
+                    block_reason,
+                    ended_here: Vec::new(),
+                });
             }
             LinkRecord::Heartbeat(heartbeat) => {
                 let closed_timestamps: Vec<_> =

@@ -30,6 +30,7 @@ use super::{
 use crate::{
     context::{MonotonicMicros, StepTime},
     limits::{MAX_LINK_UNCOMMITTED_BYTES, TRANSPORT_POSITION_INTERVAL},
+    streams::EndedIncarnation,
 };
 use proto::{
     entry::EntryKind,
@@ -55,6 +56,9 @@ pub enum LinkEvent {
         /// The reason if its rows cannot be applied yet. The driver determines it, because only the
         /// driver knows views and schemas.
         block_reason: Option<BlockReason>,
+        /// The ended incarnations that the committed part of the stream builds on. Only a *start*
+        /// entry needs them.
+        ended_here: Vec<EndedIncarnation>,
     },
     /// A closed timestamp of the stream arrived.
     ClosedTimestamp {
@@ -192,8 +196,8 @@ impl RegionLink {
     /// Handles an event.
     pub fn step(&mut self, now: StepTime, event: LinkEvent, effects: &mut Vec<LinkEffect>) {
         match event {
-            LinkEvent::Entry { entry, position, block_reason } => {
-                self.on_entry(now, entry, position, block_reason, effects);
+            LinkEvent::Entry { entry, position, block_reason, ended_here } => {
+                self.on_entry(now, entry, position, block_reason, &ended_here, effects);
             }
             LinkEvent::ClosedTimestamp { timestamp, position } => {
                 self.on_closed_timestamp(now, timestamp, position, effects);
@@ -218,12 +222,13 @@ impl RegionLink {
         entry: LinkEntry,
         position: u64,
         block_reason: Option<BlockReason>,
+        ended_here: &[EndedIncarnation],
         effects: &mut Vec<LinkEffect>,
     ) {
         if matches!(self.state, ReceiverState::Blocked(_)) {
             return;
         }
-        match check_sequence(self.last_submitted, &entry, self.injected_bug) {
+        match check_sequence(self.last_submitted, ended_here, &entry, self.injected_bug) {
             SequenceCheck::Duplicate => self.extend_gap_wait_and_advance(now, position),
             SequenceCheck::Gap => self.open_gap_before(now, entry.stream_position(), effects),
             SequenceCheck::Lost => self.request_region_copy(now, LossEvidence::Proof, effects),

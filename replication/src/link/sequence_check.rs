@@ -1,6 +1,6 @@
 //! Checks whether an entry is the next one of its stream.
 
-use crate::streams::decode_incarnations;
+use crate::streams::{EndedIncarnation, decode_incarnations};
 use proto::{
     entry::EntryKind,
     id::Sequence,
@@ -22,14 +22,16 @@ pub(super) enum SequenceCheck {
     Lost,
 }
 
-/// Whether `entry` is the next one of its stream after `last`.
-pub fn follows(last: StreamPosition, entry: &LinkEntry) -> bool {
-    check_sequence(last, entry, BugInjection::NONE) == SequenceCheck::Next
+/// Whether `entry` is the next one of its stream after `last`. `ended_here` are the ended
+/// incarnations that the applied part of the stream builds on.
+pub fn follows(last: StreamPosition, ended_here: &[EndedIncarnation], entry: &LinkEntry) -> bool {
+    check_sequence(last, ended_here, entry, BugInjection::NONE) == SequenceCheck::Next
 }
 
 /// Compares an entry with the last one that was passed to the primary.
 pub(super) fn check_sequence(
     last: StreamPosition,
+    ended_here: &[EndedIncarnation],
     entry: &LinkEntry,
     injected_bug: BugInjection,
 ) -> SequenceCheck {
@@ -37,7 +39,7 @@ pub(super) fn check_sequence(
     if position <= last {
         return SequenceCheck::Duplicate;
     }
-    if is_next(last, entry, injected_bug) {
+    if is_next(last, ended_here, entry, injected_bug) {
         return SequenceCheck::Next;
     }
     match entry.kind() {
@@ -48,7 +50,12 @@ pub(super) fn check_sequence(
     }
 }
 
-fn is_next(last: StreamPosition, entry: &LinkEntry, injected_bug: BugInjection) -> bool {
+fn is_next(
+    last: StreamPosition,
+    ended_here: &[EndedIncarnation],
+    entry: &LinkEntry,
+    injected_bug: BugInjection,
+) -> bool {
     let position = entry.stream_position();
     if position.incarnation == last.incarnation {
         return position.sequence == last.sequence.next();
@@ -57,23 +64,23 @@ fn is_next(last: StreamPosition, entry: &LinkEntry, injected_bug: BugInjection) 
     entry.kind() == EntryKind::Start
         && position.sequence == Sequence(1)
         && (injected_bug.has(InjectedBug::EndedIncarnationsIgnored)
-            || builds_on(last, entry.ended_incarnations()))
+            || builds_on(last, ended_here, entry.ended_incarnations()))
 }
 
 /// Whether the applied part of the stream has all entries on which a new incarnation builds.
-/// `extras` lists the ended incarnations. If the last of them is not the applied one, this region
-/// has missed an incarnation.
-fn builds_on(last: StreamPosition, extras: &[u8]) -> bool {
-    match decode_incarnations(extras) {
-        Ok(incarnations) => match incarnations.last() {
-            // The origin has lost its whole log. Waiting for a copy from it could take for ever, because it
-            // gets its rows back only after this region has applied the entry.
-            None => true,
-            Some(incarnation) => {
-                incarnation.incarnation == last.incarnation
-                    && incarnation.last_sequence <= last.sequence
-            }
-        },
-        Err(_) => false,
-    }
+/// `extras` lists the incarnations that have ended in the origin's log. That log may be empty, or
+/// older than the applied incarnation.
+///
+/// This region must not ask for a copy that it does not need. It refuses a copy that may lack
+/// deletions, and the origin gets those back only after this region has applied the entry.
+fn builds_on(last: StreamPosition, ended_here: &[EndedIncarnation], extras: &[u8]) -> bool {
+    let Ok(ended_at_origin) = decode_incarnations(extras) else {
+        return false;
+    };
+    let applied = EndedIncarnation { incarnation: last.incarnation, last_sequence: last.sequence };
+    ended_at_origin.last().is_none_or(|needed| {
+        ended_here.iter().chain([&applied]).any(|here| {
+            here.incarnation == needed.incarnation && here.last_sequence >= needed.last_sequence
+        })
+    })
 }

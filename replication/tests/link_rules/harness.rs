@@ -24,6 +24,14 @@ pub fn stream_position(incarnation: u32, sequence: u64) -> StreamPosition {
     StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) }
 }
 
+pub fn to_incarnations(ends: &[(u32, u64)]) -> Vec<EndedIncarnation> {
+    let to_incarnation = |(incarnation, last_sequence): &(u32, u64)| EndedIncarnation {
+        incarnation: Incarnation(*incarnation),
+        last_sequence: Sequence(*last_sequence),
+    };
+    ends.iter().map(to_incarnation).collect()
+}
+
 pub fn entry_of(
     kind: EntryKind,
     position: StreamPosition,
@@ -45,11 +53,7 @@ pub fn entry_of(
         request: RequestId::NONE,
         transport_position: 0,
     };
-    let ended_incarnation = |(incarnation, last_sequence): &(u32, u64)| EndedIncarnation {
-        incarnation: Incarnation(*incarnation),
-        last_sequence: Sequence(*last_sequence),
-    };
-    let ended: Vec<_> = ended_incarnations.iter().map(ended_incarnation).collect();
+    let ended = to_incarnations(ended_incarnations);
     let builder = match kind {
         EntryKind::Start => EntryBuilder::with_extras(header, &encode_incarnations(&ended)),
         _ => EntryBuilder::new(header),
@@ -90,6 +94,7 @@ pub struct LinkHarness {
     pub now: StepTime,
     pub open_effects: Vec<LinkEffect>,
     pub position: u64,
+    pub ended_here: Vec<EndedIncarnation>,
 }
 
 impl LinkHarness {
@@ -109,7 +114,7 @@ impl LinkHarness {
         let mut open_effects = Vec::new();
         let link = RegionLink::open(watermark, committed, now, &mut open_effects);
         let position = watermark.transport_position;
-        Self { link, now, open_effects, position }
+        Self { link, now, open_effects, position, ended_here: Vec::new() }
     }
 
     pub fn step(&mut self, event: LinkEvent) -> Vec<LinkEffect> {
@@ -136,7 +141,8 @@ impl LinkHarness {
         self.position += 1;
         let entry = link_entry(entry);
         let position = self.position;
-        self.step(LinkEvent::Entry { entry, position, block_reason })
+        let ended_here = self.ended_here.clone();
+        self.step(LinkEvent::Entry { entry, position, block_reason, ended_here })
     }
 
     pub fn receive_closed_timestamp(

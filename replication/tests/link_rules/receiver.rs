@@ -1,7 +1,7 @@
 //! The order in which a link applies entries, and the staleness that it reports.
 
 use super::harness::{
-    LinkHarness, WALL_MILLIS, applied_positions, entry_of, stream_position, write,
+    LinkHarness, WALL_MILLIS, applied_positions, entry_of, stream_position, to_incarnations, write,
 };
 use proto::{entry::EntryKind, hlc::Hlc};
 use replication::link::{AppliedWatermark, LinkEffect, LinkEvent, LinkState, ReadStart};
@@ -73,6 +73,21 @@ fn start_entry_is_applied_once_all_retained_entries_of_ended_incarnations_are_he
         !is_applied(stream_position(0, 0), &[(1, 90)]),
         "the retained entries are missing here"
     );
+}
+
+#[test]
+fn start_entry_may_build_on_an_older_incarnation_as_far_as_that_is_here() {
+    let is_applied = |ended_at_origin: &[(u32, u64)]| {
+        let mut harness = LinkHarness::committed_through(stream_position(4, 200));
+        harness.ended_here = to_incarnations(&[(1, 90), (3, 7)]);
+        let start = entry_of(EntryKind::Start, stream_position(5, 1), WALL_MILLIS, ended_at_origin);
+        !applied_positions(&harness.receive(&start)).is_empty()
+    };
+    assert!(is_applied(&[(1, 80)]));
+    assert!(is_applied(&[(1, 90)]));
+    assert!(is_applied(&[(1, 90), (3, 7)]));
+    assert!(!is_applied(&[(1, 91)]), "the origin has found an entry that it had given up");
+    assert!(!is_applied(&[(1, 90), (2, 1)]), "this region did not follow that incarnation");
 }
 
 #[test]

@@ -141,7 +141,11 @@ impl LinkSimulation {
                 let is_unknown = until.is_some_and(|until| *until > self.now);
                 let view = proto::id::RowSetId(1);
                 let block_reason = is_unknown.then_some(BlockReason::UnknownView(view));
-                let event = LinkEvent::Entry { entry, position, block_reason };
+                let committed = self.regions[region].visible.watermarks.get(&origin_id);
+                let ended_here = committed.map_or_else(Vec::new, |watermark| {
+                    self.oracle.ended_before(origin_id, watermark.stream_position.incarnation)
+                });
+                let event = LinkEvent::Entry { entry, position, block_reason, ended_here };
                 self.step_link(region, process_run, origin_id, event)
             }
             Ok(LinkRecord::Heartbeat(heartbeat)) => {
@@ -325,6 +329,13 @@ impl LinkSimulation {
         }
         if ends_incarnation && ended_incarnations.is_empty() && logged_position.incarnation.0 > 0 {
             self.record_state("start applied after the origin lost its whole log");
+        }
+        if ends_incarnation
+            && ended_incarnations
+                .last()
+                .is_some_and(|ended| ended.incarnation < logged_position.incarnation)
+        {
+            self.record_state("start applied after the origin lost a whole incarnation");
         }
         self.oracle.record_append(self.regions[region].id, origin, entry.stream_position())?;
         let stream_position = entry.stream_position();

@@ -8,6 +8,7 @@ use proto::{
     token::StreamPosition,
     version::CellVersion,
 };
+use replication::streams::EndedIncarnation;
 use std::collections::{BTreeMap, BTreeSet};
 
 type EntryId = (RegionId, StreamPosition);
@@ -48,6 +49,22 @@ impl LinkOracle {
         parent: StreamPosition,
     ) {
         self.parents.insert((origin, incarnation), parent);
+    }
+
+    /// The ended incarnations that the *start* entry of an incarnation lists.
+    pub fn ended_before(
+        &self,
+        origin: RegionId,
+        mut incarnation: Incarnation,
+    ) -> Vec<EndedIncarnation> {
+        let mut ended = Vec::new();
+        while let Some(parent) = self.parents.get(&(origin, incarnation))
+            && parent.incarnation > Incarnation(0)
+        {
+            incarnation = parent.incarnation;
+            ended.insert(0, EndedIncarnation { incarnation, last_sequence: parent.sequence });
+        }
+        ended
     }
 
     pub fn record_commit(

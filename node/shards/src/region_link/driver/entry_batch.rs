@@ -5,6 +5,7 @@
 use super::{
     RegionLinks,
     apply::{RETRY_INTERVAL, RowOrigin},
+    incoming_stream::find_ended_incarnations,
 };
 use crate::{
     failpoint,
@@ -96,7 +97,7 @@ impl RegionLinks {
         }
         // The link counts every entry that it passed on, but the log may have refused some. An
         // entry after a gap must not be appended.
-        if !follows(incoming_stream.position, &entry) {
+        if !follows(incoming_stream.position, &find_ended_incarnations(shards, &entry), &entry) {
             incoming_stream.retry_at = Some(retry_at);
             return;
         }

@@ -20,6 +20,7 @@ use registry::Catalog;
 use replication::{
     MonotonicMicros,
     link::{AppliedWatermark, BlockReason, LinkEffect, LinkEvent, RegionLink},
+    streams::{EndedIncarnation, decode_incarnations},
 };
 
 /// The shortest time between two warnings about another cluster that writes to the same topic.
@@ -258,7 +259,8 @@ impl RegionLinks {
         }
         let block_reason = find_block_reason(&entry, shards.catalog());
         let stream_position = entry.stream_position();
-        let event = LinkEvent::Entry { entry, position, block_reason };
+        let ended_here = find_ended_incarnations(shards, &entry);
+        let event = LinkEvent::Entry { entry, position, block_reason, ended_here };
         let was_logged = self.is_logged(stream_id.shard, stream, stream_position);
         self.handle_remote_event(shards, source, stream_id.shard, event);
         let is_logged = self.is_logged(stream_id.shard, stream, stream_position);
@@ -494,6 +496,20 @@ fn apply_uncommitted_entry(watermark: &mut AppliedWatermark, entry: &[u8], strea
         EntryKind::TransportPosition => watermark.transport_position = header.transport_position,
         _ => {}
     }
+}
+
+/// For a *start* entry, returns the ended incarnations that the committed part of its stream builds
+/// on.
+pub(super) fn find_ended_incarnations(
+    shards: &ShardDriver,
+    entry: &LinkEntry,
+) -> Vec<EndedIncarnation> {
+    if entry.kind() != EntryKind::Start {
+        return Vec::new();
+    }
+    let stream = entry.stream();
+    let start = shards.store().stream_start(stream.shard, stream.into());
+    start.and_then(|extras| decode_incarnations(&extras).ok()).unwrap_or_default()
 }
 
 /// Returns why an entry cannot be applied yet. Rows of removed views do not block it, because

@@ -28,7 +28,10 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 pub const EU: RegionId = RegionId(1);
 pub const US: RegionId = RegionId(2);
@@ -409,6 +412,44 @@ async fn lost_rows_are_recovered_from_the_other_region_and_sent_again() {
     regions.eu.write_all(10).await;
     regions.copy_until_staleness_is_known().await;
     assert!(regions.copy_commands[0].try_recv().is_err());
+}
+
+/// The second recovery continues from a log that lacks the incarnation that us has applied. By then,
+/// us has collected tombstones that this log does not cover, so it would refuse a copy.
+#[tokio::test(start_paused = true)]
+async fn region_recovers_twice_from_the_same_old_volume() {
+    let watermarks =
+        |cluster: &TestCluster| cluster.nodes[0].running().store.tombstone_watermarks(SHARD);
+    let mut regions = LinkedTestRegions::new().await;
+    regions.eu.write_all(20).await;
+    regions.us.write_all(10).await;
+    regions.settle().await;
+    let volume = regions.eu.nodes[0].disk.snapshot();
+    let complete_in_volume = watermarks(&regions.eu).complete;
+    regions.eu.nodes[1].wipe();
+    for (incarnation, customers) in [(2, 20..30), (3, 30..40)] {
+        if incarnation == 3 {
+            let collected = async {
+                while watermarks(&regions.us).collected <= complete_in_volume {
+                    sleep(Duration::from_secs(1)).await;
+                }
+            };
+            timeout(Duration::from_mins(10), collected).await.unwrap();
+        }
+        let survivor = &mut regions.eu.nodes[0];
+        survivor.crash();
+        survivor.disk.restore(&volume);
+        regions.eu.start(0).await;
+        let survivor = &regions.eu.nodes[0];
+        regions.eu.region.accept_loss(survivor.member(), survivor.process_run).await;
+        let batch = regions.eu.batch(customers.clone());
+        assert_eq!(regions.eu.send(&batch).await.incarnation, Incarnation(incarnation));
+        sleep(Duration::from_secs(2)).await;
+        regions.copy_until_staleness_is_known().await;
+        let rows = regions.eu.rows().remove(0);
+        assert_eq!(rows.len() as i64, customers.end);
+        assert_eq!(rows, regions.us.rows()[0]);
+    }
 }
 
 /// A replica joins while the copy is in progress. This ends the epoch of the copy, but the same
