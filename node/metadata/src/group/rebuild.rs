@@ -131,19 +131,19 @@ impl<S: StateMachine> MetadataGroup<S> {
         }
     }
 
-    /// Makes the survivor the only voter. The group applies `first_command` before any new one.
+    /// Makes the survivor the only voter. The group applies `first_commands` before any new one.
     pub async fn rebuild(
         &self,
         plan: &RebuildPlan,
-        first_command: Option<S::Command>,
+        first_commands: &[S::Command],
     ) -> anyhow::Result<()> {
         let latest = self.latest();
         let is_newer = latest.revision() > plan.description.revision;
         let state = is_newer.then(|| encode_newer_state(&*latest));
-        let command = first_command.map(|command| EncodedCommand(command.encode()));
+        let commands = first_commands.iter().map(|command| EncodedCommand(command.encode()));
         let request = RaftRequest::Rebuild {
             address: plan.address.clone(),
-            commands: state.into_iter().chain(command).collect(),
+            commands: state.into_iter().chain(commands).collect(),
         };
         match self.call_member(plan.survivor, &plan.address, request).await? {
             RaftResponse::Rebuild(result) => result.map_err(anyhow::Error::msg)?,

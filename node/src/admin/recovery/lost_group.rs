@@ -1,7 +1,7 @@
 //! Implements `atoll recover --group`: a Raft group that has lost its majority for good continues
 //! from the survivor with the longest log. An operator must accept the loss first.
 
-use super::RecoveryHandler;
+use super::{RecoveryHandler, source_pauses::SourcePauses};
 use datapath::error::ApiError;
 use metadata::{
     group::{MetadataGroup, RebuildPlan},
@@ -26,6 +26,7 @@ impl RecoveryHandler {
     ) -> Result<v1::RecoverResponse, ApiError> {
         let (cluster_name, clock_wait) = self.check_confirmation(&request.accept_loss_of)?;
         let mut nodes = self.node.region.placement().nodes.clone();
+        let pauses = self.plan_source_pauses(request);
         let group = if request.group == "global" {
             let others = self.node.region_directory.others();
             nodes.extend(others.iter().flat_map(|region| region.members.clone()));
@@ -35,13 +36,12 @@ impl RecoveryHandler {
             if !request.accept_loss_of.is_empty() {
                 tokio::time::sleep(clock_wait).await;
             }
-            self.recover_regional_group(&nodes, request).await?
+            self.recover_regional_group(&nodes, &pauses, request).await?
         };
         let notes = if group.is_some() && request.group != "global" {
             let mut notes =
                 self.describe_shard_loss(self.node.region.placement().shards.keys().copied());
-            // Before the rebuild, the group had no quorum for this.
-            notes.extend(self.pause_sources(request).await?);
+            notes.extend(pauses.notes);
             notes
         } else {
             Vec::new()
@@ -52,6 +52,7 @@ impl RecoveryHandler {
     async fn recover_regional_group(
         &self,
         nodes: &NodeMap,
+        pauses: &SourcePauses,
         request: &v1::RecoverRequest,
     ) -> Result<Option<v1::RecoveredGroup>, ApiError> {
         let Some(plan) = plan_rebuild(&self.node.regional, nodes).await? else {
@@ -72,8 +73,8 @@ impl RecoveryHandler {
                 _ => report.continued_shards.push(shard.0.into()),
             }
         }
-        let command = PlacementCommand::AbandonNodes { nodes: lost };
-        rebuild_if_confirmed(&self.node.regional, &plan, Some(command), &report, request).await?;
+        let commands = pauses.followed_by(PlacementCommand::AbandonNodes { nodes: lost });
+        rebuild_if_confirmed(&self.node.regional, &plan, &commands, &report, request).await?;
         Ok(Some(report))
     }
 }
@@ -87,7 +88,7 @@ async fn recover_global_group<S: StateMachine>(
         return Ok(None);
     };
     let report = describe_plan(&plan, &plan.lost_voters().collect(), nodes);
-    rebuild_if_confirmed(group, &plan, None, &report, request).await?;
+    rebuild_if_confirmed(group, &plan, &[], &report, request).await?;
     Ok(Some(report))
 }
 
@@ -124,7 +125,7 @@ fn describe_plan(
 async fn rebuild_if_confirmed<S: StateMachine>(
     group: &MetadataGroup<S>,
     plan: &RebuildPlan,
-    first_command: Option<S::Command>,
+    first_commands: &[S::Command],
     report: &v1::RecoveredGroup,
     request: &v1::RecoverRequest,
 ) -> Result<(), ApiError> {
@@ -140,7 +141,7 @@ async fn rebuild_if_confirmed<S: StateMachine>(
             ),
         ));
     }
-    group.rebuild(plan, first_command).await.map_err(|reason| {
+    group.rebuild(plan, first_commands).await.map_err(|reason| {
         ApiError::new(ErrorReason::CannotRecover, format!(
             "node {} could not rebuild the group: {reason}; check `atoll status`, and run the command again",
             report.survivor
