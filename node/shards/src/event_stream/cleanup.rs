@@ -164,7 +164,9 @@ impl Follower {
     pub async fn save_checkpoint(&self, catalog: &Catalog) -> anyhow::Result<ConsistencyToken> {
         let _turn = self.saving.lock().await;
         let checkpoint = self.progress.borrow().checkpoint.clone().unwrap_or_default();
-        let bytes = checkpoint.encode(self.assignment.incarnations, self.environment.cluster);
+        let format = catalog.registry().format;
+        let bytes =
+            checkpoint.encode(self.assignment.incarnations, self.environment.cluster, format);
         let cells = [(FeatureId(0), CellValue::Value(bytes.into()))].into_iter().collect();
         self.change_rows(
             catalog,

@@ -21,6 +21,7 @@ use datapath::{
 use proto::{
     codec::{ByteReader, put_varint},
     event_stream::{Chunk, ChunkOrigin, LogHead, LogId, StreamRowKey, StreamRowKind},
+    format::ClusterFormat,
     id::{ClusterId, Incarnation, Position, SourceId},
     injected_bug::InjectedBug,
     request::RequestId,
@@ -46,6 +47,8 @@ const REPORT_FAILURES_AFTER: Duration = Duration::from_secs(5);
 /// A batch ends once its events, counted once for each view, reach this number or this size.
 pub(super) const MAX_BATCH_ROWS: usize = 1 << 16;
 const MAX_BATCH_BYTES: usize = 16 << 20;
+/// Precedes the counts of ignored events in a stored checkpoint. No token begins with this byte.
+const HAS_IGNORED_EVENTS: u8 = 0;
 
 /// How far the views have counted a log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -54,16 +57,23 @@ pub(super) struct Checkpoint {
     /// Covers the writes that have counted these chunks. A writer that repeats its request after a
     /// failover still needs it.
     pub token: ConsistencyToken,
+    /// Such a writer also asks how many of its events were ignored.
+    pub superseded: SupersededEvents,
     /// The topic of each source's last chunk. It is not stored.
     topics: BTreeMap<SourceId, u32>,
 }
 
 impl Checkpoint {
-    /// The stored form is the number of chunks and `incarnations` as varints, and then the token.
-    pub fn encode(&self, incarnations: u64, cluster: ClusterId) -> Vec<u8> {
+    /// The stored form is the number of chunks and `incarnations` as varints, then the counts of
+    /// ignored events if there are any, and then the token.
+    pub fn encode(&self, incarnations: u64, cluster: ClusterId, format: ClusterFormat) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(self.chunk_count, &mut out);
         put_varint(incarnations, &mut out);
+        if format >= ClusterFormat::SAFE_DEFAULTS && !self.superseded.is_empty() {
+            out.push(HAS_IGNORED_EVENTS);
+            self.superseded.encode(&mut out);
+        }
         out.extend(self.token.encode_for_node(cluster));
         out
     }
@@ -71,8 +81,13 @@ impl Checkpoint {
     fn decode(bytes: &[u8], incarnations: u64, cluster: ClusterId) -> anyhow::Result<Self> {
         let mut reader = ByteReader::new(bytes, "checkpoint of a follower");
         let mut checkpoint = Self { chunk_count: reader.varint()?, ..Self::default() };
+        let stored_incarnations = reader.varint()?;
+        if reader.rest().first() == Some(&HAS_IGNORED_EVENTS) {
+            reader.u8()?;
+            checkpoint.superseded = SupersededEvents::decode(&mut reader)?;
+        }
         // After a data loss, lookups would refuse a token that names the lost writes.
-        if reader.varint()? == incarnations {
+        if stored_incarnations == incarnations {
             checkpoint.token = ConsistencyToken::decode_from_node(reader.rest(), cluster)?;
         }
         Ok(checkpoint)
@@ -85,7 +100,6 @@ pub(super) struct Progress {
     pub checkpoint: Option<Checkpoint>,
     /// All chunks up to this position of the shard's log are counted.
     pub counted_through: Position,
-    pub superseded: SupersededEvents,
 }
 
 /// The writes for the next chunks of the log.
@@ -94,7 +108,7 @@ struct Delivery {
     chunks: Vec<CountedChunk>,
     /// When the chunks with new live events were appended.
     appended_at_millis: Vec<u64>,
-    /// The checkpoint after the writes, whose token does not cover them yet.
+    /// The checkpoint after the writes, whose token and ignored events do not cover them yet.
     checkpoint: Checkpoint,
     /// [`Progress::counted_through`] after the writes.
     counted_through: Position,
@@ -202,10 +216,10 @@ impl Follower {
             }
             drop(permit);
             self.record_delay(catalog, &delivery.appended_at_millis).await;
+            for chunk in delivery.chunks {
+                delivery.checkpoint.superseded.record(chunk);
+            }
             self.progress.send_modify(|progress| {
-                for chunk in delivery.chunks {
-                    progress.superseded.record(chunk);
-                }
                 progress.checkpoint = Some(delivery.checkpoint);
                 progress.counted_through = progress.counted_through.max(delivery.counted_through);
             });
@@ -381,5 +395,43 @@ impl Follower {
             }
         }
         Ok(token)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::{
+        hlc::Hlc,
+        id::{RegionId, ResidencyId, Sequence, ShardId, StreamId},
+        token::StreamPosition,
+    };
+
+    #[test]
+    fn next_follower_knows_the_ignored_events_before_the_checkpoint() {
+        const CLUSTER: ClusterId = ClusterId(7);
+        let mut checkpoint = Checkpoint { chunk_count: 3, ..Checkpoint::default() };
+        checkpoint.token.advance(
+            StreamId { origin: RegionId(1), shard: ShardId(2), residency: ResidencyId(0) },
+            StreamPosition { incarnation: Incarnation(1), sequence: Sequence(9) },
+            Hlc(5),
+        );
+        let without_counts = checkpoint.clone();
+        let ignored = IgnoredEvents { superseded: 2, erased: 1 };
+        let none = IgnoredEvents::default();
+        for (position, event_count, ignored) in [(300, 1_024, ignored), (301, 6, none)] {
+            let position = Position(position);
+            checkpoint.superseded.record(CountedChunk { position, event_count, ignored });
+        }
+
+        let stored = checkpoint.encode(4, CLUSTER, ClusterFormat::SAFE_DEFAULTS);
+        assert_eq!(Checkpoint::decode(&stored, 4, CLUSTER).unwrap(), checkpoint);
+        let after_loss = Checkpoint::decode(&stored, 5, CLUSTER).unwrap();
+        assert_eq!(after_loss.superseded.count(Position(301), 1_030), ignored);
+        assert_eq!(after_loss.token, ConsistencyToken::default());
+
+        let old = checkpoint.encode(4, CLUSTER, ClusterFormat::EVENT_STREAMS);
+        assert_eq!(old, [vec![3, 4], checkpoint.token.encode_for_node(CLUSTER)].concat());
+        assert_eq!(Checkpoint::decode(&old, 4, CLUSTER).unwrap(), without_counts);
     }
 }

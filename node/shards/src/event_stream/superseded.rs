@@ -1,9 +1,14 @@
 //! Remembers how many events of recent chunks belonged to deleted or erased keys, so that their
 //! write can report them. Pure.
 //!
-//! The counts are only in memory. After a failover, a write may therefore report too few.
+//! The counts are part of the follower's checkpoint. After a failover, the next follower gets those
+//! of later chunks by sending them again.
 
-use proto::{id::Position, reason::ErrorReason};
+use proto::{
+    codec::{ByteReader, DecodeError, put_difference, put_varint},
+    id::Position,
+    reason::ErrorReason,
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::VecDeque, ops::AddAssign};
 
@@ -43,7 +48,7 @@ impl AddAssign for IgnoredEvents {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CountedChunk {
     /// The entry that has appended the chunk.
     pub position: Position,
@@ -52,7 +57,7 @@ pub(super) struct CountedChunk {
 }
 
 /// The chunks of a log, from the oldest one with ignored events. Usually there are none.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct SupersededEvents(VecDeque<CountedChunk>);
 
 impl SupersededEvents {
@@ -74,6 +79,33 @@ impl SupersededEvents {
             ignored += chunk.ignored;
         }
         ignored
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The stored form is the number of chunks, and then the fields of each, all as varints.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(self.0.len() as u64, out);
+        let mut previous = 0;
+        for CountedChunk { position, event_count, ignored } in &self.0 {
+            put_difference(position.0, previous, out);
+            put_varint((*event_count).into(), out);
+            put_varint((*ignored).into(), out);
+            previous = position.0;
+        }
+    }
+
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
+        let mut events = Self::default();
+        let mut position = Position(0);
+        for _ in 0..reader.varint()? {
+            position = Position(reader.difference(position.0)?);
+            let event_count = reader.varint_as()?;
+            events.record(CountedChunk { position, event_count, ignored: reader.varint()?.into() });
+        }
+        Ok(events)
     }
 }
 

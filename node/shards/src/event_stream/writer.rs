@@ -215,9 +215,10 @@ impl CountWaiter {
             let counted = progress.wait_for(|progress| progress.counted_through >= append.position);
             // The follower may be replaced meanwhile, or may have looked before the entry was applied.
             if let Ok(Ok(progress)) = timeout(RETRY_PAUSE, counted).await {
+                let checkpoint = progress.checkpoint.as_ref()?;
                 return Some(Counted {
-                    token: progress.checkpoint.as_ref()?.token.clone(),
-                    ignored: progress.superseded.count(append.position, append.event_count),
+                    token: checkpoint.token.clone(),
+                    ignored: checkpoint.superseded.count(append.position, append.event_count),
                 });
             }
         }
