@@ -437,6 +437,23 @@ def test_entity_that_becomes_a_part_loses_the_erased_pairs_also_in_a_restore(
         assert region.client.write("taste", pairs | {"note": ["x"] * 40}).erased == 40
 
 
+def test_training_set_lacks_the_erased_pairs_as_soon_as_their_entity_becomes_a_part(address: str) -> None:
+    pair = {"name": "user_category", "keys": [USER, {"name": "category", "type": "string"}]}
+    views = {name: VIEWS[name] for name in ["taste", "visits"]}
+    with atoll.Client(address, project="late_owner") as client:
+        entities = [{"name": "user", "keys": [USER]}, pair | {"part_of": "none"}]
+        client.apply({"entities": entities, "views": [{"name": name, **views[name]} for name in views]})
+        # Neither of these leaves a stored row whose removal could hide it.
+        client.backfill("taste", new_rows(VIEWS["taste"]), known_after="1s")
+        write_all(client, {"visits": VIEWS["visits"]})
+        before = now()
+        client.erase("user", {"user_id": ERASED})
+        assert all(train(client, list(views), ERASED, before))
+        client.apply({"entities": [pair | {"part_of": "user"}]})
+        assert not any(train(client, list(views), ERASED, before))
+        assert train(client, list(views), KEPT, before) == [f"secret of {KEPT}", [f"secret of {KEPT}"]]
+
+
 def test_entity_with_erasures_cannot_return_with_other_keys(region: Region) -> None:
     client = region.client
     client.erase("user", {"user_id": ERASED})

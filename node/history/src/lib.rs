@@ -76,7 +76,7 @@ use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
 use proto::{
     environment::{Clock, Entropy},
-    id::{ClusterId, NodeId, RegionId},
+    id::{ClusterId, NodeId, RegionId, RowSetId},
     injected_bug::BugInjection,
 };
 pub use publisher::check_put_if_absent;
@@ -185,6 +185,8 @@ pub struct History {
     /// Held while lookups are on their way from that buffer to the regional group.
     pub lookup_archiving: tokio::sync::Mutex<()>,
     pub erasure_cache: stream_erasure::ErasureCache,
+    /// The lists of the entities that have got `part_of`, and are known to have lost their erased rows.
+    pub finished_parts: watch::Sender<BTreeSet<RowSetId>>,
     /// The result of the last maintenance on this node that reached all tables.
     pub erasure_progress: watch::Sender<Option<ErasureProgress>>,
     /// Why the last maintenance on this node has failed, if it has.

@@ -12,6 +12,7 @@ mod compaction;
 pub(crate) mod copy;
 pub(crate) mod erasure;
 pub mod files;
+mod new_parts;
 mod related;
 mod retention;
 mod round;
@@ -41,6 +42,7 @@ use bytes::Bytes;
 use compaction::Compaction;
 use files::{FileOwner, FileSwap, Operation, SkipReason};
 use net::object_location::ObjectLocation;
+use new_parts::NewPart;
 use proto::{
     backoff::Backoff,
     environment::Clock,
@@ -69,6 +71,8 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let mut next_round = Instant::now() + period.min(MAX_FIRST_WAIT);
     let mut next_copy = Instant::now();
     let mut copy_backoff = Backoff::new(CHECK_INTERVAL, period);
+    let mut next_parts = Instant::now();
+    let mut parts_backoff = Backoff::new(CHECK_INTERVAL, period);
     let mut recorded_revision = Revision(0);
     let mut widened_count = widening::count_widened_features(&history.shards.catalog());
     loop {
@@ -86,12 +90,22 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
         // Other programs can misread a table until its older files have the wider type.
         let previous_count = widened_count;
         widened_count = widening::count_widened_features(&history.shards.catalog());
-        if Instant::now() >= next_round || widened_count > previous_count {
-            if let Err(error) = maintain_tables(&history, &mut recorded_revision).await {
+        let mut parts = Vec::new();
+        if Instant::now() >= next_parts {
+            parts = history.list_new_parts().await?;
+            if parts.is_empty() {
+                parts_backoff.reset();
+            }
+        }
+        if Instant::now() >= next_round || widened_count > previous_count || !parts.is_empty() {
+            if let Err(error) = maintain_tables(&history, &parts, &mut recorded_revision).await {
                 history.maintenance_problem.send_replace(Some(format!("{error:#}")));
                 return Err(error);
             }
             next_round = Instant::now() + period;
+            if !parts.is_empty() {
+                next_parts = Instant::now() + parts_backoff.next_pause();
+            }
         }
     }
 }
@@ -99,9 +113,15 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
 /// Runs one round. The store has the definitions of the views as of `recorded_revision`, or later ones.
 async fn maintain_tables(
     history: &History,
+    new_parts: &[NewPart],
     recorded_revision: &mut Revision,
 ) -> anyhow::Result<()> {
     let root = history.root()?;
+    // A round finishes a part only if it sees all rows from before `part_of`.
+    let paths = [TableDefinition::gaps().path];
+    let is_flushed = new_parts.is_empty()
+        || history.flush(history.now_millis() + 1, &paths, PUBLISH_TIMEOUT).await?;
+    let new_parts = if is_flushed { new_parts } else { &[] };
     // Afterwards, no batch that began before this time can add a file to a table.
     let settled_before =
         history.now_millis().saturating_sub(to_millis(history.config.grace_period()));
@@ -117,7 +137,8 @@ async fn maintain_tables(
         *recorded_revision = catalog.revision();
     }
 
-    let mut bytes = round::maintain_all(history, catalog, &placement.archive, settled_before).await;
+    let mut bytes =
+        round::maintain_all(history, catalog, &placement.archive, settled_before, new_parts).await;
     let recorded = &history.regional.latest().archive.table_bytes;
     bytes.retain(|view, bytes| recorded.get(view).unwrap_or(&0) != bytes);
     if !bytes.is_empty() {

@@ -111,6 +111,12 @@ impl Problem {
         Self { text, audience: Audience::WholeCluster }
     }
 
+    fn of_table(path: &str, text: String) -> Self {
+        let audience = project_of_path(path)
+            .map_or(Audience::WholeCluster, |project| Audience::Project(project.into()));
+        Self { text, audience }
+    }
+
     fn describe_to(&self, caller: &Caller) -> &str {
         let may_read = match &self.audience {
             Audience::Everybody => true,
@@ -306,10 +312,11 @@ impl Node {
             may_lack_lookups = needs_lookups && !matches!(flushed, Ok(true));
             problem = flushed.err().map(|error| Problem::public(format!("{error:#}")));
         }
+        let unerased_table = history.find_table_with_erased_parts(&request.tables).await;
         let archive = &self.regional.latest().archive;
         // The archive may describe a later store than `url` by now.
         let is_closed = archive.first_open_store_epoch > history.store_epoch;
-        let complete_through_millis = if is_closed || may_lack_lookups {
+        let complete_through_millis = if is_closed || may_lack_lookups || unerased_table.is_some() {
             0
         } else {
             archive.complete_through_millis(&request.tables)
@@ -317,9 +324,7 @@ impl Node {
         let store_move = history.store_move();
         problem = problem.or_else(|| {
             let (path, table) = archive.list_stuck(&request.tables).next()?;
-            let audience = project_of_path(path)
-                .map_or(Audience::WholeCluster, |project| Audience::Project(project.into()));
-            Some(Problem { text: table.reason.clone(), audience })
+            Some(Problem::of_table(path, table.reason.clone()))
         });
         let is_late = complete_through_millis
             < request.flush_through_millis.unwrap_or_else(|| archive.flush_through_millis.max(1));
@@ -327,6 +332,14 @@ impl Node {
             problem = self.find_history_error().await.map(Problem::of_any_project);
         }
         let problem = problem
+            .or_else(|| {
+                let path = unerased_table?;
+                let text = format!(
+                    "the table {path} is losing the rows of erased owners, because its entity has \
+                     got `part_of`"
+                );
+                Some(Problem::of_table(&path, text))
+            })
             .or_else(|| describe_missing_changes(history))
             .or_else(|| Some(Problem::public(store_move?.describe())))
             .unwrap_or_default();

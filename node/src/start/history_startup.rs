@@ -56,6 +56,7 @@ fn open(node: &Node, region: &Region) -> Option<History> {
         blocking: components.blocking,
         started_at_millis: components.clock.now().wall_millis(),
         lookup_log: Arc::clone(&node.history.lookup_log),
+        finished_parts: Default::default(),
         erasure_progress: Default::default(),
         maintenance_problem: Default::default(),
         counters: Default::default(),

@@ -7,7 +7,9 @@ use super::{
     RowFilter, TableMaintenance,
     erasure::{self, AppliedErasures, ErasureProgress},
     files::{FileOwner, Operation, has_erasure},
-    find_erasure_lists, publish_gaps, read_next_erasures,
+    find_erasure_lists,
+    new_parts::{self, NewPart},
+    publish_gaps, read_next_erasures,
     related::{self, Activity},
     retention::{self, RetentionPolicy},
     rows::{Erasures, find_other_lookups},
@@ -47,6 +49,8 @@ struct Round<'a> {
     archive: &'a Archive,
     /// No batch that began before this time can still add a file.
     settled_before: u64,
+    /// Readers wait for the tables of these entities, so their erasures are due at once.
+    new_parts: &'a [NewPart],
     /// The files of the erasure lists that were read so far.
     lists: BTreeMap<RowSetId, Vec<ErasureFile>>,
     /// The streams whose erasure notices this round removes. Readers of logged lookups rely on those
@@ -79,12 +83,14 @@ pub(super) async fn maintain_all(
     catalog: Arc<Catalog>,
     archive: &Archive,
     settled_before: u64,
+    new_parts: &[NewPart],
 ) -> BTreeMap<ViewId, u64> {
     let mut round = Round {
         history,
         catalog,
         archive,
         settled_before,
+        new_parts,
         lists: BTreeMap::new(),
         blanked_streams: BTreeSet::new(),
         problem: None,
@@ -107,6 +113,17 @@ pub(super) async fn maintain_all(
         match round.maintain_view(&own, view).await {
             Ok(bytes) => drop(sizes.insert(view.definition.id, bytes)),
             Err(error) => round.report(&view_path(view, &round.catalog), error),
+        }
+    }
+    for part in new_parts {
+        let has_failed = |view: &Arc<CatalogView>| {
+            !sizes.contains_key(&view.definition.id)
+                && new_parts::has_rows_of(view, part, &round.catalog)
+        };
+        if !own.views.iter().any(has_failed)
+            && let Err(error) = history.record_finished_part(part).await
+        {
+            round.report(new_parts::FOLDER, error);
         }
     }
     let listed = async { successors::list(history.root()?).await }.await;
@@ -326,7 +343,7 @@ impl Round<'_> {
         let mut pending = erasure::select_since(&entries, applied.through);
         let is_blanked =
             view.definition.stream_id().is_some_and(|id| self.blanked_streams.contains(&id));
-        let is_due = is_blanked && !pending.is_empty()
+        let is_due = (is_blanked || self.is_of_new_part(view)) && !pending.is_empty()
             || self.are_entries_due(&pending, changes.as_ref().ok());
         while is_due && !pending.is_empty() {
             let erasures =
@@ -399,6 +416,10 @@ impl Round<'_> {
         };
         let cluster = self.catalog.cluster_settings().context("there is no cluster yet")?.id;
         Ok(format!("{own}/of-cluster-{cluster}/in-region-{region}"))
+    }
+
+    fn is_of_new_part(&self, view: &CatalogView) -> bool {
+        self.new_parts.iter().any(|part| new_parts::has_rows_of(view, part, &self.catalog))
     }
 
     fn are_entries_due(&self, pending: &[ErasureFile], changes: Option<&TableMaintenance>) -> bool {

@@ -42,7 +42,7 @@ impl Round<'_> {
         let has_own_tags = tables.related.is_none();
 
         let mut unchanged = Vec::new();
-        if are_notices_due || self.are_entries_due(&pending, None) {
+        if are_notices_due || self.is_of_new_part(stream) || self.are_entries_due(&pending, None) {
             self.record_last_erasures(stream, table).await?;
             let are_lookups_removed = self.erase_in_views_of(tables, stream).await;
             let notices_before = self.find_notice_cutoff(are_lookups_removed);
