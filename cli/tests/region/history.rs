@@ -6,6 +6,7 @@ use net::object_location::ObjectLocation;
 use object_store::aws::AmazonS3Builder;
 use serde_json::{Value as Json, json};
 use std::{
+    collections::BTreeSet,
     fs,
     ops::DerefMut as _,
     path::{Path, PathBuf},
@@ -289,6 +290,34 @@ fn erased_key_leaves_all_files_of_the_bucket() {
     }
     assert!(has_key(&changes, "old") && !has_key(&changes, "forget-me"));
     assert!(!files_contain(server.files(), "forget-me"));
+}
+
+#[test]
+fn reader_of_logged_lookups_finds_a_gap_for_a_node_that_stays_down() {
+    let Some(server) = ObjectStoreServer::start(ObjectStoreKind::S3) else {
+        return;
+    };
+    let mut cluster = start_region(&server, "");
+    cluster.apply("{ project: lab, services: [{ name: map, features: ['places:*'], log: 100% }] }");
+    let url = flush_url(&cluster[0], "places");
+    let (root, table) = url.split_once("views/").unwrap();
+    let marks = server.files().join(root.strip_prefix(&server.url("")).unwrap()).join("logging/1");
+    wait_for("a mark of each node", || {
+        let names = fs::read_dir(&marks).ok()?.filter_map(|entry| Some(entry.ok()?.file_name()));
+        let nodes: BTreeSet<_> =
+            names.filter_map(|name| Some(name.to_str()?.split_once('-')?.0.to_owned())).collect();
+        (nodes.len() == 3).then_some(())
+    });
+
+    cluster[2].kill();
+    let request = json!({ "project": "lab", "tables": [format!("lookups/{table}"), "gaps"] });
+    let gaps = wait_for("the gap", || {
+        cluster.try_post(0, "/v1/admin/FlushHistory", &request);
+        let gaps = read_table(open_in_bucket(&server, &format!("{root}gaps")));
+        (!gaps.is_empty()).then_some(gaps)
+    });
+    assert_eq!(gaps[0]["view_id"], 0);
+    assert!(gaps[0]["reason"].as_str().unwrap().contains("crashed"), "{gaps:?}");
 }
 
 #[test]

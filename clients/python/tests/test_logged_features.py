@@ -11,7 +11,8 @@ from typing import Any
 import pyarrow as pa
 import pytest
 import yaml
-from server import read_metrics, run_server, wait_for
+from deltalake import DeltaTable
+from server import read_metrics, run_server, run_server_process, wait_for
 from test_erasure import find_in_files
 
 import atoll
@@ -498,3 +499,29 @@ def test_stopping_node_keeps_its_lookups_and_dropped_ones_leave_a_gap(tmp_path: 
         with pytest.warns(atoll.HistoryWarning, match="may lack lookups of service user from"):
             logged = client.logged_features("user")
         assert logged["request_id"].to_pylist() == ["before the stop", "after the drop"]
+
+
+def test_crash_leaves_a_gap_from_the_last_archived_lookups_to_the_restart(tmp_path: Path) -> None:
+    def list_marked_times() -> list[float]:
+        names = (path.name.rpartition("-")[2] for path in tmp_path.rglob("logging/*/*"))
+        return [int(name) / 1_000 for name in names if name.isdigit()]
+
+    with (
+        run_server_process(tmp_path) as (address, process),
+        atoll.Client(address, project="news") as client,
+    ):
+        client.apply(DEFINITIONS)
+        wait_for("the mark", lambda: len(list_marked_times()) == 1)
+        client.lookup("user", shared={"user_id": 1}, request_id="lost", timeout=30)
+        process.kill()
+        process.wait()
+    [marked] = list_marked_times()
+    crashed = datetime.now(timezone.utc)
+    with run_server(tmp_path) as address, atoll.Client(address, project="news") as client:
+        with pytest.warns(atoll.HistoryWarning, match="may lack lookups of service user from .* crashed"):
+            assert len(client.logged_features("user")) == 0
+        [folder] = tmp_path.rglob("gaps")
+        [gap] = pa.table(DeltaTable(folder).scan()).to_pylist()
+        assert (gap["view_id"], gap["start_time"].timestamp()) == (0, marked)
+        assert crashed < gap["end_time"] < datetime.now(timezone.utc)
+    assert list_marked_times() == []

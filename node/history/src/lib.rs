@@ -44,6 +44,7 @@ mod erasure_list;
 mod flush;
 pub mod gap;
 mod log_hold;
+mod lookup_marks;
 pub mod lookups;
 mod lost_import;
 pub mod maintenance;
@@ -70,13 +71,14 @@ use datapath::lookup::log::LookupLog;
 use disk_share::DiskUsage;
 pub use disk_share::NoSpaceError;
 pub use erasure_list::ErasureFile;
+pub use lookup_marks::MarkState;
 pub use lost_import::record_lost_import;
 pub use maintenance::{copy::copy_transaction_id, erasure::ErasureProgress};
 use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
 use proto::{
     environment::{Clock, Entropy},
-    id::{ClusterId, NodeId, RegionId, RowSetId},
+    id::{ClusterId, NodeId, ProcessRunId, RegionId, RowSetId},
     injected_bug::BugInjection,
 };
 pub use publisher::check_put_if_absent;
@@ -161,6 +163,7 @@ pub struct HistoryCounters {
 pub struct History {
     pub cluster: ClusterId,
     pub node: NodeId,
+    pub process_run: ProcessRunId,
     pub region: RegionId,
     /// The folder of this cluster's history, or why the store's settings cannot be used.
     pub root: Result<ObjectLocation, String>,
@@ -174,6 +177,7 @@ pub struct History {
     /// How long the store can restore a deleted file.
     pub soft_delete: Duration,
     pub regional: MetadataGroup<Placement>,
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
     pub shards: LocalShardReader,
     pub shard_statuses: ShardStatusTable,
     pub clock: Arc<dyn Clock>,
@@ -184,6 +188,8 @@ pub struct History {
     pub lookup_log: Arc<LookupLog>,
     /// Held while lookups are on their way from that buffer to the regional group.
     pub lookup_archiving: tokio::sync::Mutex<()>,
+    /// Held while the marks of logged lookups are changed.
+    pub lookup_mark: tokio::sync::Mutex<MarkState>,
     pub erasure_cache: stream_erasure::ErasureCache,
     /// The lists of the entities that have got `part_of`, and are known to have lost their erased rows.
     pub finished_parts: watch::Sender<BTreeSet<RowSetId>>,

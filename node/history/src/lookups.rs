@@ -10,6 +10,7 @@ use crate::{
     changes::{KeyColumns, column::ColumnBuilder},
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
     gap::{Gap, LOGGED_LOOKUPS},
+    lookup_marks,
     table::TableDefinition,
 };
 use anyhow::Context as _;
@@ -50,10 +51,16 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
             biased;
             () = history.lookup_log.wait_until_half_full() => {}
             result = flush => result?,
+            result = lookup_marks::wait_until_needed(&history) => result?,
             () = sleep(interval) => {}
         }
         flushed = placements.borrow().archive.flush_through_millis;
+        let started_millis = history.now_millis();
         archive_buffered(&history).await?;
+        lookup_marks::renew(&history, started_millis).await?;
+        if history.regional.status().is_leader && lookup_marks::has_logging_service(&history) {
+            lookup_marks::record_crashes(&history, &[]).await?;
+        }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Follows the region's object store, which an operator can set or change while the node runs.
 
-use crate::{History, archiver, log_hold, lookups, maintenance, publisher, store_move};
+use crate::{
+    History, archiver, log_hold, lookup_marks, lookups, maintenance, publisher, store_move,
+};
 use anyhow::Context as _;
 use datapath::lookup::log::LookupLog;
 use metadata::registry_client::RegistryClient;
-use proto::id::RegionId;
+use proto::id::{NodeId, RegionId};
 use registry::region::Region;
 use runtime::workers::Workers;
 use std::{
@@ -54,6 +56,30 @@ impl RegionHistory {
         let Some(history) = self.current() else { return Ok(()) };
         let task = tokio::spawn(async move { lookups::archive_buffered(&history).await });
         timeout(max_wait, task).await.context("its logged lookups are still being archived")??
+    }
+
+    /// Like [`Self::archive_lookups`], for a node that serves no further lookups. If this fails, the
+    /// region records a gap, as it does after a crash.
+    pub async fn archive_last_lookups(&self, max_wait: Duration) -> anyhow::Result<()> {
+        let Some(history) = self.current() else { return Ok(()) };
+        let archive = async {
+            lookups::archive_buffered(&history).await?;
+            lookup_marks::close(&history).await
+        };
+        timeout(max_wait, archive).await.context("its logged lookups are still being archived")?
+    }
+
+    /// Records a gap for the logged lookups of the nodes that have crashed, or are `silent`. The work
+    /// continues if the caller gives up.
+    pub async fn record_lost_lookups(
+        &self,
+        silent: Vec<NodeId>,
+        max_wait: Duration,
+    ) -> anyhow::Result<()> {
+        let Some(history) = self.current() else { return Ok(()) };
+        let task =
+            tokio::spawn(async move { lookup_marks::record_crashes(&history, &silent).await });
+        timeout(max_wait, task).await.context("it is still checking for lost lookups")??
     }
 
     /// Starts the workers. Call it before the store's maintenance starts, which may delete the log.

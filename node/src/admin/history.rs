@@ -359,21 +359,24 @@ impl Node {
         let me = self.region.node_id();
         let others = placement.nodes.values().filter(|member| member.node != me);
         let ask = async |member: &Arc<RegisteredNode>| {
-            // A gateway that does not answer must not hold up every reader. If it is down, the
-            // lookups in its memory are lost anyway.
+            // A gateway that does not answer must not hold up every reader. The lookups in its
+            // memory get a gap.
             match self
                 .mesh
                 .call(member.node, &ArchiveLookups, LOOKUPS_WAIT + LOOKUPS_WAIT / 2)
                 .await
             {
                 Err(PeerCallError::Failed(error)) => Err(anyhow!("node {}: {error}", member.name)),
-                Ok(()) | Err(_) => Ok(()),
+                Err(_) => Ok(Some(member.node)),
+                Ok(()) => Ok(None),
             }
         };
-        tokio::try_join!(
+        let ((), silent) = tokio::try_join!(
             self.history.archive_lookups(LOOKUPS_WAIT),
             try_join_all(others.map(ask))
         )?;
+        let silent = silent.into_iter().flatten().collect();
+        self.history.record_lost_lookups(silent, LOOKUPS_WAIT).await?;
         history.flush(self.clock().now().wall_millis() + 1, tables, FLUSH_WAIT).await
     }
 

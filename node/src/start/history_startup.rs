@@ -33,10 +33,12 @@ fn open(node: &Node, region: &Region) -> Option<History> {
         store_epoch: region.store_epoch,
         default_store: components.history_store.clone(),
         lookup_archiving: tokio::sync::Mutex::default(),
+        lookup_mark: tokio::sync::Mutex::default(),
         erasure_cache: history::stream_erasure::ErasureCache::new(
             node.memory.erasure_cache_bytes(),
         ),
         node: node.region.node_id(),
+        process_run: node.me().process_run,
         region: node.region.id(),
         shares_disk: objects.is_none()
             && root.as_ref().is_ok_and(|root| root.url().starts_with("file:")),
@@ -49,6 +51,7 @@ fn open(node: &Node, region: &Region) -> Option<History> {
         },
         soft_delete: node.settings.history.soft_delete_in(objects),
         regional: node.regional.clone(),
+        catalogs: node.global.catalogs(),
         shards: node.reader.clone(),
         shard_statuses: node.shard_status_table.clone(),
         clock: node.clock(),

@@ -124,7 +124,7 @@ impl RunningNode {
     /// that its `StatefulSet` no longer wants is drained first.
     pub async fn wait_until_dispensable(&self) {
         // If all nodes of the region are stopping, its group has no quorum by the time of `stop`.
-        self.archive_lookups().await;
+        warn_of_lost_lookups(self.history.archive_lookups(LOOKUPS_TIMEOUT).await);
         let wait = async {
             match &self.stateful_set {
                 Some(set) => set.prepare_stop(&self.member, &self.groups, &self.safe_stop).await,
@@ -137,12 +137,6 @@ impl RunningNode {
             );
         }
         self.safe_stop.mark_as_leaving();
-    }
-
-    async fn archive_lookups(&self) {
-        if let Err(error) = self.history.archive_lookups(LOOKUPS_TIMEOUT).await {
-            tracing::warn!("this node may lose its last logged lookups: {error:#}");
-        }
     }
 
     /// Hands over this node's shards to other primaries, and then the metadata groups that it leads
@@ -199,7 +193,7 @@ impl RunningNode {
     /// files.
     pub async fn stop(mut self) {
         self.workers.stop_servers().await;
-        self.archive_lookups().await;
+        warn_of_lost_lookups(self.history.archive_last_lookups(LOOKUPS_TIMEOUT).await);
         self.workers.stop().await;
         let mut is_retiring = false;
         if self.member.is_stateless() && *self.is_stopping.borrow() {
@@ -233,5 +227,11 @@ impl RunningNode {
             tracing::error!(%error, "this node was removed but could not delete its secrets; delete its data directory");
         }
         drop(self.storage);
+    }
+}
+
+fn warn_of_lost_lookups(archived: anyhow::Result<()>) {
+    if let Err(error) = archived {
+        tracing::warn!("this node may lose its last logged lookups: {error:#}");
     }
 }
