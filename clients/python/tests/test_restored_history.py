@@ -175,6 +175,38 @@ def test_copy_gets_the_logged_lookups_and_never_changes_the_original(
     assert read_original() == files
 
 
+@pytest.mark.slow
+def test_late_copy_leaves_out_the_logged_lookups_that_an_erasure_cannot_link(tmp_path: Path) -> None:
+    requests = {"browse": {"name": "query", "type": "string"}, "shelf": {"name": "hour", "type": "int32"}}
+    services = [
+        {"name": name, "features": ["listing:note"], "request": [request], "log": "100%"}
+        for name, request in requests.items()
+    ]
+    with start_cluster(tmp_path / "original", ["eu"]) as [original]:
+        client = original.client
+        define(client, VIEWS)
+        client.apply({"services": services})
+        client.lookup("browse", shared={"item_id": 1, "query": f"gifts for {ERASED}"}, timeout=30)
+        client.lookup("shelf", shared={"item_id": 1, "hour": 9}, timeout=30)
+        assert [len(client.logged_features(name)) for name in requests] == [1, 1]
+        succeed(original, "backup", "--to", tmp_path / "backup")
+    # The copy fails while these files are missing.
+    files = {path: path.read_bytes() for path in tmp_path.rglob("lookups/shop/listing-*/*.parquet")}
+    for path in files:
+        path.unlink()
+    with start_cluster(tmp_path / "drill", ["eu"]) as [drill]:
+        client = drill.client
+        succeed(drill, "restore", "--from", tmp_path / "backup")
+        client.lookup("shelf", shared={"item_id": 1, "hour": 10}, timeout=30)
+        assert len(client.logged_features("shelf")) == 1
+        client.erase("user", {"user_id": ERASED})
+        wait_until_removed(client)
+        for path, content in files.items():
+            path.write_bytes(content)
+        wait_for("the copy", lambda: len(client.logged_features("shelf")) == 2, pause_seconds=0.5)
+        assert find_in_files(tmp_path / "drill" / "bucket", ERASED) == set()
+
+
 @pytest.mark.long
 def test_restore_finds_the_erasures_that_a_stuck_list_has_missed(tmp_path: Path) -> None:
     with start_cluster(tmp_path / "first", ["eu"]) as [region]:

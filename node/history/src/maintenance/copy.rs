@@ -15,11 +15,12 @@ use super::{
     files::{archived_at, generation_of, inherit_tags},
     publish_gaps, read_next_erasures,
     rows::Erasures,
+    unlinked_lookups,
 };
 use crate::{
     ErasureFile, History,
     data_file::{DataFile, DataFileWriter, FileName, FileTag},
-    delta::{Action, AddFile, DeltaTable, Metadata, Transaction},
+    delta::{Action, AddFile, DeltaTable, Metadata, Snapshot, Transaction},
     gap::{Baseline, Gap, RESTORE},
     publisher::{MAX_COMMIT_ATTEMPTS, complete_through_id},
     reading::read_gaps,
@@ -495,7 +496,11 @@ impl TableCopy<'_> {
     ) -> anyhow::Result<()> {
         let app_id = copy_transaction_id(self.id);
         let scope = AppliedErasures::scope(&target.owner, &target.definition);
-        let applied = AppliedErasures::read(&scope, &target.table.snapshot);
+        let scopes = [unlinked_lookups::name_scope(&scope), scope];
+        let read_applied = |snapshot: &Snapshot| {
+            scopes.each_ref().map(|scope| AppliedErasures::read(scope, snapshot))
+        };
+        let applied = read_applied(&target.table.snapshot);
         target.table.refresh().await?;
         for _ in 0..MAX_COMMIT_ATTEMPTS {
             let snapshot = &target.table.snapshot;
@@ -508,7 +513,7 @@ impl TableCopy<'_> {
             ensure!(
                 (snapshot.version.is_some() || is_new)
                     && began.began_at_millis >= target.owner.fence(snapshot)
-                    && applied == AppliedErasures::read(&scope, snapshot),
+                    && applied == read_applied(snapshot),
                 "the table has changed meanwhile"
             );
             let mut actions: Vec<_> = copies.iter().cloned().map(Action::Add).collect();

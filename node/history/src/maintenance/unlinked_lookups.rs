@@ -4,14 +4,16 @@
 //! that the service took from a stream's erased field. Nothing says whose lookup it was, so all
 //! earlier lookups of that service go.
 
-use super::to_millis;
+use super::{files::archived_at, to_millis};
 use crate::{
+    ErasureFile,
     data_file::times,
     table::{LOOKUP_TIME, REQUEST, REQUEST_ID, SERVICE},
 };
 use arrow_array::{Array as _, BooleanArray, RecordBatch, cast::AsArray as _};
 use arrow_buffer::BooleanBuffer;
 use proto::{
+    erasure::ErasureKind,
     id::RegionId,
     types::{FeatureType, ScalarType},
 };
@@ -20,6 +22,7 @@ use registry::{
     catalog::{CatalogColumn, CatalogService, CatalogView, FeatureSource},
     erasure_list::ErasureList,
 };
+use runtime::BlockingExecutor;
 use std::collections::BTreeMap;
 
 /// The times through which the lookups of one service are removed, in microseconds since 1970.
@@ -73,6 +76,27 @@ impl UnlinkedLookups {
         };
         BooleanBuffer::collect_bool(batch.num_rows(), remains).into()
     }
+}
+
+/// The scope in which a table records its progress with these lookups, given that of its own keys.
+pub(super) fn name_scope(of_keys: &str) -> String {
+    format!("{of_keys}/unlinked")
+}
+
+/// When the last erasure in these files was archived. Lifts remove no lookups. Neither do the erasures
+/// of earlier formats, so that an upgrade deletes nothing.
+pub(super) async fn find_last_block(
+    mut files: Vec<ErasureFile>,
+    blocking: BlockingExecutor,
+) -> anyhow::Result<Option<u64>> {
+    files.sort_by_key(|entries| archived_at(&entries.file));
+    for entries in files.iter().rev() {
+        let erasures = entries.read(blocking).await?;
+        if erasures.iter().any(|(_, erasure)| erasure.kind == ErasureKind::Blocking) {
+            return Ok(Some(archived_at(&entries.file)));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether the requests of a service may tell of a key of the list which its log lacks.

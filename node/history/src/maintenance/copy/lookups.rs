@@ -15,6 +15,7 @@ use crate::{
         files::FileOwner,
         publish_gaps, read_next_erasures, related,
         rows::{Erasures, find_other_lookups},
+        unlinked_lookups::{UnlinkedLookups, find_last_block},
     },
     reading::read_gaps,
     store_move::open_present_folder,
@@ -208,6 +209,7 @@ impl<'a> OldLog<'a> {
             target: Arc::clone(&definition.schema),
             erasures,
             erased_ids,
+            unlinked: find_unlinked_lookups(copy).await?,
             through_micros: through_millis.cast_signed() * 1_000,
         });
         let mut copies = Vec::new();
@@ -246,6 +248,25 @@ impl<'a> OldLog<'a> {
     }
 }
 
+/// Maintenance may be done with an erasure before the copy ends, and then does not return to it.
+async fn find_unlinked_lookups(copy: &TableCopy<'_>) -> anyhow::Result<UnlinkedLookups> {
+    let TableCopy { history, catalog, view, .. } = *copy;
+    let mut unlinked = UnlinkedLookups::default();
+    for list in catalog.registry().entity_lists() {
+        if list.entity.project != view.definition.project {
+            continue;
+        }
+        let table = catalog.view(list.row_set());
+        let table = table.expect("the registry never drops an erasure list");
+        let mut files = crate::ErasureFile::list(history.root()?, table, catalog).await?;
+        files.extend(copy.list_related_erasure_files(table).await?);
+        if let Some(millis) = find_last_block(files, history.blocking).await? {
+            unlinked.add(list, millis, history.region, catalog);
+        }
+    }
+    Ok(unlinked)
+}
+
 /// A logged list of an article's last readers does not say whose erasure concerns it, so one erased
 /// reader is enough to leave out all lookups of that view.
 async fn may_contain_erased_values(copy: &TableCopy<'_>) -> anyhow::Result<bool> {
@@ -272,6 +293,7 @@ struct LookupTranslation {
     target: SchemaRef,
     erasures: Erasures,
     erased_ids: Arc<BTreeSet<i64>>,
+    unlinked: UnlinkedLookups,
     through_micros: i64,
 }
 
@@ -293,12 +315,14 @@ impl LookupTranslation {
         let is_own = self.share.find_rows(&batch[LOOKUP_REGION]);
         let without_erased_key = self.erasures.find_remaining_lookups(batch);
         let of_other_people = find_other_lookups(batch, &self.erased_ids);
+        let without_hints = self.unlinked.find_remaining(batch);
         BooleanBuffer::collect_bool(batch.num_rows(), |row| {
             lookup_times[row] <= self.through_micros
                 && regions.is_valid(row)
                 && is_own.value(row)
                 && without_erased_key.value(row)
                 && of_other_people.value(row)
+                && without_hints.value(row)
         })
     }
 

@@ -1,18 +1,12 @@
 //! The step of a round that removes the [logged lookups](UnlinkedLookups) which no erased key leads to.
 
 use super::{Round, Tables};
-use crate::{
-    erasure_list::ErasureFile,
-    maintenance::{
-        RowFilter, TableMaintenance,
-        erasure::{self, AppliedErasures},
-        files::archived_at,
-        unlinked_lookups::UnlinkedLookups,
-    },
+use crate::maintenance::{
+    RowFilter, TableMaintenance,
+    erasure::{self, AppliedErasures},
+    unlinked_lookups::{self, UnlinkedLookups, find_last_block},
 };
-use proto::erasure::ErasureKind;
 use registry::catalog::CatalogView;
-use runtime::BlockingExecutor;
 use std::sync::Arc;
 
 impl Round<'_> {
@@ -27,7 +21,7 @@ impl Round<'_> {
         if lookups.table.snapshot.version.is_none() {
             return Ok(());
         }
-        let scope = format!("{}/unlinked", self.name_scope(tables, &lookups.definition)?);
+        let scope = unlinked_lookups::name_scope(&self.name_scope(tables, &lookups.definition)?);
         let mut applied = AppliedErasures::read(&scope, &lookups.table.snapshot);
         let catalog = Arc::clone(&self.catalog);
         let mut lists = Vec::new();
@@ -62,20 +56,4 @@ impl Round<'_> {
         self.add_pending(&entries, applied);
         Ok(())
     }
-}
-
-/// When the last erasure in these files was archived. Lifts remove no lookups. Neither do the erasures
-/// of earlier formats, so that an upgrade deletes nothing.
-async fn find_last_block(
-    mut files: Vec<ErasureFile>,
-    blocking: BlockingExecutor,
-) -> anyhow::Result<Option<u64>> {
-    files.sort_by_key(|entries| archived_at(&entries.file));
-    for entries in files.iter().rev() {
-        let erasures = entries.read(blocking).await?;
-        if erasures.iter().any(|(_, erasure)| erasure.kind == ErasureKind::Blocking) {
-            return Ok(Some(archived_at(&entries.file)));
-        }
-    }
-    Ok(None)
 }
