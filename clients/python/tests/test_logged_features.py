@@ -429,6 +429,28 @@ def test_lookups_without_the_erased_key_are_gone_when_the_status_is_complete(
         assert len(client.logged_features("shelf")) == 1
 
 
+@pytest.mark.slow
+def test_erasure_removes_the_lookups_from_before_a_service_read_the_person(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    speed_up_maintenance(monkeypatch, erase_within="20s")
+    search = {"name": "search", "request": [{"name": "query", "type": "string"}], "log": "100%"}
+    with run_server(tmp_path) as address, atoll.Client(address, project="market") as client:
+        client.apply(CONTACTS | {"services": [search | {"features": ["stock:*"]}]})
+        client.lookup("search", shared={"item_id": 2, "query": "rash cream"}, timeout=30)
+        client.apply(CONTACTS | {"services": []}, prune=True, break_readers=True)
+        client.apply({"services": [search | {"features": ["stock:*", "profile:*"]}]})
+        client.lookup("search", shared={"item_id": 2, "user_id": 2, "query": "teapot"}, timeout=30)
+        client.erase("user", {"user_id": 1})
+        wait_for(
+            "the history",
+            lambda: client.erasure_status("user", {"user_id": 1}).regions[0].removed_from_history,
+            pause_seconds=0.5,
+        )
+        [logs] = tmp_path.rglob("lookups")
+        assert [query for query in ("rash cream", "teapot") if find_in_files(logs, query)] == ["teapot"]
+
+
 def count_worker_errors(address: str) -> float:
     metrics = read_metrics(address)
     return sum(count for name, count in metrics.items() if name.startswith("atoll_worker_errors_total"))

@@ -11,23 +11,28 @@ use crate::{
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
     gap::{Gap, LOGGED_LOOKUPS},
     lookup_marks,
+    maintenance::unlinked_lookups::list_causes,
     table::TableDefinition,
 };
 use anyhow::Context as _;
 use datapath::lookup::{
+    FeatureSelection,
     assemble::{GroupRows, ValueStatus, has_value},
     log::{DroppedPeriod, LoggedLookup, LookupLog},
     staging::StagedColumn,
 };
 use proto::{
     conversion::value_json,
-    id::ViewId,
+    id::{RegionId, ViewId},
     name::Name,
     types::{ElementType, FeatureType, ScalarType},
     value::{TypedValue, widen},
 };
 use raft::placement::Placement;
-use registry::{Catalog, catalog::CatalogView};
+use registry::{
+    Catalog,
+    catalog::{CatalogColumn, CatalogView},
+};
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     sync::Arc,
@@ -125,7 +130,12 @@ pub(crate) fn encode(
     name: FileName,
 ) -> anyhow::Result<Vec<(TableDefinition, DataFile)>> {
     let mut tables = BTreeMap::<ViewId, TableWriter>::new();
+    let mut causes_by_service = BTreeMap::new();
     for (lookup, number) in lookups.iter().zip(0..) {
+        let erase_with = causes_by_service
+            .entry((&lookup.service, lookup.selection.revision))
+            .or_insert_with(|| find_erasure_causes(&lookup.selection, name.region, catalog))
+            .as_deref();
         let response = lookup.response.decode();
         let id = name.random.wrapping_add(number);
         let part = |index| ViewLookup {
@@ -134,6 +144,7 @@ pub(crate) fn encode(
             index,
             id,
             region: name.region.0.into(),
+            erase_with,
         };
         let request = (0..lookup.selection.views.len())
             .filter(|index| lookup.selection.views[*index].source.is_request())
@@ -162,6 +173,27 @@ pub(crate) fn encode(
         files.extend(table.file.finish(name)?.map(|file| (table.definition, file)));
     }
     Ok(files)
+}
+
+/// Goes by what the lookup has read, because its service may have changed since.
+fn find_erasure_causes(
+    selection: &FeatureSelection,
+    region: RegionId,
+    catalog: &Catalog,
+) -> Option<String> {
+    let mut columns = Vec::new();
+    for column in selection.columns.iter().chain(&selection.inputs) {
+        let selected = &selection.views[column.view];
+        columns.push(CatalogColumn {
+            source: selected.source.clone(),
+            feature: selected.layout.columns()[column.column].feature,
+            label: Arc::clone(&column.label),
+            ty: column.ty,
+            category_count: 0,
+        });
+    }
+    let columns: Vec<_> = columns.iter().collect();
+    list_causes(&columns, selection.project, region, catalog)
 }
 
 /// The request features of one lookup.
@@ -205,6 +237,7 @@ struct ViewLookup<'a> {
     index: usize,
     id: u64,
     region: i32,
+    erase_with: Option<&'a str>,
 }
 
 impl ViewLookup<'_> {
@@ -290,8 +323,8 @@ struct TableWriter {
     definition: TableDefinition,
     file: DataFileWriter,
     keys: KeyColumns,
-    /// From `_lookup_time` to `_request_id`.
-    own: [ColumnBuilder; 15],
+    /// From `_lookup_time` to `_erase_with`.
+    own: [ColumnBuilder; 16],
     statuses: ColumnBuilder,
     features: Vec<ColumnBuilder>,
     /// The approximate size of the rows in the builders, and that of a row's fixed part.
@@ -310,7 +343,7 @@ impl TableWriter {
             keys: KeyColumns::new(view),
             own: [
                 Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64, String,
-                Timestamp, Int32, Int32, Bool, String,
+                Timestamp, Int32, Int32, Bool, String, String,
             ]
             .map(|ty| ColumnBuilder::new(FeatureType::Scalar(ty))),
             statuses: ColumnBuilder::new(FeatureType::Vector(ElementType::Int8, 1)),
@@ -359,6 +392,7 @@ impl TableWriter {
                 column_counts,
                 has_defaults,
                 request_ids,
+                erase_with,
             ] = &mut self.own;
             times.push(&lookup.time.micros().to_le_bytes())?;
             ids.push(&part.id.to_le_bytes())?;
@@ -375,6 +409,7 @@ impl TableWriter {
             column_counts.push(&(lookup.selection.columns.len() as u32).to_le_bytes())?;
             has_defaults.push(&[u8::from(lookup.includes_defaults)])?;
             request_ids.push_optional(Some(&lookup.request_id).filter(|id| !id.is_empty()))?;
+            erase_with.push_optional(part.erase_with)?;
             for ((column, source), status) in
                 self.features.iter_mut().zip(&sources).zip(&mut row_statuses)
             {

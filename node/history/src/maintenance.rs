@@ -20,7 +20,7 @@ pub mod rows;
 mod soft_delete;
 #[cfg(test)]
 mod tests;
-mod unlinked_lookups;
+pub(crate) mod unlinked_lookups;
 mod vacuum;
 mod widening;
 

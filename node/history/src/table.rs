@@ -21,6 +21,7 @@ pub(crate) const LOOKUP_REGION: &str = "_region";
 pub(crate) const SERVICE: &str = "_service";
 pub(crate) const REQUEST: &str = "_request";
 pub(crate) const REQUEST_ID: &str = "_request_id";
+pub(crate) const ERASE_WITH: &str = "_erase_with";
 pub(crate) const WRITE_TIME: &str = "_write_time";
 pub const ORIGIN: &str = "_origin";
 pub(crate) const SHARD: &str = "_shard";
@@ -239,6 +240,7 @@ impl TableDefinition {
             ("_column_count", DataType::Int32),
             ("_has_defaults", DataType::Boolean),
             (REQUEST_ID, DataType::Utf8),
+            (ERASE_WITH, DataType::Utf8),
             ("_statuses", list_type(DataType::Int8)),
         ];
         let path = lookups_path(view, catalog);

@@ -3,27 +3,30 @@
 //! Such a lookup can still tell of the person: in a search query that the caller sent, or in a key
 //! that the service took from a stream's erased field. Nothing says whose lookup it was, so all
 //! earlier lookups of that service go.
+//!
+//! A service can change, so each lookup also records which erasures concern it by the definition
+//! that it was made with.
 
 use super::{files::archived_at, to_millis};
 use crate::{
     ErasureFile,
     data_file::times,
-    table::{LOOKUP_TIME, REQUEST, REQUEST_ID, SERVICE},
+    table::{ERASE_WITH, LOOKUP_TIME, REQUEST, REQUEST_ID, SERVICE},
 };
 use arrow_array::{Array as _, BooleanArray, RecordBatch, cast::AsArray as _};
 use arrow_buffer::BooleanBuffer;
 use proto::{
     erasure::ErasureKind,
-    id::RegionId,
+    id::{ProjectId, RegionId},
     types::{FeatureType, ScalarType},
 };
 use registry::{
     Catalog,
-    catalog::{CatalogColumn, CatalogService, CatalogView, FeatureSource},
+    catalog::{CatalogColumn, CatalogView, FeatureSource},
     erasure_list::ErasureList,
 };
 use runtime::BlockingExecutor;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The times through which the lookups of one service are removed, in microseconds since 1970.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -33,12 +36,21 @@ struct Cutoffs {
     with_request: Option<u64>,
 }
 
+/// The same for the lookups that name one entity in [`ERASE_WITH`].
+#[derive(Debug, Default)]
+struct EntityCutoffs {
+    with_request: u64,
+    /// For the lookups that took a key from a view, by the id of that view.
+    key_suppliers: BTreeMap<String, u64>,
+}
+
 /// The lookups of one project that some erasures remove.
 #[derive(Debug, Default)]
 pub(super) struct UnlinkedLookups {
     services: BTreeMap<String, Cutoffs>,
     /// Nobody knows any more what a removed service has read.
     of_removed_services: Cutoffs,
+    entities: BTreeMap<String, EntityCutoffs>,
 }
 
 impl UnlinkedLookups {
@@ -50,11 +62,21 @@ impl UnlinkedLookups {
         let projects = catalog.projects().filter(|project| project.id == list.entity.project);
         for (name, service) in projects.flat_map(|project| &project.services) {
             let cutoffs = self.services.entry(name.to_string()).or_default();
-            if has_unlinked_requests(service, list, region) {
+            let columns: Vec<_> = service.read_columns().collect();
+            if has_unlinked_requests(&columns, list, region) {
                 cutoffs.with_request = cutoffs.with_request.max(erased_at);
             }
-            for view in list_key_suppliers(service) {
+            for view in list_key_suppliers(&columns) {
                 cutoffs.all = cutoffs.all.max(find_last_erased_value(view, list, millis, catalog));
+            }
+        }
+        let cutoffs = self.entities.entry(list.entity.name.to_string()).or_default();
+        cutoffs.with_request = cutoffs.with_request.max(millis * 1_000);
+        for view in catalog.current_views() {
+            if let Some(micros) = find_last_erased_value(view, list, millis, catalog) {
+                let cutoff =
+                    cutoffs.key_suppliers.entry(view.definition.id.to_string()).or_default();
+                *cutoff = micros.max(*cutoff);
             }
         }
     }
@@ -66,16 +88,56 @@ impl UnlinkedLookups {
 
     pub fn find_remaining(&self, batch: &RecordBatch) -> BooleanArray {
         let services = batch[SERVICE].as_string::<i32>();
+        let causes = batch[ERASE_WITH].as_string::<i32>();
         let times = times(batch, LOOKUP_TIME).expect("a table of lookups has it");
         let remains = |row: usize| {
             let cutoffs = self.services.get(services.value(row));
             let cutoffs = cutoffs.unwrap_or(&self.of_removed_services);
             let time = Some(times[row].cast_unsigned());
             let has_request = batch[REQUEST].is_valid(row) || batch[REQUEST_ID].is_valid(row);
-            time > cutoffs.all && (time > cutoffs.with_request || !has_request)
+            let removes = |cause| self.removes(cause, times[row].cast_unsigned(), has_request);
+            time > cutoffs.all
+                && (time > cutoffs.with_request || !has_request)
+                && (causes.is_null(row) || !causes.value(row).split(' ').any(removes))
         };
         BooleanBuffer::collect_bool(batch.num_rows(), remains).into()
     }
+
+    /// Whether one word of [`list_causes`] removes a lookup of this time.
+    fn removes(&self, cause: &str, micros: u64, has_request: bool) -> bool {
+        let Some((entity, view)) = cause.split_once(':') else {
+            let cutoffs = self.entities.get(cause);
+            return has_request && cutoffs.is_some_and(|cutoffs| micros <= cutoffs.with_request);
+        };
+        // Nobody knows any more until when a removed view has returned erased values.
+        self.entities.get(entity).is_some_and(|cutoffs| {
+            cutoffs.key_suppliers.get(view).is_none_or(|cutoff| micros <= *cutoff)
+        })
+    }
+}
+
+/// The value of [`ERASE_WITH`] for a lookup that has read these columns. It has the word `ENTITY` if
+/// the request may tell of that entity, and `ENTITY:VIEW_ID` if a key from that view may.
+pub(crate) fn list_causes(
+    columns: &[&CatalogColumn],
+    project: ProjectId,
+    region: RegionId,
+    catalog: &Catalog,
+) -> Option<String> {
+    let registry = catalog.registry();
+    let mut causes = BTreeSet::new();
+    for list in registry.entity_lists().filter(|list| list.entity.project == project) {
+        if has_unlinked_requests(columns, list, region) {
+            causes.insert(list.entity.name.to_string());
+        }
+    }
+    for view in list_key_suppliers(columns) {
+        for rule in registry.erasure_rules_needing_build(&view.definition) {
+            causes.insert(format!("{}:{}", rule.list.entity.name, view.definition.id));
+        }
+    }
+    let causes: Vec<_> = causes.into_iter().collect();
+    (!causes.is_empty()).then(|| causes.join(" "))
 }
 
 /// The scope in which a table records its progress with these lookups, given that of its own keys.
@@ -100,9 +162,9 @@ pub(super) async fn find_last_block(
 }
 
 /// Whether the requests of a service may tell of a key of the list which its log lacks.
-fn has_unlinked_requests(service: &CatalogService, list: &ErasureList, region: RegionId) -> bool {
+fn has_unlinked_requests(columns: &[&CatalogColumn], list: &ErasureList, region: RegionId) -> bool {
     let mut is_logged_by_role = BTreeMap::new();
-    for column in service.read_columns() {
+    for column in columns {
         if let FeatureSource::View { view, role, .. } = &column.source
             && is_keyed_by(view, list)
         {
@@ -111,7 +173,7 @@ fn has_unlinked_requests(service: &CatalogService, list: &ErasureList, region: R
         }
     }
     if is_logged_by_role.is_empty() {
-        return service.read_columns().any(|column| may_identify(column, list));
+        return columns.iter().any(|column| may_identify(column, list));
     }
     is_logged_by_role.values().any(|is_logged| !is_logged)
 }
@@ -138,10 +200,10 @@ fn may_identify(column: &CatalogColumn, list: &ErasureList) -> bool {
 }
 
 /// The views with a feature that a service uses as the key of another view.
-fn list_key_suppliers(service: &CatalogService) -> Vec<&CatalogView> {
-    let keys = service.read_columns().filter_map(|column| column.source.feature_keys());
+fn list_key_suppliers<'a>(columns: &[&'a CatalogColumn]) -> Vec<&'a CatalogView> {
+    let keys = columns.iter().filter_map(|column| column.source.feature_keys());
     let labels: Vec<_> = keys.flat_map(|keys| keys.labels.iter().flatten()).collect();
-    let columns = service.read_columns().filter(|column| labels.contains(&&column.label));
+    let columns = columns.iter().copied().filter(|column| labels.contains(&&column.label));
     columns.filter_map(|column| column.source.view()).map(|view| &**view).collect()
 }
 
@@ -208,7 +270,7 @@ services:
             registry::testing::catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], SHOP);
         let stock = catalog.project("shop").unwrap().view("stock").unwrap();
         let schema = TableDefinition::for_lookups(stock, &catalog).schema;
-        let columns = [SERVICE, REQUEST, REQUEST_ID, LOOKUP_TIME];
+        let columns = [SERVICE, REQUEST, REQUEST_ID, LOOKUP_TIME, ERASE_WITH];
         let indexes = columns.map(|name| schema.index_of(name).unwrap());
         let schema = std::sync::Arc::new(schema.project(&indexes).unwrap());
         let mut lists = catalog.registry().entity_lists();
@@ -233,6 +295,44 @@ services:
             let row = json!({ "_service": service, "_request": request, "_lookup_time": time });
             let batch = json_arrow::to_batch(&schema, &[row]).unwrap();
             assert_eq!(unlinked.find_remaining(&batch).value(0), remains, "{service} {request:?}");
+        }
+    }
+
+    #[test]
+    fn lookup_is_also_judged_by_the_definition_that_it_was_made_with() {
+        let catalog =
+            registry::testing::catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], SHOP);
+        let shop = catalog.project("shop").unwrap();
+        let schema = TableDefinition::for_lookups(shop.view("stock").unwrap(), &catalog).schema;
+        let columns = [SERVICE, REQUEST, REQUEST_ID, LOOKUP_TIME, ERASE_WITH];
+        let indexes = columns.map(|name| schema.index_of(name).unwrap());
+        let schema = std::sync::Arc::new(schema.project(&indexes).unwrap());
+        let mut lists = catalog.registry().entity_lists();
+        let users = lists.find(|list| list.entity.name.as_str() == "user").unwrap();
+        let mut unlinked = UnlinkedLookups::default();
+        unlinked.add(users, ERASED_AT_MILLIS, RegionId(1), &catalog);
+        let causes_of = |service: &str| {
+            let columns: Vec<_> = shop.service(service).unwrap().read_columns().collect();
+            list_causes(&columns, shop.id, RegionId(1), &catalog)
+        };
+
+        for (causes, request, micros_after, remains) in [
+            (causes_of("linked"), Some("{}"), 0, true),
+            (causes_of("hourly"), Some("{}"), 0, true),
+            (causes_of("search"), Some("{}"), 0, false),
+            (causes_of("search"), Some("{}"), 1, true),
+            (causes_of("unlogged"), Some("{}"), 0, false),
+            (causes_of("unlogged"), None, 0, true),
+            (causes_of("chained"), None, 1, false),
+            (Some("user:999".into()), None, 1, false),
+            (Some("item:999".into()), None, 0, true),
+        ] {
+            let time = ERASED_AT_MILLIS * 1_000 + micros_after;
+            let row = json!({
+                "_service": "linked", "_request": request, "_lookup_time": time, "_erase_with": causes,
+            });
+            let batch = json_arrow::to_batch(&schema, &[row]).unwrap();
+            assert_eq!(unlinked.find_remaining(&batch).value(0), remains, "{causes:?} {request:?}");
         }
     }
 }
