@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 import yaml
 from deltalake import DeltaTable
@@ -488,6 +489,54 @@ def test_erasure_finds_an_incomplete_pair_only_by_its_user(client: atoll.Client)
     assert read_keys() == [(1, None), (None, 1), (2, None)]
     client.erase("user", {"user_id": 1})
     assert read_keys() == [(None, 1), (2, None)]
+
+
+def test_blocked_key_is_not_logged_until_its_lift(tmp_path: Path) -> None:
+    definitions = """
+    entities:
+      - { name: user, keys: [{ name: name, type: string }] }
+      - { name: item, keys: [{ name: item_id, type: int64 }] }
+      - name: pair
+        keys: [{ name: item_id, type: int64 }, { name: name, type: string }]
+        part_of: user
+    views:
+      - { name: profile, entity: user, features: [{ name: age, type: int64 }] }
+      - { name: stock, entity: item, features: [{ name: price, type: float64 }] }
+      - { name: affinity, entity: pair, features: [{ name: score, type: float64 }] }
+    services:
+      - name: search
+        features: ["profile:*", "stock:*"]
+        request: [{ name: query, type: string }]
+        log: 100%
+      - { name: users, features: ["profile:*"], log: 100% }
+      - { name: pairs, features: ["affinity:*"], log: 100% }
+    """
+    with run_server(tmp_path) as address, atoll.Client(address, project="market") as client:
+
+        def look_up_both() -> None:
+            names = ["ann.blocked", "bob"]
+            client.lookup("users", rows={"name": names}, timeout=30)
+            for name in names:
+                shared = {"name": name, "query": f"gifts for {name}"}
+                client.lookup("search", shared=shared, rows={"item_id": [1]}, timeout=30)
+                client.lookup("pairs", shared={"name": name}, rows={"item_id": [1, None]}, timeout=30)
+                client.lookup("pairs", shared={"name": name, "item_id": None}, timeout=30)
+
+        def count_logged(name: str) -> list[int]:
+            tables = [pq.read_table(path) for path in tmp_path.rglob("lookups/*/*/part-*.parquet")]
+            rows = [row for table in tables for row in table.to_pylist()]
+            services = [row["_service"] for row in rows if name in str(row)]
+            return [services.count(service) for service in ("users", "search", "pairs")]
+
+        client.apply(yaml.safe_load(definitions))
+        assert client.erase("user", {"name": "ann.blocked"}).archived
+        look_up_both()
+        assert client.logged_features("search")["name"].to_pylist() == ["bob"]
+        assert (count_logged("ann.blocked"), count_logged("bob")) == ([0, 0, 0], [1, 2, 3])
+        client.lift_erasure("user", {"name": "ann.blocked"})
+        look_up_both()
+        client.logged_features("search")
+        assert count_logged("ann.blocked") == [1, 2, 3]
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ use crate::{
     delta::AddFile,
     gap::Gap,
     lookups, run_in_background,
-    stream_erasure::{Refresh, StreamErasures},
+    stream_erasure::{BlockedKeys, Refresh, StreamErasures},
     table::{TableDefinition, TableId, view_path},
 };
 use anyhow::Context as _;
@@ -26,7 +26,7 @@ use runtime::workers::record_error;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -35,7 +35,7 @@ use tokio::time::timeout;
 /// The folder of the manifests, below the root of the history.
 pub(crate) const MANIFESTS: &str = "batches";
 const UPLOADS_IN_FLIGHT: usize = 8;
-/// The other tables of a batch wait this long at most for the erasure lists of a stream.
+/// The other tables of a batch wait this long at most for the erasure lists of a stream or of lookups.
 const ERASURES_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -71,6 +71,7 @@ impl PendingRows {
         self,
         catalog: &Catalog,
         erasures: &BTreeMap<RowSetId, StreamErasures>,
+        blocked: &BlockedKeys,
         encode_event_table: EventTableEncoder,
         mut name: FileName,
     ) -> anyhow::Result<Vec<(TableId, String, DataFile)>> {
@@ -82,7 +83,7 @@ impl PendingRows {
             files
                 .extend(encode_rows(&table, &rows, name)?.map(|file| (table.id, table.path, file)));
         }
-        let lookups = lookups::encode(&self.lookups, catalog, name)?;
+        let lookups = lookups::encode(&self.lookups, blocked, catalog, name)?;
         files.extend(lookups.into_iter().map(|(table, file)| (table.id, table.path, file)));
         for (id, changes) in self.changes {
             let view = catalog
@@ -136,6 +137,7 @@ impl<'a> BatchWriter<'a> {
             self.history.check_space(0)?;
         }
         let erasures = self.read_stream_erasures(&rows).await;
+        let blocked = self.read_blocked_keys(lookups::list_erasure_lists(&rows.lookups)).await;
         let root = self.history.root()?;
         let catalog = Arc::clone(&self.catalog);
         let name = self.name;
@@ -143,7 +145,7 @@ impl<'a> BatchWriter<'a> {
         self.name.random = name.random.wrapping_add(1 << 32);
         let encode_event_table = self.history.encode_event_table;
         let files = run_in_background(self.history.blocking, move || {
-            rows.encode(&catalog, &erasures, encode_event_table, name)
+            rows.encode(&catalog, &erasures, &blocked, encode_event_table, name)
         })
         .await?;
         let uploads: Vec<_> = files
@@ -180,6 +182,17 @@ impl<'a> BatchWriter<'a> {
             }
         }
         by_stream
+    }
+
+    /// A list that cannot be read must not stop the log of all other keys.
+    async fn read_blocked_keys(&self, lists: BTreeSet<RowSetId>) -> BlockedKeys {
+        let read = BlockedKeys::read(self.history, lists, &self.catalog);
+        let blocked =
+            timeout(ERASURES_TIMEOUT, read).await.unwrap_or_else(|error| Err(error.into()));
+        blocked.unwrap_or_else(|error| {
+            record_error(error.context("read the erasure lists for the logged lookups"));
+            BlockedKeys::default()
+        })
     }
 
     /// The name of the manifest in [`raft::placement::archive::WaitingBatch`], if the batch has files.

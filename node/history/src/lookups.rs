@@ -12,6 +12,7 @@ use crate::{
     gap::{Gap, LOGGED_LOOKUPS},
     lookup_marks,
     maintenance::unlinked_lookups::list_causes,
+    stream_erasure::BlockedKeys,
     table::TableDefinition,
 };
 use anyhow::Context as _;
@@ -23,7 +24,8 @@ use datapath::lookup::{
 };
 use proto::{
     conversion::value_json,
-    id::{RegionId, ViewId},
+    id::{RegionId, RowSetId, ViewId},
+    key::EntityKey,
     name::Name,
     types::{ElementType, FeatureType, ScalarType},
     value::{TypedValue, widen},
@@ -34,7 +36,7 @@ use registry::{
     catalog::{CatalogColumn, CatalogView},
 };
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::Arc,
 };
 use tokio::time::sleep;
@@ -123,9 +125,18 @@ impl Drop for UnconfirmedLoss<'_> {
     }
 }
 
-/// Returns a file for each view that has a history in the region of `name`.
+/// The lists that can block the keys of these lookups.
+pub(crate) fn list_erasure_lists(lookups: &[LoggedLookup]) -> BTreeSet<RowSetId> {
+    let selected = lookups.iter().flat_map(|lookup| &lookup.selection.views);
+    let lists = selected.filter_map(|selected| selected.source.view()?.erasure_list.as_ref());
+    lists.flat_map(|list| [Some(list.row_set()), list.owner]).flatten().collect()
+}
+
+/// Returns a file for each view that has a history in the region of `name`. It leaves out what the
+/// erasure of the blocked keys would remove.
 pub(crate) fn encode(
     lookups: &[LoggedLookup],
+    blocked: &BlockedKeys,
     catalog: &Catalog,
     name: FileName,
 ) -> anyhow::Result<Vec<(TableDefinition, DataFile)>> {
@@ -151,6 +162,13 @@ pub(crate) fn encode(
             .map(|index| part(index).render_request())
             .collect::<anyhow::Result<_>>()
             .map(RequestJson)?;
+        let blocked_rows: Vec<_> = (0..lookup.selection.views.len())
+            .map(|index| part(index).find_blocked_rows(blocked))
+            .collect();
+        let mut by_view = blocked_rows.iter().enumerate();
+        if by_view.any(|(index, rows)| !rows.is_empty() && part(index).is_personal(&request)) {
+            continue;
+        }
         for (index, selected) in lookup.selection.views.iter().enumerate() {
             let is_archived = |view: &&Arc<CatalogView>| {
                 view.definition.history().is_some() && view.regions.contains(&name.region)
@@ -164,7 +182,7 @@ pub(crate) fn encode(
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(TableWriter::new(view, catalog)?),
             };
-            table.add(&part(index), &request)?;
+            table.add(&part(index), &request, &blocked_rows[index])?;
         }
     }
     let mut files = Vec::new();
@@ -276,6 +294,38 @@ impl ViewLookup<'_> {
         })
     }
 
+    /// The rows whose key is blocked, or belongs to a blocked owner.
+    fn find_blocked_rows(&self, blocked: &BlockedKeys) -> BTreeSet<usize> {
+        let selected = &self.lookup.selection.views[self.index];
+        let list = selected.source.view().and_then(|view| view.erasure_list.as_ref());
+        let Some(list) = list.filter(|_| !blocked.is_empty()) else {
+            return BTreeSet::new();
+        };
+        let logged = &self.lookup.keys[selected.group];
+        let is_blocked = |row: &usize| {
+            let key = logged.keys.get(*row);
+            let null_bits = logged.null_bits[*row];
+            let has_blocked_owner = |owner| {
+                find_owner_key(key, null_bits, list.owner_keys())
+                    .is_some_and(|key| blocked.contains(owner, key.as_bytes()))
+            };
+            null_bits == 0 && blocked.contains(list.row_set(), key)
+                || list.owner.is_some_and(has_blocked_owner)
+        };
+        (0..logged.null_bits.len()).filter(is_blocked).collect()
+    }
+
+    /// Whether the lookup's other rows tell of this view's keys too. This is the rule of
+    /// [`Erasures::find_personal_lookups`](crate::maintenance::rows::Erasures::find_personal_lookups).
+    fn is_personal(&self, request: &RequestJson) -> bool {
+        let view = self.lookup.selection.views[self.index].source.view();
+        self.is_shared()
+            || !request.0.is_empty()
+            || self.supplies_key()
+            || !self.lookup.request_id.is_empty()
+            || view.is_some_and(|view| view.list_of_owners().is_some())
+    }
+
     /// Converts a table of request features to JSON.
     fn render_request(&self) -> anyhow::Result<RequestTable> {
         let features = self.lookup.selection.views[self.index].source.features();
@@ -318,6 +368,15 @@ impl ViewLookup<'_> {
     }
 }
 
+/// Takes the owner's values from a logged key, which lacks its null values. `None` if one is null.
+fn find_owner_key(key: &[u8], null_bits: u8, owner_keys: &[u8]) -> Option<EntityKey> {
+    let is_present = |index: &u8| null_bits & (1 << index) == 0;
+    let find_position =
+        |index: &u8| is_present(index).then(|| (0..*index).filter(is_present).count() as u8);
+    let positions: Option<Vec<_>> = owner_keys.iter().map(find_position).collect();
+    Some(EntityKey::from_values_at(key, &positions?))
+}
+
 /// Builds the columns in the order of [`TableDefinition::for_lookups`].
 struct TableWriter {
     definition: TableDefinition,
@@ -353,7 +412,12 @@ impl TableWriter {
         })
     }
 
-    fn add(&mut self, part: &ViewLookup<'_>, request: &RequestJson) -> anyhow::Result<()> {
+    fn add(
+        &mut self,
+        part: &ViewLookup<'_>,
+        request: &RequestJson,
+        blocked_rows: &BTreeSet<usize>,
+    ) -> anyhow::Result<()> {
         let ViewLookup { lookup, response, .. } = part;
         let selected = &lookup.selection.views[part.index];
         let mut sources = vec![None; self.features.len()];
@@ -372,6 +436,9 @@ impl TableWriter {
             selected.source.view().and_then(|view| view.ttl()).map(|ttl| ttl.as_micros() as u64);
         let mut row_statuses = vec![0; sources.len()];
         for (row, null_bits) in logged.null_bits.iter().enumerate() {
+            if blocked_rows.contains(&row) {
+                continue;
+            }
             let request = has_request.then(|| {
                 if is_shared { request.render_all_rows() } else { request.render_row(row) }
             });

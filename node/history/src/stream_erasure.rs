@@ -21,7 +21,7 @@ use arrow_buffer::BooleanBuffer;
 use arrow_select::nullif::nullif;
 use hashbrown::HashTable;
 use proto::{
-    erasure::{Erasure, KeyDigest},
+    erasure::{Erasure, ErasureKind, KeyDigest},
     id::{FeatureId, RowSetId},
     key::KeyHash,
     name::{EVENT_TIME, Name},
@@ -75,6 +75,49 @@ impl ErasureCache {
     pub fn new(max_bytes: u64) -> Self {
         Self { lists: Mutex::default(), max_keys: (max_bytes / BYTES_PER_KEY) as usize }
     }
+
+    /// How many keys one list may have besides the others.
+    fn count_room_for(&self, list: RowSetId, lists: &BTreeMap<RowSetId, CachedList>) -> usize {
+        let others = lists.iter().filter(|(other, _)| **other != list);
+        self.max_keys.saturating_sub(others.map(|(_, cached)| cached.keys.0.len()).sum())
+    }
+}
+
+/// The keys that some archived lists block.
+#[derive(Default)]
+pub(crate) struct BlockedKeys(BTreeMap<RowSetId, Arc<ErasedKeys>>);
+
+impl BlockedKeys {
+    pub async fn read(
+        history: &History,
+        lists: BTreeSet<RowSetId>,
+        catalog: &Catalog,
+    ) -> anyhow::Result<Self> {
+        let mut blocked = Self::default();
+        for id in lists {
+            if let Some(list) = catalog.view(id)
+                && history.regional.latest().archive.tables.contains(&list.definition.id)
+            {
+                let mut cache = history.erasure_cache.lists.lock().await;
+                let max_keys = history.erasure_cache.count_room_for(id, &cache);
+                let cached = cache.entry(id).or_default();
+                cached.update(history, list, catalog, Refresh::IfLogHasChanged, max_keys).await?;
+                blocked.0.insert(id, Arc::clone(&cached.keys));
+            }
+        }
+        Ok(blocked)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The first step of a lift ends the block here, because the second may not be archived yet.
+    pub fn contains(&self, list: RowSetId, key: &[u8]) -> bool {
+        let erasure =
+            self.0.get(&list).and_then(|keys| keys.find(key, KeyHash::from_canonical(key)));
+        erasure.is_some_and(|erasure| erasure.kind == ErasureKind::Blocking)
+    }
 }
 
 #[derive(Default)]
@@ -123,9 +166,7 @@ impl StreamErasures {
             {
                 continue;
             }
-            let others = cache.iter().filter(|(other, _)| **other != rule.list);
-            let other_keys: usize = others.map(|(_, cached)| cached.keys.0.len()).sum();
-            let max_keys = history.erasure_cache.max_keys.saturating_sub(other_keys);
+            let max_keys = history.erasure_cache.count_room_for(rule.list, &cache);
             let cached = cache.entry(rule.list).or_default();
             cached.update(history, list, catalog, refresh, max_keys).await?;
             rule.listed = Arc::clone(&cached.keys);
@@ -417,7 +458,7 @@ views:
         let mut key = proto::key::EntityKey::new();
         key.push_string("ada").unwrap();
         let digest = KeyDigest::new(key.as_bytes(), 0);
-        let kind = proto::erasure::ErasureKind::Blocking;
+        let kind = ErasureKind::Blocking;
         let block = Erasure { through: EventTime::saturating(5), kind };
         let lift = block.lift(EventTime::saturating(20)).unwrap();
         let events = [20, 21].map(|time| json!({ "event_time": time, "user_id": "ada" }));
