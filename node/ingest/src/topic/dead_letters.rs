@@ -3,6 +3,9 @@
 //! Each partition of a source has a transactional id. A transaction contains letters and a mark: the
 //! offset before which all letters of the partition are sent. A producer reads the mark after it has
 //! fenced all earlier producers, and leaves out the letters before it.
+//!
+//! On brokers without transactions, the mark is committed after its letters, and nobody is fenced. A
+//! letter may then be repeated, but a mark still covers only letters that are durable.
 
 use super::{DeadLetter, TopicPass};
 use kafka::{BrokerConfig, KafkaLogContext, retention::TopicRetention};
@@ -11,13 +14,18 @@ use proto::id::SourcePartition;
 use rdkafka::{
     ClientContext, Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
-    consumer::{BaseConsumer, Consumer as _},
+    consumer::{BaseConsumer, CommitMode, Consumer as _},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
     message::{Header, OwnedHeaders},
     producer::{BaseProducer, BaseRecord, DeliveryResult, Producer as _, ProducerContext},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::VecDeque, sync::Arc, thread, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+    thread,
+    time::Duration,
+};
 
 /// The timeout of requests to a broker.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +34,10 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LETTER_BYTES: &str = "16000000";
 /// How many producers stay open while they are not in use. Each has several threads.
 const MAX_IDLE_PRODUCERS: usize = 16;
-/// The timeout of each step of a transaction. The first one may have to create an internal topic.
+/// How long the brokers may take to admit a transactional producer. They may have to create an
+/// internal topic, or to replace a coordinator.
+const TRANSACTION_INIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of each step of a transaction.
 const TRANSACTION_STEP_TIMEOUT: Duration = Duration::from_secs(15);
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 const DELIVERY_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -46,12 +57,16 @@ pub(super) struct DeadLetterWriter {
     group: Arc<BaseConsumer<KafkaLogContext>>,
     /// The producers that are not in use, the most recently used one last.
     idle_producers: Mutex<VecDeque<PartitionProducer>>,
+    /// The first producer that opens decides this.
+    has_transactions: OnceLock<bool>,
+    init_timeout: Duration,
 }
 
 struct PartitionProducer {
     partition: SourcePartition,
     producer: Arc<BaseProducer<FailedDeliveries>>,
-    /// The partition's mark. No other producer can change it without fencing this one.
+    is_transactional: bool,
+    /// The partition's mark. With transactions, no other producer can change it without fencing this one.
     mark: Option<SentMark>,
 }
 
@@ -103,12 +118,21 @@ impl DeadLetterWriter {
         owner: &str,
         retention: TopicRetention,
     ) -> KafkaResult<Self> {
-        let mut config = brokers.config();
-        let admin: Arc<AdminClient<_>> = brokers.connect(&config, KafkaLogContext)?;
+        let admin: Arc<AdminClient<_>> = brokers.connect(&brokers.config(), KafkaLogContext)?;
         let create = |settings| request_topic(&admin, name, settings);
         // If the topic can neither be found nor created, the first letter fails.
         let topic_refusal = create_topic(retention.settings(), create).await?;
+        Ok(Self { topic_refusal, ..Self::new(brokers, source_topic, name, owner)? })
+    }
+
+    fn new(
+        brokers: &BrokerConfig,
+        source_topic: &str,
+        name: &str,
+        owner: &str,
+    ) -> KafkaResult<Self> {
         let group_id = format!("{name}.{owner}");
+        let mut config = brokers.config();
         config
             .set("group.id", &group_id)
             .set("enable.auto.commit", "false")
@@ -118,10 +142,12 @@ impl DeadLetterWriter {
             brokers: brokers.clone(),
             source_topic: source_topic.to_owned(),
             topic: name.to_owned(),
-            topic_refusal,
+            topic_refusal: None,
             group_id,
             group: brokers.connect(&config, KafkaLogContext)?,
             idle_producers: Mutex::default(),
+            has_transactions: OnceLock::new(),
+            init_timeout: TRANSACTION_INIT_TIMEOUT,
         })
     }
 
@@ -130,16 +156,17 @@ impl DeadLetterWriter {
         let Some(partition) = letters.first().map(|letter| letter.partition) else {
             return Ok(());
         };
+        let mark = SentMark::after(pass, &letters);
         // Another node may have fenced an idle producer. A producer is not used after a failure.
         if let Some(producer) = self.take_idle_producer(partition)
-            && self.send_with(producer, pass, &mut letters).is_ok()
+            && self.send_with(producer, &mark, &mut letters).is_ok()
         {
             return Ok(());
         }
         loop {
             let before = letters.clone();
-            match self.send_with(self.open_producer(partition)?, pass, &mut letters) {
-                // At least one more letter was truncated, so this loop ends.
+            match self.send_with(self.open_producer(partition)?, &mark, &mut letters) {
+                // At least one more letter was truncated or delivered, so this loop ends.
                 Err(_) if letters != before => {}
                 result => return result,
             }
@@ -153,6 +180,31 @@ impl DeadLetterWriter {
     }
 
     fn open_producer(&self, partition: SourcePartition) -> KafkaResult<PartitionProducer> {
+        let transactional = self.open_transactional_producer(partition)?;
+        let is_transactional = transactional.is_some();
+        let producer = transactional.map_or_else(|| self.open_plain_producer(), Ok)?;
+        let mark = self.read_mark(partition)?;
+        if !is_transactional && self.has_transactions.set(false).is_ok() {
+            tracing::warn!(
+                topic = self.topic,
+                "the brokers offer no transactions, so a failure can repeat dead letters"
+            );
+        }
+        Ok(PartitionProducer { partition, producer, is_transactional, mark })
+    }
+
+    /// Returns `None` if the brokers offer no transactions. Event Hubs refuses to name their
+    /// coordinator, which the library reports only as a timeout. That differs from an outage in that
+    /// the brokers answer other requests: one before it, and the one for the mark after it.
+    fn open_transactional_producer(
+        &self,
+        partition: SourcePartition,
+    ) -> KafkaResult<Option<Arc<BaseProducer<FailedDeliveries>>>> {
+        match self.has_transactions.get() {
+            Some(false) => return Ok(None),
+            Some(true) => {}
+            None => drop(self.group.fetch_metadata(Some(&self.source_topic), REQUEST_TIMEOUT)?),
+        }
         let id = format!("{}.{partition}", self.group_id);
         let mut config = self.brokers.config();
         config
@@ -165,13 +217,41 @@ impl DeadLetterWriter {
             .set("message.max.bytes", MAX_LETTER_BYTES);
         let producer: Arc<BaseProducer<_>> =
             self.brokers.connect(&config, FailedDeliveries::default())?;
-        producer.init_transactions(TRANSACTION_STEP_TIMEOUT)?;
-        Ok(PartitionProducer { partition, producer, mark: self.read_mark(partition)? })
+        let Err(error) = producer.init_transactions(self.init_timeout) else {
+            self.has_transactions.get_or_init(|| true);
+            return Ok(Some(producer));
+        };
+        let is_unsupported = matches!(
+            error.rdkafka_error_code(),
+            Some(RDKafkaErrorCode::OperationTimedOut | RDKafkaErrorCode::UnsupportedFeature)
+        );
+        if is_unsupported && self.has_transactions.get() != Some(&true) {
+            Ok(None)
+        } else {
+            Err(error)
+        }
+    }
+
+    /// The tier of Event Hubs that lacks transactions lacks compression too, and closes the connection
+    /// after a request of over 1,046,528 bytes. The library refuses a larger letter itself.
+    fn open_plain_producer(&self) -> KafkaResult<Arc<BaseProducer<FailedDeliveries>>> {
+        let mut config = self.brokers.config();
+        config
+            .set("acks", "all")
+            .set("message.timeout.ms", "30000")
+            .set("linger.ms", "1")
+            .set("batch.size", "16384")
+            .set("message.max.bytes", "1000000");
+        self.brokers.connect(&config, FailedDeliveries::default())
+    }
+
+    /// The consumer's queue has no records, but would grow if nothing emptied it.
+    fn empty_group_queue(&self) {
+        while self.group.poll(Duration::ZERO).is_some() {}
     }
 
     fn read_mark(&self, partition: SourcePartition) -> KafkaResult<Option<SentMark>> {
-        // The consumer's queue has only errors, and would grow if nothing emptied it.
-        while self.group.poll(Duration::ZERO).is_some() {}
+        self.empty_group_queue();
         let mut list = TopicPartitionList::new();
         list.add_partition(&self.source_topic, partition_number(partition));
         let list = self.group.committed_offsets(list, REQUEST_TIMEOUT)?;
@@ -182,17 +262,17 @@ impl DeadLetterWriter {
         Ok(serde_json::from_str(committed.metadata()).ok())
     }
 
-    /// Runs one transaction. If it fails because letters are too large, these are truncated: they
-    /// would block their partition for ever.
+    /// Sends letters and the `mark` after them. If that fails, `letters` has those that must be sent
+    /// again. Those that are too large are truncated: they would block their partition for ever.
     fn send_with(
         &self,
         mut open: PartitionProducer,
-        pass: &TopicPass,
+        mark: &SentMark,
         letters: &mut Vec<DeadLetter>,
     ) -> KafkaResult<()> {
-        let mark = open.mark.as_ref();
+        let sent = open.mark.as_ref();
         let count = letters.len();
-        letters.retain(|letter| !mark.is_some_and(|mark| mark.covers(pass, letter)));
+        letters.retain(|letter| !sent.is_some_and(|sent| sent.covers(&mark.pass, letter)));
         if letters.len() < count {
             tracing::info!(
                 topic = self.topic,
@@ -202,15 +282,16 @@ impl DeadLetterWriter {
             );
         }
         if !letters.is_empty() {
-            let mark = SentMark::after(pass, letters);
-            open.producer.begin_transaction()?;
-            let delivered = self.deliver(&open.producer, letters);
-            if let Err(error) = delivered.and_then(|()| self.commit(&open, &mark)) {
-                // Otherwise consumers wait for the transaction until the next producer aborts it.
-                let _ = open.producer.abort_transaction(ABORT_TIMEOUT);
-                return Err(error);
+            if open.is_transactional {
+                self.send_in_transaction(&open, mark, letters)?;
+            } else {
+                self.deliver(&open, letters)?;
+                // The letters are durable. Sending them again for their mark would only repeat them.
+                if let Err(error) = self.commit_mark(open.partition, mark) {
+                    tracing::debug!(topic = self.topic, %error, "a mark of dead letters was not stored");
+                }
             }
-            open.mark = Some(mark);
+            open.mark = Some(mark.clone());
         }
         let mut idle = self.idle_producers.lock();
         idle.push_back(open);
@@ -220,11 +301,23 @@ impl DeadLetterWriter {
         Ok(())
     }
 
-    fn deliver(
+    fn send_in_transaction(
         &self,
-        producer: &BaseProducer<FailedDeliveries>,
-        letters: &mut [DeadLetter],
+        open: &PartitionProducer,
+        mark: &SentMark,
+        letters: &mut Vec<DeadLetter>,
     ) -> KafkaResult<()> {
+        open.producer.begin_transaction()?;
+        let result = self.deliver(open, letters).and_then(|()| self.commit(open, mark));
+        if result.is_err() {
+            // Otherwise consumers wait for the transaction until the next producer aborts it.
+            let _ = open.producer.abort_transaction(ABORT_TIMEOUT);
+        }
+        result
+    }
+
+    fn deliver(&self, open: &PartitionProducer, letters: &mut Vec<DeadLetter>) -> KafkaResult<()> {
+        let producer = &open.producer;
         let mut failures = Vec::new();
         for (index, letter) in letters.iter().enumerate() {
             if let Err((error, _)) = producer.send(self.to_record(index, letter)) {
@@ -232,7 +325,7 @@ impl DeadLetterWriter {
             }
         }
         // The library's own flush would take 100 ms. Each letter is delivered or fails within the
-        // timeout of the transaction.
+        // producer's timeout.
         while producer.in_flight_count() > 0 {
             thread::sleep(DELIVERY_POLL_INTERVAL);
             producer.poll(Duration::ZERO);
@@ -240,6 +333,11 @@ impl DeadLetterWriter {
         failures.append(&mut producer.context().0.lock());
         for (index, _) in failures.iter().filter(|(_, error)| *error == TOO_LARGE) {
             letters[*index] = letters[*index].without_contents();
+        }
+        // Without a transaction to abort, the other letters stay in the topic.
+        if !open.is_transactional {
+            failures.sort_by_key(|(index, _)| *index);
+            *letters = failures.iter().map(|(index, _)| letters[*index].clone()).collect();
         }
         let first = failures.into_iter().next();
         first.map_or(Ok(()), |(_, error)| Err(error))
@@ -265,11 +363,25 @@ impl DeadLetterWriter {
         record
     }
 
-    fn commit(&self, open: &PartitionProducer, mark: &SentMark) -> KafkaResult<()> {
+    fn to_offsets(
+        &self,
+        partition: SourcePartition,
+        mark: &SentMark,
+    ) -> KafkaResult<TopicPartitionList> {
         let mut list = TopicPartitionList::new();
-        let mut entry = list.add_partition(&self.source_topic, partition_number(open.partition));
+        let mut entry = list.add_partition(&self.source_topic, partition_number(partition));
         entry.set_offset(Offset::Offset(mark.next_offset.cast_signed()))?;
         entry.set_metadata(serde_json::to_string(mark).expect("a mark is plain data"));
+        Ok(list)
+    }
+
+    fn commit_mark(&self, partition: SourcePartition, mark: &SentMark) -> KafkaResult<()> {
+        self.empty_group_queue();
+        self.group.commit(&self.to_offsets(partition, mark)?, CommitMode::Sync)
+    }
+
+    fn commit(&self, open: &PartitionProducer, mark: &SentMark) -> KafkaResult<()> {
+        let list = self.to_offsets(open.partition, mark)?;
         let group = self.group.group_metadata();
         let group = group.expect("the consumer has a group id");
         let producer = &open.producer;
@@ -318,6 +430,13 @@ mod tests {
     use super::*;
     use crate::topic::TopicRecord;
     use proto::reason::{ErrorReason, RequestError};
+    use rdkafka::{
+        mocking::{MockCluster, MockCoordinator},
+        producer::DefaultProducerContext,
+        types::RDKafkaApiKey,
+    };
+
+    type MockBrokers = MockCluster<'static, DefaultProducerContext>;
 
     fn letter(offset: u64, timestamp_millis: i64) -> DeadLetter {
         DeadLetter {
@@ -335,6 +454,64 @@ mod tests {
     fn pass(topic_id: &str, replay: u32) -> TopicPass {
         let topic_id = topic_id.to_owned();
         TopicPass { topic_id, replay }
+    }
+
+    /// The transactions of partition 1 have no coordinator, so their producer times out as on Event Hubs.
+    fn start_brokers() -> MockBrokers {
+        let brokers = MockCluster::new(2).unwrap();
+        brokers.create_topic("clicks", 2, 1).unwrap();
+        brokers.create_topic("letters", 1, 1).unwrap();
+        brokers.partition_leader("letters", 0, Some(1)).unwrap();
+        for (coordinator, broker) in [
+            (MockCoordinator::Group("letters.owner".into()), 1),
+            (MockCoordinator::Transaction("letters.owner.0".into()), 1),
+            (MockCoordinator::Transaction("letters.owner.1".into()), 2),
+        ] {
+            brokers.coordinator(coordinator, broker).unwrap();
+        }
+        brokers.broker_down(2).unwrap();
+        brokers
+    }
+
+    fn new_writer(brokers: &MockBrokers) -> DeadLetterWriter {
+        let addresses = brokers.bootstrap_servers();
+        let config = BrokerConfig::plaintext(addresses.split(',').next().unwrap().to_owned());
+        DeadLetterWriter::new(&config, "clicks", "letters", "owner").unwrap()
+    }
+
+    fn count_letters(writer: &DeadLetterWriter) -> i64 {
+        writer.group.fetch_watermarks("letters", 0, TRANSACTION_STEP_TIMEOUT).unwrap().1
+    }
+
+    #[test]
+    fn brokers_without_transactions_get_each_letter_and_its_mark() {
+        let brokers = start_brokers();
+        brokers.apiversion(RDKafkaApiKey::InitProducerId, None, None).unwrap();
+        let mut letters = vec![letter(3, 0), letter(4, 0), letter(5, 0)];
+        letters[1].record.value = Some(vec![0; 1_040_000].into());
+        let writer = new_writer(&brokers);
+        writer.send(&pass("a", 0), letters.clone()).unwrap();
+        assert_eq!(count_letters(&writer), 3);
+
+        letters.push(letter(6, 0));
+        new_writer(&brokers).send(&pass("a", 0), letters).unwrap();
+        assert_eq!(count_letters(&writer), 4);
+    }
+
+    #[test]
+    fn missing_coordinator_ends_transactions_only_if_the_brokers_never_had_one() {
+        for had_transactions in [false, true] {
+            let brokers = start_brokers();
+            let mut writer = new_writer(&brokers);
+            if had_transactions {
+                writer.send(&pass("a", 0), vec![letter(3, 0)]).unwrap();
+            }
+            writer.init_timeout = Duration::from_millis(200);
+            let other = DeadLetter { partition: SourcePartition(1), ..letter(3, 0) };
+            assert_eq!(writer.send(&pass("a", 0), vec![other]).is_err(), had_transactions);
+            assert_eq!(writer.has_transactions.get(), Some(&had_transactions));
+            assert_eq!(count_letters(&writer), 1);
+        }
     }
 
     #[test]

@@ -317,10 +317,9 @@ impl SourceTopic for KafkaTopic {
                 format!(", and the brokers refuse to create the topic: {code}")
             });
             SourceTopicError(format!(
-                "records that cannot be used must go to topic {name} in a transaction, and that fails: {error}{refusal}; create \
+                "records that cannot be used must go to topic {name}, and that fails: {error}{refusal}; create \
                  the topic, and permit Atoll to use the topic, the consumer groups and the transactional ids that begin \
-                 with {name}; with fewer than 3 brokers, lower their transaction.state.log.replication.factor and \
-                 transaction.state.log.min.isr"
+                 with {name}"
             ))
         })
     }
