@@ -385,6 +385,11 @@ impl state_machine::VersionedCommand for RegistryCommand {
             {
                 ClusterFormat::SAFE_DEFAULTS
             }
+            RegistryRequest::Apply { definitions, .. }
+            | RegistryRequest::ReviewProposal {
+                decision: ReviewDecision::Approve { definitions, .. },
+                ..
+            } => format_of_definitions(definitions),
             RegistryRequest::RecordTopicFact { .. }
             | RegistryRequest::RetireGateway { .. }
             | RegistryRequest::RecordFinalArchive { .. } => ClusterFormat::SAFE_DEFAULTS,
@@ -410,6 +415,15 @@ impl state_machine::VersionedCommand for RegistryCommand {
     }
 }
 
+/// The format in which all nodes can read these files.
+fn format_of_definitions(files: &[DefinitionFile]) -> ClusterFormat {
+    let mut sources = files.iter().flat_map(|file| &file.sources);
+    if sources.any(|source| source.dead_letter_topic.is_some()) {
+        return ClusterFormat::SAFE_DEFAULTS;
+    }
+    ClusterFormat::EVENT_STREAMS
+}
+
 /// The format that a cluster needs to restore the definitions of a backup.
 fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut builds =
@@ -432,6 +446,8 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
             source.requires_time_zone
                 || source.qualified_name.is_some()
                 || !source.positions.is_empty()
+                || source.settings.dead_letter_topic.is_some()
+                || source.has_moved_dead_letters
         })
     {
         return ClusterFormat::SAFE_DEFAULTS;

@@ -68,6 +68,7 @@ impl Registry {
             key_schema,
             time_zone,
             start,
+            dead_letter_topic,
         } = &source.settings;
         SourceDefinition {
             name: source.name.clone(),
@@ -86,6 +87,7 @@ impl Registry {
                 time_zone.clone()
             },
             start: unless_default(start, &defaults.start),
+            dead_letter_topic: dead_letter_topic.clone(),
         }
     }
 

@@ -61,6 +61,7 @@ impl Registry {
             }
             draft.handle_omitted();
             draft.check_view_sources();
+            draft.check_dead_letter_topics();
             draft.check_views_of_streams();
             draft.report_default_versions();
         }

@@ -15,6 +15,8 @@ pub(super) const MAX_CATEGORIES: usize = 1_024;
 pub(super) const MAX_TAGS: usize = 32;
 /// The limit of Kafka for the name of a topic.
 pub(super) const TOPIC_BYTES: usize = 249;
+/// This leaves room for the suffix of a restored copy.
+pub(super) const DEAD_LETTER_TOPIC_BYTES: usize = 200;
 const SCALARS: &str = "bool|int32|int64|float32|float64|string|bytes|timestamp";
 const VECTORS: &str = "vector< *(float32|float16|int8) *, *[1-9][0-9]{0,4} *>";
 
@@ -154,6 +156,11 @@ pub(super) fn optional_name(generator: &mut SchemaGenerator) -> Schema {
 pub(super) fn topic(_: &mut SchemaGenerator) -> Schema {
     let pattern = format!("^[a-zA-Z0-9._-]{{1,{TOPIC_BYTES}}}$");
     json_schema!({ "type": "string", "pattern": pattern })
+}
+
+pub(super) fn dead_letter_topic(_: &mut SchemaGenerator) -> Schema {
+    let pattern = format!("^[a-zA-Z0-9][a-zA-Z0-9._-]{{0,{}}}$", DEAD_LETTER_TOPIC_BYTES - 1);
+    json_schema!({ "type": ["string", "null"], "pattern": pattern })
 }
 
 pub(super) fn record_format(_: &mut SchemaGenerator) -> Schema {

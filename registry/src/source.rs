@@ -73,6 +73,11 @@ pub struct SourceDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::source_start")]
     pub start: Option<SourceStart>,
+    /// The topic for records that cannot be used, which no other source may read or write;
+    /// `atoll.dead.NAME` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::dead_letter_topic")]
+    pub dead_letter_topic: Option<String>,
 }
 
 impl SourceDefinition {
@@ -216,11 +221,14 @@ pub struct Source {
     pub qualified_name: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub positions: Vec<TopicPositions>,
+    /// Whether the source had another dead-letter topic before, which may still hold letters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_moved_dead_letters: bool,
     pub revisions: ObjectRevisions,
 }
 
 impl Source {
-    /// What the source is called in the names of its consumer group and its dead-letter topic.
+    /// What the source is called in the names of its consumer group and its default dead-letter topic.
     pub fn kafka_name(&self) -> &str {
         self.qualified_name.as_deref().unwrap_or(self.name.as_str())
     }
@@ -280,6 +288,9 @@ pub struct SourceOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
     pub start: SourceStart,
+    /// `None` for the topic that Atoll names itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter_topic: Option<String>,
 }
 
 /// The source of a view.

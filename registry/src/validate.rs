@@ -13,7 +13,10 @@ use super::{
     },
     duration::DurationLimit,
     literal::Literal,
-    schema::{MAX_CATEGORIES, MAX_FORMER_NAMES, MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
+    schema::{
+        DEAD_LETTER_TOPIC_BYTES, MAX_CATEGORIES, MAX_FORMER_NAMES, MAX_LABEL_BYTES, MAX_TAGS,
+        TOPIC_BYTES,
+    },
     source::SourceDefinition,
     state::NO_ENTITY,
     stream::StreamDefinition,
@@ -269,6 +272,26 @@ impl DefinitionValidator {
                     "a Kafka topic name must have 1 to {TOPIC_BYTES} characters from a-z, A-Z, 0-9, ., _ and -"
                 ),
             );
+        }
+        if let Some(topic) = &source.dead_letter_topic {
+            // Kafka's internal topics begin with underscores.
+            if topic.len() > DEAD_LETTER_TOPIC_BYTES
+                || !topic.starts_with(|first: char| first.is_ascii_alphanumeric())
+                || !topic.chars().all(is_topic_character)
+            {
+                self.add_error_at(
+                    "dead_letter_topic",
+                    format!(
+                        "a dead-letter topic's name must have 1 to {DEAD_LETTER_TOPIC_BYTES} characters from a-z, A-Z, \
+                         0-9, ., _ and -, and begin with a letter or a digit"
+                    ),
+                );
+            } else if topic.to_ascii_lowercase().starts_with("atoll.") {
+                self.add_error_at(
+                    "dead_letter_topic",
+                    "Atoll names the topics that begin with `atoll.` itself; choose another name, or omit the setting",
+                );
+            }
         }
         if let Some(zone) = &source.time_zone
             && jiff::tz::TimeZone::get(zone).is_err()

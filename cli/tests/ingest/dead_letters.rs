@@ -3,7 +3,9 @@
 use super::formats::ENTITY;
 use serde_json::json;
 use std::{iter, process::Command};
-use test_harness::{broker::KafkaBroker, single_node::SingleNode, topic::UserTopic};
+use test_harness::{
+    broker::KafkaBroker, process::wait_for, single_node::SingleNode, topic::UserTopic,
+};
 
 const DEFINITIONS: &str = "
 sources: [{ name: counts, topic: counts, brokers: lab }]
@@ -60,4 +62,43 @@ fn letter_is_sent_once_across_kills_and_again_for_a_replay_or_a_new_topic() {
     topic.delete();
     UserTopic::create(&broker, "counts", 1).send(invalid());
     expect_letter(0, false);
+}
+
+#[test]
+fn named_topic_gets_letters_only_if_they_expire_in_time_and_is_never_changed() {
+    let Some(broker) = KafkaBroker::start("named-letters") else {
+        return;
+    };
+    let node = SingleNode::start_with(|mut command: Command| {
+        command.env("ATOLL_KAFKA__LAB__BROKERS", json!([broker.address()]).to_string());
+        command
+    });
+    let name_topic = |name: &str| {
+        let settings = format!("brokers: lab, dead_letter_topic: {name}");
+        node.apply(&format!("{ENTITY}{}", DEFINITIONS.replace("brokers: lab", &settings)));
+    };
+    let status = || node.atoll(&["ingest", "status", "counts"]).expect_success();
+    let orders = UserTopic::create(&broker, "orders", 1);
+    let topic = UserTopic::create(&broker, "counts", 1);
+    name_topic("orders");
+    topic.send([(0, json!({ "id": "text" }))]);
+    wait_for("the refusal of the topic", || {
+        status().contains("--entity-name orders").then_some(())
+    });
+
+    name_topic("invalid");
+    topic.send([(0, json!({ "id": 1, "n": 7 }))]);
+    wait_for("the checkpoint after the letter", || {
+        (topic.committed_offsets("counts", 1) == [Some(2)]).then_some(())
+    });
+    assert_eq!(orders.setting("retention.ms"), "-1");
+
+    // A source that has moved its dead letters may have left some in its default topic.
+    let default_topic = UserTopic::create(&broker, "atoll.dead.counts", 1);
+    let erase = ["erase", "--project", "lab", "--entity", "thing", "id=1"];
+    node.atoll(&erase).expect_success();
+    wait_for("a limit for the default topic", || {
+        node.atoll(&[&erase[..], &["--status"]].concat());
+        (default_topic.setting("retention.ms") == "453600000").then_some(())
+    });
 }

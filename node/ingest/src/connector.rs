@@ -46,6 +46,7 @@ impl SourceConnector {
             brokers: self.settings.source_brokers(options.brokers.as_deref(), region_kafka),
             group: format!("atoll.{name}{suffix}"),
             dead_letter_topic: dead_letter_topic(&plan.source, &catalog),
+            owns_dead_letter_topic: options.dead_letter_topic.is_none(),
             dead_letter_retention: self.dead_letter_retention,
             owner: format!("{cluster}.{}.{}", self.region, plan.source.id),
         };
@@ -76,5 +77,9 @@ impl SourceConnector {
 
 /// The topic for the records of a source that cannot be used.
 pub fn dead_letter_topic(source: &Source, catalog: &Catalog) -> String {
-    format!("atoll.dead.{}{}", source.kafka_name(), catalog.registry().copy_suffix())
+    let suffix = catalog.registry().copy_suffix();
+    match &source.settings.dead_letter_topic {
+        Some(name) => format!("{name}{suffix}"),
+        None => format!("atoll.dead.{}{suffix}", source.kafka_name()),
+    }
 }

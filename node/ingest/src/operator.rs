@@ -105,14 +105,22 @@ impl SourceOperator {
     }
 
     /// Fails unless the dead letters of a source expire within `store.erase_within`. Returns whether
-    /// their topic exists.
+    /// there may be any.
     pub async fn limit_dead_letter_retention(
         &self,
         catalog: &Catalog,
         source: &Arc<Source>,
     ) -> anyhow::Result<bool> {
         let topic = self.connector.open_topic(&plan_source(catalog, source))?;
-        Ok(topic.limit_dead_letter_retention().await?)
+        let exists = topic.limit_dead_letter_retention().await?;
+        // An earlier named topic got letters only after its check, but the default one gets them anyway.
+        if source.has_moved_dead_letters && source.settings.dead_letter_topic.is_some() {
+            let mut earlier = Source::clone(source);
+            earlier.settings.dead_letter_topic = None;
+            let topic = self.connector.open_topic(&plan_source(catalog, &Arc::new(earlier)))?;
+            topic.limit_dead_letter_retention().await?;
+        }
+        Ok(exists || source.has_moved_dead_letters)
     }
 
     /// The losses that resuming a source would accept. There are none unless a loss has stopped it,

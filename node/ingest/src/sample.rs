@@ -103,6 +103,7 @@ mod tests {
             brokers: Err(anyhow::anyhow!("no brokers")),
             group: String::new(),
             dead_letter_topic: String::new(),
+            owns_dead_letter_topic: true,
             dead_letter_retention: kafka::retention::TopicRetention::from_millis(0),
             owner: String::new(),
         };

@@ -51,6 +51,8 @@ pub struct SourceTopicConfig {
     pub group: String,
     /// The topic for records that cannot be used.
     pub dead_letter_topic: String,
+    /// Whether Atoll has named that topic. Any other one may hold other data, so its settings stay.
+    pub owns_dead_letter_topic: bool,
     pub dead_letter_retention: TopicRetention,
     /// Identifies the cluster, the region and the source. Others may use the same topics.
     pub owner: String,
@@ -100,8 +102,8 @@ pub trait SourceTopic: Send + Sync {
         letters: Vec<DeadLetter>,
     ) -> Result<(), SourceTopicError>;
 
-    /// Shortens the retention of the topic for dead letters, if it keeps them too long. Returns
-    /// whether that topic exists.
+    /// Shortens the retention of the topic for dead letters, if it keeps them too long, or fails if
+    /// Atoll may not. Returns whether that topic exists.
     async fn limit_dead_letter_retention(&self) -> Result<bool, SourceTopicError>;
 
     /// Commits offsets to the consumer group. Failures are ignored, as nothing reads them back.

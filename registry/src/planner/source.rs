@@ -38,6 +38,13 @@ impl PlanDraft {
                 self.refuse(ErrorReason::InvalidDefinition, &object, message);
                 continue;
             }
+            if definition.dead_letter_topic.is_some() && !self.registry.has_safe_defaults() {
+                let message = format!(
+                    "{object}: dead_letter_topic needs cluster format 7; upgrade all nodes, and run \
+                     `atoll upgrade finalize`"
+                );
+                self.refuse(ErrorReason::IncompatibleChange, &object, message);
+            }
             let present = self.registry.source(project, definition.name.as_str());
             let present = present.cloned();
             let present_region = present.as_ref().map(|present| present.region);
@@ -96,12 +103,15 @@ impl PlanDraft {
         let id = self.registry.next_ids.source;
         self.registry.next_ids.source = SourceId(id.0 + 1);
         let settings = self.resolve_source_options(definition, &SourceOptions::default());
-        let summary = format!(
+        let mut summary = format!(
             "topic {}, read in {}, from {}",
             settings.topic,
             self.region_name(region),
             settings.start
         );
+        if let Some(topic) = &settings.dead_letter_topic {
+            summary = format!("{summary}, dead letters in {topic}");
+        }
         self.add_change(project, DefinitionAction::Create, object).to = Some(summary);
         let source = Source {
             id,
@@ -114,6 +124,7 @@ impl PlanDraft {
             topic_since_millis: None,
             qualified_name: None,
             positions: Vec::new(),
+            has_moved_dead_letters: false,
             revisions: Default::default(),
         };
         self.registry.sources.insert(id, Arc::new(source));
@@ -132,6 +143,8 @@ impl PlanDraft {
             region,
             topic_since_millis: present.topic_since_millis.filter(|_| has_same_topic),
             positions: if has_same_topic { present.positions.clone() } else { Vec::new() },
+            has_moved_dead_letters: present.has_moved_dead_letters
+                || settings.dead_letter_topic != present.settings.dead_letter_topic,
             settings,
             ..Source::clone(present)
         };
@@ -147,7 +160,7 @@ impl PlanDraft {
     }
 
     /// The settings of a source as text, in a fixed order.
-    fn describe_source(&self, source: &Source) -> [(&'static str, String); 10] {
+    fn describe_source(&self, source: &Source) -> [(&'static str, String); 11] {
         let options = &source.settings;
         let key_format = serde_json::json!(options.key_format);
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
@@ -162,6 +175,7 @@ impl PlanDraft {
             ("key_schema", text(&options.key_schema)),
             ("time_zone", text(&self.registry.source_definition(source).time_zone)),
             ("start", options.start.to_string()),
+            ("dead_letter_topic", text(&options.dead_letter_topic)),
         ]
     }
 
@@ -192,6 +206,46 @@ impl PlanDraft {
             key_schema: resolve_text(&definition.key_schema, &present.key_schema),
             time_zone: resolve_text(&definition.time_zone, &present.time_zone),
             start: self.resolve_setting(definition.start.as_ref(), &present.start, defaults.start),
+            dead_letter_topic: resolve_text(
+                &definition.dead_letter_topic,
+                &present.dead_letter_topic,
+            ),
+        }
+    }
+
+    /// Refuses a dead-letter topic that a source of any project reads, or that two sources name. Their
+    /// `brokers` do not matter, because two names can stand for one Kafka cluster. Neither does the
+    /// case of the topics, which Event Hubs ignores.
+    pub(super) fn check_dead_letter_topics(&mut self) {
+        let sources = self.registry.sources.clone();
+        let receives_letters = |topic: &str, source: &Source| {
+            let own = source.settings.dead_letter_topic.as_ref();
+            own.is_some_and(|own| own.eq_ignore_ascii_case(topic))
+        };
+        for source in sources.values() {
+            let original = self.original_registry.sources.get(&source.id);
+            if original.is_some_and(|original| Arc::ptr_eq(original, source)) {
+                continue;
+            }
+            let object = format!("source {}", source.name);
+            let topic = &source.settings.topic;
+            let message = if sources.values().any(|other| receives_letters(topic, other)) {
+                format!(
+                    "{object} would read {topic}, which is the dead_letter_topic of a source; change one of them"
+                )
+            } else if let Some(named) = &source.settings.dead_letter_topic
+                && sources.values().any(|other| {
+                    other.settings.topic.eq_ignore_ascii_case(named)
+                        || other.id != source.id && receives_letters(named, other)
+                })
+            {
+                format!(
+                    "{object}: another source uses topic {named}; choose a dead_letter_topic that nothing else uses"
+                )
+            } else {
+                continue;
+            };
+            self.refuse(ErrorReason::InvalidDefinition, &object, message);
         }
     }
 

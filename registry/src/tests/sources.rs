@@ -1,11 +1,17 @@
 //! Tests of sources and of the views that they feed.
 
 use super::{
-    SHOP, apply, apply_with, check_refused, empty_registry, history::check_round_trip,
+    SHOP, apply, apply_with, check_refused, command, empty_registry, history::check_round_trip,
     raise_format, registry_in_format, restore::restore, rollback,
 };
-use crate::{Registry, RegistryOutcome};
-use proto::{format::ClusterFormat, id::RegionId, reason::ErrorReason};
+use crate::{
+    Registry, RegistryOutcome,
+    command::{BreakingChanges, RegistryRequest},
+    parse_yaml,
+};
+use proto::{
+    format::ClusterFormat, id::RegionId, reason::ErrorReason, state_machine::VersionedCommand as _,
+};
 
 const SOURCE: &str = "sources:
   - { name: activity, topic: shop.activity.v1, region: eu, registry: main, start: latest }
@@ -87,6 +93,73 @@ fn source_that_feeds_a_view_stays_until_the_view_no_longer_names_it() {
     let outcome = rollback(&mut registry, 2);
     assert!(matches!(outcome, RegistryOutcome::Done { .. }), "{outcome:?}");
     assert_eq!(registry.sources.len(), 1, "a rollback restores it");
+}
+
+fn with_dead_letters(topic: &str) -> String {
+    fed_shop().replace("start:", &format!("dead_letter_topic: {topic}, start:"))
+}
+
+#[test]
+fn dead_letter_topic_is_planned_and_exported_and_its_move_is_remembered() {
+    let source = |registry: &Registry| registry.sources.values().next().unwrap().clone();
+    let mut registry = registry_in_format(ClusterFormat::SAFE_DEFAULTS);
+    let changes = apply(&mut registry, &with_dead_letters("invalid")).unwrap();
+    assert!(
+        changes.iter().any(|change| change.ends_with("dead letters in invalid)")),
+        "{changes:?}"
+    );
+    assert!(export(&registry).contains("dead_letter_topic: invalid"));
+    assert!(!source(&registry).has_moved_dead_letters);
+
+    let named = registry.revision;
+    let changes = apply_with(&mut registry, &fed_shop(), true).unwrap();
+    assert_eq!(changes, ["alter source activity: dead_letter_topic invalid → nothing"]);
+    assert!(source(&registry).has_moved_dead_letters);
+    rollback(&mut registry, named.0);
+    assert_eq!(source(&registry).settings.dead_letter_topic.as_deref(), Some("invalid"));
+    assert!(source(&registry).has_moved_dead_letters);
+}
+
+#[test]
+fn dead_letter_topic_needs_format_7() {
+    let yaml = with_dead_letters("invalid");
+    check_refused(&mut empty_registry(), &yaml, ErrorReason::IncompatibleChange, &["format 7"]);
+    for (yaml, format) in
+        [(yaml, ClusterFormat::SAFE_DEFAULTS), (fed_shop(), ClusterFormat::EVENT_STREAMS)]
+    {
+        let request = RegistryRequest::Apply {
+            definitions: parse_yaml("shop.yaml", &yaml).unwrap(),
+            prune: false,
+            expect_revision: None,
+            breaking_changes: BreakingChanges::Allowed,
+            keeps_removed_rows: true,
+        };
+        assert_eq!(command(request).required_format(), format);
+    }
+}
+
+#[test]
+fn dead_letter_topic_is_never_one_that_something_else_uses() {
+    let mut registry = registry_in_format(ClusterFormat::SAFE_DEFAULTS);
+    apply(&mut registry, &with_dead_letters("invalid")).unwrap();
+    let of_ads = |settings: &str| {
+        format!("project: ads\nsources: [{{ name: clicks, region: eu, {settings} }}]")
+    };
+    for (settings, words) in [
+        ("topic: clicks, dead_letter_topic: clicks", "would read clicks"),
+        ("topic: invalid", "would read invalid"),
+        ("topic: clicks, dead_letter_topic: Invalid", "another source uses"),
+        ("topic: clicks, dead_letter_topic: shop.activity.v1", "another source uses"),
+    ] {
+        check_refused(&mut registry, &of_ads(settings), ErrorReason::InvalidDefinition, &[words]);
+    }
+    for topic in
+        ["atoll.shop-prod.eu", "atoll.dead.activity", "__consumer_offsets", "a/b", &"a".repeat(201)]
+    {
+        let yaml = of_ads(&format!("topic: clicks, dead_letter_topic: {topic}"));
+        assert!(parse_yaml("ads.yaml", &yaml).is_err(), "{topic}");
+    }
+    apply(&mut registry, &of_ads("topic: shop.activity.v1, dead_letter_topic: other")).unwrap();
 }
 
 fn time_zone(registry: &Registry) -> Option<&str> {

@@ -204,6 +204,7 @@ class Source:
     region: str | None = None
     start: str | None = None
     time_zone: str | None = None
+    dead_letter_topic: str | None = None
 
 
 @dataclass(frozen=True)

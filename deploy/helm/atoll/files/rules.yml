@@ -204,7 +204,7 @@ groups:
         expr: sum by (cluster, source) (increase(atoll_ingest_records_total{result="refused"}[15m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanize }} records of source {{ $labels.source }} cannot be used by {{ $labels.cluster }}; they are in the dead-letter topic atoll.dead.{{ $labels.source }}"
+          summary: "{{ $value | humanize }} records of source {{ $labels.source }} cannot be used by {{ $labels.cluster }}; they are in its dead-letter topic, by default atoll.dead.{{ $labels.source }}"
 
   - name: atoll-store
     rules:

@@ -18,12 +18,13 @@ use tokio::time::sleep;
 const CHECK_COUNT: u32 = 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns false if the brokers describe no such topic.
+/// Returns false if the brokers describe no such topic. Only checks the topic unless `may_change`.
 #[allow(clippy::disallowed_methods, reason = "only real brokers are waited for")]
 pub(super) async fn limit(
     brokers: &BrokerConfig,
     topic: &str,
     retention: TopicRetention,
+    may_change: bool,
 ) -> Result<bool, SourceTopicError> {
     let to_error = |error: KafkaError| SourceTopicError(format!("topic {topic}: {error}"));
     let admin: Arc<AdminClient<_>> =
@@ -40,6 +41,9 @@ pub(super) async fn limit(
         if missing.is_empty() {
             return Ok(true);
         }
+        if !may_change {
+            break;
+        }
         if attempt == 0 {
             // The library does not report whether the brokers refused the change.
             let changes = [found.to_change(topic, &missing)];
@@ -47,9 +51,14 @@ pub(super) async fn limit(
         }
         sleep(CHECK_INTERVAL).await;
     }
+    let obstacle = if may_change {
+        "the brokers do not let Atoll change that;"
+    } else {
+        "Atoll does not change a topic that a definition names; if it holds nothing else,"
+    };
     Err(SourceTopicError(format!(
-        "topic {topic} keeps dead letters beyond `store.erase_within`, and the brokers do not let \
-         Atoll change that; run `{} --bootstrap-server {}`",
+        "topic {topic} keeps dead letters beyond `store.erase_within`, and {obstacle} run \
+         `{} --bootstrap-server {}`",
         topic_settings::to_command(topic, &missing),
         brokers.addresses.join(",")
     )))

@@ -22,7 +22,15 @@ use rdkafka::{
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
     message::BorrowedMessage,
 };
-use std::{collections::BTreeMap, ops::Range, sync::Arc, thread};
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+};
 use tokio::sync::{OnceCell, oneshot};
 
 /// The size of a buffer for the keys and values of several records.
@@ -41,6 +49,7 @@ impl TopicProvider for KafkaTopics {
             brokers,
             group,
             dead_letter_topic,
+            owns_dead_letter_topic,
             dead_letter_retention,
             owner,
         } = config;
@@ -49,7 +58,9 @@ impl TopicProvider for KafkaTopics {
         Ok(Arc::new(KafkaTopic(Arc::new(TopicClients {
             name,
             dead_letter_topic,
+            owns_dead_letter_topic,
             dead_letter_retention,
+            is_retention_checked: AtomicBool::new(false),
             owner,
             brokers,
             consumer: Some(consumer),
@@ -64,7 +75,9 @@ struct KafkaTopic(Arc<TopicClients>);
 struct TopicClients {
     name: String,
     dead_letter_topic: String,
+    owns_dead_letter_topic: bool,
     dead_letter_retention: TopicRetention,
+    is_retention_checked: AtomicBool,
     owner: String,
     brokers: BrokerConfig,
     /// `None` only while the clients are dropped.
@@ -187,6 +200,25 @@ impl KafkaTopic {
         let response = tokio::task::spawn_blocking(request).await;
         response.map_err(|error| SourceTopicError(error.to_string()))?
     }
+
+    /// Checks the dead-letter topic before the first letter, because somebody else may have created it
+    /// since the source started. A topic that is not Atoll's own gets no letter until it has passed.
+    /// It may be another program's, and erasures forget it once the source names another one.
+    async fn check_retention_once(&self, refusal: &str) -> Result<(), SourceTopicError> {
+        if self.0.is_retention_checked.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if self.0.owns_dead_letter_topic {
+            super::try_to_limit_dead_letters(self).await;
+        } else if !self.limit_dead_letter_retention().await? {
+            return Err(SourceTopicError(format!(
+                "records that cannot be used must go to topic {}, which Atoll cannot find{refusal}; create the topic, and permit Atoll to use it",
+                self.0.dead_letter_topic
+            )));
+        }
+        self.0.is_retention_checked.store(true, Ordering::Relaxed);
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -261,7 +293,10 @@ impl SourceTopic for KafkaTopic {
 
     async fn limit_dead_letter_retention(&self) -> Result<bool, SourceTopicError> {
         let TopicClients { brokers, dead_letter_topic: name, .. } = &*self.0;
-        if dead_letter_retention::limit(brokers, name, self.0.dead_letter_retention).await? {
+        let may_change = self.0.owns_dead_letter_topic;
+        if dead_letter_retention::limit(brokers, name, self.0.dead_letter_retention, may_change)
+            .await?
+        {
             return Ok(true);
         }
         let exists = self.run(|clients| {
@@ -294,13 +329,12 @@ impl SourceTopic for KafkaTopic {
                 clients.dead_letter_retention,
             )
         };
-        let is_first = !clients.dead_letters.initialized();
         let opened = clients.dead_letters.get_or_try_init(open).await;
         let refusal = opened.map_err(to_topic_error)?.topic_refusal;
-        // Somebody else may have created the topic since the source started.
-        if is_first {
-            super::try_to_limit_dead_letters(self).await;
-        }
+        let refusal = refusal.map_or_else(String::new, |code| {
+            format!(", and the brokers refuse to create the topic: {code}")
+        });
+        self.check_retention_once(&refusal).await?;
         // A process that stops would wait for a task of `spawn_blocking`, and so for the brokers.
         let clients = Arc::clone(clients);
         let (reply, result) = oneshot::channel();
@@ -313,9 +347,6 @@ impl SourceTopic for KafkaTopic {
         sender.spawn(send).map_err(|error| SourceTopicError(error.to_string()))?;
         let result = result.await.unwrap_or(Err(KafkaError::Canceled));
         result.map_err(|error| {
-            let refusal = refusal.map_or_else(String::new, |code| {
-                format!(", and the brokers refuse to create the topic: {code}")
-            });
             SourceTopicError(format!(
                 "records that cannot be used must go to topic {name}, and that fails: {error}{refusal}; create \
                  the topic, and permit Atoll to use the topic, the consumer groups and the transactional ids that begin \
