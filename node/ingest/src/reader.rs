@@ -113,6 +113,8 @@ pub struct PartitionReader {
     pub may_repeat_records: bool,
     /// How far the earlier readers have come.
     pub start_mark: Option<ReadMark>,
+    /// The saved checkpoint, if a release that kept no marks may have written it.
+    pub old_checkpoint: Option<u64>,
     /// The losses of records that an operator has accepted.
     pub losses: PartitionLosses,
     /// Records with an earlier timestamp are skipped.

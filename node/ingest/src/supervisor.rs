@@ -357,6 +357,8 @@ impl SourceSupervisor {
         let saved =
             state.checkpoints.get(&partition).filter(|saved| saved.topic == assignment.topic);
         let mark = self.progress.read_mark(partition).or(saved.and_then(|saved| saved.read_mark));
+        // Only a source from before cluster format 7 requires no time zone.
+        let is_old = mark.is_none() && !self.plan.source.requires_time_zone;
         let accepted_refusals = state.accepted_refusals.get(&partition).copied();
         let reader = PartitionReader {
             environment: Arc::clone(&self.service.environment),
@@ -371,6 +373,7 @@ impl SourceSupervisor {
             start,
             may_repeat_records: written.is_none() && saved.is_some(),
             start_mark: mark.filter(|mark| has_survived(mark, &losses)),
+            old_checkpoint: saved.filter(|_| is_old).map(|saved| saved.next_offset),
             earliest_millis: self.plan.earliest_millis(state),
             error_limit_start_offset: accepted_refusals.map_or(0, |end| losses.position_of(end)),
             losses,

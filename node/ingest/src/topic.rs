@@ -106,8 +106,14 @@ pub trait SourceTopic: Send + Sync {
     /// Atoll may not. Returns whether that topic exists.
     async fn limit_dead_letter_retention(&self) -> Result<bool, SourceTopicError>;
 
-    /// Commits offsets to the consumer group. Failures are ignored, as nothing reads them back.
+    /// Commits offsets to the consumer group. Failures are ignored, as no reader depends on them.
     fn commit(&self, offsets: &BTreeMap<SourcePartition, u64>);
+
+    /// The offset of the consumer group, if it has one that Atoll may read.
+    async fn committed_offset(
+        &self,
+        partition: SourcePartition,
+    ) -> Result<Option<u64>, SourceTopicError>;
 }
 
 /// The records of one partition, in order.

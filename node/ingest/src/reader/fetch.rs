@@ -97,7 +97,15 @@ impl PartitionReader {
         };
         let offsets = self.topic.offsets(self.partition).await?;
         let oldest = self.losses.position_of(offsets.start);
-        let next = wanted.max(oldest).min(latest.unwrap_or(u64::MAX));
+        let mut next = wanted.max(oldest).min(latest.unwrap_or(u64::MAX));
+        // Earlier releases left a checkpoint before the markers of transactions, but moved the offset of
+        // the consumer group past them. That offset shows whether Kafka has deleted anything else.
+        if next < oldest
+            && self.old_checkpoint == Some(next)
+            && self.topic.committed_offset(self.partition).await? >= Some(offsets.start)
+        {
+            next = oldest;
+        }
         let doubtful_mark = position.mark.filter(|mark| {
             position.unchecked_epoch.is_some() || kafka_offset(mark.next_position) > offsets.end
         });

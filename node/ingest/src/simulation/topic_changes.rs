@@ -14,7 +14,9 @@ use proto::{
 };
 use raft::placement::{
     PlacementCommand,
-    source::{SourceCommand, SourcePause, SourceState},
+    source::{
+        CheckpointUpdate, SourceCheckpoint, SourceCommand, SourcePause, SourceState, TopicIdentity,
+    },
 };
 use registry::{
     Catalog,
@@ -150,6 +152,56 @@ async fn source_stops_at_deleted_records_until_their_loss_is_accepted() {
     topics.keep_only("activity", PARTITION, 103..104);
     quiet.resume().await;
     quiet.assert_stopped("deleted those before offset 103");
+}
+
+/// Offset 2 is deleted. It was a marker if the consumer group has passed it, and otherwise a record.
+#[tokio::test(start_paused = true)]
+async fn expired_marker_after_the_checkpoint_of_an_earlier_release_is_no_loss() {
+    for (source_format, committed, is_lost) in [
+        (ClusterFormat::EVENT_STREAMS, Some(3), false),
+        (ClusterFormat::EVENT_STREAMS, Some(2), true),
+        (ClusterFormat::EVENT_STREAMS, None, true),
+        (ClusterFormat::SAFE_DEFAULTS, Some(3), true),
+    ] {
+        let catalog = catalog_in_format(source_format, &["eu"], DEFINITIONS);
+        let mut registry = catalog.registry().clone();
+        registry.format = ClusterFormat::SAFE_DEFAULTS;
+        let topics = MemoryTopics::default();
+        let quiet =
+            QuietRegion::start_with(topics.clone(), Catalog::from_registry(&registry, &catalog));
+        let source = quiet.source().id;
+        let placement = Arc::clone(&quiet.region.placements(0).borrow());
+        let (_, shard) = placement.reader_of_source(source, PARTITION).unwrap();
+        let checkpoint = SourceCheckpoint {
+            topic: TopicIdentity { name: "activity".into(), id: uuid::Uuid::nil().to_string() },
+            next_offset: 2,
+            replay: 0,
+            known_partitions: 1,
+            key_checks: Default::default(),
+            seen_features: Default::default(),
+            whole_rows: Default::default(),
+            events: None,
+            read_mark: None,
+        };
+        let fence = (shard.incarnation, shard.epoch);
+        let checkpoints =
+            vec![CheckpointUpdate { source, partition: PARTITION, fence, checkpoint }];
+        quiet.region.apply(PlacementCommand::SaveCheckpoints { checkpoints });
+        sleep(LAST_MESSAGES).await;
+
+        topics.create_with_id("activity", 1, 0);
+        publish(&topics, 0..4, NOW_MILLIS);
+        topics.keep_only("activity", PARTITION, 3..4);
+        if let Some(offset) = committed {
+            topics.commit("activity", PARTITION, offset);
+        }
+        sleep(LAST_MESSAGES).await;
+        if is_lost {
+            quiet.assert_stopped("deleted those before offset 3");
+        } else {
+            assert_eq!((quiet.written_numbers(), &quiet.state().pause), (vec![3], &None));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //!
 //! Each partition has a queue of its own, so that one that waits for a shard delays no other. The
 //! library stops fetching for a queue that is full. Offsets are stored in the region's metadata; the
-//! consumer group only shows them to people.
+//! consumer group shows them to people.
 
 use super::{
     DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
@@ -142,6 +142,15 @@ impl TopicClients {
             .iter()
             .filter_map(|partition| Some((*partition, self.find_offset(&ends, *partition)?)))
             .collect())
+    }
+
+    fn committed_offset(&self, partition: SourcePartition) -> KafkaResult<Option<u64>> {
+        let list = self.partition_list(partition, Offset::Invalid)?;
+        match self.consumer().committed_offsets(list, REQUEST_TIMEOUT) {
+            Ok(list) => Ok(self.find_offset(&list, partition)),
+            Err(KafkaError::MetadataFetch(RDKafkaErrorCode::GroupAuthorizationFailed)) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     fn find_offset(&self, list: &TopicPartitionList, partition: SourcePartition) -> Option<u64> {
@@ -368,6 +377,13 @@ impl SourceTopic for KafkaTopic {
             tracing::debug!(topic = self.0.name, %error, "the offsets for monitoring tools were not committed");
         }
     }
+
+    async fn committed_offset(
+        &self,
+        partition: SourcePartition,
+    ) -> Result<Option<u64>, SourceTopicError> {
+        self.run(move |clients| clients.committed_offset(partition)).await
+    }
 }
 
 /// The records of one partition. The fields are dropped in this order, so the clients close the
@@ -465,4 +481,30 @@ fn to_topic_error(error: KafkaError) -> SourceTopicError {
 /// Offsets in Kafka are never negative.
 fn to_offset(offset: i64) -> u64 {
     u64::try_from(offset).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rdkafka::mocking::MockCluster;
+
+    #[tokio::test]
+    async fn group_has_only_the_offsets_that_were_committed() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("clicks", 2, 1).unwrap();
+        let config = SourceTopicConfig {
+            name: "clicks".to_owned(),
+            brokers: Ok(BrokerConfig::plaintext(brokers.bootstrap_servers())),
+            group: "atoll.clicks".to_owned(),
+            dead_letter_topic: String::new(),
+            owns_dead_letter_topic: true,
+            dead_letter_retention: TopicRetention::from_millis(0),
+            owner: String::new(),
+        };
+        let topic = KafkaTopics.open(config).unwrap();
+        assert_eq!(topic.committed_offset(SourcePartition(0)).await, Ok(None));
+        topic.commit(&[(SourcePartition(0), 3)].into());
+        assert_eq!(topic.committed_offset(SourcePartition(0)).await, Ok(Some(3)));
+        assert_eq!(topic.committed_offset(SourcePartition(1)).await, Ok(None));
+    }
 }

@@ -50,6 +50,8 @@ struct MemoryPartition {
     /// The offset of the first record.
     start: u64,
     leader_epoch: i32,
+    /// The offset of the consumer group.
+    committed: Option<u64>,
     records: VecDeque<TopicRecord>,
 }
 
@@ -110,6 +112,12 @@ impl MemoryTopics {
             partition.leader_epoch += 1;
         });
         changed.expect("the test has created the partition");
+    }
+
+    /// Sets the offset of a partition's consumer group, if the partition exists.
+    pub fn commit(&self, name: &str, partition: SourcePartition, offset: u64) {
+        let _ =
+            self.with_partition(name, partition, |partition| partition.committed = Some(offset));
     }
 
     /// The records that were diverted from a topic.
@@ -236,7 +244,18 @@ impl SourceTopic for OpenMemoryTopic {
         Ok(false)
     }
 
-    fn commit(&self, _: &BTreeMap<SourcePartition, u64>) {}
+    fn commit(&self, offsets: &BTreeMap<SourcePartition, u64>) {
+        for (partition, offset) in offsets {
+            self.topics.commit(&self.name, *partition, *offset);
+        }
+    }
+
+    async fn committed_offset(
+        &self,
+        partition: SourcePartition,
+    ) -> Result<Option<u64>, SourceTopicError> {
+        self.topics.with_partition(&self.name, partition, |partition| partition.committed)
+    }
 }
 
 struct MemoryRecords {
