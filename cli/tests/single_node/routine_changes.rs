@@ -185,6 +185,21 @@ fn erasure_is_refused_while_an_entity_with_the_key_names_no_owner() {
 }
 
 #[test]
+fn erasure_is_refused_while_no_entity_can_erase_the_key_in_a_stream() {
+    let node = SingleNode::start();
+    let with_stream =
+        format!("{FIRST}streams: [{{ name: scans, fields: [{{ name: id, type: string }}] }}]");
+    node.apply(&with_stream);
+    let erase = ["erase", "--project", "lab", "--entity", "thing", "id=1"];
+    let refusal = node.atoll(&erase);
+    assert!(refusal.status != Some(0) && refusal.stderr.contains("stream scans has the key"));
+    let namesake = "entities: [{ name: scanned, keys: [{ name: id, type: string }] }, ";
+    node.apply(&with_stream.replace("entities: [", namesake));
+    let receipt = node.atoll(&erase).expect_success();
+    assert!(receipt.contains("not erased") && receipt.contains("scanned"), "{receipt}");
+}
+
+#[test]
 fn apply_succeeds_although_nobody_reads_its_output() {
     let node = SingleNode::start();
     let (reader, writer) = std::io::pipe().unwrap();

@@ -26,6 +26,7 @@ use proto::{
 };
 use registry::{
     Catalog,
+    aggregation::EventsDefinition,
     catalog::{CatalogProject, CatalogView},
     state::{ALL_REGIONS, Entity},
     stream::ErasureRule,
@@ -132,6 +133,36 @@ impl<'a> ErasedKeys<'a> {
              belong to it; add `part_of: OWNER` to that definition so that its rows are erased with \
              their owner, or `part_of: none` to keep them, and then erase again",
             undeclared.join(" and of entity ")
+        );
+        Err(ApiError::for_field(ErrorReason::InvalidRequest, "entity", message))
+    }
+
+    /// A stream can have the key's fields with other types. They may hold the same person's id, but
+    /// only an entity with those types can erase them, and the receipt then names that entity.
+    fn check_streams_can_be_erased(&self) -> Result<(), ApiError> {
+        let Entity { name, keys, project, .. } = self.entity;
+        let lacks_entity = |events: &EventsDefinition| {
+            let mut namesakes = self.project.entities.values();
+            keys.iter().all(|key| events.fields.iter().any(|field| field.name == key.name))
+                && !namesakes.any(|other| {
+                    other.keys.len() == keys.len()
+                        && other.has_keys_of(self.entity)
+                        && events.find_key_fields(other).is_some()
+                })
+        };
+        let views = self.catalog.registry().views.values();
+        let mut streams = views.filter(|view| {
+            view.project == *project
+                && view.stream.as_ref().is_some_and(|stream| stream.owner_entity.is_none())
+        });
+        let Some(stream) = streams.find(|stream| stream.events().is_some_and(lacks_entity)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "nothing was erased, because stream {} has the key of {name} with another type, so its \
+             events would stay; define an entity whose join keys have the stream's types, and then \
+             erase the person in both entities",
+            stream.name
         );
         Err(ApiError::for_field(ErrorReason::InvalidRequest, "entity", message))
     }
@@ -312,6 +343,7 @@ impl WriteExecutor {
         let id = parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?;
         let keys = ErasedKeys::parse(catalog, request).await?;
         keys.check_owners_are_declared()?;
+        keys.check_streams_can_be_erased()?;
         let (lists, mut views): (Vec<_>, Vec<_>) =
             keys.find_row_sets().partition(|view| view.is_erasure_list());
         let view_ids: BTreeSet<_> = views.iter().map(|view| view.definition.id).collect();
