@@ -539,6 +539,21 @@ def test_blocked_key_is_not_logged_until_its_lift(tmp_path: Path) -> None:
         assert count_logged("ann.blocked") == [1, 2, 3]
 
 
+def test_lookups_are_dropped_while_the_erasure_list_is_unreadable(tmp_path: Path) -> None:
+    with run_server(tmp_path) as address, atoll.Client(address, project="news") as client:
+        client.apply(DEFINITIONS)
+        assert client.erase("user", {"user_id": 1}).archived
+        [log] = tmp_path.rglob("erasures/news/user-*/_delta_log")
+        damaged = log / f"{len(list(log.glob('0*.json'))):020}.json"
+        damaged.write_text("no commit")
+        client.lookup("user", shared={"user_id": 1}, timeout=30)
+        with suppress(atoll.Error, atoll.HistoryWarning):
+            client.logged_features("user", timeout=0.1)
+        wait_for("the drop", lambda: read_metrics(address)["atoll_history_dropped_lookups_total"] == 1)
+        damaged.unlink()
+        assert not list(tmp_path.rglob("lookups/*/*/part-*.parquet"))
+
+
 @pytest.mark.parametrize(
     ("request_id", "message"), [(17, "str"), ("", "is empty"), ("x" * 129, "at most 128")]
 )

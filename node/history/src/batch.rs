@@ -137,7 +137,7 @@ impl<'a> BatchWriter<'a> {
             self.history.check_space(0)?;
         }
         let erasures = self.read_stream_erasures(&rows).await;
-        let blocked = self.read_blocked_keys(lookups::list_erasure_lists(&rows.lookups)).await;
+        let blocked = self.read_blocked_keys(lookups::list_erasure_lists(&rows.lookups)).await?;
         let root = self.history.root()?;
         let catalog = Arc::clone(&self.catalog);
         let name = self.name;
@@ -184,15 +184,12 @@ impl<'a> BatchWriter<'a> {
         by_stream
     }
 
-    /// A list that cannot be read must not stop the log of all other keys.
-    async fn read_blocked_keys(&self, lists: BTreeSet<RowSetId>) -> BlockedKeys {
+    /// Without the lists, the lookups are dropped, because nothing would remove a blocked key later.
+    async fn read_blocked_keys(&self, lists: BTreeSet<RowSetId>) -> anyhow::Result<BlockedKeys> {
         let read = BlockedKeys::read(self.history, lists, &self.catalog);
         let blocked =
             timeout(ERASURES_TIMEOUT, read).await.unwrap_or_else(|error| Err(error.into()));
-        blocked.unwrap_or_else(|error| {
-            record_error(error.context("read the erasure lists for the logged lookups"));
-            BlockedKeys::default()
-        })
+        blocked.context("read the erasure lists for the logged lookups")
     }
 
     /// The name of the manifest in [`raft::placement::archive::WaitingBatch`], if the batch has files.

@@ -330,8 +330,8 @@ impl ErasedKeys {
             self.insert(*digest, *erasure);
             ensure!(
                 self.0.len() <= max_keys,
-                "this node has memory for only {max_keys} erased keys of the entity, so it can \
-                 neither blank the events of streams nor build their views; raise `node.memory`"
+                "this node has memory for only {max_keys} erased keys of the entity, so it cannot \
+                 blank the events of streams, build their views or log lookups; raise `node.memory`"
             );
         }
         Ok(())
