@@ -26,7 +26,10 @@ use registry::{
     erasure_list::ErasureList,
 };
 use runtime::BlockingExecutor;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The times through which the lookups of one service are removed, in microseconds since 1970.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,6 +50,8 @@ struct EntityCutoffs {
 /// The lookups of one project that some erasures remove.
 #[derive(Debug, Default)]
 pub(super) struct UnlinkedLookups {
+    /// How long an erasure waits before maintenance looks for its key.
+    wait: Duration,
     services: BTreeMap<String, Cutoffs>,
     /// Nobody knows any more what a removed service has read.
     of_removed_services: Cutoffs,
@@ -54,6 +59,10 @@ pub(super) struct UnlinkedLookups {
 }
 
 impl UnlinkedLookups {
+    pub fn new(erase_within: Duration) -> Self {
+        Self { wait: erase_within / 4, ..Self::default() }
+    }
+
     /// Adds the erasures of one entity, the last of which this region got by a time.
     pub fn add(&mut self, list: &ErasureList, millis: u64, region: RegionId, catalog: &Catalog) {
         let erased_at = Some(millis * 1_000);
@@ -65,6 +74,10 @@ impl UnlinkedLookups {
             let columns: Vec<_> = service.read_columns().collect();
             if has_unlinked_requests(&columns, list, region) {
                 cutoffs.with_request = cutoffs.with_request.max(erased_at);
+            }
+            if let Some(history) = find_shorter_history(&columns, list) {
+                let expired = millis.saturating_sub(to_millis(history.saturating_sub(self.wait)));
+                cutoffs.with_request = cutoffs.with_request.max(Some(expired * 1_000));
             }
             for view in list_key_suppliers(&columns) {
                 cutoffs.all = cutoffs.all.max(find_last_erased_value(view, list, millis, catalog));
@@ -178,6 +191,21 @@ fn has_unlinked_requests(columns: &[&CatalogColumn], list: &ErasureList, region:
     is_logged_by_role.values().any(|is_logged| !is_logged)
 }
 
+/// The age at which a service's log loses the keys of the list, if other views keep the requests longer.
+fn find_shorter_history(columns: &[&CatalogColumn], list: &ErasureList) -> Option<Duration> {
+    let mut longest = None;
+    let mut longest_by_role = BTreeMap::new();
+    for column in columns {
+        let FeatureSource::View { view, role, .. } = &column.source else { continue };
+        longest = longest.max(view.definition.history());
+        if is_keyed_by(view, list) {
+            let of_role = longest_by_role.entry(role).or_insert(None);
+            *of_role = view.definition.history().max(*of_role);
+        }
+    }
+    longest_by_role.into_values().flatten().min().filter(|history| Some(*history) < longest)
+}
+
 /// The lookups that read the owner of an erased pair belong to that owner.
 fn is_keyed_by(view: &CatalogView, list: &ErasureList) -> bool {
     let mut lists = view.lists_of_keys().chain(view.list_of_owners());
@@ -246,6 +274,7 @@ streams:
 views:
   - { name: profile, entity: user, features: [{ name: age, type: int64 }] }
   - { name: session, entity: user, history: none, features: [{ name: step, type: int64 }] }
+  - { name: cart, entity: user, history: 3d, features: [{ name: size, type: int64 }] }
   - { name: stock, entity: item, features: [{ name: units, type: int64 }] }
   - { name: inbox, entity: mailbox, features: [{ name: unread, type: int64 }] }
   - name: sold
@@ -254,6 +283,7 @@ views:
     features: [{ name: buyer, aggregate: max, of: mailbox_id, window: 7d }]
 services:
   - { name: linked, features: ["profile:*", "session:*"], request: [{ name: query, type: string }] }
+  - { name: brief, features: ["cart:*", "stock:*"], request: [{ name: query, type: string }] }
   - { name: search, features: ["stock:*"], request: [{ name: query, type: string }] }
   - { name: by_id, features: ["stock:*"], request: [{ name: user_id, type: int64 }] }
   - { name: hourly, features: ["stock:*"], request: [{ name: hour, type: int32 }] }
@@ -275,12 +305,17 @@ services:
         let schema = std::sync::Arc::new(schema.project(&indexes).unwrap());
         let mut lists = catalog.registry().entity_lists();
         let users = lists.find(|list| list.entity.name.as_str() == "user").unwrap();
-        let mut unlinked = UnlinkedLookups::default();
+        let mut unlinked = UnlinkedLookups::new(Duration::from_hours(4 * 24));
         unlinked.add(users, ERASED_AT_MILLIS, RegionId(1), &catalog);
         assert!(unlinked.awaits_build());
+        let two_days: i64 = 2 * 86_400_000_000;
 
         for (service, request, micros_after, remains) in [
             ("linked", Some("{}"), 0, true),
+            ("linked", Some("{}"), -1_000 * two_days, true),
+            ("brief", Some("{}"), 1 - two_days, true),
+            ("brief", Some("{}"), -two_days, false),
+            ("brief", None, -two_days, true),
             ("search", Some("{}"), 0, false),
             ("search", Some("{}"), 1, true),
             ("by_id", Some("{}"), 0, false),
@@ -291,7 +326,7 @@ services:
             ("removed", None, 0, true),
             ("chained", None, 1, false),
         ] {
-            let time = ERASED_AT_MILLIS * 1_000 + micros_after;
+            let time = (ERASED_AT_MILLIS * 1_000).strict_add_signed(micros_after);
             let row = json!({ "_service": service, "_request": request, "_lookup_time": time });
             let batch = json_arrow::to_batch(&schema, &[row]).unwrap();
             assert_eq!(unlinked.find_remaining(&batch).value(0), remains, "{service} {request:?}");

@@ -251,7 +251,7 @@ impl<'a> OldLog<'a> {
 /// Maintenance may be done with an erasure before the copy ends, and then does not return to it.
 async fn find_unlinked_lookups(copy: &TableCopy<'_>) -> anyhow::Result<UnlinkedLookups> {
     let TableCopy { history, catalog, view, .. } = *copy;
-    let mut unlinked = UnlinkedLookups::default();
+    let mut unlinked = UnlinkedLookups::new(history.config.erase_within);
     for list in catalog.registry().entity_lists() {
         if list.entity.project != view.definition.project {
             continue;

@@ -37,7 +37,7 @@ impl Round<'_> {
             entries.extend_from_slice(files);
         }
         if self.are_entries_due(&erasure::select_since(&entries, applied.through), None) {
-            let mut unlinked = UnlinkedLookups::default();
+            let mut unlinked = UnlinkedLookups::new(self.history.config.erase_within);
             for (list, new_files) in lists {
                 if let Some(millis) = find_last_block(new_files, self.history.blocking).await? {
                     unlinked.add(list, millis, self.history.region, &catalog);
