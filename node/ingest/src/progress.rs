@@ -252,9 +252,9 @@ impl SourceProgress {
         known_partitions: impl Fn(SourcePartition) -> u32,
     ) {
         let mut partitions = self.partitions.lock();
-        for (partition, assignment) in assignments {
-            if let Some(old) = partitions.get(partition)
-                && old.assignment.topic != assignment.topic
+        for (partition, old) in &*partitions {
+            if partition.0 >= topic_partitions
+                || assignments.get(partition).is_some_and(|new| new.topic != old.assignment.topic)
             {
                 let mut finished = self.finished_topics.lock();
                 if old.has_reached_confirmed_end() {

@@ -384,17 +384,29 @@ impl SourceSupervisor {
     }
 
     /// Whether the partition's checkpoint is from a deleted topic that may have had further records.
+    /// The first partition also answers for those that the new topic lacks.
     fn has_unfinished_topic(
         &self,
         partition: SourcePartition,
         assignment: &PartitionAssignment,
         state: &SourceState,
     ) -> bool {
-        state.checkpoints.get(&partition).is_some_and(|checkpoint| {
-            checkpoint.topic.name == assignment.topic.name
-                && checkpoint.topic.id != assignment.topic.id
-                && !self.progress.has_finished(partition, &checkpoint.topic)
-        })
+        let Some((checkpoint, new)) =
+            state.checkpoints.get(&partition).zip(self.description.as_ref())
+        else {
+            return false;
+        };
+        let old = &checkpoint.topic;
+        let is_covered = |other: SourcePartition| {
+            other == partition || partition.0 == 0 && other.0 >= new.partitions
+        };
+        old.name == assignment.topic.name
+            && old.id != assignment.topic.id
+            && state.checkpoints.iter().any(|(other, checkpoint)| {
+                is_covered(*other)
+                    && checkpoint.topic == *old
+                    && !self.progress.has_finished(*other, old)
+            })
     }
 
     async fn handle_end(&mut self, partition: SourcePartition, end: ReaderExit) {

@@ -232,6 +232,31 @@ async fn new_topic_stops_the_source_only_if_the_old_one_had_unread_records() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unread_records_of_a_partition_that_the_new_topic_lacks_stop_the_source() {
+    for has_unread_record in [false, true] {
+        let topics = MemoryTopics::default();
+        topics.create("activity", 2);
+        publish(&topics, 0..1, NOW_MILLIS);
+        topics.publish("activity", SourcePartition(1), new_record(1, 1)).unwrap();
+        let quiet = start(&topics, "earliest").await;
+        quiet.operate(SourceCommand::Pause).await;
+        if has_unread_record {
+            topics.publish("activity", SourcePartition(1), new_record(2, 2)).unwrap();
+        }
+        sleep(LAST_MESSAGES).await;
+        topics.create("activity", 1);
+        publish(&topics, 3..4, NOW_MILLIS);
+        sleep(LAST_MESSAGES).await;
+        quiet.resume().await;
+        if has_unread_record {
+            quiet.assert_stopped("the topic was deleted and created again");
+            quiet.accept_losses().await;
+        }
+        assert_eq!(quiet.written_numbers(), [0, 1, 3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_that_replace_truncated_ones_are_written_once() {
     for (kept, new_count) in [(0, 3), (4, 2), (4, 30), (9, 2)] {
         let topics = new_topic();
