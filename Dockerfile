@@ -3,11 +3,11 @@
 # The image contains no configuration: mount a file, or set variables such as ATOLL_NODE__NAME. deploy/compose.yaml
 # runs three nodes.
 
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
 # Use the toolchain of the image. It is the version of rust-toolchain.toml, without components that only tests need.
-ENV RUSTUP_TOOLCHAIN=1.95.0
+ENV RUSTUP_TOOLCHAIN=1.100.1
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --release --locked --bin atoll --features kafka-tls && \

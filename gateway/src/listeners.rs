@@ -80,7 +80,6 @@ impl SharedListener {
     }
 
     /// Serves gRPC until `stop` completes, and then waits for the running calls.
-    #[must_use]
     pub fn serve_grpc(
         &self,
         services: GrpcServices,
@@ -97,7 +96,6 @@ impl SharedListener {
     }
 
     /// Serves HTTP until `stop` completes, and then waits for the running calls.
-    #[must_use]
     pub fn serve_http(
         &self,
         router: Router,

@@ -141,9 +141,7 @@ impl LocalClient {
         let entry = (endpoint.audit_logging == AuditLogging::Record)
             .then(|| self.gateway.guard().begin_audit_entry(*endpoint, self.caller.clone()));
         let result = match endpoint.requirement.check(&self.caller) {
-            Ok(()) => {
-                call(entry.as_ref().map(|entry| entry.note.clone()).unwrap_or_default()).await
-            }
+            Ok(()) => call(entry.as_ref().map_or_default(|entry| entry.note.clone())).await,
             Err(failure) => Err(failure),
         };
         if let Some(entry) = entry {

@@ -23,8 +23,7 @@ impl From<reqwest::Error> for HttpsError {
 /// Creates a client that trusts the authorities in `ca_file`, or else those of the machine. It follows
 /// no redirects, which could lead away from TLS.
 pub fn new_client(ca_file: Option<&Path>) -> Result<Client, HttpsError> {
-    // This fails if the process has installed a provider already. Then that provider is used.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    crate::tls::install_provider();
     let builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none());
     let Some(file) = ca_file else {
         return Ok(builder.build()?);

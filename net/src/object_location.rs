@@ -182,8 +182,7 @@ impl ObjectLocation {
         if bucket.is_empty() != (scheme == "file") || has_login {
             return Err(invalid_url());
         }
-        // This fails if the process has installed a provider already. Then that provider is used.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        crate::tls::install_provider();
         let root = format!("{scheme}://{bucket}");
         let variable = |name: &str| std::env::var(name).ok();
         let location = match scheme {

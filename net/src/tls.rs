@@ -3,7 +3,7 @@
 
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::{CryptoProvider, ring::default_provider},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use std::sync::Arc;
@@ -25,8 +25,17 @@ pub fn credentials_error<E: std::fmt::Display>(
 }
 
 /// The cryptography of all TLS connections: ring.
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum algorithms, but the alternative needs CMake"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(default_provider())
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Makes [`provider`] the default of HTTP clients, unless the process has one already.
+pub fn install_provider() {
+    let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
 /// Parses the certificates of a PEM text, which must have at least one.

@@ -58,7 +58,7 @@ pub enum ConversionError {
     /// Contains the setting that declares a zone for this input, if there is one.
     #[error(
         "is a time without a zone; add its offset, as in 2026-11-20T10:00:00Z for UTC{}",
-        .0.map(|setting| format!(", or declare the zone with {setting}")).unwrap_or_default()
+        .0.map_or_default(|setting| format!(", or declare the zone with {setting}"))
     )]
     MissingZone(Option<&'static str>),
     #[error("is a time without a unit")]

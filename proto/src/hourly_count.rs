@@ -22,7 +22,7 @@ impl HourlyCount {
                 (bucket >> COUNT_BITS <= period).then(|| bucket.max(period << COUNT_BITS))?;
             Some(bucket + count.min(MAX_COUNT - (bucket & MAX_COUNT)))
         };
-        let _ = self.0[(period % PERIODS) as usize].fetch_update(
+        let _ = self.0[(period % PERIODS) as usize].try_update(
             Ordering::Relaxed,
             Ordering::Relaxed,
             add,

@@ -23,7 +23,7 @@ pub(crate) const TAG_DIGEST: u8 = 4;
 
 /// The canonical bytes of an entity key. Keys of up to 40 bytes stay on the stack.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct EntityKey(SmallVec<[u8; 40]>);
+pub struct EntityKey(SmallVec<u8, 40>);
 
 /// Why values do not form a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ impl EntityKey {
 
     /// Creates a key from stored canonical bytes.
     pub fn from_canonical(bytes: &[u8]) -> Self {
-        Self(SmallVec::from_slice(bytes))
+        Self(SmallVec::from(bytes))
     }
 
     /// Creates a key from the values that a canonical key has at these indexes.
@@ -77,7 +77,7 @@ impl EntityKey {
     #[inline]
     pub fn push_number(&mut self, number: i64) -> Result<(), KeyError> {
         self.0.push(TAG_NUMBER);
-        self.0.extend_from_slice(&number.to_le_bytes());
+        self.0.extend_from_slice_copy(&number.to_le_bytes());
         self.check_length()
     }
 
@@ -131,7 +131,7 @@ impl EntityKey {
         let [low, high] = length.to_le_bytes();
         self.0.reserve(3 + bytes.len());
         self.0.extend([tag, low, high]);
-        self.0.extend_from_slice(bytes);
+        self.0.extend_from_slice_copy(bytes);
         Ok(())
     }
 

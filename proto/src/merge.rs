@@ -149,10 +149,10 @@ fn merge_partials(
 }
 
 fn merge_regional_values(
-    mut left: SmallVec<[RegionalValue; 1]>,
-    right: SmallVec<[RegionalValue; 1]>,
+    mut left: SmallVec<RegionalValue, 1>,
+    right: SmallVec<RegionalValue, 1>,
     column: &Column,
-) -> SmallVec<[RegionalValue; 1]> {
+) -> SmallVec<RegionalValue, 1> {
     for other in right {
         match left.binary_search_by_key(&other.region, |value| value.region) {
             Err(index) => left.insert(index, other),
@@ -202,7 +202,7 @@ mod tests {
         time::EventTime,
     };
     use proptest::prelude::*;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     fn schema(first: &str) -> RowSchema {
         let columns = vec![
@@ -246,23 +246,23 @@ mod tests {
             content: CellValue::Null,
         };
         let mut before = row_of(0, cell(10, 1));
-        before.set(FeatureId(2), Cell::Regional(smallvec![regional_value(1, 10, 1)]));
+        before.set(FeatureId(2), Cell::Regional(SmallVec::from([regional_value(1, 10, 1)])));
         let mut row = row_of(0, cell(20, 2));
         let other_origin = Cell::Latest { version: version(30, 1, 2), content: CellValue::Null };
         row.set(FeatureId(1), other_origin);
         row.set(
             FeatureId(2),
-            Cell::Regional(smallvec![
+            Cell::Regional(SmallVec::from([
                 regional_value(1, 10, 1),
                 regional_value(2, 10, 1),
-                regional_value(3, 10, 2)
-            ]),
+                regional_value(3, 10, 2),
+            ])),
         );
         row.deletion = Some(version(5, 1, 1));
         let merged = merge(before.clone(), row, &schema("int64"));
 
         let mut expected = row_of(0, cell(20, 2));
-        expected.set(FeatureId(2), Cell::Regional(smallvec![regional_value(2, 10, 1)]));
+        expected.set(FeatureId(2), Cell::Regional(SmallVec::from([regional_value(2, 10, 1)])));
         expected.deletion = Some(version(5, 1, 1));
         assert_eq!(changes_from_region(&before, &merged, RegionId(1)), expected);
         assert!(changes_from_region(&merged, &merged, RegionId(1)).is_empty());
@@ -360,8 +360,7 @@ mod tests {
                 version,
                 content,
             };
-            let values: SmallVec<[RegionalValue; 1]> =
-                map.into_iter().map(regional_value).collect();
+            let values: SmallVec<RegionalValue, 1> = map.into_iter().map(regional_value).collect();
             (!values.is_empty()).then_some(Cell::Regional(values))
         })
     }

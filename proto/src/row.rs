@@ -12,7 +12,7 @@ use crate::{
     version::{CellVersion, DeletionMark},
 };
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// A cell's value in its stored bytes, or an explicitly written null.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +98,7 @@ pub enum Cell {
     },
     /// One value per region, ordered by region. Each region occurs once, and the list is never
     /// empty.
-    Regional(SmallVec<[RegionalValue; 1]>),
+    Regional(SmallVec<RegionalValue, 1>),
     /// The only cell in a row of an aggregate view: one partial aggregate per writer, ordered by
     /// writer. The list is never empty.
     Aggregates(Vec<PartialAggregate>),
@@ -126,7 +126,7 @@ impl Cell {
         match combine {
             Combine::Latest => Self::Latest { version, content },
             Combine::Sum | Combine::Min | Combine::Max => {
-                Self::Regional(smallvec![RegionalValue { region, version, content }])
+                Self::Regional(SmallVec::from([RegionalValue { region, version, content }]))
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::{
     version::CellVersion,
 };
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::time::Duration;
 
 /// The watermarks that a shard's log records about its tombstones.
@@ -65,9 +65,9 @@ impl Row {
 }
 
 /// The versions in `cell` that `replica_cell` does not have.
-fn missing_versions(cell: &Cell, replica_cell: Option<&Cell>) -> SmallVec<[CellVersion; 1]> {
+fn missing_versions(cell: &Cell, replica_cell: Option<&Cell>) -> SmallVec<CellVersion, 1> {
     match (cell, replica_cell) {
-        (Cell::Latest { version, .. }, None) => smallvec![*version],
+        (Cell::Latest { version, .. }, None) => SmallVec::from([*version]),
         // The tombstones of an aggregate view are never collected, so no deletion needs to be inferred.
         (Cell::Latest { .. }, Some(_)) | (Cell::Aggregates(_), _) => SmallVec::new(),
         (Cell::Regional(values), replica_cell) => {
@@ -154,8 +154,8 @@ mod tests {
             row.set(FeatureId(0), Cell::Regional(values));
             row
         };
-        let own_row = row(smallvec![regional_value(1, 10), regional_value(2, 20)]);
-        let copy = row(smallvec![regional_value(2, 30)]);
+        let own_row = row(SmallVec::from([regional_value(1, 10), regional_value(2, 20)]));
+        let copy = row(SmallVec::from([regional_value(2, 30)]));
         assert_eq!(own_row.infer_deletion(&copy, |_| true), Some(version(10, 10)));
         assert_eq!(own_row.infer_deletion(&own_row, |_| true), None);
     }

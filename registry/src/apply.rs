@@ -165,9 +165,8 @@ impl Registry {
             RegistryRequest::CreateCluster { settings: cluster, regions, security, format } => {
                 self.format = format;
                 self.create_cluster(cluster, regions).map(|mut descriptions| {
-                    descriptions.extend(
-                        security.map(|security| self.access.enable(security)).unwrap_or_default(),
-                    );
+                    descriptions
+                        .extend(security.map_or_default(|security| self.access.enable(security)));
                     descriptions
                 })
             }

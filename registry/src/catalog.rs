@@ -76,7 +76,7 @@ fn find_version_switches(registry: &Registry) -> Vec<VersionSwitch> {
             let view = if let PreviousObject::View(before) = object {
                 // A rollback deprecates a version instead of removing it.
                 let is_unchanged = |view: &Arc<View>| view.precedence() == before.precedence();
-                Some(before).filter(|_| !registry.views.get(&before.id).is_some_and(is_unchanged))
+                (!registry.views.get(&before.id).is_some_and(is_unchanged)).then_some(before)
             } else if let PreviousObject::NoView(id) = object {
                 let removed = || registry.removed_views.get(id).map(|removed| &removed.view);
                 registry.views.get(id).or_else(removed).filter(|view| {
@@ -304,7 +304,7 @@ impl Catalog {
     /// The event time below which the data of a row set no longer exists. It rises without a change of
     /// definitions, so whoever keeps a [`CatalogView`] for longer must ask the newest catalog for it.
     pub fn expiry_watermark(&self, row_set: RowSetId) -> EventTime {
-        self.view(row_set).map(|view| view.expiry_watermark).unwrap_or_default()
+        self.view(row_set).map_or_default(|view| view.expiry_watermark)
     }
 
     /// Finds the current generation of a view by the id of its definition.

@@ -98,8 +98,7 @@ impl Checks {
 
     /// Says what is wrong with a value that fails a check, such as "below the minimum of 0".
     pub fn describe_failure(&self, check: ValueCheck) -> String {
-        let show =
-            |limit: &Option<Number>| limit.as_ref().map(Number::to_string).unwrap_or_default();
+        let show = |limit: &Option<Number>| limit.as_ref().map_or_default(Number::to_string);
         match check {
             ValueCheck::Finite => "NaN or infinite".to_owned(),
             ValueCheck::Min => format!("below the minimum of {}", show(&self.min)),

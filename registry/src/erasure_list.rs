@@ -186,7 +186,7 @@ impl Registry {
             let owner = entity.part_of.as_ref();
             let owner = owner.and_then(|owner| self.entity(entity.project, owner.as_str()));
             let distant_owner_keys =
-                owner.map(|owner| entity.find_distant_owner_keys(owner)).unwrap_or_default();
+                owner.map_or_default(|owner| entity.find_distant_owner_keys(owner));
             let owner = owner.and_then(|owner| Some(self.erasure_list(owner)?.row_set()));
             let list = match self.erasure_list(&entity) {
                 None => {

@@ -162,7 +162,7 @@ impl View {
     /// If the watermark has passed rows that the view would now keep, only the stored generations keep it.
     fn lower_watermark(&mut self, next_generation: RowSetId, at_millis: u64) {
         let now = EventTime::saturating(at_millis.saturating_mul(1_000));
-        let wanted = self.retention_at(now).map(|span| now.minus(span)).unwrap_or_default();
+        let wanted = self.retention_at(now).map_or_default(|span| now.minus(span));
         if self.aggregation.is_some() || self.expiry_watermark <= wanted {
             return;
         }

@@ -112,7 +112,7 @@ pub enum StreamCommand {
         /// The largest HLC timestamp among them.
         hlc: Hlc,
         /// The records of each row: the lost update and, if it differs, the merged image.
-        rows: Vec<SmallVec<[UnsealedRecord; 2]>>,
+        rows: Vec<SmallVec<UnsealedRecord, 2>>,
     },
     /// An entry that says that this region has recovered everything that other regions had of
     /// earlier incarnations.

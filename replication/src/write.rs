@@ -49,7 +49,7 @@ pub struct ShardWrite {
 pub struct PreparedRow {
     /// The row's records: the merged image and, if it differs, the partial update that the client
     /// sent.
-    pub records: SmallVec<[UnsealedRecord; 2]>,
+    pub records: SmallVec<UnsealedRecord, 2>,
     /// How the row's view orders writes.
     pub order: WriteOrder,
 }

@@ -179,7 +179,7 @@ impl RowCache {
             return;
         }
         // One lock for all rows of a stripe lets the CPU load their buckets at the same time.
-        let mut order: SmallVec<[_; 8]> =
+        let mut order: SmallVec<_, 8> =
             numbers.map(|number| (row(number).0.hash as usize % STRIPES, number)).collect();
         order.sort_unstable();
         let by_stripe = order.chunk_by(|one, other| one.0 == other.0);

@@ -91,7 +91,7 @@ impl ShardRows {
             IndexState::Unloaded => return,
             IndexState::Loading(later_rows) => return later_rows.extend_from_slice(rows),
         }
-        let mut replaced = SmallVec::<[RecordLocation; 8]>::new();
+        let mut replaced = SmallVec::<RecordLocation, 8>::new();
         for rows in rows.chunk_by(|one, other| one.row_set == other.row_set) {
             let index = self.index.row_set_mut(rows[0].row_set);
             let bytes_before = index.bytes();

@@ -161,10 +161,7 @@ impl Store {
     }
 
     /// The applied watermarks of all replication streams in the shard.
-    pub fn applied_watermarks(
-        &self,
-        shard: ShardId,
-    ) -> SmallVec<[(StreamKey, StoredWatermark); 4]> {
+    pub fn applied_watermarks(&self, shard: ShardId) -> SmallVec<(StreamKey, StoredWatermark), 4> {
         let Some(shard) = self.shard(shard) else {
             return SmallVec::new();
         };

@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 pub(crate) const FRAME_BYTES: usize = 8;
 
 /// The indexed records of an entry. Until the entry has a place in a segment, their locations count from its start.
-pub(crate) type EntryRows = SmallVec<[UncommittedRow; 1]>;
+pub(crate) type EntryRows = SmallVec<UncommittedRow, 1>;
 
 /// Appends the stored form of a record to `out`, and returns its size.
 pub(crate) fn pack_record(record: &RecordView<'_>, out: &mut Vec<u8>) -> usize {

@@ -53,7 +53,7 @@ pub(crate) struct UncommittedQueue {
 /// The positions and offsets of the images with one hash, oldest first.
 struct RowImages {
     hash: u64,
-    locations: SmallVec<[(Position, u32); 1]>,
+    locations: SmallVec<(Position, u32), 1>,
 }
 
 /// The number of hashes for which an empty queue keeps its memory.

@@ -32,7 +32,7 @@ usage: cargo xtask <command>
                   run only the Rust tests of that level whose names contain a NAME
   lint            check formats, lints, dependencies, spelling, links and workflows, and build the site
   docs            rewrite the reference of commands, settings and metrics from the code
-  docs --serve    show the documentation site on this machine; needs Node.js 20 or later
+  docs --serve    show the documentation site on this machine; needs Node.js 26 or later
 ";
 
 fn main() -> ExitCode {

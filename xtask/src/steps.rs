@@ -187,9 +187,9 @@ pub struct Tool {
     remedy: &'static str,
 }
 
-pub const JAVA: Tool = Tool { probe: &["java", "-version"], remedy: "install Java 17 or later" };
+pub const JAVA: Tool = Tool { probe: &["java", "-version"], remedy: "install Java 25 or later" };
 pub const JDK: Tool =
-    Tool { probe: &["javac", "-version"], remedy: "install a JDK of Java 17 or later" };
+    Tool { probe: &["javac", "-version"], remedy: "install a JDK of Java 25 or later" };
 pub const MAVEN: Tool = Tool { probe: &["mvn", "--version"], remedy: "install Maven" };
 pub const GO: Tool = Tool { probe: &["go", "version"], remedy: "install Go" };
 pub const APT_OR_GO: Tool =
@@ -202,8 +202,8 @@ pub const CHROMIUM: Tool = Tool {
     remedy: "install Chromium, or name it in ATOLL_BROWSER",
 };
 pub const PYTHON: Tool = Tool {
-    probe: &["python3", "-c", "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))"],
-    remedy: "install Python 3.10 or later with venv",
+    probe: &["python3", "-c", "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 14))"],
+    remedy: "install Python 3.14 or later with venv",
 };
 
 #[cfg(test)]

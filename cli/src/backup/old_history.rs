@@ -538,8 +538,8 @@ fn describe_backup(backup: &Backup, registry: &Registry) -> EarlierHistory {
             .iter()
             .map(|(id, region)| (*id, describe_region(region)))
             .collect(),
-        related: replaced.map(|replaced| replaced.related.clone()).unwrap_or_default(),
-        missing_urls: replaced.map(|replaced| replaced.missing_urls.clone()).unwrap_or_default(),
+        related: replaced.map_or_default(|replaced| replaced.related.clone()),
+        missing_urls: replaced.map_or_default(|replaced| replaced.missing_urls.clone()),
         backup_began_millis: backup.manifest.began_at_us / 1_000,
         previous_restore_millis: previous
             .and_then(|previous| previous.restored_at_millis)

@@ -57,7 +57,7 @@ pub async fn run(context: &CommandContext, arguments: ApplyArguments) -> anyhow:
     let files = definition_files::read(&arguments.files, arguments.project.as_ref())?;
     let request = PlanRequest {
         files: files.clone(),
-        project: arguments.project.as_ref().map(Name::to_string).unwrap_or_default(),
+        project: arguments.project.as_ref().map_or_default(Name::to_string),
         prune: arguments.prune,
         expect_revision: arguments.expect_revision,
     };
@@ -83,7 +83,7 @@ pub async fn run(context: &CommandContext, arguments: ApplyArguments) -> anyhow:
     // The registry refuses this request if definitions have changed since the plan was shown.
     let request = ApplyRequest {
         files,
-        project: arguments.project.as_ref().map(Name::to_string).unwrap_or_default(),
+        project: arguments.project.as_ref().map_or_default(Name::to_string),
         prune: arguments.prune,
         expect_revision: Some(planned.base_revision),
         break_readers: arguments.break_readers,

@@ -94,7 +94,7 @@ pub enum OnRejected {
 impl OnRejected {
     /// Ends a command whose summary is printed already. `example` describes a rejected row.
     pub fn check(self, accepted: u64, rejected: u64, example: Option<&str>) -> anyhow::Result<()> {
-        let example = example.map(|example| format!(" ({example})")).unwrap_or_default();
+        let example = example.map_or_default(|example| format!(" ({example})"));
         ensure!(
             rejected == 0 || accepted > 0,
             "stored 0 rows and rejected {rejected}{example}; correct the rejected rows"

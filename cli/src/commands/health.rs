@@ -63,8 +63,7 @@ pub async fn run(
 /// The client accepts any certificate: it asks the node on its own machine and sends no secret, and
 /// the names in the certificate are those that other machines use.
 fn new_client(globals: &GlobalArguments) -> anyhow::Result<Client> {
-    // This fails if the process has installed a provider already. Then that provider is used.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    net::tls::install_provider();
     let mut client = Client::builder()
         .timeout(RESPONSE_TIMEOUT)
         .no_proxy()

@@ -227,8 +227,7 @@ fn list_commands(command: &Command) -> String {
             let about = command
                 .find_subcommand(name)
                 .and_then(Command::get_about)
-                .map(ToString::to_string)
-                .unwrap_or_default();
+                .map_or_default(ToString::to_string);
             let _ = writeln!(text, "  {name_style}{name:<10}{name_style:#} {about}");
         }
         text.push('\n');

@@ -484,7 +484,7 @@ fn rows_per_batch(rows: usize, per_second: Option<u32>) -> usize {
 fn format_value_options(arguments: &LoadArguments, partition: &[PartitionColumn]) -> String {
     let LoadArguments { map, event_time, known_time, known_after, .. } = arguments;
     let backfill = arguments.backfill.then(|| format!(" {known_time:?} {known_after:?}"));
-    let mark = arguments.decimal_mark.map(|mark| format!(" {mark:?}")).unwrap_or_default();
+    let mark = arguments.decimal_mark.map_or_default(|mark| format!(" {mark:?}"));
     format!("{map:?} {event_time:?} {partition:?}{}{mark}", backfill.unwrap_or_default())
 }
 

@@ -47,7 +47,7 @@ pub struct PlanArguments {
 pub async fn run(context: &CommandContext, arguments: PlanArguments) -> anyhow::Result<()> {
     let request = PlanRequest {
         files: definition_files::read(&arguments.files, arguments.project.as_ref())?,
-        project: arguments.project.as_ref().map(Name::to_string).unwrap_or_default(),
+        project: arguments.project.as_ref().map_or_default(Name::to_string),
         prune: arguments.prune,
         expect_revision: arguments.expect_revision,
     };

@@ -95,7 +95,7 @@ pub async fn run(context: &CommandContext, arguments: ProposalArguments) -> anyh
     let proposal = match arguments.command {
         ProposalCommand::Create { files, project, reason, prune } => {
             let files = definition_files::read(&files, project.as_ref())?;
-            let project = project.as_ref().map(Name::to_string).unwrap_or_default();
+            let project = project.as_ref().map_or_default(Name::to_string);
             create(
                 context,
                 v1::CreateProposalRequest { files, project, reason, prune, ..Default::default() },

@@ -83,7 +83,7 @@ pub fn date_from_url(url: &str) -> Option<i64> {
         let date = is_date.then(|| {
             Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?).ok()
         })??;
-        let midnight = date.to_zoned(TimeZone::UTC).ok()?;
+        let midnight = date.to_zoned_datetime(TimeZone::UTC).ok()?;
         Some(midnight.timestamp().as_microsecond())
     })
 }

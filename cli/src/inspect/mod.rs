@@ -44,7 +44,7 @@ impl LogEnds {
 }
 
 fn folder(path: &Path) -> PathBuf {
-    path.parent().map(Path::to_owned).unwrap_or_default()
+    path.parent().map_or_default(Path::to_owned)
 }
 
 /// Reads the header of a segment file. Errors are ignored, because they are reported when the file

@@ -74,7 +74,7 @@ async fn read_table(folder: ObjectLocation) -> Vec<Json> {
 
 fn open_in_bucket(server: &ObjectStoreServer, url: &str) -> ObjectLocation {
     // This fails if another test has installed it.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    net::tls::install_provider();
     let settings = server.environment_with_endpoint().into_iter();
     let settings =
         settings.filter_map(|(name, value)| Some((name.to_lowercase().parse().ok()?, value)));

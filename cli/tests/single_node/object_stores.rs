@@ -116,7 +116,7 @@ async fn conditional_write_is_repeated_after_a_conflict() {
         return;
     };
     // This fails if another test has installed it.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    net::tls::install_provider();
     let proxy = ObjectStoreProxy::start(server.port());
     let mut builder = AmazonS3Builder::new().with_url(server.url("")).with_allow_http(true);
     for (name, value) in server.environment() {

@@ -216,7 +216,7 @@ impl PendingResponses {
     /// [`Self::has_capacity`] does.
     pub(super) fn reserve(&self, count: usize) -> bool {
         let add = |bytes: usize| Some(bytes + count).filter(|sum| *sum <= self.lookup_limit());
-        let try_add = || self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        let try_add = || self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         try_add() || {
             self.drop_old_responses(self.clock.now().monotonic_micros());
             try_add()

@@ -257,7 +257,7 @@ pub enum StagedCell {
     /// A value was written at this event time.
     Value(EventTime),
     /// One value per region, ordered by region.
-    Regional(SmallVec<[StagedRegionalValue; 2]>),
+    Regional(SmallVec<StagedRegionalValue, 2>),
 }
 
 /// The value that one region wrote, for a feature that combines regions.
@@ -649,7 +649,7 @@ impl StagedRows {
 }
 
 /// The states of one row's cells.
-type RowStates = SmallVec<[CellState; 64]>;
+type RowStates = SmallVec<CellState, 64>;
 
 fn is_incomplete(states: &[CellState]) -> bool {
     states.iter().any(|state| *state != CellState::Value)

@@ -10,7 +10,8 @@ use proto::{
     time::EventTime,
     types::ScalarType,
 };
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
+use std::iter::repeat_n;
 
 /// The place of an event in a Kafka topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub struct Event<'a> {
     pub(crate) time: EventTime,
     pub(crate) offset: Option<TopicOffset>,
     /// The stored bytes of each field; `None` if it is null or missing.
-    pub(crate) fields: SmallVec<[Option<&'a [u8]>; 6]>,
+    pub(crate) fields: SmallVec<Option<&'a [u8]>, 6>,
 }
 
 /// Why an event does not fit its view. The text follows the name of [the field](Self::field).
@@ -71,7 +72,7 @@ impl<'a> Event<'a> {
         cells: &'a CellList,
         offset: Option<TopicOffset>,
     ) -> Self {
-        let mut fields: SmallVec<_> = smallvec![None; schema.fields.len()];
+        let mut fields: SmallVec<_, _> = repeat_n(None, schema.fields.len()).collect();
         for (field, value) in cells.iter() {
             if let Some(slot) = fields.get_mut(usize::from(field.0)) {
                 *slot = value;

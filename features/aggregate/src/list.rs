@@ -22,7 +22,7 @@ use proto::{
     types::ScalarType,
 };
 use ring::digest::{SHA256, digest};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::{cmp::Reverse, time::Duration};
 
 /// The size of the longest varint.
@@ -68,7 +68,7 @@ pub(crate) struct List {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ListEntry {
     time: EventTime,
-    values: SmallVec<[ListValue; 2]>,
+    values: SmallVec<ListValue, 2>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,7 +88,7 @@ pub(crate) fn merge_histograms(entries: &[ListEntry]) -> Histogram {
 
 impl ListEntry {
     fn from_histogram(time: EventTime, histogram: &Histogram) -> Self {
-        Self { time, values: smallvec![ListValue::Bytes(histogram.encode())] }
+        Self { time, values: SmallVec::from([ListValue::Bytes(histogram.encode())]) }
     }
 
     /// The memory that it takes.

@@ -20,7 +20,7 @@ pub(crate) const MAX_BYTES: usize = PARTITIONS * (2 + 4 + 10);
 
 /// The last offset of each partition, ordered by partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Offsets(SmallVec<[TopicOffset; 4]>);
+pub(crate) struct Offsets(SmallVec<TopicOffset, 4>);
 
 impl Offsets {
     fn search(&self, partition: SourcePartition) -> Result<usize, usize> {

@@ -108,12 +108,12 @@ pub enum ReadError {
     MissingBase,
 }
 
-type PartialViews<'a> = SmallVec<[PartialView<'a>; 3]>;
+type PartialViews<'a> = SmallVec<PartialView<'a>, 3>;
 
 /// What a key's rows have shown besides their totals.
 #[derive(Debug, Clone, Default)]
 struct KeyState {
-    bases: SmallVec<[(EventWriter, BaseId); 4]>,
+    bases: SmallVec<(EventWriter, BaseId), 4>,
     deletion: EventTime,
     /// Where the record of its overlay is in [`AggregateReader::overlays`].
     overlay: Option<usize>,
@@ -125,7 +125,7 @@ pub struct AggregateReader<'a> {
     query: &'a AggregateQuery,
     now: EventTime,
     /// The start of each window of the query, in ticks.
-    starts: SmallVec<[u32; 8]>,
+    starts: SmallVec<u32, 8>,
     /// Where the partial aggregate that is being read has the schema's totals.
     places: Vec<TotalPlace>,
     keys: Vec<KeyState>,
@@ -187,8 +187,7 @@ impl<'a> AggregateReader<'a> {
             self.overlays.extend_from_slice(record.bytes());
             return Ok(());
         }
-        self.keys[key].deletion =
-            record.deletion().map(|deletion| deletion.event_time).unwrap_or_default();
+        self.keys[key].deletion = record.deletion().map_or_default(|deletion| deletion.event_time);
         let mut views = PartialViews::new();
         for partial in record.partials()? {
             let view = PartialView::parse(partial.bytes)?;
@@ -205,7 +204,7 @@ impl<'a> AggregateReader<'a> {
     ) -> Result<(), DecodeError> {
         let AggregateQuery { schema, windows, reads, list_count, read_lists, .. } = self.query;
         // Each tile is a cache miss. If all are found first, they are loaded at the same time.
-        let mut tiles = SmallVec::<[&[u8]; 24]>::new();
+        let mut tiles = SmallVec::<&[u8], 24>::new();
         for partial in partials {
             tiles.extend(self.starts.iter().map(|start| partial.tiles.find(*start)));
         }

@@ -29,7 +29,8 @@ use proto::{
     time::EventTime,
     types::ScalarType,
 };
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
+use std::iter::repeat_n;
 
 /// How a total combines events. Each kind is an integer that is 0 without events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -158,7 +159,7 @@ pub(crate) struct TileGrid<'a> {
     pub(crate) schema: &'a AggregateSchema,
     pub(crate) time: EventTime,
     /// The start and the hop of each window, from the shortest to the longest.
-    windows: SmallVec<[(u32, u32); 8]>,
+    windows: SmallVec<(u32, u32), 8>,
 }
 
 impl<'a> TileGrid<'a> {
@@ -179,7 +180,7 @@ impl<'a> TileGrid<'a> {
 /// Decoded tiles, the newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Tiles {
-    starts: SmallVec<[u32; 4]>,
+    starts: SmallVec<u32, 4>,
     /// All totals of one tile after the other.
     totals: Vec<i128>,
 }
@@ -188,7 +189,7 @@ pub(crate) struct Tiles {
 #[derive(Debug, Default)]
 pub(crate) struct SeparateTiles {
     /// The start of each tile, and the index of its first total.
-    starts: SmallVec<[(u32, u32); 2]>,
+    starts: SmallVec<(u32, u32), 2>,
     /// In the order in which the tiles were created, so that a new tile moves no totals.
     totals: Vec<i128>,
 }
@@ -225,7 +226,7 @@ impl SeparateTiles {
     pub(crate) fn accumulate(&self, schema: &AggregateSchema) -> Tiles {
         let mut tiles = Tiles::default();
         let count = schema.totals.len();
-        let mut running: SmallVec<[i128; 16]> = smallvec![0; count];
+        let mut running: SmallVec<i128, 16> = repeat_n(0, count).collect();
         for (start, first_total) in &self.starts {
             let own = schema.totals.iter().zip(&self.totals[*first_total as usize..]);
             for (running, (total, own)) in running.iter_mut().zip(own) {
@@ -268,7 +269,8 @@ impl Tiles {
             return;
         };
         let tiles = || self.totals.chunks_exact(self.totals.len() / self.starts.len());
-        let mut widths: SmallVec<[usize; 16]> = smallvec![0; self.totals.len() / self.starts.len()];
+        let mut widths: SmallVec<usize, 16> =
+            repeat_n(0, self.totals.len() / self.starts.len()).collect();
         for tile in tiles() {
             widths
                 .iter_mut()
@@ -394,14 +396,14 @@ impl<'a> TilesView<'a> {
         if self.widths.len() > totals.len() {
             return Err(DecodeError { format: "tiles", fault: "they have unknown totals" });
         }
-        let mut places: SmallVec<[_; 16]> = smallvec![TotalPlace::default(); totals.len()];
+        let mut places: SmallVec<_, 16> = repeat_n(TotalPlace::default(), totals.len()).collect();
         self.locate(&mut places);
         let capacity = self.short_ages.len() + self.long_ages.len() + later.starts.len();
         let mut merged = Tiles {
             starts: SmallVec::with_capacity(capacity),
             totals: Vec::with_capacity(capacity * totals.len()),
         };
-        let mut combined: SmallVec<[i128; 8]> = smallvec![0; totals.len()];
+        let mut combined: SmallVec<i128, 8> = repeat_n(0, totals.len()).collect();
         // How many tiles of each side start at or after the present one.
         let mut own_count = 0;
         let mut later_count = 0;

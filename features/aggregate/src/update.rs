@@ -85,7 +85,7 @@ pub fn add_events(
     context: &UpdateContext<'_>,
 ) -> Result<Update, DecodeError> {
     let deletion = rows.base.deletion.max(rows.overlay.deletion);
-    let deletion = deletion.map(|deletion| deletion.event_time).unwrap_or_default();
+    let deletion = deletion.map_or_default(|deletion| deletion.event_time);
     if context.now <= deletion {
         // A deletion is dated ahead, and would hide what is written before that time.
         let skipped = EventCounts { deleted: events.len() as u32, ..EventCounts::default() };
@@ -103,7 +103,7 @@ pub fn add_events(
     let schema = context.schema;
     let grid = TileGrid::new(schema, context.now.minus(CLOCK_MARGIN));
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
-    let stored_offsets = stored_offsets.collect::<Result<SmallVec<[_; 2]>, _>>()?;
+    let stored_offsets = stored_offsets.collect::<Result<SmallVec<_, 2>, _>>()?;
     // A replay could otherwise bring back events whose deletion is forgotten.
     let (partial, skipped) = collect_events(events, &stored_offsets, deleted_through, &grid)?;
     let Some(mut partial) = partial else {
@@ -163,7 +163,7 @@ fn collect_events(
     let mut offsets = Offsets::default();
     let mut skipped = EventCounts::default();
     let earliest = schema.longest_window().start(time);
-    let mut added = SmallVec::<[_; 4]>::with_capacity(events.len());
+    let mut added = SmallVec::<_, 4>::with_capacity(events.len());
     for event in events {
         if let Some(place) = event.offset
             && is_repeated(place, &offsets, stored_offsets)?

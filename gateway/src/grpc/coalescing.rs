@@ -183,7 +183,7 @@ impl<C: AsyncWrite + Unpin> ConnectionBuffer<C> {
     /// Sends all buffered data. Then it frees the buffer, because most connections are idle.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.length > 0 {
-            let slices: SmallVec<[_; MAX_SLICES]> = self
+            let slices: SmallVec<_, MAX_SLICES> = self
                 .pieces
                 .iter()
                 .map(|piece| &**piece)

@@ -152,8 +152,7 @@ fn new_write_error(failure: ApiError) -> WriteError {
             .fields
             .into_iter()
             .next()
-            .map(|request_error| request_error.field)
-            .unwrap_or_default(),
+            .map_or_default(|request_error| request_error.field),
         message: failure.message,
         retry_after_us,
     }

@@ -162,7 +162,7 @@ fn cells(column: Column) -> BoxedStrategy<Option<Cell>> {
                         content,
                     })
                 });
-            let regional_values: smallvec::SmallVec<[RegionalValue; 1]> = regional_values.collect();
+            let regional_values: smallvec::SmallVec<RegionalValue, 1> = regional_values.collect();
             (!regional_values.is_empty()).then_some(Cell::Regional(regional_values))
         })
         .boxed()
@@ -501,8 +501,7 @@ fn check_matrix(
             assert_eq!(status_in(column, &matrix), status, "{name} in row {row}");
             for expected in stored_numbers(expected, row) {
                 let number = f64::from_le_bytes(*numbers.next().unwrap());
-                let expected =
-                    Some(expected).filter(|_| status == 1 || status >= 16).unwrap_or(f64::NAN);
+                let expected = if status == 1 || status >= 16 { expected } else { f64::NAN };
                 let is_equal = number == expected || number.is_nan() && expected.is_nan();
                 assert!(is_equal, "{name} in row {row} is {number}, not {expected}");
             }

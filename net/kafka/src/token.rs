@@ -96,8 +96,7 @@ fn read_token_file(path: &Path) -> anyhow::Result<Token> {
 }
 
 fn run_request(request: impl Future<Output = anyhow::Result<Token>>) -> anyhow::Result<Token> {
-    // This fails if the process has installed a provider already. Then that provider is used.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    net::tls::install_provider();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let response = runtime.block_on(async { tokio::time::timeout(FETCH_TIMEOUT, request).await });
     response.map_err(|_| anyhow!("no answer within {} s", FETCH_TIMEOUT.as_secs()))?

@@ -17,7 +17,9 @@ pub enum PeerDecodeError {
     )]
     UnknownVersion,
     #[error("the message of another node is malformed: {0}")]
-    Malformed(#[from] postcard::Error),
+    Malformed(
+        #[from] postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>,
+    ),
     #[error("the message of another node is malformed: {0}")]
     Json(String),
     #[error("the message of another node has bytes after its end")]
@@ -80,9 +82,7 @@ impl<T: Serialize + DeserializeOwned> Encoding<T> for Json {
 
 /// Encodes a message as [`UnversionedPostcard`].
 pub fn encode_unversioned(message: &impl Serialize) -> Bytes {
-    postcard::to_extend(message, Vec::new())
-        .expect("the collections of messages know their lengths")
-        .into()
+    postcard::to_vec(message).expect("the collections of messages know their lengths").into()
 }
 
 pub fn decode_unversioned<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PeerDecodeError> {

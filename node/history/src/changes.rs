@@ -394,7 +394,7 @@ impl<'a> RowBuilder<'a> {
         is_first_of_version: bool,
     ) -> anyhow::Result<()> {
         self.copy_complete_rows()?;
-        let mut null_names = SmallVec::<[&[u8]; 4]>::new();
+        let mut null_names = SmallVec::<&[u8], 4>::new();
         for (id, column) in (0..).map(FeatureId).zip(&mut self.features) {
             let regional;
             let (state, ty, bytes) = match schema.column(id) {
@@ -458,8 +458,8 @@ fn list_heads(
     record: &RecordView<'_>,
     cells: &RecordCells<'_>,
     schema: &RowSchema,
-) -> anyhow::Result<SmallVec<[RowHead; 2]>> {
-    let mut heads = SmallVec::<[RowHead; 2]>::new();
+) -> anyhow::Result<SmallVec<RowHead, 2>> {
+    let mut heads = SmallVec::<RowHead, 2>::new();
     if record.extra_versions() == 0 && !schema.combines_regions() {
         heads.push(RowHead { version: record.version(), value_region: None });
         return Ok(heads);

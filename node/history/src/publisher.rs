@@ -92,7 +92,7 @@ impl<'a> Publisher<'a> {
         Ok(Self {
             history,
             root,
-            committed_batches: record.map(|record| record.committed_batches).unwrap_or_default(),
+            committed_batches: record.map_or_default(|record| record.committed_batches),
             tables: BTreeMap::new(),
             created_at: Instant::now(),
             recorded_revisions: BTreeMap::new(),

@@ -73,7 +73,7 @@ impl EventFile {
         let region_of = |tag: FileTag| tag.get(&file).map(|id| RegionId(id as u16));
         let origin = region_of(FileTag::EventOrigin)
             .with_context(|| format!("the log names no origin for the file {}", file.path))?;
-        let start = earliest_micros(&file, EVENT_TIME).map(to_time).unwrap_or_default();
+        let start = earliest_micros(&file, EVENT_TIME).map_or_default(to_time);
         let end = latest_micros(&file, EVENT_TIME).map_or(EventTime::MAX, |last| to_time(last + 1));
         Ok(Self {
             origin,
@@ -321,7 +321,7 @@ impl VisibleEvents {
     }
 
     pub fn periods_of(&self, load: Option<LoadId>) -> &[Period] {
-        self.periods.get(&load).map(Vec::as_slice).unwrap_or_default()
+        self.periods.get(&load).map_or_default(Vec::as_slice)
     }
 
     pub fn may_be_in(&self, file: &EventFile) -> bool {

@@ -151,7 +151,7 @@ impl FedView {
         let (features, events_since) = match events {
             None => (view.definition.features.iter().map(to_feature).collect(), None),
             Some(events) => {
-                let since = events.since.map(EventsStart::event_time).unwrap_or_default();
+                let since = events.since.map_or_default(EventsStart::event_time);
                 (events.fields.iter().map(field_to_feature).collect(), Some(since))
             }
         };

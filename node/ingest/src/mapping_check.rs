@@ -83,7 +83,7 @@ pub async fn check_mappings(
         let present_plan = present_source.map(|source| plan_source(present, source));
         if present_plan.as_ref() != Some(&plan) && !plan.views.is_empty() {
             let reads_records = reads_records(plan.project.as_str());
-            let fed_views = present_plan.map(|plan| plan.views).unwrap_or_default();
+            let fed_views = present_plan.map_or_default(|plan| plan.views);
             let is_late = |view: &&FedView| {
                 !fed_views.is_empty() && fed_views.iter().all(|fed| fed.id != view.id)
             };

@@ -215,7 +215,7 @@ impl SourceOperator {
         let is_remote = source.region != self.region.id();
         let (state, reason) = describe_state(state, is_remote, status.views.is_empty());
         state.clone_into(&mut status.state);
-        status.reason = reason.map(|reason| advise(reason, &status)).unwrap_or_default();
+        status.reason = reason.map_or_default(|reason| advise(reason, &status));
         if state == "reading" && plan_source(catalog, source).awaits_recovery(catalog, &placement) {
             "recovering".clone_into(&mut status.state);
             let message = "the events are being recovered after a data loss, a restore, an upgrade \
@@ -223,7 +223,7 @@ impl SourceOperator {
                            archived";
             let node = placement.nodes.get(&self.region.node_id());
             status.problems.push(v1::SourceProblem {
-                node: node.map(|member| member.name.clone()).unwrap_or_default(),
+                node: node.map_or_default(|member| member.name.clone()),
                 message: message.to_owned(),
                 ..Default::default()
             });

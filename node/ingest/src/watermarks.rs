@@ -84,8 +84,7 @@ impl WatermarkReporter {
         WatermarkReport {
             incarnations,
             partitions: progress
-                .map(|(_, progress)| progress.watermarks(now, incarnations))
-                .unwrap_or_default(),
+                .map_or_default(|(_, progress)| progress.watermarks(now, incarnations)),
             source: self
                 .watermarks
                 .newest(source)

@@ -48,7 +48,7 @@ async fn start(responses: &[(&str, Value)]) -> String {
 
 fn connect(url: &str) -> SchemaRegistryClient {
     // This fails if another test has installed it.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    net::tls::install_provider();
     SchemaRegistryClient::new(url, reqwest::Client::new())
 }
 

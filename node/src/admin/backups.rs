@@ -136,7 +136,7 @@ impl BackupHandler {
             residencies: residencies.iter().map(|id| u32::from(id.0)).collect(),
             registry: registry.to_backup().into(),
             latest_hlc: Hlc::from_millis(latest_millis).0,
-            history_url: history.map(|root| root.url().to_owned()).unwrap_or_default(),
+            history_url: history.map_or_default(|root| root.url().to_owned()),
         })
     }
 

@@ -272,7 +272,7 @@ impl LagInputs<'_> {
                 regions: self.residency_region_names(residency),
                 shards,
                 entries: sum.entries.filter(|_| is_complete),
-                bytes: Some(sum.bytes).filter(|_| is_complete),
+                bytes: is_complete.then_some(sum.bytes),
                 blocked: self.blocked_outboxes(residency),
             };
         sums.into_iter().map(outbox_lag).collect()

@@ -246,7 +246,7 @@ impl RegionHandler {
         voters.sort();
         v1::GroupStatus {
             group: name,
-            leader: leader.map(display_name).unwrap_or_default(),
+            leader: leader.map_or_default(display_name),
             voters,
             term: status.term,
             committed: status.applied_index,

@@ -105,7 +105,7 @@ impl StatusHandler {
         })?;
         let placement = self.node.region.placement();
         let member = placement.nodes.get(&self.node.region.node_id());
-        let addresses = member.map(|member| member.addresses.clone()).unwrap_or_default();
+        let addresses = member.map_or_default(|member| member.addresses.clone());
         Ok(v1::ClusterIdentity {
             name: cluster.name.clone(),
             id: cluster.id.to_string(),

@@ -236,12 +236,12 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
     v1::TrainingView {
         name: view.definition.label(),
         id: archived.definition.id.0,
-        path: history.map(|_| view_path(archived, catalog)).unwrap_or_default(),
+        path: history.map_or_default(|_| view_path(archived, catalog)),
         keys: describe_keys(read),
         ttl_us: view.definition.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
         regions: regions.iter().map(|region| region.settings.name.to_string()).collect(),
         residency: view.definition.residency.0.into(),
-        role: read.role().map(ToString::to_string).unwrap_or_default(),
+        role: read.role().map_or_default(ToString::to_string),
         switches: switches.map(describe_switch).collect(),
         owner_columns: owner_columns(view)
             .into_iter()

@@ -73,8 +73,7 @@ impl KafkaSettings for NodeConfig {
                 "this node has no section [schema_registry.{name}]; add it to the settings of the region's nodes"
             )
         })?;
-        // This fails if the process has installed a provider already. Then that provider is used.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        net::tls::install_provider();
         let mut client = Client::builder().timeout(REGISTRY_TIMEOUT);
         if let Some(credentials_name) = &section.credentials {
             let credentials = self.find_credentials(credentials_name).with_context(|| {

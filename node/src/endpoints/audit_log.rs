@@ -84,7 +84,7 @@ fn encode_entry(entry: &AuditLogEntry) -> v1::AuditLogEntry {
     v1::AuditLogEntry {
         at_us: i64::try_from(entry.at_millis.saturating_mul(1_000)).unwrap_or(i64::MAX),
         caller: entry.who.clone(),
-        token_id: entry.token.map(|id| id.to_string()).unwrap_or_default(),
+        token_id: entry.token.map_or_default(|id| id.to_string()),
         method: entry.call.clone(),
         request: entry.what.clone(),
         outcome: outcome.into(),

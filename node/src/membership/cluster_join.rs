@@ -202,7 +202,7 @@ impl JoinHandler {
             self.regional.voters()
         } else {
             let region_members = self.region_directory.members_of(region.id);
-            region_members.map(|region_members| region_members.contact_peers()).unwrap_or_default()
+            region_members.map_or_default(|region_members| region_members.contact_peers())
         };
         Ok(JoinResponse {
             cluster,

@@ -77,9 +77,8 @@ impl FeatureCounts {
         };
         let mut problems = Vec::new();
         for (check, Failures { rows, worst }) in &self.failures {
-            let worst = worst
-                .map(|number| format!(", reaching {}", format_number(ty, number)))
-                .unwrap_or_default();
+            let worst =
+                worst.map_or_default(|number| format!(", reaching {}", format_number(ty, number)));
             problems.push(format!(
                 "is {} {}{worst}",
                 checks.describe_failure(*check),

@@ -148,7 +148,8 @@ impl SummaryFiles {
     }
 
     fn store(&self, day: u64, name: &str, periods: &Periods) -> io::Result<()> {
-        let mut bytes = postcard::to_extend(periods, vec![VERSION]).map_err(io::Error::other)?;
+        let mut bytes = vec![VERSION];
+        postcard::to_extend(periods, &mut bytes).map_err(io::Error::other)?;
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         self.0.create_dir(&folder_of(day))?;
         replace_file(&*self.0, &folder_of(day), name, &bytes)

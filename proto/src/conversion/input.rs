@@ -164,7 +164,7 @@ fn convert_items<T>(
 
 #[cold]
 fn explain(source: impl InputSource, error: &ConversionError) -> InvalidValueError {
-    let advice = source.advise(error).map(|advice| format!("; {advice}")).unwrap_or_default();
+    let advice = source.advise(error).map_or_default(|advice| format!("; {advice}"));
     let problem = format!("{error}{advice}");
     let value = match source.to_input() {
         Input::Text(text) => return InvalidValueError::new(&text, problem),

@@ -101,7 +101,7 @@ impl<'a> RecordCells<'a> {
     pub fn regional_values(
         &self,
         feature: FeatureId,
-    ) -> Result<SmallVec<[RegionalValue; 1]>, DecodeError> {
+    ) -> Result<SmallVec<RegionalValue, 1>, DecodeError> {
         let bytes = self.bytes(feature)?;
         if bytes.len() % REGIONAL_VALUE_BYTES != 0 {
             return Err(malformed("a regional value is truncated"));
@@ -109,10 +109,8 @@ impl<'a> RecordCells<'a> {
         let width = self.schema.columns()[usize::from(feature.0)].ty.width();
         let width =
             width.filter(|width| *width <= 8).ok_or(malformed("its type cannot combine"))?;
-        bytes
-            .chunks_exact(REGIONAL_VALUE_BYTES)
-            .map(|value| decode_regional_value(value, width))
-            .collect()
+        let (values, _) = bytes.as_chunks::<REGIONAL_VALUE_BYTES>();
+        values.iter().map(|value| decode_regional_value(value, width)).collect()
     }
 
     fn cell(&self, feature: FeatureId, record_bytes: &Bytes) -> Result<Option<Cell>, DecodeError> {
@@ -168,7 +166,7 @@ fn decode_regional_value(bytes: &[u8], width: usize) -> Result<RegionalValue, De
 
 impl<'a> RecordView<'a> {
     /// The partial aggregates of a record of an aggregate view, ordered by writer.
-    pub fn partials(&self) -> Result<SmallVec<[PartialAggregate<&'a [u8]>; 4]>, DecodeError> {
+    pub fn partials(&self) -> Result<SmallVec<PartialAggregate<&'a [u8]>, 4>, DecodeError> {
         let mut partials = SmallVec::new();
         if self.kind().is_tombstone() {
             return Ok(partials);

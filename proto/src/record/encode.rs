@@ -21,6 +21,7 @@ use crate::{
     version::{CellVersion, DeletionMark},
 };
 use smallvec::SmallVec;
+use std::iter::repeat_n;
 
 /// A write time that is not known yet. It is larger than every real one, just as the actual write
 /// time will be larger than every timestamp that the log has seen, so merges decide the same way.
@@ -35,7 +36,7 @@ pub struct UnsealedRecord {
     /// The record.
     pub bytes: Vec<u8>,
     /// The offsets of the versions whose write time is not known yet.
-    pub unknown_time_offsets: SmallVec<[u32; 2]>,
+    pub unknown_time_offsets: SmallVec<u32, 2>,
 }
 
 impl UnsealedRecord {
@@ -221,7 +222,7 @@ pub fn seal(record: &mut [u8], position: Position) {
 }
 
 /// The row's distinct versions; the header's is the first.
-struct VersionTable(SmallVec<[CellVersion; 4]>);
+struct VersionTable(SmallVec<CellVersion, 4>);
 
 impl VersionTable {
     fn collect(row: &Row, header: CellVersion) -> Self {
@@ -236,7 +237,7 @@ impl VersionTable {
         Self(versions)
     }
 
-    fn extra_versions(&self) -> SmallVec<[CellVersion; 4]> {
+    fn extra_versions(&self) -> SmallVec<CellVersion, 4> {
         self.0[1..].into()
     }
 
@@ -264,10 +265,10 @@ struct RecordLayout {
     kind: RecordKind,
     flags: u8,
     column_count: usize,
-    extra_versions: SmallVec<[CellVersion; 4]>,
+    extra_versions: SmallVec<CellVersion, 4>,
     deletion: Option<CellVersion>,
     /// Offsets of the versions within cells that have no write time, from the start of the cells.
-    inner_offsets: SmallVec<[u32; 2]>,
+    inner_offsets: SmallVec<u32, 2>,
 }
 
 impl RecordLayout {
@@ -289,7 +290,7 @@ impl RecordLayout {
 /// The cells of a record.
 struct EncodedCells {
     /// The states, the version indexes and the fixed area.
-    fixed: SmallVec<[u8; 16]>,
+    fixed: SmallVec<u8, 16>,
     variable: Vec<u8>,
 }
 
@@ -301,11 +302,11 @@ fn encode_row_cells(
     layout: &mut RecordLayout,
 ) -> EncodedCells {
     let column_count = schema.columns().len();
-    let mut state_bits = SmallVec::<[u8; 16]>::from_elem(0, column_count.div_ceil(4));
+    let mut state_bits: SmallVec<u8, 16> = repeat_n(0, column_count.div_ceil(4)).collect();
     let mut indexes = Vec::new();
-    let mut fixed = SmallVec::<[u8; 16]>::from_elem(0, schema.fixed_bytes());
+    let mut fixed: SmallVec<u8, 16> = repeat_n(0, schema.fixed_bytes()).collect();
     let mut variable = Vec::new();
-    let mut unknown_time_offsets: SmallVec<[u32; 2]> = SmallVec::new();
+    let mut unknown_time_offsets: SmallVec<u32, 2> = SmallVec::new();
     let mut fixed_offset = 0;
     for (column_index, column) in schema.columns().iter().enumerate() {
         let cell = row.cells.get(column_index).and_then(Option::as_ref);
@@ -325,8 +326,8 @@ fn encode_row_cells(
     }
     let mut cells = if states.all_values { SmallVec::new() } else { state_bits };
     cells.reserve_exact(indexes.len() + fixed.len());
-    cells.extend_from_slice(&indexes);
-    cells.extend_from_slice(&fixed);
+    cells.extend_from_slice_copy(&indexes);
+    cells.extend_from_slice_copy(&fixed);
     let before_variable = cells.len() as u32;
     layout.inner_offsets =
         unknown_time_offsets.iter().map(|offset| offset + before_variable).collect();
@@ -351,7 +352,7 @@ fn encode_cell(
     column: &Column,
     fixed: &mut [u8],
     variable: &mut Vec<u8>,
-    unknown_time_offsets: &mut SmallVec<[u32; 2]>,
+    unknown_time_offsets: &mut SmallVec<u32, 2>,
 ) {
     match cell {
         Some(Cell::Latest { content: CellValue::Value(bytes), .. }) if !column.is_variable() => {
@@ -381,7 +382,7 @@ fn encode_cell(
 fn encode_regional_value(
     regional_value: &RegionalValue,
     out: &mut Vec<u8>,
-    unknown_time_offsets: &mut SmallVec<[u32; 2]>,
+    unknown_time_offsets: &mut SmallVec<u32, 2>,
 ) {
     let start = out.len();
     let (state, value): (u32, &[u8]) = match &regional_value.content {
@@ -403,7 +404,7 @@ fn encode_regional_value(
 fn encode_partial(
     partial: &PartialAggregate,
     out: &mut Vec<u8>,
-    unknown_time_offsets: &mut SmallVec<[u32; 2]>,
+    unknown_time_offsets: &mut SmallVec<u32, 2>,
 ) {
     write_version(partial.version, out, unknown_time_offsets);
     out.extend(partial.writer.to_number().to_le_bytes());
@@ -480,7 +481,7 @@ fn write_header(
 fn write_version(
     CellVersion { event_time, write_time, origin }: CellVersion,
     out: &mut Vec<u8>,
-    unknown_time_offsets: &mut SmallVec<[u32; 2]>,
+    unknown_time_offsets: &mut SmallVec<u32, 2>,
 ) {
     if write_time == UNKNOWN_WRITE_TIME {
         unknown_time_offsets.push(out.len() as u32);

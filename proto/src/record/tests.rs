@@ -15,7 +15,7 @@ use crate::{
     version::CellVersion,
 };
 use proptest::prelude::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 const TYPES: [&str; 8] =
     ["int64", "bool", "string", "float32", "vector<int8, 3>", "list<string>", "bytes", "int64"];
@@ -81,10 +81,10 @@ fn row_with_all_cell_kinds() -> Row {
     row.set(FeatureId(6), latest(new, value(b"")));
     let regional_value =
         |region, version, content| RegionalValue { region: RegionId(region), version, content };
-    let values = smallvec![
+    let values = SmallVec::from([
         regional_value(1, new, value(&5_i64.to_le_bytes())),
-        regional_value(2, old, CellValue::Null)
-    ];
+        regional_value(2, old, CellValue::Null),
+    ]);
     row.set(FeatureId(7), Cell::Regional(values));
     row
 }
@@ -180,11 +180,11 @@ fn write_time_is_set_in_every_version_without_one() {
     let without_write_time = CellVersion { write_time: UNKNOWN_WRITE_TIME, ..version(200, 0, 1) };
     let mut row = row_with_all_cell_kinds();
     row.set(FeatureId(0), latest(without_write_time, value(&1_i64.to_le_bytes())));
-    let values = smallvec![RegionalValue {
+    let values = SmallVec::from([RegionalValue {
         region: RegionId(1),
         version: without_write_time,
-        content: value(&5_i64.to_le_bytes())
-    }];
+        content: value(&5_i64.to_le_bytes()),
+    }]);
     row.set(FeatureId(7), Cell::Regional(values));
     let mut encoded = encode(&row, RecordKind::Image, b"key", &schema()).unwrap();
     set_write_time(&mut encoded, Hlc(77), Some(EventTime::saturating(300)));

@@ -192,6 +192,7 @@ impl RaftNetworkFactory<Types> for RaftPeerConnector {
 type Rpc<E> = RPCError<u64, PeerAddress, E>;
 
 impl RaftPeerConnection {
+    #[expect(clippy::result_large_err, reason = "openraft defines the error")]
     async fn call<E: std::error::Error>(
         &self,
         request: RaftRequest,

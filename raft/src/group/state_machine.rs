@@ -342,6 +342,7 @@ impl StateCloser {
 impl StateFiles {
     /// Makes a snapshot durable, so that the log can be truncated behind it. If another member sent
     /// the snapshot, `received_entries` contains its state entries, and they replace the applied state.
+    #[expect(clippy::result_large_err, reason = "openraft defines the error")]
     async fn save_snapshot(
         self: &Arc<Self>,
         meta: SnapshotMeta,

@@ -141,8 +141,7 @@ impl CatalogView {
             stream_loads: definition
                 .stream
                 .as_ref()
-                .map(|stream| stream.timeline_at(registry.revision))
-                .unwrap_or_default(),
+                .map_or_default(|stream| stream.timeline_at(registry.revision)),
             schemas: definition.row_schemas(row_set).collect(),
         }
     }

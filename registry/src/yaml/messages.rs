@@ -98,11 +98,12 @@ fn find_misleading_space(text: &str, error_at: (u64, u64)) -> Option<((u64, u64)
 fn describe_empty_field(text: &str, (line, column): (u64, u64), message: &str) -> Option<String> {
     let mut previous_scalar = None;
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
-        let Event::Scalar(value, style, ..) = event else {
+        let Event::Scalar { value, style, .. } = event else {
             previous_scalar = None;
             continue;
         };
-        let is_empty = style == ScalarStyle::Plain && matches!(&*value, "" | "~" | "null");
+        let is_empty =
+            matches!(style, ScalarStyle::Plain { .. }) && matches!(&*value, "" | "~" | "null");
         if is_empty && (span.start.line() as u64, span.start.col() as u64 + 1) == (line, column) {
             let field = previous_scalar?;
             return Some(if message.contains("sequence start") {

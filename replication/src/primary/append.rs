@@ -92,7 +92,7 @@ impl Primary {
         core: &ReplicaCore,
         residency: ResidencyId,
         hlc: Hlc,
-        rows: Vec<SmallVec<[UnsealedRecord; 2]>>,
+        rows: Vec<SmallVec<UnsealedRecord, 2>>,
     ) -> Option<LogEntry> {
         let head = core.log.heads().get(residency);
         let head = head.filter(|head| head.incarnation == self.fence.incarnation)?;

@@ -34,7 +34,7 @@ fn digests(regions: [&DeletionModelRegion; 2], key: u8) -> [RowDigest; 2] {
             true => 2 + index,
             false => 0,
         },
-        newest: row.map(Row::newest_write_time).unwrap_or_default(),
+        newest: row.map_or_default(Row::newest_write_time),
     };
     [digest((0, rows[0])), digest((1, rows[1]))]
 }

@@ -19,7 +19,7 @@ use replication::{
         InvalidCopyError, LatenessBounds, RegionCopy, TombstoneCollector, TombstoneCollectorInput,
     },
 };
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use std::{collections::BTreeMap, time::Duration};
 
 pub const MAX_LATENESS: Duration = Duration::from_secs(40);
@@ -292,7 +292,7 @@ impl DeleteSimulation {
             2 => {
                 let region = RegionId(self.rng.between(1, 2) as u16);
                 let regional_value = RegionalValue { region, version, content };
-                row.set(FeatureId(2), Cell::Regional(smallvec![regional_value]));
+                row.set(FeatureId(2), Cell::Regional(SmallVec::from([regional_value])));
             }
             feature => row.set(FeatureId(feature as u16), Cell::Latest { version, content }),
         }

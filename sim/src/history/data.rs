@@ -23,7 +23,7 @@ impl fmt::Display for HistoryTime {
 
 /// Bytes that are printed and serialized in hexadecimal. Up to 16 bytes need no heap allocation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct HexBytes(SmallVec<[u8; 16]>);
+pub struct HexBytes(SmallVec<u8, 16>);
 
 /// The bytes of a cell's value. The type of the column says how to decode them.
 pub type CellBytes = HexBytes;
@@ -33,7 +33,7 @@ pub type TokenBytes = HexBytes;
 
 impl HexBytes {
     pub fn from_slice(bytes: &[u8]) -> Self {
-        Self(SmallVec::from_slice(bytes))
+        Self(SmallVec::from(bytes))
     }
 
     pub fn as_slice(&self) -> &[u8] {

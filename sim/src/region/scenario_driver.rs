@@ -300,7 +300,7 @@ pub async fn run_scenario(
     let start = Instant::now();
     sleep_until(start + period.start).await;
     let repetitions = async {
-        for number in 0_u64.. {
+        for number in 0..=u64::MAX {
             driver.wait_until_fully_replicated().await;
             let random = Random::for_purpose(seed, &format!("play {number}"));
             script(driver.clone(), random).await;

@@ -138,7 +138,7 @@ impl Erasures {
                 ..Default::default()
             };
             let receipt = connect(any_host(&mut random))?.erase(with_timeout(request)).await;
-            let regions = receipt.map(|receipt| receipt.into_inner().regions).unwrap_or_default();
+            let regions = receipt.map_or_default(|receipt| receipt.into_inner().regions);
             if regions.iter().filter(|region| region.unreadable_at_us.is_some()).count()
                 >= self.needed_regions
             {

@@ -119,7 +119,7 @@ impl Subscriber for NodeLogSubscriber {
         let mut visitor = FieldVisitor::default();
         span.record(&mut visitor);
         let host = visitor.fields.into_iter().find(|(name, _)| *name == "name");
-        let host = host.map(|(_, value)| value).unwrap_or_default();
+        let host = host.map_or_default(|(_, value)| value);
         let hosts = &mut self.0.lock_state().hosts;
         let known_index = hosts.iter().position(|known| *known == host);
         let index = known_index.unwrap_or(hosts.len());

@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HintEntry {
     pub(crate) header: EntryHeader,
-    pub(crate) extras: SmallVec<[u8; 48]>,
+    pub(crate) extras: SmallVec<u8, 48>,
     /// The place of its stored form in the segment.
     pub(crate) offset: u32,
     pub(crate) length: u32,

@@ -34,7 +34,7 @@ use proto::{
 use records::{ReadSource, RecordAddress, read_records};
 use smallvec::SmallVec;
 pub use staging::{RowState, StagedRow, StagingBuffer};
-use std::{io, ops::Range, sync::Arc};
+use std::{io, iter::repeat_n, ops::Range, sync::Arc};
 
 /// The largest number of rows of one shard whose index entries are prefetched.
 const MAX_PREFETCHED_ENTRIES: usize = 1_024;
@@ -85,7 +85,7 @@ pub trait RowSelector<'a>: RowSink {
 }
 
 /// The locations of a row's possible records: nearly always one, and more where keys share a hash.
-type RecordCandidates = SmallVec<[(Arc<TrackedSegment>, RecordLocation); 1]>;
+type RecordCandidates = SmallVec<(Arc<TrackedSegment>, RecordLocation), 1>;
 
 /// The rows of a batch that may not be in memory.
 #[derive(Default)]
@@ -108,7 +108,7 @@ struct Batch<'a> {
     requests: &'a [ReadRequest<'a>],
     row_sets: &'a [RowSetId],
     /// By the index of the row set.
-    expiry_watermarks: SmallVec<[EventTime; 4]>,
+    expiry_watermarks: SmallVec<EventTime, 4>,
 }
 
 impl Batch<'_> {
@@ -493,9 +493,9 @@ impl Store {
         // `ROWS_PER_GROUP` keys are locked together, in ascending order. A writer locks only one shard.
         let shards_per_group = (ROWS_PER_GROUP * stored_shards.len() / size.keys.max(1)).max(1);
         for group in stored_shards.chunks(shards_per_group) {
-            let guards: SmallVec<[_; ROWS_PER_GROUP]> =
+            let guards: SmallVec<_, ROWS_PER_GROUP> =
                 group.iter().map(|(_, shard)| shard.rows.read()).collect();
-            let mut ranges = SmallVec::<[Range<usize>; ROWS_PER_GROUP]>::new();
+            let mut ranges = SmallVec::<Range<usize>, ROWS_PER_GROUP>::new();
             searches.clear();
             for ((shard_index, _), rows) in group.iter().zip(&guards) {
                 let first = searches.len();
@@ -607,7 +607,7 @@ fn order_by_shard(requests: &[ReadRequest<'_>]) -> Vec<(ShardId, usize)> {
     let shards = || requests.iter().map(|request| usize::from(request.shard.0));
     let first = shards().min().unwrap_or(0);
     let last = shards().max().unwrap_or(0);
-    let mut starts: SmallVec<[usize; 128]> = SmallVec::from_elem(0, last - first + 2);
+    let mut starts: SmallVec<usize, 128> = repeat_n(0, last - first + 2).collect();
     let starts = starts.as_mut_slice();
     shards().for_each(|shard| starts[shard - first + 1] += 1);
     (1..starts.len()).for_each(|index| starts[index] += starts[index - 1]);

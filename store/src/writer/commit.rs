@@ -74,8 +74,8 @@ fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
     if entries.is_empty() {
         return;
     }
-    let mut rows = SmallVec::<[HintRow; 4]>::new();
-    let mut start_extras = SmallVec::<[_; 4]>::new();
+    let mut rows = SmallVec::<HintRow, 4>::new();
+    let mut start_extras = SmallVec::<_, 4>::new();
     for entry in entries {
         let start = rows.len();
         rows.extend(entry.hint_rows());

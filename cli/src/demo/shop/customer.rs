@@ -80,7 +80,7 @@ impl Customer {
 fn part_of_week(time_micros: i64) -> usize {
     let time = Timestamp::from_microsecond(time_micros)
         .expect("the shop's clock is in the valid range")
-        .to_zoned(TimeZone::UTC);
+        .to_zoned_datetime(TimeZone::UTC);
     let quarter = usize::try_from(time.hour() / 6).expect("hours are not negative");
     match time.weekday() {
         Weekday::Saturday | Weekday::Sunday => 4 + quarter,

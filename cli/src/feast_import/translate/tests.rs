@@ -8,7 +8,7 @@ fn translate_body(mode: Mode, body: &str) -> Result<String> {
     let inputs = columns.map(|(name, kind)| (name.to_owned(), Term::input(name, kind)));
     let source = format!("def f(t):\n a = t['a']\n n = t['n']\n flag = t['flag']\n {body}");
     let mut columns = translate(&source, mode, inputs.into())?;
-    Ok(columns.remove("y").map(|column| column.text).unwrap_or_default())
+    Ok(columns.remove("y").map_or_default(|column| column.text))
 }
 
 fn translate_value(mode: Mode, value: &str) -> Result<String> {

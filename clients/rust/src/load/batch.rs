@@ -180,7 +180,7 @@ impl BatchReader {
         LoadBatch {
             previous_row,
             last_row,
-            conflict_hashes: rows.as_ref().map(conflict_hashes).unwrap_or_default(),
+            conflict_hashes: rows.as_ref().map_or_default(conflict_hashes),
             rows,
             sent: SentRows::Listed(sent),
             row_errors,

@@ -131,7 +131,7 @@ impl<R: BufRead> CsvSource<R> {
     /// The next row, or `None` at the end of the file. Blank rows are skipped, and so are the
     /// repeated headers of files that were concatenated, unless they could be rows.
     pub fn next_row(&mut self) -> Result<Option<SourceRow>, FormatError> {
-        let mut record = self.header.as_ref().map(CsvRecord::allocate_similar).unwrap_or_default();
+        let mut record = self.header.as_ref().map_or_default(CsvRecord::allocate_similar);
         while self.next_record(&mut record)? {
             let is_header = self.header.as_ref().is_some_and(|header| record.repeats(header));
             if record.is_blank() || (is_header && !self.could_header_be_key()) {

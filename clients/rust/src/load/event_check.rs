@@ -161,7 +161,7 @@ impl WrittenTime {
 /// A day whose midnight the clocks skip begins at one o'clock, which counts too.
 fn is_midnight_in(zone: &TimeZone, micros: i64) -> bool {
     Timestamp::from_microsecond(micros).is_ok_and(|time| {
-        let time = time.to_zoned(zone.clone());
+        let time = time.to_zoned_datetime(zone.clone());
         time.start_of_day().is_ok_and(|start| start == time)
     })
 }

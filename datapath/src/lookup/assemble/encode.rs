@@ -400,7 +400,7 @@ fn copy_rows(selected: &SelectedView, view: &ResolvedView<'_>, offsets: &[usize]
             let tile = &view.staged.fixed_bytes()[start..][..staged_rows.len() * row_bytes];
             copy_tile(selected, &tile.chunks_exact(row_bytes), first_row, offsets, out);
         } else {
-            let rows: SmallVec<[_; TILE_ROWS]> =
+            let rows: SmallVec<_, TILE_ROWS> =
                 staged_rows.iter().map(|row| view.staged.row(*row as usize)).collect();
             copy_tile(selected, &rows.iter().copied(), first_row, offsets, out);
         }

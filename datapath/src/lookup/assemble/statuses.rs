@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use proto::time::EventTime;
-use smallvec::{SmallVec, smallvec};
-use std::mem;
+use smallvec::SmallVec;
+use std::{iter::repeat_n, mem};
 use wire::packed;
 
 /// The status of a value. The number is the one in the protobuf schema.
@@ -201,9 +201,9 @@ pub struct ValueCounts {
     pub total: StatusCounts,
     /// The number of defaults in each view of the selection.
     pub defaults_by_view: Vec<u64>,
-    pub values_by_view: SmallVec<[u64; 8]>,
+    pub values_by_view: SmallVec<u64, 8>,
     /// The values with another status than `PRESENT`.
-    pub missing_by_view: SmallVec<[u64; 8]>,
+    pub missing_by_view: SmallVec<u64, 8>,
 }
 
 impl ValueCounts {
@@ -219,8 +219,8 @@ impl ValueCounts {
         let mut counts = Self {
             total: StatusCounts::default(),
             defaults_by_view: vec![0; view_count],
-            values_by_view: smallvec![0; view_count],
-            missing_by_view: smallvec![0; view_count],
+            values_by_view: repeat_n(0, view_count).collect(),
+            missing_by_view: repeat_n(0, view_count).collect(),
         };
         for (view, row_count, statuses) in columns {
             counts.values_by_view[view] += row_count;

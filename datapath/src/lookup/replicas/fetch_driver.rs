@@ -381,7 +381,7 @@ impl RoutingContext for FetchRoutingContext<'_> {
             self.target == LookupTarget::OtherRegion && !self.remote_nodes.contains_key(node)
         };
         let primary = config.map(|config| config.primary.node);
-        let mut candidates: SmallVec<[(bool, bool, usize, ReplicaCandidate); 4]> = others
+        let mut candidates: SmallVec<(bool, bool, usize, ReplicaCandidate), 4> = others
             .chain(own)
             .chain(remote_nodes)
             .map(|(is_last_choice, node)| {

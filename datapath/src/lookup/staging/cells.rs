@@ -124,7 +124,7 @@ fn stage_regional_values(
     values: &[RegionalValue],
     column: &StagedColumn,
     schema: &RowSchema,
-) -> Result<SmallVec<[StagedRegionalValue; 2]>, DecodeError> {
+) -> Result<SmallVec<StagedRegionalValue, 2>, DecodeError> {
     values
         .iter()
         .map(|regional| {

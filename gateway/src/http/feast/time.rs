@@ -35,7 +35,8 @@ pub fn parse_event_time(value: &Value) -> Result<i64, EventTimeError> {
         }
     };
     let instant = text.parse::<jiff::Timestamp>().ok();
-    let civil = || text.parse::<DateTime>().ok()?.to_zoned(Offset::UTC.to_time_zone()).ok();
+    let civil =
+        || text.parse::<DateTime>().ok()?.to_zoned_datetime(Offset::UTC.to_time_zone()).ok();
     let instant = instant.or_else(|| civil().map(|zoned| zoned.timestamp()));
     instant
         .map(jiff::Timestamp::as_microsecond)

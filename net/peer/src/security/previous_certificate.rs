@@ -32,7 +32,7 @@ impl PreviousCertificate<'_> {
             let anchors: Vec<_> = anchors.collect::<Option<_>>()?;
             let certificate_der = parse_certificate(self.certificate).ok()?;
             let end_entity = EndEntityCert::try_from(&certificate_der).ok()?;
-            let algorithms = rustls::crypto::ring::default_provider();
+            let algorithms = net::tls::provider();
             let algorithms = algorithms.signature_verification_algorithms.all;
             let time = UnixTime::since_unix_epoch(Duration::from_millis(self.at_millis));
             let usage = KeyUsage::client_auth();

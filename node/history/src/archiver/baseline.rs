@@ -63,7 +63,7 @@ impl<'a> Repair<'a> {
         from: Option<&'a ArchivePosition>,
     ) -> Self {
         let has_space = history.check_space(0).is_ok();
-        let recovering_views = from.map(|from| from.recovering_views.clone()).unwrap_or_default();
+        let recovering_views = from.map_or_default(|from| from.recovering_views.clone());
         let mut repair = Self {
             history,
             collector,

@@ -25,10 +25,11 @@ use proto::{
     name::{EVENT_TIME, KNOWN_TIME},
     time::EventTime,
 };
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    iter::repeat_n,
     mem,
     sync::atomic::{AtomicU64, Ordering},
 };
@@ -100,7 +101,7 @@ pub struct Erasures {
     /// From the rows of the table itself.
     versions: BTreeMap<u128, Version>,
     /// From erasure lists, and from the table's erasures of owners.
-    listed: BTreeMap<KeyHash, SmallVec<[(KeyDigest, Erasure); 1]>>,
+    listed: BTreeMap<KeyHash, SmallVec<(KeyDigest, Erasure), 1>>,
     /// The largest write time of the table's own erasures that have hidden an event which no list covers.
     last_deletion: AtomicU64,
 }
@@ -250,7 +251,7 @@ const fn to_event_time(micros: i64) -> EventTime {
 }
 
 /// One bit for each feature.
-type FeatureSet = SmallVec<[u64; 2]>;
+type FeatureSet = SmallVec<u64, 2>;
 
 /// What a fold knows about a row.
 struct FoldedRow {
@@ -416,7 +417,7 @@ impl Fold {
         let nulls = batch[NULLS].as_list::<i32>().value(row);
         let with_nulls =
             nulls.as_string::<i32>().iter().filter_map(|name| self.features.get(name?).copied());
-        let mut set: FeatureSet = smallvec![0; self.features.len().div_ceil(64)];
+        let mut set: FeatureSet = repeat_n(0, self.features.len().div_ceil(64)).collect();
         for index in with_values.map(|(index, _)| index).chain(with_nulls) {
             set[index / 64] |= 1 << (index % 64);
         }
@@ -464,7 +465,7 @@ impl Fold {
             for row in group {
                 let decided = decided
                     .entry(row.value_region)
-                    .or_insert_with(|| smallvec![0; row.features.len()]);
+                    .or_insert_with(|| repeat_n(0, row.features.len()).collect());
                 for (decided, set) in decided.iter_mut().zip(&mut row.features) {
                     *set &= if is_deleted { 0 } else { !*decided };
                     *decided |= *set;

@@ -85,7 +85,7 @@ fn apply(
             origin: RegionId(1),
         };
         let mut sent = Row {
-            deletion: Some(version).filter(|_| !matches!(write.change, RowChange::Set(_))),
+            deletion: (!matches!(write.change, RowChange::Set(_))).then_some(version),
             ..Row::default()
         };
         for (feature, content) in write.change.cells().into_iter().flat_map(CellList::to_values) {

@@ -36,7 +36,7 @@ impl CompiledMapping {
                 .find_in(key)
                 .or_else(|| key.field(&mapped.name))
                 .or_else(|| find_in_key(&mapped.path, key)),
-            key => Some(key).filter(|_| self.keys.len() == 1),
+            key => (self.keys.len() == 1).then_some(key),
         })
     }
 

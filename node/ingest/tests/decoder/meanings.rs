@@ -341,7 +341,7 @@ fn with_filter(field: &str, value: Json) -> ViewMapping {
 
 /// What a record with this key and value does; a null value is a tombstone.
 fn send_keyed(topic: &mut RecordedTopic<'_>, key: &Json, value: &Json) -> Json {
-    let text = Some(value.to_string()).filter(|_| !value.is_null());
+    let text = (!value.is_null()).then(|| value.to_string());
     topic.explain(&keyed(key.to_string().as_bytes(), text.as_ref().map(String::as_bytes))).result
 }
 

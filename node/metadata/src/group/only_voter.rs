@@ -70,7 +70,7 @@ impl<S: StateMachine> MetadataGroup<S> {
         known: Revision,
     ) -> MetadataStateResponse {
         let report = self.0.last_report.report();
-        let voters = self.member().map(RaftGroup::voters).unwrap_or_default();
+        let voters = self.member().map_or_default(RaftGroup::voters);
         let info = if voters.contains_key(&self.0.me) {
             GroupInfo { voters, ..GroupInfo::default() }
         } else if report.revision >= stored {

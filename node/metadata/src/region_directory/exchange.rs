@@ -97,7 +97,7 @@ impl RegionDirectory {
 
     /// Measures the round trips to the other regions for as long as the node runs.
     pub async fn measure(self, other_regions: OtherRegions) {
-        for round in 0.. {
+        for round in 0..=usize::MAX {
             let regions = self.others().into_iter().map(|region| {
                 let addresses = region
                     .members

@@ -46,7 +46,7 @@ impl PartitionOffsets<'_> {
             "this node's replica of shard {shard} is behind"
         );
 
-        let stored = read(StreamRowKind::Offsets(source))?.map(|row| row.cell).unwrap_or_default();
+        let stored = read(StreamRowKind::Offsets(source))?.map_or_default(|row| row.cell);
         let mut offsets = KafkaOffsets::decode(&stored)?;
         // After a data loss, the history may have records that the shard has forgotten.
         let state = self.stream.definition.stream.as_ref().expect("the caller passes a stream");

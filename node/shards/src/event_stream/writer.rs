@@ -307,7 +307,7 @@ impl StreamWriter {
         };
         let receipt = self.waiter.wait_in_region(origin, call, batch.deadline).await;
         // The response has only the sum of all parts, so the first part gets the whole count.
-        let mut ignored = receipt.as_ref().map(|receipt| receipt.ignored).unwrap_or_default();
+        let mut ignored = receipt.as_ref().map_or_default(|receipt| receipt.ignored);
         for (_, outcome) in parts {
             if let Some(receipt) = &receipt
                 && let WriteOutcome::Written { receipt: written, copies } = outcome

@@ -56,7 +56,7 @@ impl StreamStatusCache {
         let streams: Vec<ShardStreamReports> = streams.collect();
         let problems = incoming_problems(&streams);
         let previous = self.0.write().replace(Arc::new(streams));
-        let previous = previous.map(|streams| incoming_problems(&streams)).unwrap_or_default();
+        let previous = previous.map_or_default(|streams| incoming_problems(&streams));
         let region_name = |origin: &RegionId| {
             let region = registry.regions.get(origin);
             region.map_or_else(|| origin.to_string(), |region| region.settings.name.to_string())

@@ -38,7 +38,7 @@ use proto::{
 };
 use registry::catalog::{Catalog, CatalogView, ViewKind};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
 /// How many rows ahead of the current one the cells are prefetched.
@@ -395,7 +395,7 @@ fn admit_change(
     let mut served_time =
         row.event_time.filter(|_| order == WriteOrder::EventTime && write.change.cells().is_some());
     let (mut records, mut effect) = match encode_new_row(row, write, view, version, current_rows)? {
-        Some(record) => (smallvec![record], SERVED),
+        Some(record) => (SmallVec::from([record]), SERVED),
         None => {
             let mut sent = to_row(row, write, view, version, context.value_region)?;
             if matches!(write.change, RowChange::Restore(_))
@@ -510,7 +510,7 @@ fn admit_erasure_of_owner(
 ) -> Result<AdmittedRow, RequestError> {
     let order = WriteOrder::AfterWriteTime(context.catalog.erasure_lead());
     let notice = encode_erasure_notice(new_version(row, order, context), row.key.as_bytes(), view)?;
-    let row = PreparedRow { records: smallvec![notice], order };
+    let row = PreparedRow { records: SmallVec::from([notice]), order };
     Ok(AdmittedRow { row, effect: SERVED, max_write_time: None })
 }
 
@@ -676,7 +676,7 @@ fn encode_records(
     sent: Row,
     current: Option<Row>,
     current_rows: &impl CurrentRows,
-) -> Result<(SmallVec<[UnsealedRecord; 2]>, RowEffect), RequestError> {
+) -> Result<(SmallVec<UnsealedRecord, 2>, RowEffect), RequestError> {
     // A row of a backup is empty if all its cells are below the expiry watermark.
     if sent.is_empty() {
         return Ok((SmallVec::new(), RowEffect::Expired));
@@ -684,7 +684,7 @@ fn encode_records(
     let schema = view.newest_schema();
     let to_record = |content: &Row, kind| encode_row(content, kind, row.key.as_bytes(), schema);
     let Some(current) = current else {
-        return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], SERVED));
+        return Ok((SmallVec::from([to_record(&sent, RecordKind::ImageAndDelta)?]), SERVED));
     };
     let mut merged = merge(current.clone(), sent.clone(), schema);
     merged.drop_expired(view.expiry_watermark);
@@ -693,7 +693,7 @@ fn encode_records(
         || RowEffect::Superseded { by: latest_event_time(&merged, &sent), lost_values };
     if merged == current {
         let effect = superseded();
-        return Ok((smallvec![to_record(&sent, RecordKind::Delta)?], effect));
+        return Ok((SmallVec::from([to_record(&sent, RecordKind::Delta)?]), effect));
     }
     let effect = if matches!(write.change, RowChange::Delete) && merged.has_cells() {
         superseded()
@@ -702,10 +702,13 @@ fn encode_records(
     };
     merged.collect_deletion(current_rows.tombstone_watermark(), view.definition.longest_lateness());
     if merged == sent {
-        return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], effect));
+        return Ok((SmallVec::from([to_record(&sent, RecordKind::ImageAndDelta)?]), effect));
     }
     Ok((
-        smallvec![to_record(&sent, RecordKind::Delta)?, to_record(&merged, RecordKind::Image)?],
+        SmallVec::from([
+            to_record(&sent, RecordKind::Delta)?,
+            to_record(&merged, RecordKind::Image)?,
+        ]),
         effect,
     ))
 }

@@ -16,7 +16,7 @@ use proto::{
 };
 use registry::catalog::{CatalogView, ViewKind};
 use replication::link::RegionCopy;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// The outcome of merging a received row.
 #[derive(Default)]
@@ -41,7 +41,7 @@ pub enum MergedRow {
     /// The new version of the row. It has cells that this region itself wrote and lost. They must
     /// be sent to other regions again, so these are the records of an entry of this region's own
     /// stream.
-    Recovered(SmallVec<[UnsealedRecord; 2]>),
+    Recovered(SmallVec<UnsealedRecord, 2>),
 }
 
 /// Options for merging rows.
@@ -135,12 +135,12 @@ pub fn merge_row(
     let row = match recovered_changes.filter(|changes| !changes.is_empty()) {
         None => MergedRow::Row(to_record(&merged, RecordKind::Image)?),
         Some(changes) if changes == merged => {
-            MergedRow::Recovered(smallvec![to_record(&merged, RecordKind::ImageAndDelta)?])
+            MergedRow::Recovered(SmallVec::from([to_record(&merged, RecordKind::ImageAndDelta)?]))
         }
-        Some(changes) => MergedRow::Recovered(smallvec![
+        Some(changes) => MergedRow::Recovered(SmallVec::from([
             to_record(&changes, RecordKind::Delta)?,
-            to_record(&merged, RecordKind::Image)?
-        ]),
+            to_record(&merged, RecordKind::Image)?,
+        ])),
     };
     Ok(MergeOutcome { row: Some(row), conflict })
 }
@@ -151,17 +151,17 @@ pub fn erase_stored_row(
     view: &CatalogView,
     erasure: Erasure,
     rows: &impl CurrentRows,
-) -> Result<SmallVec<[UnsealedRecord; 2]>, RequestError> {
+) -> Result<SmallVec<UnsealedRecord, 2>, RequestError> {
     let key = IndexedRowKey::from_record(record, record.index_hash());
     let schema = view.newest_schema();
     let stored = current_row(key, view, &Row::default(), rows)?.unwrap_or_default();
     let mut remaining = stored.clone();
     remaining.drop_erased(erasure, schema);
-    let mut records: SmallVec<_> = smallvec![if remaining.is_empty() {
+    let mut records: SmallVec<_, _> = SmallVec::from([if remaining.is_empty() {
         UnsealedRecord::removal(KeyDigest::new(key.key, 0), schema)
     } else {
         encode_row(&remaining, RecordKind::Image, key.key, schema)?
-    }];
+    }]);
     // Training sets know of the erasure from its tombstone. But that has not reached these cells, and in a view
     // that is ordered by write time it is dated too early for the writes that were still on their way.
     // A block also removes later rows, which a region has accepted before it knew of the block.

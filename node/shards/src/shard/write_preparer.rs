@@ -316,7 +316,7 @@ impl CurrentRows for CommittedRows<'_> {
     }
 
     fn read_all(&self, rows: &[IndexedRowKey<'_>]) -> Vec<StoredRecord> {
-        let mut row_sets = SmallVec::<[RowSetId; 4]>::new();
+        let mut row_sets = SmallVec::<RowSetId, 4>::new();
         let to_request = |&IndexedRowKey { row_set, hash, key }| {
             let index = row_sets.iter().position(|known| *known == row_set).unwrap_or_else(|| {
                 row_sets.push(row_set);
@@ -324,7 +324,7 @@ impl CurrentRows for CommittedRows<'_> {
             });
             ReadRequest { shard: self.shard, row_set_index: index as u16, hash, key }
         };
-        let requests: SmallVec<[_; 2]> = rows.iter().map(to_request).collect();
+        let requests: SmallVec<_, 2> = rows.iter().map(to_request).collect();
         let mut staging = StagingBuffer::new();
         let cold = self.store.read_cached(&requests, &row_sets, &mut staging);
         match self.access {

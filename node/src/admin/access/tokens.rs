@@ -278,14 +278,14 @@ fn describe_token(token: &AccessToken, now_millis: u64) -> v1::TokenInfo {
     };
     let grant = |grant: &RoleGrant| v1::Grant {
         role: grant.role.as_str().into(),
-        project: grant.project.as_ref().map(ToString::to_string).unwrap_or_default(),
+        project: grant.project.as_ref().map_or_default(ToString::to_string),
     };
     v1::TokenInfo {
         id: token.id.to_string(),
         name: token.name.clone(),
         grants: grants.iter().map(grant).collect(),
         join,
-        used_by: used_by.map(|used_by| used_by.node.to_string()).unwrap_or_default(),
+        used_by: used_by.map_or_default(|used_by| used_by.node.to_string()),
         created_at_us: micros(token.created_at_millis),
         created_by: token.created_by.clone(),
         expires_at_us: token.expires_at_millis.map(micros),

@@ -117,8 +117,7 @@ impl RegistryHandler {
             obstacle: is_open
                 .then(check_approval)
                 .and_then(Result::err)
-                .map(|error| error.message)
-                .unwrap_or_default(),
+                .map_or_default(|error| error.message),
             can_reject: is_open && check_rejection(caller, change).is_ok(),
             ..summarize(id, &proposal)
         })
@@ -258,11 +257,7 @@ fn summarize(id: Revision, proposal: &Proposal) -> v1::Proposal {
         author: change.author.name.clone(),
         created_at_us: responses::to_micros(proposal.created_at_millis),
         state: "open".into(),
-        summary: change
-            .changes
-            .first()
-            .map(|first| first.for_display().to_string())
-            .unwrap_or_default(),
+        summary: change.changes.first().map_or_default(|first| first.for_display().to_string()),
         change_count: change.changes.len() as u32,
         ..Default::default()
     };

@@ -103,7 +103,7 @@ impl StreamReview {
     fn add_view(&mut self, present: &Registry, view: &View, region_without_store: Option<&Name>) {
         let generations = present.generations.get(&view.id);
         let served = generations.and_then(|generations| generations.served_build());
-        let built = served.map(|build| build.computations.as_slice()).unwrap_or_default();
+        let built = served.map_or_default(|build| build.computations.as_slice());
         if !built.is_empty() && served.is_some_and(|build| view.can_be_served_by(build)) {
             return;
         }
@@ -219,7 +219,7 @@ fn describe_slow_erasure(
 
 /// A time and an item can still identify a person, so the author should check what remains.
 fn describe_surviving_fields(registry: &Registry, stream: &View) -> Vec<String> {
-    let fields = stream.events().map(|events| events.fields.as_slice()).unwrap_or_default();
+    let fields = stream.events().map_or_default(|events| events.fields.as_slice());
     let names: BTreeSet<_> = fields.iter().filter_map(|field| field.erase_with.as_ref()).collect();
     let describe = |name: &Name| {
         let keys = &registry.entity(stream.project, name.as_str())?.keys;

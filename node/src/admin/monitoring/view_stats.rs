@@ -478,9 +478,8 @@ impl ViewStatsHandler {
         let total: u64 = shards.values().map(|(_, count)| count.rows).sum();
         let records = self.sample_rows(view.row_set, 0, &shards).await?;
         let now = EventTime::saturating(self.node.clock().now().wall_micros);
-        let cutoff = |view: &View| {
-            view.settings.ttl.span().map(|ttl| now.minus(ttl.duration())).unwrap_or_default()
-        };
+        let cutoff =
+            |view: &View| view.settings.ttl.span().map_or_default(|ttl| now.minus(ttl.duration()));
         let hidden_times = cutoff(&view.definition)..cutoff(after);
         let times: Vec<_> = RecordView::parse_all(&records)
             .flatten()

@@ -163,7 +163,7 @@ fn check_not_purged(
     old_ttl: DurationLimit,
 ) -> Result<(), ApiError> {
     let now = EventTime::saturating(node.clock().now().wall_micros);
-    let served_since = old_ttl.span().map(|ttl| now.minus(ttl.duration())).unwrap_or_default();
+    let served_since = old_ttl.span().map_or_default(|ttl| now.minus(ttl.duration()));
     let lost_times = served_since..node.global.catalog().expiry_watermark(view.row_set);
     let mut cells = rows.iter().flat_map(|(_, row)| row.cells.iter().flatten());
     if !cells.any(|cell| lost_times.contains(&cell.version().event_time)) {

@@ -89,7 +89,7 @@ fn describe_node(
     let has_joining = |config: &&Arc<ShardConfig>| contains_node(&config.joining);
     let shards = || placement.shards.values();
     let node_info = details.node_info.as_deref();
-    let usage = node_info.map(|node_info| node_info.usage.clone()).unwrap_or_default();
+    let usage = node_info.map_or_default(|node_info| node_info.usage.clone());
     v1::NodeStatus {
         name: member.name.clone(),
         id: member.node.to_string(),
@@ -100,7 +100,7 @@ fn describe_node(
         secondaries: shards().filter(has_secondary).count() as u32,
         store_bytes: usage.store_bytes,
         index_bytes: usage.index_bytes,
-        version: node_info.map(|node_info| node_info.version.clone()).unwrap_or_default(),
+        version: node_info.map_or_default(|node_info| node_info.version.clone()),
         grpc_address: member.addresses.grpc.clone(),
         http_address: member.addresses.http.clone(),
         // The last report of a silent node says nothing about its rows now.

@@ -48,9 +48,7 @@ fn describe_move(
         shard: shard.0.into(),
         source: node_name(config.primary.node, placement),
         to: node_name(joiner.node, placement),
-        from_drained_node: leaving
-            .map(|member| node_name(member.node, placement))
-            .unwrap_or_default(),
+        from_drained_node: leaving.map_or_default(|member| node_name(member.node, placement)),
         stage: stage.into(),
         rows_sent: progress.rows,
         rows: progress.total_rows,

@@ -157,10 +157,7 @@ impl BuildHandler {
         let mut status = v1::ViewBuildStatus {
             project: registry.projects[&view.definition.project].to_string(),
             view: view.definition.label(),
-            stream: registry
-                .stream_setting(&view.definition)
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            stream: registry.stream_setting(&view.definition).map_or_default(ToString::to_string),
             progress: 1.0,
             unavailable_features: unavailable
                 .map(|(_, feature)| feature.name.to_string())

@@ -172,7 +172,7 @@ impl NodeUsage {
         [
             ("store_bytes", self.store_bytes.to_string()),
             ("live_bytes", self.live_bytes.to_string()),
-            ("room_bytes", self.room_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
+            ("room_bytes", self.room_bytes.map_or_default(|bytes| bytes.to_string())),
             ("index_bytes", self.index_bytes.to_string()),
             ("index_space", index_space.to_owned()),
             ("age_ms", staleness.unwrap_or_default()),

@@ -82,7 +82,7 @@ impl PeerNetwork for TestPeerNetwork {
 }
 
 fn encode_and_decode<Message: Serialize + DeserializeOwned>(message: &Message) -> Message {
-    let bytes = postcard::to_extend(message, Vec::new()).expect("a message can be encoded");
+    let bytes = postcard::to_vec(message).expect("a message can be encoded");
     postcard::from_bytes(&bytes).expect("an encoded message can be decoded")
 }
 

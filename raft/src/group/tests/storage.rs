@@ -205,7 +205,7 @@ fn records_and_messages_round_trip_and_newer_versions_are_refused() {
         data: vec![0, 255, 7],
         done: true,
     };
-    let bytes = postcard::to_extend(&RaftRequest::Snapshot(piece), Vec::new()).unwrap();
+    let bytes = postcard::to_vec(&RaftRequest::Snapshot(piece)).unwrap();
     let RaftRequest::Snapshot(piece) = postcard::from_bytes(&bytes).unwrap() else {
         panic!("another message")
     };

@@ -141,7 +141,7 @@ mod tests {
     use registry::{
         Registry, RegistryCommand, RegistryRequest, parse_yaml, region, restore::RestoreSource,
     };
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
     use std::collections::BTreeSet;
 
     const DEFINITIONS: &str = "
@@ -226,7 +226,7 @@ views:
             content: content(),
         };
         let cell = match view {
-            1 => Cell::Regional(smallvec![regional_value(1), regional_value(2)]),
+            1 => Cell::Regional(SmallVec::from([regional_value(1), regional_value(2)])),
             _ => Cell::Latest { version: version(2), content: content() },
         };
         let row = Row { deletion_mark: None, deletion: None, cells: vec![Some(cell)] };

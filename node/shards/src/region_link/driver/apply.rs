@@ -53,7 +53,7 @@ struct HashedRowKey {
 struct MergedRows {
     rows: Vec<UnsealedRecord>,
     /// Rows with cells that this region wrote and lost. They are sent to other regions again.
-    recovered: Vec<SmallVec<[UnsealedRecord; 2]>>,
+    recovered: Vec<SmallVec<UnsealedRecord, 2>>,
     bytes: usize,
     /// The index in `rows` of each merged row. `None` for recovered rows.
     row_indexes: BTreeMap<HashedRowKey, Option<usize>>,

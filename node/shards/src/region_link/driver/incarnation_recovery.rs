@@ -134,7 +134,7 @@ impl RegionLinks {
         &mut self,
         shards: &mut ShardDriver,
         source: &RowOrigin<'_>,
-        rows: Vec<SmallVec<[UnsealedRecord; 2]>>,
+        rows: Vec<SmallVec<UnsealedRecord, 2>>,
     ) -> Result<(), RowMergeError> {
         let RowOrigin { shard, residency, hlc, .. } = *source;
         // The stream accepts entries only after the first entry of its incarnation, which may have

@@ -64,8 +64,7 @@ pub(super) fn append(
         outcome.accepted = events.len() as u32;
         let chunk_count_before = head.chunk_count;
         if let ChunkOrigin::Kafka { source, topic, pass } = origin {
-            let stored =
-                read(StreamRowKind::Offsets(source))?.map(|row| row.cell).unwrap_or_default();
+            let stored = read(StreamRowKind::Offsets(source))?.map_or_default(|row| row.cell);
             let mut offsets = KafkaOffsets::decode(&stored).map_err(damaged)?;
             let state = stream.definition.stream.as_ref().expect("the caller has found a stream");
             let mut archived: Vec<_> = state.archived_offsets(source).collect();

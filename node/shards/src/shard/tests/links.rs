@@ -350,8 +350,8 @@ async fn region_resumes_its_streams_after_a_power_loss() {
     let mut regions = LinkedTestRegions::new().await;
     regions.eu.write_all(200).await;
     regions.us.write_all(100).await;
-    for index in 0..2 {
-        regions.us.nodes[index].crash();
+    for node in &mut regions.us.nodes[..2] {
+        node.crash();
     }
     regions.eu.write_all(300).await;
     for index in 0..2 {
@@ -372,8 +372,8 @@ async fn lost_rows_are_recovered_from_the_other_region_and_sent_again() {
     regions.eu.write_all(150).await;
     regions.us.write_all(50).await;
     let before = regions.settle().await;
-    for index in 0..2 {
-        regions.eu.nodes[index].wipe();
+    for node in &mut regions.eu.nodes[..2] {
+        node.wipe();
     }
     regions.eu.start(0).await;
     let survivor = &regions.eu.nodes[0];
@@ -459,8 +459,8 @@ async fn recovery_copy_is_requested_again_in_the_next_epoch() {
     let mut regions = LinkedTestRegions::new().await;
     regions.eu.write_all(50).await;
     regions.settle().await;
-    for index in 0..2 {
-        regions.eu.nodes[index].wipe();
+    for node in &mut regions.eu.nodes[..2] {
+        node.wipe();
     }
     regions.eu.start(0).await;
     let members = [0, 1].map(|index| regions.eu.nodes[index].member());

@@ -53,7 +53,7 @@ impl ExplainedKey<'_> {
                 let cell = v1::ExplainedCell {
                     feature: feature.name.to_string(),
                     value_region: String::new(),
-                    writer: writer.map(|writer| self.describe(writer)).unwrap_or_default(),
+                    writer: writer.map_or_default(|writer| self.describe(writer)),
                     value: render_value(&content, feature.ty()),
                     version: version.clone(),
                     status: status.as_str_name().into(),
@@ -126,8 +126,7 @@ impl ExplainedKey<'_> {
     ) -> anyhow::Result<Vec<Vec<Option<Vec<u8>>>>> {
         let to_record = |row: &Row| {
             let own = row.partials().iter().find(|partial| Some(partial.writer) == writer).cloned();
-            let own =
-                Row { deletion: row.deletion, ..own.map(Row::from_partial).unwrap_or_default() };
+            let own = Row { deletion: row.deletion, ..own.map_or_default(Row::from_partial) };
             let row = if writer.is_some() { &own } else { row };
             (!row.is_empty())
                 .then(|| encode(row, RecordKind::Image, &[], self.view.newest_schema()))

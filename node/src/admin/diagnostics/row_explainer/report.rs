@@ -77,7 +77,7 @@ impl ExplainReport {
                 }
                 anyhow::Ok(())
             };
-            replica.error = explain().err().map(|error| error.to_string()).unwrap_or_default();
+            replica.error = explain().err().map_or_default(|error| error.to_string());
             response.replicas.push(replica);
         }
         response

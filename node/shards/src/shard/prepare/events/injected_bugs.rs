@@ -32,7 +32,7 @@ pub(super) fn add_events(
         return None;
     };
     let [base, overlay] = [rows.base, rows.overlay].map(|row| {
-        let seen_time = seen_deletion.map(|deletion| deletion.event_time).unwrap_or_default();
+        let seen_time = seen_deletion.map_or_default(|deletion| deletion.event_time);
         with_deleted_through(Row { deletion: seen_deletion, ..row.clone() }, seen_time)
     });
     let update = aggregate::add_events(events, KeyRows { base: &base, overlay: &overlay }, context);
