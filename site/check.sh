@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds, tests or serves the documentation site. It needs Node.js 20 or later, and the tests also need Chromium.
+# Builds, tests or serves the documentation site. It needs Node.js 26 or later, and the tests also need Chromium.
 #
 #   check.sh build    builds the site into target/site, and fails on a dead link or a page that no index lists
 #   check.sh test     builds the site and tests it in a browser; ATOLL_SCREENSHOTS names a folder for screenshots
@@ -8,8 +8,8 @@ set -euo pipefail
 [[ "${1:-}" =~ ^(build|test|serve)$ ]] || { sed -n '2,6s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' ||
-    { echo "The site needs Node.js 20 or later: install it, and run this command again" >&2; exit 1; }
+node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' ||
+    { echo "The site needs Node.js 26 or later: install it, and run this command again" >&2; exit 1; }
 
 wanted="$(git hash-object package-lock.json)"
 if [[ "$(cat node_modules/.installed 2>/dev/null)" != "$wanted" ]]; then

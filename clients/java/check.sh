@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the Java client: the compiler's warnings, and tests against real servers. Needs a JDK 17, Maven and a Maven
+# Checks the Java client: the compiler's warnings, and tests against real servers. Needs a JDK 25, Maven and a Maven
 # repository. The tests also need openssl, and Python with venv and a package index. ATOLL_BINARY names the server;
 # default: atoll on the PATH. ATOLL_DEV_DIR overrides the folder of the virtual environment, target/dev.
 #
@@ -7,7 +7,7 @@
 set -euo pipefail
 [[ "${1:-test}" =~ ^(lint|test)$ ]] || { echo "usage: $0 [lint | test [ARGUMENT...]]" >&2; exit 2; }
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
-command -v javac >/dev/null || { echo "javac is missing: install a JDK of Java 17 or later" >&2; exit 1; }
+command -v javac >/dev/null || { echo "javac is missing: install a JDK of Java 25 or later" >&2; exit 1; }
 command -v mvn >/dev/null || { echo "Maven is missing: install it" >&2; exit 1; }
 maven=(mvn --batch-mode --no-transfer-progress --file "$here/pom.xml")
 export MAVEN_OPTS="${MAVEN_OPTS:--XX:TieredStopAtLevel=1}"

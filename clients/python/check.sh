@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the Python client: formatting, types, and tests against a real server. Needs Python 3.10 or later with
+# Checks the Python client: formatting, types, and tests against a real server. Needs Python 3.14 or later with
 # venv, and a package index. ATOLL_BINARY names the server; default: atoll on the PATH. ATOLL_DEV_DIR overrides the
 # folder of the virtual environment, target/dev. ATOLL_PACKAGE is the path from clients/ to another package that uses it.
 # ATOLL_FOLDER is a folder of other tests, which are checked in the environment of the client.
@@ -27,7 +27,7 @@ flock "$lock"
 # A change of the dependencies makes a new environment.
 wanted="$(sed -n '/^\[project\]/,/^\[tool\./p' "$here/pyproject.toml" "$client/pyproject.toml" | git hash-object --stdin)"
 if [[ "$(cat "$venv/dependencies" 2>/dev/null)" != "$wanted" ]]; then
-    command -v python3 >/dev/null || { echo "python3 is missing: install Python 3.10 or later" >&2; exit 1; }
+    command -v python3 >/dev/null || { echo "python3 is missing: install Python 3.14 or later" >&2; exit 1; }
     rm -rf "$venv"
     python3 -m venv "$venv"
     echo "$wanted" >"$venv/dependencies"

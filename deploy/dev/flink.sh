@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Apache Flink for development and tests: SQL on a cluster in one process, with the Kafka connector.
 #
-#   deploy/dev/flink.sh install     download it once, outside the clone; needs a JDK 17 and Maven
+#   deploy/dev/flink.sh install     download it once, outside the clone; needs a JDK 25 and Maven
 #   deploy/dev/flink.sh run FILE    run the statements of a file, and print the first column of its queries
 set -euo pipefail
 
@@ -21,7 +21,7 @@ install() {
         echo "present: $jars"
         return
     fi
-    command -v javac >/dev/null || fail "Java is missing: install a JDK of version 17 or later"
+    command -v javac >/dev/null || fail "Java is missing: install a JDK of version 25 or later"
     command -v mvn >/dev/null || fail "Maven is missing: install it"
     mkdir -p "$tools"
     # Download to a temporary folder and rename at the end, so that an interrupted download is not used.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Apache Kafka for development and tests: one local broker (KRaft) for each region.
 #
-#   deploy/dev/kafka.sh install              download Kafka once, outside the clone; needs Java 17 and Maven
+#   deploy/dev/kafka.sh install              download Kafka once, outside the clone; needs Java 25 and Maven
 #   deploy/dev/kafka.sh path                 print its folder
 #   deploy/dev/kafka.sh start REGION PORT    start a broker and wait until it accepts connections; it uses PORT+1 too.
 #                                            An optional third argument is the port advertised to clients (a proxy).
@@ -36,7 +36,7 @@ install() {
         echo "present: $jars"
         return
     fi
-    command -v java >/dev/null || fail "Java is missing: install a JDK or JRE of version 17 or later"
+    command -v java >/dev/null || fail "Java is missing: install a JDK or JRE of version 25 or later"
     command -v mvn >/dev/null || fail "Maven is missing: install it, or unpack Kafka's jars to $jars"
     mkdir -p "$tools"
     # Download to a temporary folder and rename at the end, so that an interrupted download is not used.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Keycloak for the tests of single sign-on. Needs Java 17 or later, and Maven.
+# Keycloak for the tests of single sign-on. Needs Java 25 or later, and Maven.
 #
 #   deploy/dev/keycloak.sh install             download and prepare it once, outside the clone
 #   deploy/dev/keycloak.sh start HOST PORT     serve until killed, with a database in memory

@@ -14,8 +14,7 @@ set -euo pipefail
 
 versitygw="v1.8.0"
 seaweedfs="4.18"
-# Later versions need Node.js 21.
-azurite="3.35.0"
+azurite="3.38.0"
 tools="${ATOLL_TOOLS:-$HOME/.cache/atoll/tools}"
 
 fail() { echo "$*" >&2; exit 1; }

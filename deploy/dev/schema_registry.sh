@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A schema registry for development and tests: Apicurio, which stores its schemas in memory.
 #
-#   deploy/dev/schema_registry.sh install       download it once, outside the clone; needs Java 17 and Maven
+#   deploy/dev/schema_registry.sh install       download it once, outside the clone; needs Java 25 and Maven
 #   deploy/dev/schema_registry.sh path          print its folder
 #   deploy/dev/schema_registry.sh start PORT    serve until killed. The interface that Atoll and Confluent's
 #                                               clients use is http://127.0.0.1:PORT/apis/ccompat/v6
@@ -17,7 +17,7 @@ install)
         echo "present: $folder"
         exit 0
     fi
-    command -v java >/dev/null || { echo "Java is missing: install a JDK or JRE of version 17 or later" >&2; exit 1; }
+    command -v java >/dev/null || { echo "Java is missing: install a JDK or JRE of version 25 or later" >&2; exit 1; }
     command -v mvn >/dev/null || { echo "Maven is missing: install it" >&2; exit 1; }
     mkdir -p "$tools"
     # Unpack in a temporary folder and rename at the end, so that an interrupted download is not used.

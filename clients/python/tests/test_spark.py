@@ -56,7 +56,7 @@ pytestmark = [
 @pytest.fixture(scope="module")
 def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
     if shutil.which("java") is None:
-        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)("Spark needs Java 17 or later")
+        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)("Spark needs Java 25 or later")
     folder, java_options = tmp_path_factory.mktemp("spark"), "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
     settings: dict[str, Any] = {
         "ui.enabled": False,
