@@ -55,6 +55,9 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: python3 -m pip wheel --no-deps --wheel-dir release ./clients/python ./clients/feast-atoll
       - uses: actions/upload-artifact@v4
         with:

@@ -21,7 +21,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -70,7 +70,7 @@ def run_redis(folder: str) -> Iterator[redis.Redis]:
 
 def new_frames() -> tuple[pd.DataFrame, pd.DataFrame]:
     random = np.random.default_rng(1)
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     users = pd.DataFrame(random.random((1, len(USER_FEATURES))), columns=USER_FEATURES)
     items = pd.DataFrame(random.integers(0, 10**6, (ITEMS, len(ITEM_FEATURES))), columns=ITEM_FEATURES)
     return users.assign(user_id=1, ts=now), items.assign(item_id=range(ITEMS), ts=now)

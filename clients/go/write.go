@@ -88,8 +88,7 @@ func (c *Client) writeWithTypes(ctx context.Context, request WriteRequest) (*Wri
 
 // withRequestID tells the caller under which id to repeat a write that has failed.
 func withRequestID(err error, id []byte) error {
-	var failure *Error
-	if errors.As(err, &failure) {
+	if failure, ok := errors.AsType[*Error](err); ok {
 		failure.RequestID = id
 	}
 	return err

@@ -10,7 +10,7 @@ The generated messages differ from the schema in two ways:
 - Repeated fields of fixed width are `bytes` (`repeated bytes`, since a packed field may arrive in
   several pieces). They look the same on the wire, and numpy reads and writes them without a loop.
 - They are registered in a descriptor pool of their own. So an application can also use modules that
-  it generated from the same schema, and any version of protobuf from 4.25 works.
+  it generated from the same schema, with any version of protobuf that the client supports.
 """
 
 import hashlib

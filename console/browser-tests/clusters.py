@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = os.environ.get("ATOLL_BINARY", "atoll")
@@ -18,10 +18,8 @@ DEADLINE_SECONDS = 120
 # Settings of the developer must not reach the nodes and commands.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("ATOLL_")}
 
-T = TypeVar("T")
 
-
-def wait_for(what: str, check: Callable[[], T | None]) -> T:
+def wait_for[T](what: str, check: Callable[[], T | None]) -> T:
     deadline = time.monotonic() + DEADLINE_SECONDS
     while not (result := check()):
         assert time.monotonic() < deadline, f"waited in vain for {what}"

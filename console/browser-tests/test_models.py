@@ -1,7 +1,7 @@
 """An ML engineer finds planted faults in real articles, on the demo's three nodes."""
 
 import re
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import atoll
 import numpy as np
@@ -60,7 +60,7 @@ def test_planted_faults_lead_from_the_overview_to_their_features(
     demo.apply(DEFINITIONS)
     with atoll.Client(f"127.0.0.1:{demo.port}", project="news") as client:
         client.write("content", articles, timeout=60)
-        examples = {"article_id": np.arange(COUNT), "event_time": [datetime.now(timezone.utc)] * COUNT}
+        examples = {"article_id": np.arange(COUNT), "event_time": [datetime.now(UTC)] * COUNT}
         manifest = client.training_set(examples, "shifted", progress=False).manifest
         for service in "shifted", "flooded":
             client.register_model("ranker", version="7", manifest=manifest, service=service)

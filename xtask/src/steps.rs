@@ -191,10 +191,11 @@ pub const JAVA: Tool = Tool { probe: &["java", "-version"], remedy: "install Jav
 pub const JDK: Tool =
     Tool { probe: &["javac", "-version"], remedy: "install a JDK of Java 25 or later" };
 pub const MAVEN: Tool = Tool { probe: &["mvn", "--version"], remedy: "install Maven" };
-pub const GO: Tool = Tool { probe: &["go", "version"], remedy: "install Go" };
+pub const GO: Tool = Tool { probe: &["go", "version"], remedy: "install Go 1.27 or later" };
 pub const APT_OR_GO: Tool =
     Tool { probe: &["sh", "-c", "command -v apt-get || go version"], remedy: "install Go" };
-pub const NPM: Tool = Tool { probe: &["npm", "--version"], remedy: "install Node.js with npm" };
+pub const NPM: Tool =
+    Tool { probe: &["npm", "--version"], remedy: "install Node.js 26 or later with npm" };
 pub const MICROMAMBA: Tool =
     Tool { probe: &["micromamba", "--version"], remedy: "install micromamba" };
 pub const CHROMIUM: Tool = Tool {

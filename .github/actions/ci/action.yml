@@ -17,6 +17,20 @@ runs:
           ~/.m2/repository
         key: ci-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'deploy/dev/*.sh', 'clients/*/pyproject.toml', 'clients/java/pom.xml') }}
         restore-keys: ci-
+    - uses: actions/setup-python@v6
+      with:
+        python-version-file: .python-version
+    - uses: actions/setup-go@v6
+      with:
+        go-version-file: clients/go/go.mod
+        cache-dependency-path: clients/go/go.sum
+    - uses: actions/setup-java@v5
+      with:
+        distribution: temurin
+        java-version: 25
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v2
     - run: rustup toolchain install
       shell: bash

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pandas as pd
@@ -19,7 +19,7 @@ def test_store_presents_its_client_certificate(
     source = FileSource(name="rows", path="rows.parquet", timestamp_field="at")
     schema = [Field(name="user_id", dtype=Int64), Field(name="level", dtype=Int64)]
     view = FeatureView(name="profile", entities=[user], schema=schema, source=source)
-    rows = pd.DataFrame({"user_id": [1], "level": [7], "at": [datetime.now(timezone.utc)]})
+    rows = pd.DataFrame({"user_id": [1], "level": [7], "at": [datetime.now(UTC)]})
     with run_mutual_tls_server(tmp_path) as connection:
         store = new_store(**connection)
         store.apply([user, view])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import yaml
@@ -25,7 +25,7 @@ def run(command: str, folder: Path) -> str:
 def test_page_moves_a_repository(address: str, tmp_path: Path) -> None:
     run("feast init -t local drivers", tmp_path)
     folder = tmp_path / "drivers" / "feature_repo"
-    now = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S")
+    now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S")
     # The store that the page replaces is SQLite here.
     run(f"feast apply; feast materialize-incremental {now}", folder)
 

@@ -3,7 +3,7 @@
 import itertools
 import math
 import subprocess
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -112,7 +112,7 @@ def create_repository(folder: Path) -> FeatureStore:
         FeatureService(name="left_out", features=[STATS, across_rows]),
     ]
     store.apply([CARD, STATS, with_pandas, with_lists, with_one_row, request_only, across_rows, *services])
-    rows = pd.DataFrame(ROWS, dtype=object).assign(event_time=datetime.now(timezone.utc))
+    rows = pd.DataFrame(ROWS, dtype=object).assign(event_time=datetime.now(UTC))
     store.write_to_online_store("stats", rows)
     return store
 

@@ -11,7 +11,7 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from email.utils import formatdate
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -65,7 +65,7 @@ def run_azure(folder: Path, accounts: list[str]) -> Iterator[str]:
 
 def _sign_for_s3(method: str, host: str, path: str, query: str) -> dict[str, str]:
     """Returns the headers of AWS's signature version 4."""
-    time = datetime.now(timezone.utc).strftime("%Y%m%dT%H%M%SZ")
+    time = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
     headers = {"host": host, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": time}
     names = ";".join(headers)
     lines = [f"{name}:{value}" for name, value in headers.items()]

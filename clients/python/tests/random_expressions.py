@@ -91,7 +91,11 @@ def distance_km(lat1: float, lon1: float, lat2: float, lon2: float) -> float | N
 
 
 def dot(left: list[Any], right: list[Any]) -> float:
-    return math.nan if None in left + right else reduce(operator.add, map(operator.mul, left, right), 0.0)
+    return (
+        math.nan
+        if None in left + right
+        else reduce(operator.add, map(operator.mul, left, right, strict=False), 0.0)
+    )
 
 
 def median(items: list[Any]) -> float:
@@ -173,7 +177,7 @@ def apply(name: str, *operands: Any) -> Any:
         return None
     try:
         return finite(RULES[name][2](*operands))
-    except (ArithmeticError, ValueError, IndexError):
+    except ArithmeticError, ValueError, IndexError:
         return None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import uuid
 import warnings
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,7 @@ TICK, HOUR, DAY = timedelta(microseconds=1), timedelta(hours=1), timedelta(days=
 
 
 def now() -> datetime:
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 PAST = now().replace(hour=0, minute=0, second=0, microsecond=0) - 40 * DAY

@@ -8,7 +8,7 @@ import subprocess
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import numpy as np
@@ -56,7 +56,7 @@ def feed(address: str, request: pytest.FixtureRequest) -> Iterator[atoll.Client]
 
 
 def new_events() -> pd.DataFrame:
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     return pd.DataFrame(
         {
             "article_id": [7, 8, 7, 7, 7],
@@ -88,7 +88,7 @@ def write_events(feed: atoll.Client) -> None:
 
 
 def examples_of_now() -> pd.DataFrame:
-    return pd.DataFrame(KEYS | {"at": datetime.now(timezone.utc)})
+    return pd.DataFrame(KEYS | {"at": datetime.now(UTC)})
 
 
 def serve_and_train(feed: atoll.Client, feature: str) -> list[object]:
@@ -118,7 +118,7 @@ def test_lists_are_padded_alike_in_all_matrices(feed: atoll.Client, address: str
     matrix = found.to_numpy()
     assert found.matrix_columns[4:7] == [f"recent:dwells[{index}]" for index in range(3)]
     np.testing.assert_array_equal(matrix[:, 4:7], [[20, 10, 60], [np.nan] * 3, [np.nan] * 3])
-    feed.write("recent", {"article_id": 8, "dwell": 5}, event_time=datetime.now(timezone.utc))
+    feed.write("recent", {"article_id": 8, "dwell": 5}, event_time=datetime.now(UTC))
     matrix = feed.lookup("ranking", rows=KEYS).to_numpy()
     np.testing.assert_array_equal(matrix[1, 4:7], [5, np.nan, np.nan])
 
@@ -158,7 +158,7 @@ def test_training_set_equals_the_lookups_until_a_key_is_deleted(feed: atoll.Clie
 
 
 def test_commands_write_and_export(feed: atoll.Client, address: str, tmp_path: Path) -> None:
-    now = datetime.now(timezone.utc).isoformat()
+    now = datetime.now(UTC).isoformat()
     events = [{"article_id": 7, "action": "view", "event_time": now}, {"article_id": 8, "event_time": now}]
     lines = "".join(json.dumps(event) + "\n" for event in events * 2)
     status, output = run_atoll(address, feed, "write", "--view", "engagement", "-", text=lines)
@@ -172,7 +172,7 @@ def test_commands_write_and_export(feed: atoll.Client, address: str, tmp_path: P
 
 @pytest.mark.filterwarnings("ignore:the `where` of filled")
 def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_path: Path) -> None:
-    since = datetime.now(timezone.utc) - timedelta(minutes=10)
+    since = datetime.now(UTC) - timedelta(minutes=10)
     view = replace(ENGAGEMENT, name="filled", events=Events(FIELDS, since=since.isoformat()))
     project = Project(entities=[ARTICLE], views=[view], services=[Service("filled", ["filled:*"])])
     [warning] = feed.plan(project).warnings
@@ -215,7 +215,7 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
     assert "smaller" in load("--event-time", "ts", files=tmp_path / "few.parquet")
     assert feed.plan(project).warnings == []
 
-    times = [since - timedelta(minutes=19_990), since - timedelta(minutes=31), datetime.now(timezone.utc)]
+    times = [since - timedelta(minutes=19_990), since - timedelta(minutes=31), datetime.now(UTC)]
     examples = pd.DataFrame({"article_id": 7, "at": times})
     available = feed.training_set(examples, "filled", time="at")
     assert available.to_pandas()["filled:views_1h"].tolist() == [1, 9, 41]
@@ -233,7 +233,7 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
 def test_backfill_names_mistakes_in_its_files_before_it_begins(
     feed: atoll.Client, address: str, tmp_path: Path
 ) -> None:
-    since = datetime.now(timezone.utc) - timedelta(minutes=10)
+    since = datetime.now(UTC) - timedelta(minutes=10)
     view = replace(ENGAGEMENT, name="filled", events=Events(FIELDS, since=since.isoformat()))
     feed.apply(Project(entities=[ARTICLE], views=[view]))
     past = pd.DataFrame({"article_id": [7], "action": "view", "dwell": 5, "ts": since - timedelta(minutes=1)})
@@ -260,7 +260,7 @@ def test_backfill_names_mistakes_in_its_files_before_it_begins(
 
 @pytest.mark.filterwarnings("ignore:no view can count")
 def test_longer_window_gets_the_events_that_had_expired(feed: atoll.Client) -> None:
-    long_ago = datetime.now(timezone.utc) - timedelta(days=20)
+    long_ago = datetime.now(UTC) - timedelta(days=20)
     assert feed.write("engagement", {"article_id": 7}, event_time=long_ago).expired == 1
     add_features(feed, ENGAGEMENT, Feature("count_30d", aggregate="count", window="30d"))
     assert serve_and_train(feed, "engagement:count_30d") == [1, 0, 0]
@@ -273,7 +273,7 @@ def add_features(feed: atoll.Client, view: View, *features: Feature) -> None:
 
 
 def test_view_can_be_loaded_twice_and_the_last_load_undone(feed: atoll.Client) -> None:
-    start = datetime.now(timezone.utc) - timedelta(days=3)
+    start = datetime.now(UTC) - timedelta(days=3)
     period = (start, start + timedelta(days=1))
     for dwell in (10, 30):
         events = pd.DataFrame({"article_id": [7, 8], "action": "view", "dwell": dwell, "ts": start})
@@ -312,7 +312,7 @@ def test_view_gets_a_correction_a_field_and_a_new_filter(feed: atoll.Client) -> 
     with pytest.raises(atoll.InvalidArgument, match="no event of view taps contains the new field device"):
         try_out(corrected, "taps:mobile")
     add_features(feed, corrected)
-    feed.write("taps", {"article_id": 9, "device": "phone"}, event_time=datetime.now(timezone.utc))
+    feed.write("taps", {"article_id": 9, "device": "phone"}, event_time=datetime.now(UTC))
     values = [serve_and_train(feed, f"taps:{feature.name}") for feature in features]
     assert values == [[1, 0, 0], [3, 1, 0], [0, 0, 1]]
 
@@ -351,7 +351,7 @@ def test_new_windows_fill_themselves_and_equal_the_training_set(feed: atoll.Clie
 
 
 def test_new_list_leaves_out_earlier_strings_that_it_cannot_keep(feed: atoll.Client) -> None:
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     feed.write(
         "engagement", {"article_id": [7, 7], "action": ["x" * 65, "é" * 32], "dwell": [1, 1]}, event_time=now
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import numpy as np
@@ -114,7 +114,7 @@ def test_write_counts_violations_and_rejects_only_where_declared(client: atoll.C
 def test_bad_load_leaves_its_stream_unchanged_but_a_live_event_counts(
     client: atoll.Client, address: str
 ) -> None:
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     events = {"article_id": [1, 1], "dwell": [4.0, -3.0], "event_time": [now - timedelta(days=1)] * 2}
     with pytest.raises(atoll.RowsRejected, match=r"dwell fails its checks: -3 is below the minimum of 0"):
         client.load("reads", events)
@@ -145,7 +145,7 @@ def test_nan_of_pandas_fails_the_check_finite(client: atoll.Client) -> None:
 
     # The values of a deletion are ignored.
     gone = pd.DataFrame({"article_id": [0], "ctr": [np.nan], "gone": [True]})
-    past = datetime.now(timezone.utc) - timedelta(days=1)
+    past = datetime.now(UTC) - timedelta(days=1)
     assert client.backfill("rates", gone, event_time=past, known_after="0s", deleted="gone").accepted == 1
 
 

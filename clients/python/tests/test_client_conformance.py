@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +33,7 @@ def parse(value: Any, kind: str) -> Any:
         return base64.b64decode(value)
     if value is not None and "timestamp" in kind:
         is_now = value == "now"
-        return datetime.now(timezone.utc) if is_now else datetime.fromisoformat(value.replace("Z", "+00:00"))
+        return datetime.now(UTC) if is_now else datetime.fromisoformat(value.replace("Z", "+00:00"))
     return value
 
 

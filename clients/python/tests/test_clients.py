@@ -45,7 +45,7 @@ def test_async_client_works_in_a_second_event_loop(address: str) -> None:
         assert asyncio.run(client.status()).region == "local"
 
 
-def read_in_child(client: atoll.Client, results: "multiprocessing.Queue[float]") -> None:
+def read_in_child(client: atoll.Client, results: multiprocessing.Queue[float]) -> None:
     result = client.lookup(features=["profile:orders"], shared={"user_id": 1}, timeout=10)
     results.put(float(result.to_numpy()[0, 0]))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -35,7 +35,7 @@ def look_up(region: Region) -> list[Any]:
 
 
 def train(region: Region, moment: datetime | None = None, **options: Any) -> list[Any]:
-    examples = IDS | {"event_time": [moment or datetime.now(timezone.utc)] * 2}
+    examples = IDS | {"event_time": [moment or datetime.now(UTC)] * 2}
     training = region.client.training_set(examples, features=["items:price"], progress=False, **options)
     return training.to_arrow()["items:price"].to_pylist()
 
@@ -58,7 +58,7 @@ def write_in_both(eu: Region, us: Region, scopes: list[str]) -> None:
 
 def check_view_restore(region: Region) -> datetime:
     """Returns the time to which it has restored the view."""
-    moment = datetime.now(timezone.utc)
+    moment = datetime.now(UTC)
     region.client.write("items", IDS | {"price": [0, 0]})
     succeed(region, "view", "restore", "items", "--project", "shop", "--as-of", moment.isoformat())
     assert look_up(region) == [10, 20]

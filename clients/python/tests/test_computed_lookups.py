@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import numpy as np
@@ -122,7 +122,7 @@ def test_rows_can_consist_of_vectors_alone(news: atoll.Client) -> None:
 def test_wrong_values_of_hidden_request_features_are_refused(news: atoll.Client) -> None:
     with pytest.raises(atoll.InvalidArgument, match="3 elements; give 2"):
         news.lookup("search", shared={"id": 1, "query": np.ones(3)})
-    noon = datetime(2026, 1, 1, 12, tzinfo=timezone.utc)
+    noon = datetime(2026, 1, 1, 12, tzinfo=UTC)
     assert news.lookup("clock", shared={"at": noon}).to_numpy().tolist() == [[12]]
     with pytest.raises(atoll.InvalidArgument, match="give a datetime"):
         news.lookup("clock", shared={"at": int(noon.timestamp())})

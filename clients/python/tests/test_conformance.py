@@ -7,7 +7,7 @@ import re
 import uuid
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +33,7 @@ Train = Callable[..., pa.Table]
 
 
 def last_midnight() -> datetime:
-    return datetime.now(timezone.utc).replace(hour=0, minute=0, second=0, microsecond=0)
+    return datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
 
 
 def read_time(text: str, midnight: datetime) -> datetime:
@@ -71,7 +71,7 @@ def run_case(path: Path, address: str, train: Train) -> None:
             send(view.get("stream", "case"), row, event_time=read_time(row.pop("at"), midnight))
         ids = [row["id"] for row in case["served"]]
         served = client.lookup(**selection, rows={"id": ids}, timeout=30)
-        times = [datetime.now(timezone.utc)] * len(ids)
+        times = [datetime.now(UTC)] * len(ids)
         if last_midnight() != midnight:
             # The windows have moved meanwhile.
             return run_case(path, address, train)

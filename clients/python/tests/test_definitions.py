@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import MISSING, fields, replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin, get_type_hints
@@ -68,7 +68,7 @@ services:
 
 @pytest.mark.parametrize("library", ["arrow", "polars", "pandas"])
 def test_view_from_a_frame_takes_that_frame(address: str, library: str) -> None:
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     table = pa.table(
         {
             "code": ["a"],

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -65,8 +65,7 @@ def articles() -> pd.DataFrame:
             "url": news["url"],
             "is_popular": news["shares"] > 5_000,
             "links": [[0.5] * min(int(count), 20) for count in news["num_hrefs"]],
-            "published_at": datetime.now(timezone.utc)
-            - pd.to_timedelta(news["timedelta"] + news.index / COUNT, "D"),
+            "published_at": datetime.now(UTC) - pd.to_timedelta(news["timedelta"] + news.index / COUNT, "D"),
         }
     )
 
@@ -81,7 +80,7 @@ def train(client: atoll.Client, articles: pd.DataFrame, random: np.random.Genera
     client.apply(DEFINITIONS)
     client.write("content", articles)
     examples = {"article_id": random.integers(COUNT, size=5_000), "hour": random.integers(24, size=5_000)}
-    frame = pd.DataFrame(examples).assign(event_time=datetime.now(timezone.utc) + timedelta(milliseconds=1))
+    frame = pd.DataFrame(examples).assign(event_time=datetime.now(UTC) + timedelta(milliseconds=1))
     return json.loads(json.dumps(client.training_set(frame, "unchanged").manifest, allow_nan=False))
 
 

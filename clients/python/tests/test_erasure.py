@@ -10,7 +10,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +24,7 @@ import atoll
 
 ERASED = "ada.lovelace"
 KEPT = "grace.hopper"
-OLD = datetime.now(timezone.utc) - timedelta(minutes=30)
+OLD = datetime.now(UTC) - timedelta(minutes=30)
 USER = {"name": "user_id", "type": "string"}
 NOTE = {"name": "note", "type": "string"}
 LAST_NOTES = {"name": "note", "aggregate": "last_n", "of": "text", "n": 3, "window": "24h"}
@@ -137,7 +137,7 @@ def start_cluster(folder: Path, names: list[str], shards: int = 4) -> AbstractCo
 
 
 def now() -> datetime:
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 def wait_until_erasure_has_passed() -> None:

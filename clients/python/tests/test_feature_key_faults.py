@@ -80,7 +80,7 @@ def is_balanced(node: Region) -> bool:
 
 def list_rows(result: atoll.LookupResult) -> list[list[Cell]]:
     rows = zip(zip(*result.to_dict().values()), result.statuses.tolist(), result.defaulted.tolist())
-    return [list(map(Cell, *row)) for row in rows]
+    return [list(map(Cell, *row, strict=True)) for row in rows]
 
 
 def look_up_by_hand(client: atoll.Client, **options: Any) -> list[list[Cell]]:

@@ -1,6 +1,6 @@
 """Missing values and exact values, in the forms that libraries give them."""
 
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any
@@ -16,7 +16,7 @@ import atoll
 
 LARGE = 2**62 + 3
 DAY = date(2025, 3, 9)
-MIDNIGHT = datetime(2025, 3, 9, tzinfo=timezone.utc)
+MIDNIGHT = datetime(2025, 3, 9, tzinfo=UTC)
 NAN = float("nan")
 TIMES = np.array(["2025-03-09", "NaT"], "datetime64[s]")
 

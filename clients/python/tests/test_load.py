@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,7 @@ from shop import Shop
 
 import atoll
 
-MONDAY = datetime(2024, 1, 1, tzinfo=timezone.utc)
+MONDAY = datetime(2024, 1, 1, tzinfo=UTC)
 WITH_FEED = {"delta.enableChangeDataFeed": "true"}
 
 
@@ -96,7 +96,7 @@ def test_deletion_counts_only_if_it_hides_its_row(client: atoll.Client, tmp_path
 def test_row_that_is_older_than_max_late_is_deleted(address: str, tmp_path: Path) -> None:
     entity = {"name": "item", "keys": [{"name": "code", "type": "string"}]}
     view = {"name": "sales", "entity": "item", "features": [{"name": "units", "type": "int64"}]}
-    rows = new_rows({"a": 1}, day=(datetime.now(timezone.utc) - MONDAY).days - 2)
+    rows = new_rows({"a": 1}, day=(datetime.now(UTC) - MONDAY).days - 2)
     write_deltalake(tmp_path, rows, configuration=WITH_FEED)
     with atoll.Client(address, project="late_deletion") as client:
         client.apply({"entities": [entity], "views": [view | {"max_late": "7d"}]})

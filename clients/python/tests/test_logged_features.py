@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -85,7 +85,7 @@ services: [{ name: page, features: ["visitors:*", "traffic:*"], log: 100% }]
 
 @pytest.fixture
 def client(address: str, request: pytest.FixtureRequest) -> Iterator[atoll.Client]:
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     with atoll.Client(address, project=request.node.name[5:45].strip("_")) as client:
         client.apply(DEFINITIONS)
         client.write(
@@ -166,9 +166,7 @@ def test_lookups_of_erased_keys_are_left_out_at_once(client: atoll.Client) -> No
 
 def test_erased_values_that_were_served_for_another_key_are_left_out(client: atoll.Client) -> None:
     client.apply(VISITS)
-    client.write(
-        "visits", {"user_id": 1, "code": "a", "device": "phone", "event_time": datetime.now(timezone.utc)}
-    )
+    client.write("visits", {"user_id": 1, "code": "a", "device": "phone", "event_time": datetime.now(UTC)})
     client.wait_for_builds("visits")
 
     def look_up_page() -> dict[str, Any]:
@@ -204,7 +202,7 @@ def test_erased_value_does_not_return_between_the_blanking_of_events_and_the_nex
         # The second erasure meets a build that is too young to be repeated at once.
         for user_id in 1, 2:
             event = {"user_id": user_id, "code": "a", "device": "phone"}
-            client.write("visits", event | {"event_time": datetime.now(timezone.utc)})
+            client.write("visits", event | {"event_time": datetime.now(UTC)})
             client.wait_for_builds("visits")
             assert serves_erased_value()
             client.erase("user", {"user_id": user_id})
@@ -242,7 +240,7 @@ def look_up_two_users(client: atoll.Client) -> None:
     client.write("profile", {"user_id": [77703, 1], "email": emails, "salary": [88803.0, 9e5]})
     client.write("spam", {"address": emails, "score": [66603.0, 9e5]})
     # Lookups do not see this price, so the values that depend on it differ with the cause `backfill`.
-    yesterday = datetime.now(timezone.utc) - timedelta(days=1)
+    yesterday = datetime.now(UTC) - timedelta(days=1)
     client.backfill("stock", {"item_id": [2], "price": [3.0]}, event_time=yesterday, known_after="1h")
     for user_id, query in (77703, "ann's query"), (1, "bob's query"):
         client.lookup("offer", shared={"user_id": user_id, "query": query}, rows={"item_id": [2]}, timeout=30)
@@ -350,7 +348,7 @@ def test_erased_person_stays_hidden_while_the_maintenance_of_logged_lookups_fail
         for user_id, name in (77703, "ann"), (1, "bob"):
             row = {"user_id": user_id, "email": f"{name}@example.org"}
             client.write("profile", row)
-            client.write("logins", row | {"event_time": datetime.now(timezone.utc)})
+            client.write("logins", row | {"event_time": datetime.now(UTC)})
             for service in views:
                 client.lookup(service, shared={"user_id": user_id, "query": f"{name}'s query"}, timeout=30)
         client.lookup("shelf", shared={"item_id": 2}, timeout=30)
@@ -410,7 +408,7 @@ def test_lookups_without_the_erased_key_are_gone_when_the_status_is_complete(
         client.apply(SELLERS)
         client.wait_for_builds("offers")
         offer = {"item_id": 2, "user_id": 1, "paid_to": 987654321987}
-        client.write("offers", offer | {"event_time": datetime.now(timezone.utc)})
+        client.write("offers", offer | {"event_time": datetime.now(UTC)})
         for service, request in ("search", {"query": "rash cream"}), ("shelf", {"hour": 9}), ("payout", {}):
             client.lookup(service, shared={"item_id": 2, **request}, timeout=30)
             assert len(client.logged_features(service)) == 1
@@ -602,12 +600,12 @@ def test_crash_leaves_a_gap_from_the_last_archived_lookups_to_the_restart(tmp_pa
         process.kill()
         process.wait()
     [marked] = list_marked_times()
-    crashed = datetime.now(timezone.utc)
+    crashed = datetime.now(UTC)
     with run_server(tmp_path) as address, atoll.Client(address, project="news") as client:
         with pytest.warns(atoll.HistoryWarning, match="may lack lookups of service user from .* crashed"):
             assert len(client.logged_features("user")) == 0
         [folder] = tmp_path.rglob("gaps")
         [gap] = pa.table(DeltaTable(folder).scan()).to_pylist()
         assert (gap["view_id"], gap["start_time"].timestamp()) == (0, marked)
-        assert crashed < gap["end_time"] < datetime.now(timezone.utc)
+        assert crashed < gap["end_time"] < datetime.now(UTC)
     assert list_marked_times() == []

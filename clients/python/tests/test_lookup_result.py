@@ -1,6 +1,6 @@
 """Conversions of lookup results, with a server."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from typing import Literal
 
@@ -214,7 +214,7 @@ def test_matrix_is_not_rounded_by_default(client: atoll.Client) -> None:
 
 
 def test_types_of_frames_do_not_depend_on_the_values(address: str) -> None:
-    now = datetime(2026, 6, 1, tzinfo=timezone.utc)
+    now = datetime(2026, 6, 1, tzinfo=UTC)
     scalars = {"bool": True, "int32": 1, "int64": 1, "float32": 0.5, "float64": 0.5}
     scalars |= {"string": "a", "bytes": b"a", "timestamp": now}
     values = scalars | {f"list<{kind}>": [value] for kind, value in scalars.items()}

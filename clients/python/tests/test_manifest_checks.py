@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -61,7 +61,7 @@ services:
 """
 
 AGE = "      - { name: age, type: int32, default: 30 }\n"
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 
 
 def new_project(address: str, *definitions: str) -> atoll.Client:
@@ -79,7 +79,7 @@ def load_orders(client: atoll.Client, count: int) -> None:
 
 
 def new_examples() -> dict[str, list[Any]]:
-    return {"id": [1], "friend_id": [2], "hour": [9], "event_time": [datetime.now(timezone.utc)]}
+    return {"id": [1], "friend_id": [2], "hour": [9], "event_time": [datetime.now(UTC)]}
 
 
 @pytest.fixture(scope="module")

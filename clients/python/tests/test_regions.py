@@ -10,7 +10,7 @@ import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pandas as pd
@@ -105,7 +105,7 @@ class Region:
     def work(self, stop: threading.Event) -> None:
         draw = random.Random(self.name)
         while not stop.wait(0.02):
-            event_time = datetime.now(timezone.utc) - draw.choice([0, 0, 0, 1, 11]) * DAY
+            event_time = datetime.now(UTC) - draw.choice([0, 0, 0, 1, 11]) * DAY
             names, key = draw.sample(list(PROFILE), 3), {"user_id": draw.randrange(4)}
             row = {name: None if draw.random() < 0.2 else PROFILE[name][1](draw) for name in names}
             with suppress(atoll.Unavailable, atoll.DeadlineExceeded):
@@ -125,7 +125,7 @@ class Region:
                 "device": draw.choice([None, f"phone {draw.randrange(200)}"]),
                 "dwell": draw.uniform(1, 60),
                 "liked": draw.random() < 0.5,
-                "event_time": datetime.now(timezone.utc) - draw.choice([0, 0, 1]) * DAY,
+                "event_time": datetime.now(UTC) - draw.choice([0, 0, 1]) * DAY,
             }
             with suppress(atoll.Unavailable, atoll.DeadlineExceeded):
                 if draw.random() < 0.2:
@@ -223,8 +223,8 @@ def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[
         # The frozen region gets this write seconds after the others.
         ap.process.send_signal(signal.SIGSTOP)
         eu.client.write("pair", {"user_id": 0, "code": "a", "clicks": 7})
-        late = datetime.now(timezone.utc) + timedelta(seconds=3)
-        wait_for("the example's time", lambda: datetime.now(timezone.utc) > late + timedelta(seconds=1))
+        late = datetime.now(UTC) + timedelta(seconds=3)
+        wait_for("the example's time", lambda: datetime.now(UTC) > late + timedelta(seconds=1))
         example = [{"user_id": 0, "code": "a", "event_time": late}]
         with pytest.raises(atoll.DeadlineExceeded, match="may not have received all writes from ap"):
             eu.client.training_set(example, features=["pair:*"], timeout=10)
@@ -246,10 +246,10 @@ def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[
     check_skew_of_feed(eu.client.skew_report("feed"))
 
     # Once all writes have arrived, each region serves exactly what a training set has.
-    settled = datetime.now(timezone.utc) + timedelta(seconds=3)
-    wait_for("the writes to be older than the staleness", lambda: datetime.now(timezone.utc) > settled)
+    settled = datetime.now(UTC) + timedelta(seconds=3)
+    wait_for("the writes to be older than the staleness", lambda: datetime.now(UTC) > settled)
     wait_until_fresh(regions)
-    examples = pd.DataFrame(KEYS).assign(event_time=datetime.now(timezone.utc))
+    examples = pd.DataFrame(KEYS).assign(event_time=datetime.now(UTC))
     for region in regions:
         served = region.client.lookup("ranking", rows=KEYS, timeout=30).to_arrow()
         assert (
@@ -292,7 +292,7 @@ def test_remaining_regions_archive_the_writes_of_a_lost_one(regions: list[Region
         return eu.client.training_set(examples, features=["pair:*"]).to_numpy()[:, 0].tolist()
 
     def now() -> datetime:
-        return datetime.now(timezone.utc)
+        return datetime.now(UTC)
 
     write(0, 1)
     early = now() + timedelta(seconds=2)
@@ -344,8 +344,8 @@ def test_failed_region_holds_up_no_old_example_and_an_evacuated_one_leaves_no_ga
     def write_and_wait(clicks: int) -> datetime:
         """Returns a time at which a training set assumes that the write has arrived."""
         ap.client.write("pair", {"user_id": 0, "code": "a", "clicks": clicks}, ack="all", timeout=60)
-        arrived = datetime.now(timezone.utc) + timedelta(seconds=1)
-        wait_for("the replication lag", lambda: datetime.now(timezone.utc) > arrived)
+        arrived = datetime.now(UTC) + timedelta(seconds=1)
+        wait_for("the replication lag", lambda: datetime.now(UTC) > arrived)
         return arrived
 
     def change_region(operation: str) -> None:
@@ -357,14 +357,14 @@ def test_failed_region_holds_up_no_old_example_and_an_evacuated_one_leaves_no_ga
     ap.kill()
     assert train(archived)[0] == 1
     with pytest.raises(atoll.DeadlineExceeded):
-        train(datetime.now(timezone.utc), timeout=1)
+        train(datetime.now(UTC), timeout=1)
 
     ap.start()
     wait_until_ready(ap.process, ap.port)
     write_and_wait(2)
     change_region("evacuate")
     ap.kill()
-    idle = datetime.now(timezone.utc)
+    idle = datetime.now(UTC)
     assert train(idle)[0] == 2
     change_region("decommission")
     assert (train(archived)[0], train(idle)[0]) == (1, 2)
@@ -388,13 +388,13 @@ def test_write_that_arrived_before_its_recorded_time_is_in_flight(
     user = {"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}
     service = {"name": "model", "features": ["profile:*", "sales:*"], "log": "100%"}
     eu.client.apply({"entities": [user], "views": views, "services": [service]})
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     eu.client.write("profile", [{"user_id": 1, "cleared": None, "total": 3}], event_time=now, timeout=30)
     eu.client.write("sales", [{"user_id": 1, "amount": 5}], event_time=now, timeout=30)
 
     staleness = timedelta(seconds=2)
-    settled = datetime.now(timezone.utc) + staleness + timedelta(microseconds=MARGIN_MICROS)
-    wait_for("the writes to be older than the staleness", lambda: datetime.now(timezone.utc) > settled)
+    settled = datetime.now(UTC) + staleness + timedelta(microseconds=MARGIN_MICROS)
+    wait_for("the writes to be older than the staleness", lambda: datetime.now(UTC) > settled)
 
     def look_up() -> None:
         us.client.lookup("model", rows={"user_id": [1]}, max_staleness=staleness, timeout=30)

@@ -7,7 +7,7 @@ import re
 import subprocess
 import time
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +19,7 @@ from test_documentation import REPOSITORY
 
 import atoll
 
-MONDAY = datetime(2024, 1, 1, tzinfo=timezone.utc)
+MONDAY = datetime(2024, 1, 1, tzinfo=UTC)
 CODES = {"code": ["a", "b", "c"]}
 
 
@@ -50,7 +50,7 @@ def look_up(client: atoll.Client) -> list[Any]:
 def now() -> str:
     """Known times have milliseconds, so a moment must not share one with a change."""
     time.sleep(0.002)
-    moment = datetime.now(timezone.utc)
+    moment = datetime.now(UTC)
     time.sleep(0.002)
     return moment.isoformat()
 
@@ -70,7 +70,7 @@ def test_training_sets_see_each_switch_at_its_time(shop: atoll.Client) -> None:
         assert look_up(shop) == expected
         # Known times have milliseconds, so an example must not share one with a change.
         time.sleep(0.002)
-        times.append(datetime.now(timezone.utc))
+        times.append(datetime.now(UTC))
         served.extend(expected)
         time.sleep(0.002)
 
@@ -135,7 +135,7 @@ def test_job_that_fails_changes_nothing_and_blocks_nothing(shop: atoll.Client) -
     with pytest.raises(atoll.InvalidArgument, match="nothing to undo"):
         shop.undo("item_sales")
     shop.write("item_sales", new_rows(c=3))
-    examples = CODES | {"event_time": [datetime.now(timezone.utc) + timedelta(milliseconds=2)] * 3}
+    examples = CODES | {"event_time": [datetime.now(UTC) + timedelta(milliseconds=2)] * 3}
     assert shop.training_set(examples, "ranking").to_numpy()[:, 0].tolist() == look_up(shop) == [1, 2, 3]
 
     define(shop, ttl="1d")

@@ -6,7 +6,7 @@ import json
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +22,7 @@ import atoll
 from atoll.definitions import Entity, Feature, Key, Project, RequestFeature, Service, View
 
 NAN = float("nan")
-JOINED = datetime(2024, 1, 1, 0, 0, 1, 500_000, timezone.utc)
+JOINED = datetime(2024, 1, 1, 0, 0, 1, 500_000, UTC)
 ROWS = {"item": ["a", None, "b"], "score": [0.25, 2.0, None]}
 # The tier and time of the user, the kind of the item, the rate, and the request.
 EXPECTED = [

@@ -6,7 +6,7 @@ import json
 import subprocess
 import urllib.request
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pyarrow as pa
 import pytest
@@ -42,9 +42,7 @@ def test_lookups_matrices_and_training_sets_agree(market: atoll.Client) -> None:
     for matrix in None, "float32":
         served = market.lookup("deal", shared={"customer_id": 1}, rows={"seller_id": SELLERS}, matrix=matrix)
         assert served.to_numpy().tolist() == EXPECTED
-    examples = pa.table(
-        {"customer_id": [1] * 3, "seller_id": SELLERS, "at": [datetime.now(timezone.utc)] * 3}
-    )
+    examples = pa.table({"customer_id": [1] * 3, "seller_id": SELLERS, "at": [datetime.now(UTC)] * 3})
     training = market.training_set(examples, service="deal", time="at")
     assert training.to_arrow().column_names[3:] == ["activity:orders", "seller:orders", "seller:rating"]
     assert training.to_numpy().tolist() == EXPECTED

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import duckdb
@@ -126,11 +126,11 @@ def check_lookup(database: duckdb.DuckDBPyConnection, region: Region, sent_at: d
     ).to_arrow_table()
 
     def look_up() -> None:
-        before = datetime.now(timezone.utc)
+        before = datetime.now(UTC)
         found = region.client.lookup(
             features=["buying:*"], rows=customers, max_staleness=before - sent_at, on_stale="fail", timeout=30
         )
-        if datetime.now(timezone.utc).hour != before.hour:
+        if datetime.now(UTC).hour != before.hour:
             return look_up()
         check(
             database,
@@ -158,12 +158,12 @@ def test_lookups_and_training_sets_equal_a_query_of_the_lines(broker: Broker, tm
                 if number == step - 1:
                     region.kill()
                     region.start()
-        sent_at = datetime.now(timezone.utc)
+        sent_at = datetime.now(UTC)
         for region in regions:
             check_lookup(database, region, sent_at)
 
-        client, now = regions[1].client, datetime.now(timezone.utc)
-        wait_for("the arrivals to be past", lambda: datetime.now(timezone.utc) > now + timedelta(seconds=1))
+        client, now = regions[1].client, datetime.now(UTC)
+        wait_for("the arrivals to be past", lambda: datetime.now(UTC) > now + timedelta(seconds=1))
         examples = database.sql("""
             SELECT customer_id, invoice_time AS "at" FROM lines
             WHERE customer_id NOT NULL AND invoice_time > now() - INTERVAL 300 DAY
@@ -172,7 +172,7 @@ def test_lookups_and_training_sets_equal_a_query_of_the_lines(broker: Broker, tm
         with pytest.warns(atoll.HistoryWarning, match="lines_366d.* neither a load nor live events"):
             past = client.training_set(examples, features=["buying:*"], time="at", known="event")
         check(database, examples, past.to_arrow(), ["24h", "7d", "30d"])
-        examples = examples.set_column(1, "at", pa.repeat(datetime.now(timezone.utc), len(examples)))
+        examples = examples.set_column(1, "at", pa.repeat(datetime.now(UTC), len(examples)))
         check(
             database,
             examples,

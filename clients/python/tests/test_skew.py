@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -122,7 +122,7 @@ def test_wrong_history_and_drift_fail_the_command(
         keys = {"user_id": list(range(50)), "code": ["<b>"] * 50}
         client.write("pair", keys | {"clicks": range(50)})
         client.lookup("ranking", rows=keys, timeout=30)
-        between = datetime.now(timezone.utc)
+        between = datetime.now(UTC)
         assert client.skew_report("ranking").drift["pair:clicks"] is None
         client.write("pair", keys | {"clicks": range(100, 150)})
         client.lookup("ranking", rows=keys, timeout=30)

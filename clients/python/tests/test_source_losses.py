@@ -6,7 +6,7 @@ import json
 import os
 import signal
 import subprocess
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -33,7 +33,7 @@ def wait_for_state(region: Region, state: str) -> str:
 
 
 def train(region: Region) -> None:
-    examples = [{"user_id": 1, "at": datetime.now(timezone.utc)}]
+    examples = [{"user_id": 1, "at": datetime.now(UTC)}]
     region.client.training_set(examples, features=["users:events"], time="at", progress=False).to_arrow()
 
 

@@ -7,7 +7,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -191,13 +191,13 @@ def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_p
         stream.trigger(availableNow=True).start().awaitTermination()
         assert look_up().to_dict()["pair:clicks"] == [4, 5, 6]
 
-        before = datetime.now(timezone.utc)
+        before = datetime.now(UTC)
         overwrite = frame.where("user_id = 1").write.format("atoll").options(**options).mode("overwrite")
         with pytest.raises(Exception, match="has 1 row, and the view has 3"):
             overwrite.save()
         overwrite.option("allow_smaller", True).save()
         assert look_up().to_dict()["pair:clicks"] == [2**60 + 1, 0, 0]
-        times = [before, datetime.now(timezone.utc)]
+        times = [before, datetime.now(UTC)]
         examples = spark.createDataFrame(
             pa.table({"user_id": [2, 2], "code": ["a", "a"], "event_time": times})
         )

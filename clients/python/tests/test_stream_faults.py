@@ -8,7 +8,7 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -85,7 +85,7 @@ class Activity:
 
     def draw_events(self, count: int, start: datetime | None = None) -> list[Event]:
         """Draws events of the day from `start` on, or of the last 24 hours."""
-        start = start or datetime.now(timezone.utc) - DAY
+        start = start or datetime.now(UTC) - DAY
         events = [
             {
                 "user_id": self._random.randrange(KEY_COUNT),
@@ -202,7 +202,7 @@ def test_views_are_added_corrected_and_reloaded_while_nodes_are_killed(
         activity = Activity(regions, topics)
         activity.purchase_action = "view"
         activity.apply()
-        start = datetime.now(timezone.utc).replace(microsecond=0) - 5 * DAY
+        start = datetime.now(UTC).replace(microsecond=0) - 5 * DAY
         bad_day = activity.draw_events(300, start)
         for event in bad_day:
             event["cents"] *= 100
@@ -272,7 +272,7 @@ def test_new_view_counts_the_events_of_a_region_that_was_lost_with_its_store(tmp
 
         wait_until_fresh(eu)
         ap.kill()
-        lost_at = datetime.now(timezone.utc)
+        lost_at = datetime.now(UTC)
         activity.regions.remove(ap)
         plan = accept_loss(eu, "region", "decommission", "ap", "--dry-run").stdout
         assert "the views of stream shop/activity will be built again" in plan
@@ -286,7 +286,7 @@ def test_new_view_counts_the_events_of_a_region_that_was_lost_with_its_store(tmp
             region.client.wait_for_builds("activity", timeout=TIMEOUT_SECONDS, progress=False)
         activity.wait_until_exact()
         assert all((build.complete_from or stated) > lost_at for build in eu.client.builds("activity"))
-        examples = [{"user_id": 1, "at": datetime.now(timezone.utc)}]
+        examples = [{"user_id": 1, "at": datetime.now(UTC)}]
         with pytest.raises(atoll.IncompleteHistory, match="a region was lost"):
             eu.client.training_set(examples, features=["users:events"], time="at", progress=False).to_arrow()
 
@@ -396,7 +396,7 @@ def test_storage_quota_stops_new_events_but_no_build(
 ) -> None:
     def is_write_refused() -> bool:
         # No view counts an event without keys, so it does not matter how many are accepted.
-        event = {"action": "probe", "ts": datetime.now(timezone.utc)}
+        event = {"action": "probe", "ts": datetime.now(UTC)}
         try:
             eu.client.write("activity", [event], event_time="ts", timeout=2)
         except atoll.Error as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any
 
@@ -15,7 +15,7 @@ import atoll
 pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 
 HOUR = timedelta(hours=1)
-START = datetime.now(timezone.utc).replace(microsecond=0) - 48 * HOUR
+START = datetime.now(UTC).replace(microsecond=0) - 48 * HOUR
 FIELDS = [
     {"name": "user_id", "type": "int64"},
     {"name": "item_id", "type": "int64"},
@@ -37,7 +37,7 @@ def load(client: atoll.Client, actions: list[str], **options: Any) -> None:
 
 
 def new_examples() -> list[dict[str, Any]]:
-    times = [START + HOUR / 2, START + HOUR, datetime.now(timezone.utc)]
+    times = [START + HOUR / 2, START + HOUR, datetime.now(UTC)]
     return [{"user_id": 1, "item_id": 7, "event_time": time} for time in times]
 
 

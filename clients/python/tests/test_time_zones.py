@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -22,7 +22,7 @@ from atoll._data.zones import find_offsets
 
 NEW_YORK = "America/New_York"
 LOCAL = datetime(2024, 7, 1, 8)
-INSTANT = datetime(2024, 7, 1, 12, tzinfo=timezone.utc)
+INSTANT = datetime(2024, 7, 1, 12, tzinfo=UTC)
 REMEDY = "has no time zone.*time_zone=.*ATOLL_TIME_ZONE"
 
 DEFINITIONS = """
@@ -67,7 +67,7 @@ def new_york(shop: Shop) -> Iterator[atoll.Client]:
 
 def read_event_time(client: atoll.Client, key: int) -> datetime:
     found = client.lookup(features=["visits:n"], shared={"id": key}, event_times=True, timeout=30)
-    return found.event_times[0, 0].item().replace(tzinfo=timezone.utc)
+    return found.event_times[0, 0].item().replace(tzinfo=UTC)
 
 
 def test_columns_of_every_library_need_a_zone(shop: Shop, new_york: atoll.Client) -> None:
@@ -219,7 +219,7 @@ def test_environment_declares_the_zone_unless_the_client_does(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ATOLL_TIME_ZONE", NEW_YORK)
-    for time_zone, expected in [(None, INSTANT), ("UTC", LOCAL.replace(tzinfo=timezone.utc))]:
+    for time_zone, expected in [(None, INSTANT), ("UTC", LOCAL.replace(tzinfo=UTC))]:
         with atoll.Client(shop.address, project=shop.project, time_zone=time_zone) as client:
             client.write("visits", {"id": 1, "seen": LOCAL})
         assert shop.served("visits:seen", [1]) == [expected]

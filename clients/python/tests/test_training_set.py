@@ -6,7 +6,7 @@ import random
 import re
 import subprocess
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +25,7 @@ from server import find_binary, run_server
 import atoll
 
 DAY = timedelta(days=1)
-JANUARY = datetime(2024, 1, 1, tzinfo=timezone.utc)
+JANUARY = datetime(2024, 1, 1, tzinfo=UTC)
 
 # For each feature: its definition, and a function that draws a value.
 PROFILE: dict[str, tuple[dict[str, object], Any]] = {
@@ -71,8 +71,8 @@ def shop(address: str, request: pytest.FixtureRequest) -> Iterator[atoll.Client]
 
 def now_between_writes() -> datetime:
     """Returns a time after all earlier writes and before all later ones. Their times have milliseconds."""
-    time = datetime.now(timezone.utc)
-    while datetime.now(timezone.utc) < time + timedelta(milliseconds=1):
+    time = datetime.now(UTC)
+    while datetime.now(UTC) < time + timedelta(milliseconds=1):
         pass
     return time
 
@@ -82,7 +82,7 @@ def write_randomly(
 ) -> tuple[pd.DataFrame, list[atoll.LookupResult]]:
     """Returns examples, and what lookups returned for them between partial, late and deleting writes."""
     # No write is dated ahead, because lookups would return it before examples may see it.
-    draw, start = random.Random(seed), datetime.now(timezone.utc) - timedelta(hours=1)
+    draw, start = random.Random(seed), datetime.now(UTC) - timedelta(hours=1)
     keys = {"user_id": [0, 1, 2, 2, 3], "code": ["a", "b", "a", "b", "a"]}
     examples, lookups = [], []
     for step in range(steps):

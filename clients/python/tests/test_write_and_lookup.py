@@ -1,6 +1,6 @@
 """Writes tables of all libraries to a server, and reads them back."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import numpy as np
@@ -13,7 +13,7 @@ import atoll
 
 # Not exact as float64.
 LARGE = 2**53 + 1
-NOON = datetime(2026, 6, 1, 12, tzinfo=timezone.utc)
+NOON = datetime(2026, 6, 1, 12, tzinfo=UTC)
 
 
 def read_back(client: atoll.Client, written: atoll.WriteResult, ids: list[int], *names: str) -> Any:
@@ -164,7 +164,7 @@ def test_event_times_decide_which_value_stands(client: atoll.Client) -> None:
 
 @pytest.mark.parametrize("library", ["pandas", "polars", "pyarrow", "dict"])
 def test_rejected_rows_are_a_frame_with_reasons(client: atoll.Client, library: str) -> None:
-    times = [datetime.now(timezone.utc), datetime.now(timezone.utc) + timedelta(days=2)]
+    times = [datetime.now(UTC), datetime.now(UTC) + timedelta(days=2)]
     data: Any = {"user_id": [81, 82], "orders": [1, 2], "event_time": times}
     convert = {"pandas": pd.DataFrame, "polars": pl.DataFrame, "pyarrow": pa.table, "dict": dict}[library]
     data = convert(data)
@@ -185,7 +185,7 @@ def test_rejected_rows_are_a_frame_with_reasons(client: atoll.Client, library: s
 
 
 def test_rejected_row_of_a_plain_dict_keeps_its_lists(client: atoll.Client) -> None:
-    future = datetime.now(timezone.utc) + timedelta(days=2)
+    future = datetime.now(UTC) + timedelta(days=2)
     with pytest.raises(atoll.RowsRejected) as error:
         client.write("profile", {"user_id": 1, "recent": ["a", "b"], "event_time": future})
     assert [row["recent"] for row in error.value.result.rejected] == [["a", "b"]]
@@ -193,7 +193,7 @@ def test_rejected_row_of_a_plain_dict_keeps_its_lists(client: atoll.Client) -> N
 
 
 def test_write_without_an_accepted_row_raises(client: atoll.Client) -> None:
-    future = datetime.now(timezone.utc) + timedelta(hours=3)
+    future = datetime.now(UTC) + timedelta(hours=3)
     ids = pd.Series([83, 84], index=[7, 0])
     with pytest.raises(atoll.RowsRejected, match="every row of the write to view profile") as error:
         client.write("profile", {"user_id": ids, "orders": [1, 2]}, event_time=future)
@@ -205,7 +205,7 @@ def test_write_without_an_accepted_row_raises(client: atoll.Client) -> None:
 
 
 def test_skipping_writer_raises_only_if_it_has_no_accepted_row(client: atoll.Client) -> None:
-    early = {"user_id": 85, "orders": 1, "event_time": datetime.now(timezone.utc) + timedelta(hours=3)}
+    early = {"user_id": 85, "orders": 1, "event_time": datetime.now(UTC) + timedelta(hours=3)}
     with (
         pytest.raises(atoll.InvalidArgument, match="every row"),
         client.writer("profile", on_rejected="skip") as writer,

@@ -77,7 +77,7 @@ class Kubelet:
                     self._provide_volumes()
                 self._publish_names()
 
-    def find(self, namespace: str, name: str) -> "Pod":
+    def find(self, namespace: str, name: str) -> Pod:
         return [it for it in list(self.pods.values()) if it.label == f"{namespace}.{name}"][-1]
 
     def _provide_volumes(self) -> None:

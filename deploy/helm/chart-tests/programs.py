@@ -6,7 +6,6 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 HELM_FOLDER = Path(__file__).parents[1]
 CHART = HELM_FOLDER / "atoll"
@@ -15,8 +14,6 @@ ATOLL = shutil.which(os.environ.get("ATOLL_BINARY", "atoll")) or "atoll"
 DEADLINE_SECONDS = 300
 # Neither the developer's settings nor a cluster of theirs may be reached.
 ENVIRONMENT = {"PATH": os.environ["PATH"], "KUBECONFIG": os.devnull, "HOME": "/nonexistent"}
-
-T = TypeVar("T")
 
 
 def try_run(*command: object, text: str = "", **variables: str) -> subprocess.CompletedProcess[str]:
@@ -32,7 +29,7 @@ def run(*command: object, text: str = "", **variables: str) -> str:
     return result.stdout
 
 
-def wait_for(what: str, check: Callable[[], T | None]) -> T:
+def wait_for[T](what: str, check: Callable[[], T | None]) -> T:
     deadline = time.monotonic() + DEADLINE_SECONDS
     while not (result := check()):
         assert time.monotonic() < deadline, f"waited in vain for {what}"

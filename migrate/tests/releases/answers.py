@@ -4,7 +4,7 @@ import json
 import math
 import time
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import atoll
 import pyarrow as pa
@@ -18,7 +18,7 @@ CALL_SECONDS = 120
 
 
 def now():
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 def today():

@@ -10,7 +10,7 @@ import os
 import shutil
 import sys
 import warnings
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -149,7 +149,7 @@ def make_profile(customer, number):
         "customer_id": customer, "n_visits": number, "is_member": number % 2 == 0, "age": 20 + number,
         "points": 2**53 + number, "score": number / 4, "balance": 100.1 * number,
         "tier": ["basic", "gold"][number % 2], "avatar": bytes([0, 255, number]),
-        "joined": datetime(2020, 1, number, 1, 2, 3, 456789, timezone.utc), "tags": ["é", "", str(number)],
+        "joined": datetime(2020, 1, number, 1, 2, 3, 456789, UTC), "tags": ["é", "", str(number)],
         "taste": [0.1, -2.0, number], "small_taste": [0.5, number], "code": [-128, number],
     }  # fmt: skip
 

@@ -1,7 +1,7 @@
 """The data of a single node of each earlier release opens whole, and can be worked with as before."""
 
 import json
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import atoll
 import pytest
@@ -45,7 +45,7 @@ def check_lookup(client, lookup, has_history):
 
 def check_old_rows_stay_hidden(client):
     """An old row must lose against a newer value, a deletion and an erasure."""
-    old_time = datetime(2026, 12, 1, tzinfo=timezone.utc)
+    old_time = datetime(2026, 12, 1, tzinfo=UTC)
     client.write("profile", {"customer_id": [2, 4, 5, 8], "points": [-1] * 4}, event_time=old_time)
     assert look_up_customers(client, "profile:points", [2, 4, 5, 8]) == [2**53 + 2, None, None, -1]
 

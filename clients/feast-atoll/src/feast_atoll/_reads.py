@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import atoll
@@ -26,9 +26,9 @@ from ._values import ReadColumn, encode_column, encode_event_times, to_key_colum
 # The server's limit for one lookup.
 LOOKUP_ROWS = 10_000
 
-EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
-# Python 3.11 needs a microsecond to find a member of an enum.
+# A plain number is quicker to find than a member of an enum.
 PRESENT, NULL_VALUE = int(atoll.Status.PRESENT), int(atoll.Status.NULL_VALUE)
 
 # The types whose values are the same in Python as in the field of Feast's `Value`.

@@ -212,7 +212,7 @@ class _Writer:
                 batch, rows = batch.filter(is_valid), rows[is_valid]
         # The driver applies the rule to the whole job.
         try:
-            with renumber_rows(lambda row: rows[row]):
+            with renumber_rows(lambda row: int(rows[row])):
                 loaded = client.load(source=batch, on_rejected="skip", **self._load)
         except RowsRejected as error:
             loaded = error.result

@@ -8,10 +8,10 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import atoll
 
@@ -22,10 +22,9 @@ from .model import ENTITY_OF_KIND, Change, Erasures, Feature, Generation, Values
 FIRST_VALUE = 7_000_000
 
 OPERATIONS: dict[str, Callable[..., None]] = {}
-Function = TypeVar("Function", bound=Callable[..., None])
 
 
-def operation(function: Function) -> Function:
+def operation[Function: Callable[..., None]](function: Function) -> Function:
     """Lets sequences call a function by its name. The words after the name are its arguments."""
     OPERATIONS[function.__name__] = function
     return function
@@ -61,7 +60,7 @@ class Revision:
 
 
 def to_datetime(seconds: float) -> datetime:
-    return datetime.fromtimestamp(seconds, timezone.utc)
+    return datetime.fromtimestamp(seconds, UTC)
 
 
 class Experiment:

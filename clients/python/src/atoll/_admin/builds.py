@@ -91,7 +91,7 @@ def poll_builds(
         while True:
             try:
                 builds = yield from list_builds()
-            except (DeadlineExceeded, Overloaded, Unavailable):
+            except DeadlineExceeded, Overloaded, Unavailable:
                 if time.monotonic() >= min(deadline, healthy_at + PROBLEM_SECONDS):
                     raise
                 yield Pause(POLL_SECONDS)

@@ -7,7 +7,7 @@ import logging
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from .. import _messages as messages
@@ -186,7 +186,7 @@ def new_erasure_status(response: messages.ErasureStatusResponse) -> ErasureStatu
 def _read_time(message: Any, field: str) -> datetime | None:
     if not message.HasField(field):
         return None
-    return datetime.fromtimestamp(0, timezone.utc) + timedelta(microseconds=getattr(message, field))
+    return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=getattr(message, field))
 
 
 def erase_keys(core: Core, entity: str, keys: object, timeout: float) -> Operation[ErasureReceipt]:

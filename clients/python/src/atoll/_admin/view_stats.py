@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from html import escape
 from typing import Any
 
@@ -21,7 +21,7 @@ VIEW_STATS = Method("/atoll.v1.AdminService/ViewStats", messages.ViewStatsRespon
 # The server's limit for a sample.
 SAMPLE_ROWS = 1_000
 
-EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 QUANTILES = ("min", "25 %", "median", "75 %", "max")
 
 

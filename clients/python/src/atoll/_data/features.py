@@ -9,7 +9,7 @@ import math
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any
@@ -64,7 +64,7 @@ PACKED_FIELDS = {
     "int8": ("raw", np.dtype("i1")),
 }
 
-EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 MICROS_PER_UNIT = {"s": 1_000_000, "ms": 1_000, "us": 1}
 
@@ -613,7 +613,7 @@ def _flatten(
         raise wrong_type(
             name,
             feature,
-            f"row {row} has {format_count(lengths[row], 'element')}",
+            f"row {row} has {format_count(int(lengths[row]), 'element')}",
             f"give {feature.dimension}",
         )
     if nulls is None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import numpy as np
@@ -39,7 +39,7 @@ def resolve_zone(time_zone: str | None) -> ZoneInfo | None:
     require_type("time_zone", name, str, advice)
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise InvalidArgument(
             f"{source} is {name!r}, which is not a known time zone; {advice}. If this system has no database"
             " of time zones, install the package tzdata",
@@ -132,7 +132,7 @@ def _find_own_zone(column: TableColumn) -> tzinfo | None:
 
 def _begins_day(time: int, zone: tzinfo) -> bool:
     """Where the clocks skip midnight, a day begins at one o'clock."""
-    moment = _to_datetime(time).replace(tzinfo=timezone.utc)
+    moment = _to_datetime(time).replace(tzinfo=UTC)
     return moment.astimezone(zone).date() != (moment - MICROSECOND).astimezone(zone).date()
 
 

@@ -134,7 +134,7 @@ class ChangeLoader(Loader):
         columns = [column.to_pylist() for column in select(batch, list(self.schema.keys)).columns]
         keys = zip(*columns) if columns else [()] * len(batch)
         are_new = (kind in ("insert", "update_postimage") for kind in batch["_change_type"].to_pylist())
-        return list(map(RowChange, keys, self._read_event_times(batch), are_new))
+        return list(map(RowChange, keys, self._read_event_times(batch), are_new, strict=True))
 
     def _read_event_times(self, batch: pyarrow.RecordBatch) -> list[int | None]:
         if (column := self._split_event_time(batch.column_names)) is None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from .._rpc.calls import Operation, Pause
 from ..errors import DeadlineExceeded, Overloaded, Unavailable
@@ -13,10 +12,8 @@ from ..errors import DeadlineExceeded, Overloaded, Unavailable
 PAUSE_SECONDS = 1.0
 QUIET_SECONDS = 20.0
 
-Response = TypeVar("Response")
 
-
-def repeat_until_complete(
+def repeat_until_complete[Response](
     complete: Callable[[], Operation[Response]],
     wait_seconds: float,
     clock: Callable[[], float] = time.monotonic,

@@ -253,7 +253,7 @@ class StreamLoad:
                 )
                 _require_all_events(response, first_row)
                 return
-            except (DeadlineExceeded, Overloaded, Unavailable):
+            except DeadlineExceeded, Overloaded, Unavailable:
                 if time.monotonic() >= deadline:
                     raise
             yield Pause(REPEAT_PAUSE_SECONDS)

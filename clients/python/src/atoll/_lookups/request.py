@@ -275,7 +275,7 @@ def _encode_plain_column(name: object, values: Any) -> bytes | None:
         if kinds == {str}:
             column = messages.KeyColumn(name=name, strings=values)
             return messages.LookupRequest(rows=[column]).SerializeToString()
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         pass
     return None
 

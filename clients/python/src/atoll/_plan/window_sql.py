@@ -8,7 +8,7 @@ own method, as do the classes of `ranked_sql`.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from .. import _messages as messages
 from .float_sum_sql import find_top_bins, write_float_sum
@@ -37,9 +37,6 @@ class Part(Protocol):
         """Adds the steps up to `name`, which has at most one row for each `_row` of an example."""
 
 
-SomePart = TypeVar("SomePart", bound=Part)
-
-
 class QueryParts:
     """Collects what the features of one query need, so that the query computes each thing once."""
 
@@ -61,7 +58,7 @@ class QueryParts:
             label += f"_{len(self._labels)}"
         return Window(length, events.hop_us, self._labels.setdefault((length, events.hop_us), label))
 
-    def share(self, prefix: str, part: SomePart) -> tuple[str, SomePart]:
+    def share[SomePart: Part](self, prefix: str, part: SomePart) -> tuple[str, SomePart]:
         """Returns the query's part that equals this one, after the name of its last step."""
         return self._shared.setdefault(part, (f"{prefix}{len(self._shared)}", part))
 

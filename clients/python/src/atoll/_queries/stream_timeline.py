@@ -64,7 +64,7 @@ def list_supplies(
         covered = slice(bisect_left(starts, load.start_us), bisect_right(starts, load.end_us))
         suppliers[covered] = [load.id, suppliers[covered.stop - 1]]
         starts[covered] = [load.start_us, load.end_us]
-    return list(map(Supply, starts, [*starts[1:], NEVER], suppliers))
+    return list(map(Supply, starts, [*starts[1:], NEVER], suppliers, strict=True))
 
 
 def list_build_periods(stream: messages.TrainingStream) -> list[tuple[messages.TrainingBuild, Period]]:

@@ -12,7 +12,7 @@ import random
 import time
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
@@ -25,7 +25,6 @@ from ..errors import (
     require_type,
 )
 
-Response = TypeVar("Response", bound=Message | bytes)
 Result = TypeVar("Result")
 
 # After this time the client tries a failed address again, if the address precedes the current one.
@@ -58,7 +57,7 @@ NOT_SENT = "failed to connect to all addresses"
 
 
 @dataclass(frozen=True)
-class Method(Generic[Response]):
+class Method[Response: Message | bytes]:
     """A gRPC method. If its response is `bytes`, the caller encodes the request and decodes the response."""
 
     path: str
@@ -141,7 +140,7 @@ class Caller:
         self._clock = clock
         self._has_connected = False
 
-    def call(
+    def call[Response: Message | bytes](
         self,
         method: Method[Response],
         request: Message | bytes,

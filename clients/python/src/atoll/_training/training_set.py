@@ -173,8 +173,8 @@ class TrainingSet:
         import pyarrow as pa
 
         examples = self._local_examples().to_arrow()
-        features = map(with_categories, self._read_arrays(), self._types)
-        schema = pa.schema([*examples.schema, *map(new_arrow_field, self.columns, self._types)])
+        features = map(with_categories, self._read_arrays(), self._types, strict=True)
+        schema = pa.schema([*examples.schema, *map(new_arrow_field, self.columns, self._types, strict=True)])
         return pa.Table.from_arrays([*examples.columns, *features], schema=schema)
 
     def to_pandas(
@@ -270,7 +270,7 @@ class TrainingSet:
             FeatureType(kind.element, is_list=True) if kind.dimension else kind for kind in self._types
         )
         own_fields = list(table.schema)[: -len(self.columns)]
-        schema = pa.schema([*own_fields, *map(new_arrow_field, self.columns, stored_types)])
+        schema = pa.schema([*own_fields, *map(new_arrow_field, self.columns, stored_types, strict=True)])
         unfinished = Path(f"{os.fspath(path)}.unfinished")
         try:
             with pq.ParquetWriter(unfinished, schema, compression="zstd") as writer:
@@ -355,7 +355,7 @@ class TrainingSet:
         ]
 
     def _read_columns(self) -> list[FeatureColumn]:
-        return list(map(_to_feature_column, self.columns, self._types, self._read_arrays()))
+        return list(map(_to_feature_column, self.columns, self._types, self._read_arrays(), strict=True))
 
     def _read_for_model(
         self, names: ColumnNames | None, dtype: npt.DTypeLike | None

@@ -136,7 +136,7 @@ class AsyncWriteStream:
             self._open = _OpenStream(method(metadata=_stream_metadata(self._config, call)), call)
         try:
             reply = await asyncio.wait_for(_exchange(self._open.stream, call), call.timeout)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             reply = TIMED_OUT
         except grpc.RpcError as error:
             reply = read_failure(error)

@@ -372,7 +372,7 @@ def _finish_at_exit(step: Callable[[Writer], None]) -> None:
 
 _ALL_WRITERS = WriterSet()
 
-# gRPC needs new threads, which `atexit` cannot start from Python 3.12 on, and `multiprocessing` skips
+# gRPC needs new threads, which `atexit` cannot start, and `multiprocessing` skips
 # `atexit`. So writers are flushed earlier, by the hook that `concurrent.futures` uses. It raises an error
 # if the program is ending already. `atexit` then takes the rows that other threads have added since.
 with suppress(RuntimeError):
