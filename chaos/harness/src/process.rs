@@ -77,13 +77,13 @@ pub fn build_atoll(packages: &[&str]) -> Result<PathBuf> {
     Ok(profile.join("atoll"))
 }
 
-/// Returns the folder of the build profile of `program`. Test programs are in its subfolder `deps`.
+/// Returns the folder of the build profile of `program`. Test programs are in its subfolder
+/// `build/PACKAGE/HASH/out`.
 fn profile_folder(program: &Path) -> Result<PathBuf> {
-    let mut folder = program.parent();
-    if let Some(deps) = folder.filter(|folder| folder.ends_with("deps")) {
-        folder = deps.parent();
-    }
-    folder
+    let is_test = program.parent().is_some_and(|folder| folder.ends_with("out"));
+    program
+        .ancestors()
+        .nth(if is_test { 5 } else { 1 })
         .map(Path::to_owned)
         .with_context(|| format!("{} is not in a target directory", program.display()))
 }
@@ -327,6 +327,6 @@ mod tests {
     fn profile_folder_is_found_for_programs_and_tests() {
         let folder = |program: &str| profile_folder(Path::new(program)).unwrap();
         assert_eq!(folder("/t/debug/chaos"), Path::new("/t/debug"));
-        assert_eq!(folder("/t/release/deps/x-1"), Path::new("/t/release"));
+        assert_eq!(folder("/t/release/build/cli/1f/out/x-1"), Path::new("/t/release"));
     }
 }
