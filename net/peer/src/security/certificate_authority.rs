@@ -9,7 +9,7 @@
 //! encrypted, because the decryption key would have to be stored beside it.
 
 use super::{
-    node_identity::{CertificateRequest, NodeCredentials, public_key_bytes},
+    node_identity::{CertificateRequest, NodeCredentials, generate_key, public_key_bytes},
     peer_tls::parse_certificate,
 };
 use data_encoding::HEXLOWER;
@@ -41,7 +41,7 @@ pub struct CertificateAuthority {
 impl CertificateAuthority {
     /// Creates an authority with a new key.
     pub fn generate() -> Result<Self, CredentialsError> {
-        let key = KeyPair::generate().map_err(credentials_error("create the authority's key"))?;
+        let key = generate_key().map_err(credentials_error("create the authority's key"))?;
         Ok(Self { key })
     }
 

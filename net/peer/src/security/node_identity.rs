@@ -4,7 +4,7 @@
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, NodeId};
-use rcgen::{KeyPair, PublicKeyData as _};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData as _};
 use serde::{Deserialize, Serialize};
 use std::io;
 
@@ -115,7 +115,7 @@ pub struct NodeKey(KeyPair);
 impl NodeKey {
     /// Creates a key that is not saved.
     pub fn generate() -> Result<Self, CredentialsError> {
-        KeyPair::generate().map(Self).map_err(credentials_error("create the node's key"))
+        generate_key().map(Self).map_err(credentials_error("create the node's key"))
     }
 
     /// Loads the key from `storage`, or creates it there.
@@ -143,7 +143,7 @@ impl NodeKey {
 /// Creates a key pair. Returns the private key as PEM and the public key as hexadecimal digits.
 #[cfg(test)]
 pub(crate) fn generate_key_pair() -> Result<(String, String), CredentialsError> {
-    let key = KeyPair::generate().map_err(credentials_error("create a key"))?;
+    let key = generate_key().map_err(credentials_error("create a key"))?;
     Ok((key.serialize_pem(), HEXLOWER.encode(key.der_bytes())))
 }
 
@@ -175,6 +175,11 @@ pub struct CertificateRequest {
 /// point.
 pub fn public_key_bytes(digits: &str) -> Option<Vec<u8>> {
     decode_hex(digits).filter(|bytes| bytes.len() == 65 && bytes[0] == 4)
+}
+
+/// Nodes exchange their public keys without the name of the curve, so all keys must use the same one.
+pub(super) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 pub(super) fn decode_hex(digits: &str) -> Option<Vec<u8>> {
