@@ -19,8 +19,7 @@
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <grpc.version>1.86.0</grpc.version>
-    <!-- The version that gRPC itself uses. Its generated code also runs on protobuf 4. -->
-    <protobuf.version>3.25.9</protobuf.version>
+    <protobuf.version>4.37.1</protobuf.version>
     <opentelemetry.version>1.69.1</opentelemetry.version>
     <schema.directory>${project.build.directory}/schema</schema.directory>
   </properties>
@@ -112,6 +111,21 @@
                     <replacestring from="package atoll.v1;" to="package atoll.internal;"/>
                   </filterchain>
                 </copy>
+              </target>
+            </configuration>
+          </execution>
+          <!-- The compiler warns of protoc's code, although messages serialize themselves in their own way. -->
+          <execution>
+            <id>exempt-messages</id>
+            <phase>process-sources</phase>
+            <goals>
+              <goal>run</goal>
+            </goals>
+            <configuration>
+              <target>
+                <replaceregexp match="^public final class" replace='@SuppressWarnings("serial") \0' byline="true" encoding="UTF-8">
+                  <fileset dir="${project.build.directory}/generated-sources/protobuf" includes="**/*.java"/>
+                </replaceregexp>
               </target>
             </configuration>
           </execution>

@@ -10,6 +10,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.opentelemetry.api.trace.Span;
 import io.opentelemetry.sdk.trace.SdkTracerProvider;
+import io.opentelemetry.sdk.trace.export.SimpleSpanProcessor;
+import io.opentelemetry.sdk.trace.export.SpanExporter;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -181,7 +183,9 @@ class ClientTest {
 
     @Test
     void gatewayLogsTheSpanOfTheCallingThread() throws Exception {
-        try (SdkTracerProvider tracing = SdkTracerProvider.builder().build()) {
+        // Without a processor, the SDK gives its spans no ids.
+        var discard = SimpleSpanProcessor.create(SpanExporter.composite());
+        try (SdkTracerProvider tracing = SdkTracerProvider.builder().addSpanProcessor(discard).build()) {
             Span span = tracing.get("test").spanBuilder("rank").startSpan();
             Runnable lookUp = () -> client.lookupAsync(lookUp("scalars:level", 1).build()).join();
             String header = span.getSpanContext().getTraceId() + "-" + span.getSpanContext().getSpanId();
