@@ -114,7 +114,7 @@
               </target>
             </configuration>
           </execution>
-          <!-- The compiler warns of protoc's code, although messages serialize themselves in their own way. -->
+          <!-- Two of the compiler's warnings concern code that protoc generates. -->
           <execution>
             <id>exempt-messages</id>
             <phase>process-sources</phase>
@@ -123,7 +123,7 @@
             </goals>
             <configuration>
               <target>
-                <replaceregexp match="^public final class" replace='@SuppressWarnings("serial") \0' byline="true" encoding="UTF-8">
+                <replaceregexp match="^public final class" replace='@SuppressWarnings({"serial", "fallthrough"}) \0' byline="true" encoding="UTF-8">
                   <fileset dir="${project.build.directory}/generated-sources/protobuf" includes="**/*.java"/>
                 </replaceregexp>
               </target>
