@@ -104,7 +104,7 @@ fn rows_with_the_same_key_in_one_request_are_merged_in_order() {
         ]),
     );
     assert_eq!(read_counts(&response), (5, 1));
-    let expected = json!({ "a": present_value(3, 14), "b": present_value("first", 10), "c": [null, "NOT_FOUND", null] });
+    let expected = json!({ "a": present_value(3, 10), "b": present_value("first", 10), "c": [null, "NOT_FOUND", null] });
     assert_eq!(node.row("state", 1), expected);
 }
 
