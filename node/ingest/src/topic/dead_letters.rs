@@ -510,7 +510,8 @@ mod tests {
             let other = DeadLetter { partition: SourcePartition(1), ..letter(3, 0) };
             assert_eq!(writer.send(&pass("a", 0), vec![other]).is_err(), had_transactions);
             assert_eq!(writer.has_transactions.get(), Some(&had_transactions));
-            assert_eq!(count_letters(&writer), 1);
+            // The marker of a transaction takes an offset too.
+            assert_eq!(count_letters(&writer), 1 + i64::from(had_transactions));
         }
     }
 
