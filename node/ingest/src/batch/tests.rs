@@ -5,7 +5,7 @@ use crate::{decoder::DecodedBatch, delayed_deletions::DelayedDeletions};
 use datapath::write::writer::{RowWrite, WriteContent, WriteRow};
 use proptest::prelude::*;
 use proto::{
-    changelog::date_change,
+    changelog::{date_change, is_order_unknown},
     hlc::Hlc,
     id::{FeatureId, RegionId, ResidencyId, RowSetId, SchemaVersion, ShardId},
     key::EntityKey,
@@ -63,18 +63,21 @@ fn changes(updates: &[Update]) -> Vec<RecordChange> {
     updates.iter().enumerate().map(|(record, update)| change(record, 1, update)).collect()
 }
 
-/// The row that results if these parts are written one after the other.
+/// Writes these parts one after the other. Returns the refused records: the given ones, and those
+/// that a shard cannot order.
 fn apply(
     row: &mut Row,
     write_time: &mut u64,
     parts: &[WritePart],
     refused: &[usize],
     origins: &PendingWrite,
-) {
+) -> Vec<usize> {
+    let mut refused = refused.to_vec();
     let column = Column::new(FeatureType::Scalar(ScalarType::Int64));
     let schema = RowSchema::new(VIEW, SchemaVersion(1), vec![column; usize::from(FEATURES)]);
     for written in parts.iter().flat_map(|part| &part.rows) {
-        if refused.contains(&origins.origins[written.row as usize].record) {
+        let record = origins.origins[written.row as usize].record;
+        if refused.contains(&record) {
             continue;
         }
         let write = written.content.as_row().unwrap();
@@ -91,10 +94,14 @@ fn apply(
         for (feature, content) in write.change.cells().into_iter().flat_map(CellList::to_values) {
             sent.set(feature, Cell::Latest { version, content });
         }
-        if let Some(sent) = date_change(row, sent, version, write.position.unwrap()) {
+        let position = write.position.unwrap();
+        if is_order_unknown(row, &sent, version, position) {
+            refused.push(record);
+        } else if let Some(sent) = date_change(row, sent, version, position) {
             *row = merge(std::mem::take(row), sent, &schema);
         }
     }
+    refused
 }
 
 fn values(row: &Row) -> Vec<Option<CellValue>> {
@@ -131,7 +138,7 @@ fn write_changes(changes: &[RecordChange], refused: &[usize]) -> (Row, RefusalMa
     let mut next = Some(PendingWrite::new(changes.to_vec()));
     while let Some(mut pending) = next {
         let parts = pending.take_parts();
-        apply(&mut row, &mut write_time, &parts, refused, &pending);
+        let refused = apply(&mut row, &mut write_time, &parts, refused, &pending);
         let is_refused =
             |row: &&WriteRow| refused.contains(&pending.origins[row.row as usize].record);
         let outcome = |part: &WritePart| {
@@ -247,8 +254,16 @@ fn make_orderable(updates: &mut [Update], are_rows_complete: bool) {
     }
 }
 
+#[test]
+fn hidden_row_that_is_resent_too_late_for_its_order_is_refused() {
+    let before = [(2, vec![1]), (1, vec![2]), (1, vec![])];
+    let after = [(1, vec![2]), (1, vec![0]), (1, vec![2]), (1, vec![2]), (2, vec![0])];
+    let (_, refusals) = write_changes(&changes(&[&before[..], &after].concat()), &[6]);
+    assert!(refusals.contains_key(&5));
+}
+
 proptest! {
-    /// Hidden rows make no difference, whichever records are refused.
+    /// Hidden rows make no difference, whichever records are refused, unless they are refused in turn.
     #[test]
     fn hidden_rows_do_not_change_the_result(
         updates in prop::collection::vec(
@@ -264,12 +279,16 @@ proptest! {
         let has_cells = |record: &usize| updates.get(*record).is_some_and(|update| !update.1.is_empty());
         let refused: Vec<usize> = refused.into_iter().filter(has_cells).collect();
         let all = changes(&updates);
-        let mut expected = Row::default();
-        let mut write_time = 0;
-        let every_row = PendingWrite::for_rows(all.clone());
-        apply(&mut expected, &mut write_time, &every_row.parts, &refused, &every_row);
         let (row, refusals) = write_changes(&all, &refused);
-        prop_assert_eq!(values(&row), values(&expected));
-        prop_assert!(refusals.keys().all(|record| refused.contains(record)));
+        let unordered: Vec<_> = refusals.keys().copied().filter(|record| !refused.contains(record)).collect();
+        // Only a refusal makes a reader send partial rows out of their order.
+        prop_assert!(unordered.is_empty() || !are_rows_complete && !refused.is_empty());
+        let mut expected = Row::default();
+        let every_row = PendingWrite::for_rows(all);
+        apply(&mut expected, &mut 0, &every_row.parts, &refused, &every_row);
+        for (value, expected) in values(&row).into_iter().zip(values(&expected)) {
+            let is_unordered = matches!(&expected, Some(CellValue::Value(record)) if unordered.contains(&record[0].into()));
+            prop_assert!(value == expected || is_unordered, "{value:?} is not {expected:?}");
+        }
     }
 }
