@@ -4,6 +4,7 @@ import pickle
 import sys
 from collections.abc import Callable
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -278,7 +279,7 @@ MISTAKES: dict[str, tuple[type[atoll.Error], str, Action]] = {
     "binary file as definitions": (
         atoll.InvalidArgument,
         "UTF-8",
-        lambda c: c.apply(sys.executable),
+        lambda c: c.apply(Path(__file__).parents[3] / "examples/data/news_articles.parquet"),
     ),
     "plan as revision": (
         atoll.InvalidArgument,
