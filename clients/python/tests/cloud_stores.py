@@ -129,6 +129,11 @@ def run_google(folder: Path) -> Iterator[dict[str, str]]:
             threading.Thread(target=proxy.serve_forever).start()
             try:
                 base_url = f"http://127.0.0.1:{proxy.server_port}"
-                yield {"GOOGLE_APPLICATION_CREDENTIALS": str(key_file), "GOOGLE_BASE_URL": base_url}
+                yield {
+                    "GOOGLE_APPLICATION_CREDENTIALS": str(key_file),
+                    "GOOGLE_BASE_URL": base_url,
+                    # Bulk deletes belong to Google's JSON API, which has no counterpart in S3.
+                    "GOOGLE_DISABLE_BULK_DELETE": "true",
+                }
             finally:
                 proxy.shutdown()

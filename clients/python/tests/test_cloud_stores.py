@@ -22,6 +22,7 @@ import atoll
 pytestmark = pytest.mark.slow
 
 IDS = {"id": [1, 2]}
+ASSUMED_LAG = "the second that training sets assume for the replication of a row"
 
 
 def define(region: Region, kind: str = "int32") -> None:
@@ -93,7 +94,7 @@ def test_buckets_in_two_aws_regions(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         }
         with run_regions(tmp_path, stores=stores, variables={"us": {"AWS_REGION": "us-west-2"}}) as [eu, us]:
             write_in_both(eu, us, ["eu-west-1", "us-west-2"])
-            assert train(eu, access="direct") == [10, 20]
+            wait_for(ASSUMED_LAG, lambda: train(eu, access="direct") == [10, 20])
             moment = check_view_restore(eu)
             monkeypatch.setenv("AWS_ENDPOINT_URL", second)
             succeed(eu, "backup", "--to", "s3://history@us-west-2/backup")
@@ -118,7 +119,7 @@ def test_equal_urls_in_two_azure_accounts(tmp_path: Path, monkeypatch: pytest.Mo
         with run_regions(tmp_path, stores=stores, variables=variables) as [eu, us]:
             write_in_both(eu, us, ["europe", "america"])
             with pytest.warns(atoll.HistoryWarning, match="region us .the server cannot sign URLs"):
-                assert train(eu) == [10, 20]
+                wait_for(ASSUMED_LAG, lambda: train(eu) == [10, 20])
             set_environment(monkeypatch, variables["eu"])
             assert train(eu, access="direct") == [10, 20]
             moment = check_view_restore(eu)

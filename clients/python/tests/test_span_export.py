@@ -132,7 +132,8 @@ def test_invalid_http_call_has_a_span(tmp_path: Path, monkeypatch: pytest.Monkey
         with run_server(tmp_path) as address:
             host, port = address.split(":")
             body = json.dumps({"project": "no_project", "service": "feed"}).encode()
-            with pytest.raises(urllib.error.HTTPError):
+            with pytest.raises(urllib.error.HTTPError) as refusal:
                 urllib.request.urlopen(f"http://{host}:{int(port) + 1}/v1/lookup", body, timeout=60)
+            refusal.value.close()
             wait_for("the call's span", lambda: len(spans) > 0)
             assert read_attributes(spans[0]) == {"error.type": "UNKNOWN_PROJECT"}
