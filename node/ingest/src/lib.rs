@@ -178,7 +178,11 @@ impl IngestService {
         let mut ticks = interval(CHECKPOINT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {}
+                () = self.table.save_requests.notified() => {}
+            }
             self.save_checkpoints().await;
         }
     }

@@ -19,6 +19,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
+use tokio::sync::Notify;
 
 /// A transaction that is open for this long is reported. It is the default timeout of Kafka's producers.
 const LONG_TRANSACTION_MILLIS: u64 = 60_000;
@@ -31,22 +32,26 @@ pub const REPORTED_REFUSALS: usize = 10;
 
 /// The sources that this node reads. Clones share their state.
 #[derive(Debug, Clone, Default)]
-pub struct SourceProgressTable(Arc<Mutex<BTreeMap<SourceId, Arc<SourceProgress>>>>);
+pub struct SourceProgressTable {
+    sources: Arc<Mutex<BTreeMap<SourceId, Arc<SourceProgress>>>>,
+    /// Has the checkpoints saved before their next regular turn.
+    pub(crate) save_requests: Arc<Notify>,
+}
 
 impl SourceProgressTable {
     /// The state of a source. It is kept when the source's readers start again, so that counters
     /// never decrease.
     pub fn source(&self, id: SourceId) -> Arc<SourceProgress> {
-        Arc::clone(self.0.lock().entry(id).or_default())
+        Arc::clone(self.sources.lock().entry(id).or_default())
     }
 
     /// Removes sources that the region no longer reads.
     pub fn retain(&self, is_read: impl Fn(SourceId) -> bool) {
-        self.0.lock().retain(|id, _| is_read(*id));
+        self.sources.lock().retain(|id, _| is_read(*id));
     }
 
     pub fn sources(&self) -> Vec<(SourceId, Arc<SourceProgress>)> {
-        let sources = self.0.lock();
+        let sources = self.sources.lock();
         sources.iter().map(|(id, progress)| (*id, Arc::clone(progress))).collect()
     }
 

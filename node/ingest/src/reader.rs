@@ -52,7 +52,7 @@ use registry::{
 use runtime::BlockingExecutor;
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::{Notify, Semaphore, watch},
     time::{sleep, timeout},
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -104,6 +104,8 @@ pub struct PartitionReader {
     pub topic: Arc<dyn SourceTopic>,
     pub decoder: Arc<SourceDecoder>,
     pub progress: Arc<SourceProgress>,
+    /// Has the checkpoints saved at once.
+    pub save_requests: Arc<Notify>,
     pub partition: SourcePartition,
     pub assignment: PartitionAssignment,
     /// Whether the previous topic of this name may have been deleted with unread records.
@@ -212,6 +214,11 @@ impl PartitionReader {
                 Ok(batch) => batch,
                 Err(end) => return end,
             };
+            tokio::select! {
+                biased;
+                () = &mut stopped => return ReaderExit::Stopped,
+                () = self.wait_for_first_checkpoint() => {}
+            }
             if self.is_paused() || !self.is_plan_current(&mut checked_revision) {
                 // Until the supervisor knows of the change, it would start this reader again.
                 let _ = timeout(RETRY_BACKOFF, &mut stopped).await;
@@ -265,6 +272,21 @@ impl PartitionReader {
         let exempt_count =
             records.partition_point(|record| record.offset < self.error_limit_start_offset);
         rejections.continue_with(&decoded.results[..records.len()], exempt_count)
+    }
+
+    /// Without a checkpoint, the next reader would begin at the oldest record that Kafka still has,
+    /// and could not tell whether some were deleted after those that this one has written.
+    async fn wait_for_first_checkpoint(&self) {
+        let is_saved = |placement: &Arc<Placement>| {
+            let state = placement.sources.get(&self.plan.source.id);
+            let checkpoint = state.and_then(|state| state.checkpoints.get(&self.partition));
+            checkpoint.is_some_and(|checkpoint| checkpoint.topic == self.assignment.topic)
+        };
+        if !is_saved(&self.placements.borrow()) {
+            self.save_requests.notify_one();
+            // The placements end only when the node stops.
+            let _ = self.placements.clone().wait_for(is_saved).await;
+        }
     }
 
     /// Whether the source is paused. The supervisor may be waiting for a broker when that happens, and

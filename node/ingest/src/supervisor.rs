@@ -367,6 +367,7 @@ impl SourceSupervisor {
             topic: Arc::clone(&self.topic),
             decoder: Arc::clone(&self.decoder),
             progress: Arc::clone(&self.progress),
+            save_requests: Arc::clone(&self.service.table.save_requests),
             partition,
             assignment: assignment.clone(),
             follows_unfinished_topic: self.has_unfinished_topic(partition, &assignment, state),

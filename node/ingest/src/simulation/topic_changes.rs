@@ -205,6 +205,18 @@ async fn expired_marker_after_the_checkpoint_of_an_earlier_release_is_no_loss() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_record_is_written_only_after_a_checkpoint() {
+    let topics = new_topic();
+    publish(&topics, 0..1, NOW_MILLIS);
+    let catalog = catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], DEFINITIONS);
+    let quiet = QuietRegion::start_with(topics, catalog);
+    while quiet.written_numbers().is_empty() {
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert!(quiet.state().checkpoints.contains_key(&PARTITION));
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_topic_stops_the_source_only_if_the_old_one_had_unread_records() {
     let topics = new_topic();
     publish(&topics, 0..2, NOW_MILLIS);
