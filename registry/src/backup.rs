@@ -317,14 +317,13 @@ impl Registry {
         self.history.clear();
         self.adopt_restored_streams(regions);
         // An erasure list knows the shard of a key only by a hash with the seed of its cluster.
-        if let Some((own, old)) =
-            self.cluster_settings.as_mut().zip(backup_registry.cluster_settings)
-        {
-            Arc::make_mut(own).sharding.seed = old.sharding.seed;
+        let old_sharding = backup_registry.cluster_settings.map(|settings| settings.sharding);
+        if let Some((own, old)) = self.cluster_settings.as_mut().zip(old_sharding) {
+            Arc::make_mut(own).sharding.seed = old.seed;
         }
         self.erasure_lists = backup_registry.erasure_lists;
         self.add_erasure_lists(self.next_ids.entity);
-        self.adopt_earlier_history(backup_registry.earlier_history, regions);
+        self.adopt_earlier_history(backup_registry.earlier_history, old_sharding, regions);
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use proto::{
     hlc::Hlc,
     id::{FeatureId, RegionId, ResidencyId, Revision, RowSetId, SchemaVersion, ShardId, ViewId},
     name::Name,
+    shard::Sharding,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -47,6 +48,9 @@ pub struct EarlierHistory {
     /// All copies must use one rule, so an upgrade does not change it. Since format 7.
     #[serde(default, skip_serializing_if = "is_default")]
     pub divides_by_origin: bool,
+    /// Whether the old cluster is known to have had the same number of shards. Since format 7.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_same_shards: bool,
 }
 
 /// Where one region of some cluster keeps its history. Several regions can share a folder.
@@ -144,6 +148,15 @@ impl HistoryFolder {
 }
 
 impl EarlierHistory {
+    /// The time since which the shards that the history names are those of this cluster.
+    pub fn same_shards_since_millis(&self) -> u64 {
+        if self.has_same_shards {
+            self.previous_restore_millis
+        } else {
+            self.restored_at_millis.unwrap_or(self.backup_began_millis)
+        }
+    }
+
     /// Returns the old regions that held a view, each with the region of this cluster that copies its files.
     pub fn assign_copies(&self, view: &View, registry: &Registry) -> BTreeMap<RegionId, RegionId> {
         let residency = registry.residencies.get(&view.residency);
@@ -171,13 +184,16 @@ impl Registry {
     pub(super) fn adopt_earlier_history(
         &mut self,
         earlier: Option<Arc<EarlierHistory>>,
+        old_sharding: Option<Sharding>,
         region_ids: &BTreeMap<RegionId, RegionId>,
     ) {
         // A finished restore is that of the backup's own cluster.
         self.earlier_history = earlier.filter(|earlier| earlier.restored_at_millis.is_none());
         let has_safe_defaults = self.has_safe_defaults();
+        let sharding = self.cluster_settings.as_ref().map(|settings| settings.sharding);
         if let Some(earlier) = self.earlier_history.as_mut().map(Arc::make_mut) {
             earlier.divides_by_origin = has_safe_defaults;
+            earlier.has_same_shards = has_safe_defaults && sharding == old_sharding;
             for (id, region) in &mut earlier.regions {
                 region.successor = *region_ids.get(id).unwrap_or(id);
             }

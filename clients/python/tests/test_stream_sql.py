@@ -21,6 +21,7 @@ from atoll._data.features import NEVER
 from atoll._history.access import HistoryTable
 from atoll._history.tables import Gap
 from atoll._plan.coverage import Coverage, Reason, Shortfall
+from atoll._queries.shards import find_shards
 from atoll._queries.sources import ViewHistory, new_stalls_schema
 from atoll._queries.stream_history import StreamFile, find_stream_gaps, list_stream_files, plan_scan
 from atoll._queries.stream_timeline import (
@@ -31,6 +32,7 @@ from atoll._queries.stream_timeline import (
     list_timelines,
 )
 from atoll._queries.training_sql import Known, ViewRead
+from atoll._training.job import note_sharding
 from atoll._training.manifest import Manifest
 from atoll._training.outages import find_outages, warn_of_outages
 from atoll.errors import InvalidArgument
@@ -64,7 +66,15 @@ LOADS = [
 # The time of each switch, and the revision of its build. The last switch is an undo.
 BUILDS = [(0, 1), (at(800), 10), (at(850), 30), (at(950), 40), (at(1100), 30)]
 # For some shards of region 2: the first and last known time of their late writes, and their arrival.
-DELAYS = [(at(900), at(1000), at(1001)), (at(900), at(920), at(921)), (at(950), at(1200), at(1201))]
+DELAYS = [
+    (0, at(900), at(1000), at(1001)),
+    (1, at(900), at(920), at(921)),
+    (2, at(950), at(1200), at(1201)),
+    (3, at(810), at(880), at(890)),
+]
+# The last of these delays is from a time with other shards, so it concerns all keys.
+SHARDING = messages.ViewSharding(seed=7, project_id=1, shard_by=[0], shard_count=4, since_us=at(900))
+SHARDS = dict(enumerate(find_shards(SHARDING, [pa.array(range(KEY_COUNT))], KEY_COUNT).to_pylist()))
 # The origin of events that followers have counted late, their first and last known time, and that moment.
 STALLS = [
     (1, at(1220), at(1300), at(1350)),
@@ -87,7 +97,7 @@ def new_read(known: Known) -> ViewRead:
         stream.builds.add(at_us=time, built_from=revision)
     for entity, (key, blanked) in RULES.items():
         stream.erasure_rules.add(entity=entity, key_fields=[key], blanked_fields=blanked)
-    return read
+    return replace(read, sharding=SHARDING)
 
 
 def new_event(draw: random.Random, offset: int) -> dict[str, Any]:
@@ -105,7 +115,12 @@ def new_event(draw: random.Random, offset: int) -> dict[str, Any]:
         time = known - draw.choice([0, 0, 0, 5, 130, 700, -50]) * SECOND
         ends = [end for region, first, last, end in STALLS if region == origin and first <= known <= last]
         counted = max([known, *ends])
-        arrivals = [arrival for first, last, arrival in DELAYS if origin == 2 and first <= counted <= last]
+        arrivals = [
+            arrival
+            for shard, first, _, arrival in DELAYS
+            if origin == 2 and first <= counted < arrival
+            if shard == SHARDS.get(event["user_id"]) or first < SHARDING.since_us
+        ]
         event |= {"_load": None, "seen": counted if origin == REGION else max([counted + SECOND, *arrivals])}
     place = {"_origin": origin, "_log": offset % 2, "_offset": offset // 2}
     return event | place | {"event_time": time, "_known_time": known, "_erased": False}
@@ -157,7 +172,7 @@ class StreamHistories:
             )
         read = new_read("served")
         write_stream_table(folder / "stream", read, rows)
-        delays: list[Any] = [(REGION, 2, 0, shard, *times, None) for shard, times in enumerate(DELAYS)]
+        delays: list[Any] = [(REGION, 2, 0, *delay, None) for delay in DELAYS]
         delays += [(REGION, origin, None, 0, *times, read.view.id) for origin, *times in STALLS]
         delays.append((REGION, REGION, None, 0, at(0), at(1500), at(1600), read.view.id + 1))
         write_deltalake(folder / "delays", pa.table(list(zip(*delays)), schema=new_stalls_schema()))
@@ -196,10 +211,20 @@ def test_duckdb_equals_the_plain_count(
     histories.check(run_on_duckdb(histories.examples, new_read(known), histories.history), known)
 
 
+def test_shards_are_told_apart_only_if_one_was_late(histories: StreamHistories) -> None:
+    read = replace(new_read("available"), sharding=None)
+    status = messages.HistoryStatusResponse(shardings={read.view.name: SHARDING})
+    assert len(set(SHARDS.values())) > 2
+    assert note_sharding(read, histories.history, status, (at(1100), at(1700))).sharding == SHARDING
+    assert note_sharding(read, histories.history, status, (at(1202), at(1700))).sharding is None
+
+
 def test_examples_during_a_long_delay_cause_a_warning(histories: StreamHistories) -> None:
     read = new_read("available")
-    outages = find_outages(read, histories.history, (at(1100), at(1700)))
-    assert outages == [(at(950), at(1201)), (at(1220), at(1400))]
+    outages = find_outages(read, histories.history, (at(850), at(1700)))
+    assert outages == [(at(810), at(910)), (at(1220), at(1400))]
+    without_shards = find_outages(replace(read, sharding=None), histories.history, (at(1100), at(1700)))
+    assert without_shards == [(at(950), at(1201)), (at(1220), at(1400))]
     with pytest.warns(HistoryWarning, match="and in 1 later period.* 5 examples may lack"):
         warn_of_outages("clicks", outages, lambda periods: [2, 3])
     assert find_outages(read, histories.history, (at(1500), at(1700))) == []

@@ -3,6 +3,7 @@
 mod flush_limit;
 pub mod maintenance;
 pub mod object_store;
+mod shardings;
 pub mod sharing;
 
 use super::{lag::LagHandler, members::nodes_with_store, training_plan::list_archiving_regions};
@@ -646,6 +647,7 @@ impl HistoryHandler {
             tables,
             cluster_id: self.node.cluster.to_string(),
             has_one_clock: self.node.is_only_node(),
+            shardings: shardings::describe_shardings(project, &catalog).collect(),
         })
     }
 

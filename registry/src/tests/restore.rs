@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     BreakingChanges, Catalog, Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
+    earlier_history::EarlierHistory,
     parse_yaml,
     region::{LinkTransport, RegionState},
     restore::RestoreSource,
@@ -97,6 +98,27 @@ fn copy_has_its_own_names_in_kafka_and_stays_a_copy_until_its_restore_ends() {
     assert_eq!(Registry::from_entries(&copy.entries()).as_ref(), Ok(&copy));
     let refusal = restore(&mut copy, &original, 3).unwrap_err();
     assert!(refusal.contains("begun without --replaces-original"), "{refusal}");
+}
+
+#[test]
+fn shards_in_the_old_history_stay_valid_only_if_their_number_is_the_same() {
+    let earlier = EarlierHistory {
+        previous_restore_millis: 5,
+        backup_began_millis: 9,
+        ..EarlierHistory::default()
+    };
+    for (added_shards, since_millis) in [(0, 5), (1, 9)] {
+        let mut registry = registry_with_regions(&["eu"]);
+        raise_format(&mut registry, ClusterFormat::SAFE_DEFAULTS);
+        let mut backup = Registry {
+            earlier_history: Some(Arc::new(earlier.clone())),
+            cluster_settings: registry.cluster_settings.clone(),
+            ..shop_registry()
+        };
+        Arc::make_mut(backup.cluster_settings.as_mut().unwrap()).sharding.shards += added_shards;
+        restore(&mut registry, &backup, 1).unwrap();
+        assert_eq!(registry.earlier_history.unwrap().same_shards_since_millis(), since_millis);
+    }
 }
 
 #[test]

@@ -1814,20 +1814,45 @@ class ReadHistoryFileResponse(_message.Message):
     def __init__(self, content: _Optional[bytes] = ...) -> None: ...
 
 class HistoryStatusResponse(_message.Message):
-    __slots__ = ("region", "now_us", "regions", "tables", "cluster_id", "has_one_clock")
+    __slots__ = ("region", "now_us", "regions", "tables", "cluster_id", "has_one_clock", "shardings")
+    class ShardingsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: ViewSharding
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[ViewSharding, _Mapping]] = ...) -> None: ...
     REGION_FIELD_NUMBER: _ClassVar[int]
     NOW_US_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     TABLES_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     HAS_ONE_CLOCK_FIELD_NUMBER: _ClassVar[int]
+    SHARDINGS_FIELD_NUMBER: _ClassVar[int]
     region: str
     now_us: int
     regions: _containers.RepeatedCompositeFieldContainer[HistoryRegion]
     tables: _containers.RepeatedCompositeFieldContainer[HistoryTable]
     cluster_id: str
     has_one_clock: bool
-    def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., has_one_clock: _Optional[bool] = ...) -> None: ...
+    shardings: _containers.MessageMap[str, ViewSharding]
+    def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., has_one_clock: _Optional[bool] = ..., shardings: _Optional[_Mapping[str, ViewSharding]] = ...) -> None: ...
+
+class ViewSharding(_message.Message):
+    __slots__ = ("seed", "project_id", "shard_by", "first_shard", "shard_count", "since_us")
+    SEED_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_ID_FIELD_NUMBER: _ClassVar[int]
+    SHARD_BY_FIELD_NUMBER: _ClassVar[int]
+    FIRST_SHARD_FIELD_NUMBER: _ClassVar[int]
+    SHARD_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    seed: int
+    project_id: int
+    shard_by: _containers.RepeatedScalarFieldContainer[int]
+    first_shard: int
+    shard_count: int
+    since_us: int
+    def __init__(self, seed: _Optional[int] = ..., project_id: _Optional[int] = ..., shard_by: _Optional[_Iterable[int]] = ..., first_shard: _Optional[int] = ..., shard_count: _Optional[int] = ..., since_us: _Optional[int] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
     __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying", "store_epoch", "scope", "maintenance_problem", "is_fully_archived")

@@ -42,17 +42,20 @@ stalled AS (
   SELECT origin, _since, least(_next, _last + 1) AS _until, _counted,
     explode(sequence((_since - (_since) % 10000000), least(_next, _last + 1), CAST(10000000 AS BIGINT))) AS _slot
   FROM slowest_stalls WHERE _since < least(_next, _last + 1)),
--- From each known time until the next one: when all shards had delivered their earlier writes.
+-- The delays by shard. If it is unknown which keys a delay concerned, it counts for all of them.
+shard_delays AS (
+  SELECT origin, 0 AS _late_shard, first_known_time, arrival_time FROM {delays}
+  WHERE region = 1 AND residency = 0),
+-- From each known time until the next one: when the shard had delivered its earlier writes.
 slowest_delays AS (
-  SELECT origin, unix_micros(first_known_time) AS _since,
+  SELECT origin, _late_shard, unix_micros(first_known_time) AS _since,
     unix_micros(lead(first_known_time) OVER so_far) AS _next,
     unix_micros(max(arrival_time) OVER so_far) AS _arrival
-  FROM {delays}
-  WHERE region = 1 AND residency = 0
-  WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)),
+  FROM shard_delays
+  WINDOW so_far AS (PARTITION BY origin, _late_shard ORDER BY first_known_time)),
 -- These periods once for each of their hours.
 late AS (
-  SELECT origin, _since, least(_next, _arrival) AS _until, _arrival,
+  SELECT origin, _late_shard, _since, least(_next, _arrival) AS _until, _arrival,
     explode(sequence((_since - (_since) % 3600000000), least(_next, _arrival), CAST(3600000000 AS BIGINT))) AS _hour
   FROM slowest_delays WHERE _since < least(_next, _arrival)),
 -- The events of the examples' keys that can be in a window, without their erased fields.
@@ -69,7 +72,7 @@ archived_events AS (
   LEFT JOIN stalled ON stalled.origin = c._origin
     AND stalled._slot = (unix_micros(c._known_time) - (unix_micros(c._known_time)) % 10000000)
     AND unix_micros(c._known_time) >= stalled._since AND unix_micros(c._known_time) < stalled._until
-  LEFT JOIN late ON late.origin = c._origin
+  LEFT JOIN late ON late.origin = c._origin AND late._late_shard = 0
     AND late._hour = (greatest(unix_micros(c._known_time), stalled._counted) - (greatest(unix_micros(c._known_time), stalled._counted)) % 3600000000)
     AND greatest(unix_micros(c._known_time), stalled._counted) >= late._since AND greatest(unix_micros(c._known_time), stalled._counted) < late._until
   WHERE unix_micros(c.event_time) >= _earliest - 660000000 AND unix_micros(c.event_time) > coalesce(erased0._through, -1)),

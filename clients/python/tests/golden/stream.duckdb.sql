@@ -4,7 +4,7 @@ dated_examples AS (
   SELECT *, CASE WHEN _time >= 1700001100000000 THEN 30 WHEN _time >= 1700000950000000 THEN 40 WHEN _time >= 1700000850000000 THEN 30 WHEN _time >= 1700000800000000 THEN 10 ELSE 1 END AS _served_generation FROM examples),
 -- Each key gets a number. After a replacement of the view, it counts as another key.
 example_keys AS MATERIALIZED (
-  SELECT _k0, _served_generation, min(_row) AS _key, min(_time) AS _earliest, max(_time) AS _latest
+  SELECT _k0, _served_generation, min(_row) AS _key, min(_time) AS _earliest, max(_time) AS _latest, min(_shard) AS _shard
   FROM dated_examples GROUP BY _k0, _served_generation),
 -- The examples with that number, which is null if a join key is null.
 keyed_examples AS (
@@ -65,17 +65,21 @@ stalled AS (
   SELECT origin, _since, least(_next, _last + 1) AS _until, _counted,
     unnest(generate_series((_since - (_since) % 10000000), least(_next, _last + 1), 10000000)) AS _slot
   FROM slowest_stalls WHERE _since < least(_next, _last + 1)),
--- From each known time until the next one: when all shards had delivered their earlier writes.
+-- The delays by shard. If it is unknown which keys a delay concerned, it counts for all of them.
+shard_delays AS (
+  SELECT origin, _shard AS _late_shard, first_known_time, arrival_time FROM delays JOIN (SELECT DISTINCT _shard FROM example_keys) AS needed
+    ON shard = _shard OR epoch_us(first_known_time) < 1700000900000000
+  WHERE region = 1 AND residency = 0),
+-- From each known time until the next one: when the shard had delivered its earlier writes.
 slowest_delays AS (
-  SELECT origin, epoch_us(first_known_time) AS _since,
+  SELECT origin, _late_shard, epoch_us(first_known_time) AS _since,
     epoch_us(lead(first_known_time) OVER so_far) AS _next,
     epoch_us(max(arrival_time) OVER so_far) AS _arrival
-  FROM delays
-  WHERE region = 1 AND residency = 0
-  WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)),
+  FROM shard_delays
+  WINDOW so_far AS (PARTITION BY origin, _late_shard ORDER BY first_known_time)),
 -- These periods once for each of their hours.
 late AS (
-  SELECT origin, _since, least(_next, _arrival) AS _until, _arrival,
+  SELECT origin, _late_shard, _since, least(_next, _arrival) AS _until, _arrival,
     unnest(generate_series((_since - (_since) % 3600000000), least(_next, _arrival), 3600000000)) AS _hour
   FROM slowest_delays WHERE _since < least(_next, _arrival)),
 -- The events of the examples' keys that can be in a window, without their erased fields.
@@ -96,7 +100,7 @@ archived_events AS MATERIALIZED (
   LEFT JOIN stalled ON stalled.origin = c._origin
     AND stalled._slot = (epoch_us(c._known_time) - (epoch_us(c._known_time)) % 10000000)
     AND epoch_us(c._known_time) >= stalled._since AND epoch_us(c._known_time) < stalled._until
-  LEFT JOIN late ON late.origin = c._origin
+  LEFT JOIN late ON late.origin = c._origin AND late._late_shard = _shard
     AND late._hour = (greatest(epoch_us(c._known_time), stalled._counted) - (greatest(epoch_us(c._known_time), stalled._counted)) % 3600000000)
     AND greatest(epoch_us(c._known_time), stalled._counted) >= late._since AND greatest(epoch_us(c._known_time), stalled._counted) < late._until
   WHERE epoch_us(c.event_time) >= _earliest - 660000000 AND epoch_us(c.event_time) > coalesce(erased0._through, -1)),

@@ -23,7 +23,7 @@ from .._queries.stream_timeline import list_erasure_rules
 from .._queries.training_sql import ViewRead, Visibility
 from .._training.duckdb_engine import DuckDbEngine, open_database, select_source
 from .._training.examples import Examples
-from .._training.job import Flush, find_gaps, note_gaps, note_stream_files, prepare_queries
+from .._training.job import Flush, find_gaps, note_gaps, note_sharding, note_stream_files, prepare_queries
 from ..errors import NotFound
 from .in_flight import can_explain_combination, can_explain_window
 from .lookup_log import MARGIN_MICROS, LookupLog, copy_column, is_served_by, to_logged_form
@@ -258,6 +258,7 @@ class _ViewCheck:
             examples = Examples(rows, messages.DescribeTrainingSetResponse(views=[self._view]), f"{time}:us")
             engine = DuckDbEngine(self._database, examples)
             read = replace(self._read, columns=dict(enumerate(columns)), visibility=visibility)
+            read = note_sharding(read, self._history, self._check.status, engine.period)
             result = engine.compute(prepare_queries(engine, read, self._history))
         for number, column in enumerate(columns):
             values = pa.nulls(0) if result is None else result[f"_value{number}"]

@@ -136,6 +136,16 @@ class ViewHistory:
             sources["stalls"] = Source(self.delays, new_stalls_schema())
         return sources
 
+    def read_delays(self, read: ViewRead, earliest: int, latest: int) -> pyarrow.Table:
+        """Returns the view's delays and stalls that can matter to the examples between two times."""
+        is_relevant = (
+            f"region = {read.visibility.region} AND first_known_time <= '{format_micros(latest)}'"
+            f" AND arrival_time >= '{format_micros(earliest)}'"
+        )
+        delays = Source(self.delays, new_stalls_schema(), is_relevant).to_stream().read_all()
+        streams, residencies = (delays[name].fill_null(-1).to_numpy() for name in ("stream_id", "residency"))
+        return delays.filter((streams == read.view.id) | (residencies == read.view.residency))
+
     def find_last_arrival(self, read: ViewRead, known_through: int) -> int:
         """Returns a time by which the reading region had received all changes up to a known time."""
         if not read.visibility.needs_delays:

@@ -213,32 +213,45 @@ def _join_stalls(steps: Steps, read: ViewRead) -> list[str]:
 
 
 def _join_delays(steps: Steps, read: ViewRead) -> list[str]:
-    """An event does not say which shard has counted it, so it waits for the slowest shard of its region."""
+    """An event of another region arrives with the totals of its key, so it waits for the key's shard."""
     if not read.visibility.needs_delays:
         return []
     micros = read.dialect.micros
+    delays = read.table("delays")
+    shard = "0"
+    if read.sharding:
+        shard = "_shard"
+        delays += (
+            " JOIN (SELECT DISTINCT _shard FROM example_keys) AS needed"
+            f"\n  ON shard = _shard OR {micros}(first_known_time) < {read.sharding.since_us}"
+        )
+    steps.add(
+        "shard_delays",
+        "The delays by shard. If it is unknown which keys a delay concerned, it counts for all of them.",
+        f"SELECT origin, {shard} AS _late_shard, first_known_time, arrival_time FROM {delays}",
+        f"WHERE region = {read.visibility.region} AND residency = {read.view.residency}",
+    )
     steps.add(
         "slowest_delays",
-        "From each known time until the next one: when all shards had delivered their earlier writes.",
+        "From each known time until the next one: when the shard had delivered its earlier writes.",
         select(
-            f"origin, {micros}(first_known_time) AS _since",
+            f"origin, _late_shard, {micros}(first_known_time) AS _since",
             f"{micros}(lead(first_known_time) OVER so_far) AS _next",
             f"{micros}(max(arrival_time) OVER so_far) AS _arrival",
         ),
-        f"FROM {read.table('delays')}",
-        f"WHERE region = {read.visibility.region} AND residency = {read.view.residency}",
-        "WINDOW so_far AS (PARTITION BY origin ORDER BY first_known_time)",
+        "FROM shard_delays",
+        "WINDOW so_far AS (PARTITION BY origin, _late_shard ORDER BY first_known_time)",
     )
     until = "least(_next, _arrival)"
     hours = read.dialect.series.format(floor_to("_since", HOUR_MICROS), until, HOUR_MICROS)
     steps.add(
         "late",
         "These periods once for each of their hours.",
-        select(f"origin, _since, {until} AS _until, _arrival", f"{hours} AS _hour"),
+        select(f"origin, _late_shard, _since, {until} AS _until, _arrival", f"{hours} AS _hour"),
         f"FROM slowest_delays WHERE _since < {until}",
     )
     return [
-        "LEFT JOIN late ON late.origin = c._origin",
+        f"LEFT JOIN late ON late.origin = c._origin AND late._late_shard = {shard}",
         f"  AND late._hour = {floor_to(_counted_time(read), HOUR_MICROS)}",
         f"  AND {_counted_time(read)} >= late._since AND {_counted_time(read)} < late._until",
     ]

@@ -5,6 +5,7 @@ A training set runs one query for each view, or several for a very wide one. `st
 
     examples      `_row`, `_time` in microseconds since 1970, and the view's join keys as `_k0`, `_k1` …
                   If a feature supplies the Nth key, `_key_reasonN` is the `Reason` of that feature.
+                  If the query needs it, `_shard` is the key's shard.
     changes       the view's history, which for an aggregate view consists of events
     erasures      the rows of that history that erase a key
     replacements  the rows of that history that take back earlier backfills
@@ -68,6 +69,7 @@ class ViewRead:
     Attributes:
         folded_through: Up to this time, retention has kept only the changes that still decided a value.
         baseline_ends: The times after which some lost changes no longer count, in ascending order.
+        sharding: For a view of a stream, how to find a key's shard. None: all keys wait for the slowest one.
     """
 
     view: messages.TrainingView
@@ -76,6 +78,7 @@ class ViewRead:
     dialect: Dialect
     folded_through: int = 0
     baseline_ends: tuple[int, ...] = ()
+    sharding: messages.ViewSharding | None = None
 
     @property
     def has_events(self) -> bool:
@@ -126,6 +129,7 @@ class ViewRead:
         if self.baseline_ends:
             dates += f", {self._last_baseline()} AS _last_baseline"
             keys += ", _last_baseline"
+        shard = ", min(_shard) AS _shard" if self.sharding else ""
         steps.add(
             "dated_examples",
             f"The examples, each with the generation of view {self.view.name} that was served at its time.",
@@ -134,7 +138,7 @@ class ViewRead:
         steps.add(
             "example_keys",
             "Each key gets a number. After a replacement of the view, it counts as another key.",
-            f"SELECT {keys}, min(_row) AS _key, min(_time) AS _earliest, max(_time) AS _latest",
+            f"SELECT {keys}, min(_row) AS _key, min(_time) AS _earliest, max(_time) AS _latest{shard}",
             f"FROM dated_examples GROUP BY {keys}",
             is_shared=True,
         )

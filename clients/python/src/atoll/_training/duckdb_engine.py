@@ -17,6 +17,7 @@ from .._data.frames import require_package, to_arrow_type
 from .._plan.expression_sql import ExpressionQuery, list_inputs, write_query
 from .._plan.primitives import type_of
 from .._plan.sql import DUCKDB, listed
+from .._queries.shards import find_shards
 from .._queries.sources import Source, new_defaults
 from .._queries.training_sql import Query, ResultColumns, ViewRead
 from ..errors import Error, InvalidArgument
@@ -121,6 +122,7 @@ class DuckDbEngine:
         self._database = database
         self._progress = progress
         self._results: dict[str, pyarrow.ChunkedArray] = {}
+        self._shards: dict[tuple[str, str], pyarrow.Array] = {}
         self.columns = ResultColumns()
         self.examples = examples
         self.example_count = len(examples)
@@ -195,6 +197,12 @@ class DuckDbEngine:
                 columns[f"_key_reason{index}"] = self._results[self.columns.reasons[key.feature]]
             else:
                 columns[f"_k{index}"] = self.examples.inputs[key.name, key.type]
+        if read.sharding:
+            name = (read.view.name, read.view.role)
+            if name not in self._shards:
+                keys = [columns[f"_k{index}"] for index in range(len(read.view.keys))]
+                self._shards[name] = find_shards(read.sharding, keys, self.example_count)
+            columns["_shard"] = self._shards[name]
         return pa.table(columns)
 
     def _add_inputs(self, sql: str, examples: pyarrow.Table, sources: Mapping[str, Source]) -> str:

@@ -80,6 +80,16 @@ def note_gaps(read: ViewRead, gaps: list[Gap]) -> ViewRead:
     return replace(read, folded_through=folded_through, baseline_ends=tuple(sorted(baseline_ends - {0})))
 
 
+def note_sharding(
+    read: ViewRead, history: ViewHistory, status: messages.HistoryStatusResponse, period: tuple[int, int]
+) -> ViewRead:
+    """Lets the queries tell the shards of keys apart. That takes time, so it is done only if one was late."""
+    if not (read.has_events and read.visibility.needs_delays):
+        return read
+    was_shard_late = history.read_delays(read, *period)["stream_id"].null_count > 0
+    return replace(read, sharding=status.shardings.get(read.view.name)) if was_shard_late else read
+
+
 def prepare_queries(
     engine: Engine, read: ViewRead, history: ViewHistory
 ) -> list[tuple[Query, dict[str, Source]]]:
@@ -241,6 +251,7 @@ class TrainingJob:
         if self.pinned is None:
             self._check_settings(engine)
         reads = [note_gaps(read, of_view) for read, of_view in zip(reads, gaps)]
+        reads = [note_sharding(*of_view, self.status, engine.period) for of_view in zip(reads, histories)]
 
         result, queries = _read_views(engine, self.plan, reads, histories)
         # This needs the keys that features supply.

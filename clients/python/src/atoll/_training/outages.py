@@ -1,7 +1,8 @@
 """Warns of examples from a time when a view counted its events late.
 
-The history records the delays of shards and followers, but not which keys they concerned. All keys get the
-longest delay, so an example may lack events that lookups had counted.
+The history does not say which keys a late follower concerned, or a late shard from before a restore into
+another number of shards. All keys get the longest delay, so an example may lack events that lookups had
+counted.
 """
 
 from __future__ import annotations
@@ -10,9 +11,9 @@ from collections.abc import Callable
 
 import numpy as np
 
-from .._data.features import format_micros
+from .._data.features import NEVER, format_micros
 from .._display import format_count
-from .._queries.sources import Source, ViewHistory, new_stalls_schema
+from .._queries.sources import ViewHistory
 from .._queries.stream_timeline import Period
 from .._queries.training_sql import ViewRead
 from ..errors import warn
@@ -23,17 +24,15 @@ MIN_OUTAGE_MICROS = 60_000_000
 
 def find_outages(read: ViewRead, history: ViewHistory, examples: Period) -> list[Period]:
     """Returns the periods in which some events were not counted yet, without overlaps and in their order."""
-    first, last = map(format_micros, examples)
-    is_relevant = (
-        f"region = {read.visibility.region} AND first_known_time <= '{last}' AND arrival_time >= '{first}'"
-    )
-    delays = Source(history.delays, new_stalls_schema(), is_relevant).to_stream().read_all()
-    starts, ends, streams, residencies = (
+    delays = history.read_delays(read, *examples)
+    starts, ends, streams = (
         delays[name].cast("int64").fill_null(-1).to_numpy()
-        for name in ("first_known_time", "arrival_time", "stream_id", "residency")
+        for name in ("first_known_time", "arrival_time", "stream_id")
     )
-    is_of_view = (streams == read.view.id) | (residencies == read.view.residency)
-    rows = np.flatnonzero(is_of_view & (ends - starts >= MIN_OUTAGE_MICROS))
+    has_unknown_keys = (streams == read.view.id) | (
+        starts < (read.sharding.since_us if read.sharding else NEVER)
+    )
+    rows = np.flatnonzero(has_unknown_keys & (ends - starts >= MIN_OUTAGE_MICROS))
     outages: list[Period] = []
     for start, end in sorted(zip(starts[rows].tolist(), ends[rows].tolist())):
         if outages and start <= outages[-1][1]:

@@ -21,6 +21,7 @@ from .._display import format_count
 from .._history.shared_files import MIN_SKIPPED_BYTES, Gateway, SharedFiles
 from .._plan.expression_sql import ExpressionQuery, list_inputs
 from .._plan.sql import INFINITY, SPARK, exceeds_float32, listed
+from .._queries.shards import find_shards
 from .._queries.sources import Source, conform, new_defaults
 from .._queries.training_sql import Query, ResultColumns, ViewRead
 from ..errors import InvalidArgument
@@ -212,6 +213,9 @@ class SparkEngine:
             keys.append(f"{value} AS _k{index}")
         tables = {name: self._read(source) for name, source in sources.items()}
         tables["examples"] = self._examples.selectExpr("_row", "_time", *keys)
+        if read.sharding:
+            shard = _select_shard(read.sharding.SerializeToString(), len(read.view.keys))
+            tables["examples"] = tables["examples"].withColumn("_shard", shard)
         if defaults := new_defaults(read):
             tables["defaults"] = self._session.createDataFrame(defaults)
         return self._session.sql(sql, **tables)
@@ -261,6 +265,17 @@ def _convert_to_utc(column: str, zone: ZoneInfo) -> Any:
 
     udf: Any = functions.arrow_udf(convert, "long", functions.ArrowUDFType.SCALAR)
     return functions.timestamp_micros(udf(column))
+
+
+def _select_shard(sharding: bytes, key_count: int) -> Any:
+    """Returns the shards of the examples' keys. `sharding` is an encoded `ViewSharding`."""
+    from pyspark.sql import functions
+
+    def find(rows: Any, *keys: Any) -> Any:
+        return find_shards(messages.ViewSharding.FromString(sharding), keys, len(rows))
+
+    udf: Any = functions.arrow_udf(find, "int", functions.ArrowUDFType.SCALAR)
+    return udf("_row", *(f"_k{index}" for index in range(key_count)))
 
 
 def _does_not_fit(value: str, kind: str) -> str:
