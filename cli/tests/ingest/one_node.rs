@@ -1,7 +1,7 @@
 //! One node reads a topic while it is killed, and while the topic changes.
 
 use serde_json::{Value as Json, json};
-use std::process::Command;
+use std::{process::Command, time::Instant};
 use test_harness::{
     broker::KafkaBroker,
     http,
@@ -62,17 +62,31 @@ fn scrape(node: &SingleNode) -> Scrape {
     Scrape::new([page.map(|(_, text)| text)])
 }
 
-/// Checks that a record that arrives during a pause counts as lag, and is written after it. `end` is
-/// the number of that record.
+/// Whether a lookup claims to have all records that were in the topic at this time.
+fn is_as_fresh_as(node: &SingleNode, time: Instant) -> bool {
+    let lookup = json!({
+        "project": "lab", "features": ["counts:last"], "rows": { "id": [0] },
+        "max_staleness": format!("{}ms", time.elapsed().as_millis().max(1)), "on_stale": "fail",
+    });
+    let (status, response) = node.post("/v1/lookup", &lookup);
+    assert!(status == 200 || response.to_string().contains("STALE"), "{response}");
+    status == 200
+}
+
+/// Checks that a record that arrives during a pause counts as lag and as staleness, and is written
+/// after the pause. `end` is the number of that record.
 fn check_lag_of_a_pause(node: &SingleNode, topic: &UserTopic, end: i64) {
     node.atoll(&["ingest", "pause", "counts"]).expect_success();
     assert_eq!(status(node)["state"], "paused");
     topic.send([record(end)]);
-    wait_for("the lag of the paused source", || (scrape(node).value(0, LAG) > 0.0).then_some(()));
+    let sent_at = Instant::now();
+    wait_for("the lag of the paused source", || (scrape(node).value(0, LAG) > 2.0).then_some(()));
+    assert!(!is_as_fresh_as(node, sent_at));
     assert_eq!(status(node)["lag_records"], 1);
     wait_for_last_records(node, end);
     node.atoll(&["ingest", "resume", "counts"]).expect_success();
     wait_for_last_records(node, end + 1);
+    wait_for("a fresh lookup", || is_as_fresh_as(node, sent_at).then_some(()));
 }
 
 /// Checks the alerts of a source that lags and has a record that cannot be used.

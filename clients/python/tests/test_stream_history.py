@@ -123,6 +123,33 @@ def test_training_set_at_once_loses_the_events_of_a_key_of_the_greatest_length(a
         assert count_clicks() == [0, 1]
 
 
+def test_version_that_follows_a_deletion_at_once_lacks_the_deleted_events(address: str) -> None:
+    with atoll.Client(address, project="versions") as client:
+        first = {"name": "clicks", "entity": "user", "events": {"fields": [PAGE]}}
+        first["features"] = [{"name": "value", "window": "24h", **COUNT}]
+        definitions = {"entities": [{"name": "user", "keys": [USER]}], "views": [first]}
+        client.apply(definitions)
+        events = [{"user_id": user, "page_id": 7, "event_time": OLD} for user in (ERASED, KEPT)]
+        client.write("clicks", events)
+        client.delete("clicks", {"user_id": ERASED})
+        client.apply(definitions | {"views": [first, first | {"version": 2}]})
+        client.write("clicks@2", events)
+        assert train(client, "clicks@1") == train(client, "clicks@2") == [0, 1]
+
+
+def test_restore_of_a_cluster_without_a_history_warns_of_later_erasures(tmp_path: Path) -> None:
+    first, second, backup = (tmp_path / name for name in ("first", "second", "backup"))
+    first.mkdir()
+    with run_regions(first, stores={"eu": ""}) as [region]:
+        define(region.client, FIELDS)
+        region.client.write("activity", new_events(), event_time="ts")
+        succeed(region, "backup", "--to", backup)
+    second.mkdir()
+    with run_regions(second, stores={"eu": ""}) as [region]:
+        assert "the backup names no history" in succeed(region, "restore", "--from", backup)
+        assert look_up(region.client, "hits") == [2]
+
+
 def test_restored_cluster_builds_a_new_view_over_the_whole_past(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with start_cluster(tmp_path / "first", ["eu"]) as [region]:
