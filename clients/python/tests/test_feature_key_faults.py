@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -96,6 +97,17 @@ def look_up_by_hand(client: atoll.Client, **options: Any) -> list[list[Cell]]:
     return rows
 
 
+def wait_for_answers(description: str, condition: Callable[[], bool]) -> None:
+    """Like `wait_for`, but tries again if the gateway itself was too slow to answer."""
+
+    def holds() -> bool:
+        with suppress(atoll.DeadlineExceeded):
+            return condition()
+        return False
+
+    wait_for(description, holds)
+
+
 def test_one_lookup_equals_two_by_hand_while_a_node_is_frozen_or_dead(nodes: list[Region]) -> None:
     client = nodes[0].client
     wait_for("the definitions", lambda: succeeds(lambda: client.apply(DEFINITIONS)))
@@ -105,20 +117,32 @@ def test_one_lookup_equals_two_by_hand_while_a_node_is_frozen_or_dead(nodes: lis
     writers = {"writer_id": range(30), "fans": range(100, 130), "title": ["Dr", None, "Prof"] * 10}
     client.write("fame", writers, timeout=60)
 
-    def compare(timeout: float, *, defaults: bool = True) -> set[int]:
-        """Returns how many of a row's four values fail: none, three with the author, or all with the key."""
-        expected = look_up_by_hand(client, timeout=timeout, defaults=defaults)
-        served = client.lookup(
-            "feed", rows=ARTICLES, on_unavailable="serve", timeout=2 * timeout, defaults=defaults
-        )
-        assert list_rows(served) == expected
-        return {row.count(FAILED) for row in expected}
+    def look_up(timeout: float, *, defaults: bool = True) -> tuple[list[list[Cell]], list[list[Cell]]]:
+        by_hand = look_up_by_hand(client, timeout=timeout, defaults=defaults)
+        options = {"on_unavailable": "serve", "timeout": 2 * timeout, "defaults": defaults}
+        return by_hand, list_rows(client.lookup("feed", rows=ARTICLES, **options))
 
-    assert compare(30) == compare(30, defaults=False) == {0}
+    for defaults in (False, True):
+        complete, served = look_up(30, defaults=defaults)
+        assert served == complete
+        assert FAILED not in chain(*complete)
+
+    def lacks_only_one_node() -> bool:
+        """On a busy machine, a healthy node can miss a deadline too. Even then, no value may be wrong."""
+        by_hand, served = look_up(2)
+        for rows in (by_hand, served):
+            assert all(cell in (right, FAILED) for cell, right in zip(chain(*rows), chain(*complete)))
+        # Of a row's four values, none fails, three fail with the author, or all fail with the key.
+        return served == by_hand and {row.count(FAILED) for row in served} == {0, 3, 4}
+
+    def fails_by_default() -> bool:
+        with pytest.raises(atoll.Unavailable) as error:
+            client.lookup("feed", rows=ARTICLES, timeout=4)
+        assert error.value.reason == "VALUE_UNAVAILABLE"
+        return True
+
     nodes[2].process.send_signal(signal.SIGSTOP)
-    assert compare(2) == {0, 3, 4}
+    wait_for_answers("equal lookups beside a frozen node", lacks_only_one_node)
     nodes[2].kill()
-    assert compare(2) == {0, 3, 4}
-    with pytest.raises(atoll.Unavailable) as error:
-        client.lookup("feed", rows=ARTICLES, timeout=4)
-    assert error.value.reason == "VALUE_UNAVAILABLE"
+    wait_for_answers("equal lookups beside a dead node", lacks_only_one_node)
+    wait_for_answers("a refusal", fails_by_default)
