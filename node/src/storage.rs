@@ -59,8 +59,8 @@ pub trait NodeStorage: SecretStore + Send + Sync {
     /// The directory of the audit log, or `None` in the simulator.
     fn audit_log_directory(&self) -> Option<PathBuf>;
 
-    /// Opens the applied state of the metadata group `group`.
-    fn applied_state(&self, group: &str) -> io::Result<Box<dyn AppliedState>>;
+    /// The applied state of the metadata group `group`.
+    fn applied_state(&self, group: &str) -> Box<dyn AppliedState>;
 }
 
 /// A directory in the machine's file system.
@@ -124,7 +124,7 @@ impl NodeStorage for DataDir {
         Some(self.join("audit"))
     }
 
-    fn applied_state(&self, group: &str) -> io::Result<Box<dyn AppliedState>> {
-        Ok(Box::new(SledState::open(self.join("meta").join(group))?))
+    fn applied_state(&self, group: &str) -> Box<dyn AppliedState> {
+        Box::new(SledState::new(self.join("meta").join(group)))
     }
 }

@@ -33,7 +33,7 @@ pub use outcome::{AppliedCommand, ProposeError, RaftGroupError, RaftGroupStatus}
 pub use types::{PeerAddress, RaftGroupId};
 
 /// What to do about a node whose metadata is damaged.
-const REPLACE_ADVICE: &str = "check with `atoll status` that other nodes have in-sync replicas of its shards, then empty the node's directory, so that it joins as a new one; in a secure cluster it needs a new join token";
+const REPLACE_ADVICE: &str = "if the cluster has other voters, check with `atoll status` that other nodes have in-sync replicas of this node's shards, then empty the node's directory, so that it joins as a new one (in a secure cluster, with a new join token); if this node is the only voter, as with `atoll serve --single`, keep the directory, and put back a copy of it or restore a backup into another one";
 
 #[cfg(test)]
 mod tests;

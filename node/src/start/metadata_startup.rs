@@ -192,13 +192,10 @@ impl MetadataStartup<'_> {
         apply_command: ApplyCommand<S>,
         timing: RaftTiming,
     ) -> Result<RaftGroup<S>, MetadataError> {
-        let applied = self.storage.applied_state(&id.to_string()).map_err(|error| {
-            MetadataError::Disk(io("open the applied state of the metadata")(error).to_string())
-        })?;
         let files = RaftGroupStorage {
             disk: Arc::clone(&self.disk),
             directory: format!("raft/{id}"),
-            applied,
+            applied: self.storage.applied_state(&id.to_string()),
             blocking: self.components.blocking,
         };
         let settings = RaftGroupConfig {

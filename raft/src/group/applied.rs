@@ -24,7 +24,7 @@ pub struct AppliedMarker {
 
 /// Stores the state entries of a state machine between process runs.
 pub trait AppliedState: Send + Sync + 'static {
-    /// Loads the stored state, if all of it is valid.
+    /// Loads the stored state, if all of it is valid. It is called once, before the other methods.
     fn load(&mut self) -> Option<(StateEntryMap, AppliedMarker)>;
     /// Writes the changed entries and the new marker together.
     fn write(&mut self, changes: &StateEntryChanges, marker: &AppliedMarker);

@@ -11,7 +11,7 @@ mod voters;
 use super::{
     RaftGroupConfig, RaftGroupStorage,
     elections::Elections,
-    log::{DurableSnapshotIndex, LogStopHandle, RaftLog},
+    log::{DurableSnapshotIndex, LogStopHandle, MissingSegments, RaftLog},
     network::{
         LeaderRequestError, PeerNetwork, RaftCallError, RaftMemberError, RaftPeerConnector,
         RaftRequest, RaftResponse,
@@ -95,6 +95,11 @@ impl<S: StateMachine> RaftGroup<S> {
         let RaftGroupStorage { disk, directory, applied, blocking } = storage;
         let (log, machine) = {
             let RaftGroupConfig { segment_bytes, first_segment_bytes, .. } = settings;
+            let missing_segments = if settings.is_only_voter_confirmed_by_node {
+                MissingSegments::Refetch
+            } else {
+                MissingSegments::Refuse
+            };
             let open = move || -> Result<_, RaftGroupError> {
                 disk.create_dir(&directory)?;
                 let durable_snapshot = DurableSnapshotIndex::default();
@@ -110,6 +115,7 @@ impl<S: StateMachine> RaftGroup<S> {
                     Arc::clone(&disk),
                     log_settings,
                     durable_snapshot.clone(),
+                    missing_segments,
                     blocking,
                 )?;
                 let snapshots = SnapshotFiles::open(disk, format!("{directory}/snapshot"), id)?;

@@ -4,10 +4,11 @@
 //! A record of a log file is a version byte and JSON. Metadata changes rarely, so size does not
 //! matter, and people can read the records.
 
+mod end_marker;
 mod file;
 mod storage;
 
-pub use file::{DurableSnapshotIndex, LogFileError};
+pub use file::{DurableSnapshotIndex, LogFileError, MissingSegments};
 pub(super) use storage::LogStopHandle;
 pub use storage::{LogReader, RaftLog};
 

@@ -11,7 +11,7 @@ mod storage;
 use super::{
     RaftGroupId,
     applied::AppliedState,
-    log::{DurableSnapshotIndex, RaftLog},
+    log::{DurableSnapshotIndex, LogFileError, MissingSegments, RaftLog},
     snapshot::SnapshotFiles,
     state_machine::StateMachineStore,
     types::{EncodedCommand, LogId, RaftEntry},
@@ -31,18 +31,7 @@ fn open(
     applied: Box<dyn AppliedState>,
 ) -> (RaftLog, StateMachineStore<Placement>) {
     let durable_snapshot = DurableSnapshotIndex::default();
-    let settings = SegmentLogConfig {
-        segment_bytes: SEGMENT_BYTES,
-        spare_count: 1,
-        ..SegmentLogConfig::new("raft/log")
-    };
-    let log = RaftLog::open(
-        Arc::clone(disk),
-        settings,
-        durable_snapshot.clone(),
-        BlockingExecutor::Inline,
-    )
-    .unwrap();
+    let log = open_log(disk, durable_snapshot.clone(), MissingSegments::Refuse).unwrap();
     let files =
         SnapshotFiles::open(Arc::clone(disk), "raft/snapshot".into(), RaftGroupId::Global).unwrap();
     let machine = StateMachineStore::open(
@@ -55,6 +44,20 @@ fn open(
     )
     .unwrap();
     (log, machine)
+}
+
+fn open_log(
+    disk: &Arc<dyn Disk>,
+    durable_snapshot: DurableSnapshotIndex,
+    missing_segments: MissingSegments,
+) -> Result<RaftLog, LogFileError> {
+    let settings = SegmentLogConfig {
+        segment_bytes: SEGMENT_BYTES,
+        spare_count: 1,
+        ..SegmentLogConfig::new("raft/log")
+    };
+    let disk = Arc::clone(disk);
+    RaftLog::open(disk, settings, durable_snapshot, missing_segments, BlockingExecutor::Inline)
 }
 
 fn log_id(term: u64, index: u64) -> LogId {

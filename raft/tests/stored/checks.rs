@@ -4,7 +4,7 @@
 use proto::state_machine::{StateMachine, VersionedCommand as _};
 use raft::{
     group::{
-        log::{DurableSnapshotIndex, LogRecord, RaftLog},
+        log::{DurableSnapshotIndex, LogRecord, MissingSegments, RaftLog},
         snapshot,
     },
     placement::Placement,
@@ -51,7 +51,8 @@ pub fn replay_log(lines: &[u8]) -> bool {
     writer.write_and_sync().unwrap();
     drop(writer);
     let snapshot_index = DurableSnapshotIndex::default();
-    RaftLog::open(disk, settings, snapshot_index, BlockingExecutor::Inline).is_ok()
+    RaftLog::open(disk, settings, snapshot_index, MissingSegments::Refuse, BlockingExecutor::Inline)
+        .is_ok()
 }
 
 /// Reads a snapshot file, after correcting its checksum.

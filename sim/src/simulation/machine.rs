@@ -154,10 +154,11 @@ impl SimulatedMachine {
         }
     }
 
-    /// Deletes the lists of segments while the machine is down, so that its logs miss none.
+    /// Deletes the lists of segments and the markers of log ends while the machine is down, so that its
+    /// logs miss nothing.
     pub fn delete_manifests(&self) {
         for (path, _) in self.disk.files() {
-            if path.contains("/manifest-") {
+            if path.contains("/manifest-") || path.ends_with("/log/end") {
                 self.delete_file(&path);
             }
         }
@@ -275,8 +276,8 @@ impl NodeStorage for SimulatedMachine {
         None
     }
 
-    fn applied_state(&self, _: &str) -> io::Result<Box<dyn AppliedState>> {
-        Ok(Box::new(MemoryState))
+    fn applied_state(&self, _: &str) -> Box<dyn AppliedState> {
+        Box::new(MemoryState)
     }
 }
 

@@ -56,30 +56,35 @@ struct FileInventory {
 }
 
 impl SledState {
+    /// Touches no file until the state is loaded, so that a node that refuses its log changes nothing here.
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Self {
+            directory: directory.into(),
+            db: None,
+            entry_checksums: BTreeMap::new(),
+            total_checksum: 0,
+        }
+    }
+
     /// Opens the directory if it is unchanged since the last close, otherwise starts with an empty
-    /// one. If sled cannot create one, for example on a full disk, nothing is stored.
-    pub fn open(directory: impl Into<PathBuf>) -> io::Result<Self> {
-        let directory = directory.into();
-        let inventory_on_close = fs::read(inventory_path(&directory)).ok();
+    /// one.
+    fn open(&mut self) -> io::Result<()> {
+        let inventory_on_close = fs::read(inventory_path(&self.directory)).ok();
         let inventory_on_close: Option<FileInventory> =
             inventory_on_close.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         // From here on the files change, so the inventory must not confirm them after a crash.
-        remove_file(&inventory_path(&directory))?;
-        let is_unchanged =
-            inventory_on_close.is_some() && take_inventory(&directory).ok() == inventory_on_close;
-        let mut state =
-            Self { directory, db: None, entry_checksums: BTreeMap::new(), total_checksum: 0 };
+        remove_file(&inventory_path(&self.directory))?;
+        let is_unchanged = inventory_on_close.is_some()
+            && take_inventory(&self.directory).ok() == inventory_on_close;
         if !is_unchanged {
-            state.delete_all()?;
+            self.delete_all()?;
         }
-        if let Err(error) = state.open_database() {
+        if let Err(error) = self.open_database() {
             tracing::warn!(%error, "the applied state cannot be opened; it is rebuilt from the snapshot and the log");
-            state.delete_all()?;
-            if let Err(error) = state.open_database() {
-                tracing::warn!(%error, "the applied state cannot be stored; the next start rebuilds it too");
-            }
+            self.delete_all()?;
+            self.open_database()?;
         }
-        Ok(state)
+        Ok(())
     }
 
     fn open_database(&mut self) -> io::Result<()> {
@@ -202,6 +207,10 @@ fn wait_until_unlocked(directory: &Path) -> io::Result<()> {
 
 impl AppliedState for SledState {
     fn load(&mut self) -> Option<(StateEntryMap, AppliedMarker)> {
+        // For example on a full disk.
+        if let Err(error) = self.open() {
+            tracing::warn!(%error, "the applied state cannot be stored; the next start rebuilds it too");
+        }
         self.read()
     }
 

@@ -2,14 +2,15 @@
 //! old segments.
 //!
 //! A segment is deleted once a durable snapshot file covers all its entries. The vote and the log
-//! positions in it are written again first. Corruption in the middle of the log is final: a vote or
-//! an entry that this node acknowledged may be lost, so the node must not participate any more.
+//! positions in it are written again first. Corruption of the log is final, and so is a lost end: a
+//! vote or an entry that this node acknowledged may be lost, so the node must not participate any more.
 
-use super::{LogRecord, LogRecordError, LogState};
+use super::{LogRecord, LogRecordError, LogState, end_marker::EndMarker};
 use crate::group::{REPLACE_ADVICE, types::RaftEntry};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
+    io,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -27,6 +28,15 @@ use store::{
 /// raises it, and the log deletes segments behind it.
 #[derive(Debug, Clone, Default)]
 pub struct DurableSnapshotIndex(Arc<AtomicU64>);
+
+/// What to do if the log has lost its end together with whole segment files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MissingSegments {
+    /// No other node has the entries.
+    Refuse,
+    /// The member asks other nodes before it votes or leads, as it does for an older volume.
+    Refetch,
+}
 
 /// Why the log cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +58,20 @@ pub enum LogFileError {
         /// The number of corrupt places.
         count: usize,
     },
+    /// The newest durable records are missing.
+    #[error(
+        "the raft log in {directory} was cut short (lost records: {count}) and has lost votes or entries that this node \
+         acknowledged; {REPLACE_ADVICE}"
+    )]
+    CutShort {
+        /// The log's directory.
+        directory: String,
+        /// The least number of lost records.
+        count: u64,
+    },
+    /// The file that marks the log's end cannot be used.
+    #[error("check the end of the raft log: {0}")]
+    EndMarker(#[source] io::Error),
     /// An entry is missing.
     #[error("the raft log has entry {found} where {expected} should follow; {REPLACE_ADVICE}")]
     MissingEntry {
@@ -89,6 +113,7 @@ pub(super) struct RaftLogReplay {
 /// The writer, and the state needed to delete old segments.
 pub(super) struct LogFile {
     writer: SegmentLogWriter,
+    end_marker: EndMarker,
     durable_snapshot: DurableSnapshotIndex,
     /// The segments, oldest first, each with the highest index of its entries. The last segment is
     /// being written.
@@ -112,8 +137,10 @@ impl LogFile {
         disk: Arc<dyn Disk>,
         settings: SegmentLogConfig,
         durable_snapshot: DurableSnapshotIndex,
+        missing_segments: MissingSegments,
     ) -> Result<(Self, RaftLogReplay), LogFileError> {
         let directory = settings.directory.clone();
+        let mut end_marker = EndMarker::new(Arc::clone(&disk), &directory);
         let settings = SegmentLogConfig { payload_crc: true, ..settings };
         let mut groups: Vec<(Arc<Segment>, WriteGroup)> = Vec::new();
         let mut damaged_groups = 0;
@@ -127,6 +154,17 @@ impl LogFile {
             return Err(LogFileError::Damaged { directory, count });
         }
         let has_missing_segments = opened.writer.directory().has_missing_segments();
+        let last_record = opened.writer.last_group();
+        let marked_record = end_marker.read().map_err(LogFileError::EndMarker)?;
+        if marked_record > last_record {
+            if !has_missing_segments || missing_segments == MissingSegments::Refuse {
+                return Err(LogFileError::CutShort {
+                    directory,
+                    count: marked_record - last_record,
+                });
+            }
+            end_marker.reset(last_record).map_err(LogFileError::EndMarker)?;
+        }
         if has_missing_segments {
             tracing::error!(
                 directory,
@@ -150,7 +188,12 @@ impl LogFile {
             (segment, index)
         });
         Ok((
-            Self { segments: segments.collect(), writer: opened.writer, durable_snapshot },
+            Self {
+                segments: segments.collect(),
+                writer: opened.writer,
+                end_marker,
+                durable_snapshot,
+            },
             replayed,
         ))
     }
@@ -163,6 +206,7 @@ impl LogFile {
             records.pop_front();
         }
         self.writer.write_and_sync()?;
+        self.end_marker.advance(self.writer.synced_through());
         self.reserve_segment();
         Ok(())
     }

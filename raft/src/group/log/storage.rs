@@ -6,7 +6,7 @@
 
 use super::{
     LogRecord, LogState,
-    file::{DurableSnapshotIndex, LogFile, LogFileError, SharedLogFile},
+    file::{DurableSnapshotIndex, LogFile, LogFileError, MissingSegments, SharedLogFile},
 };
 use crate::group::{
     runtime::RaftRuntime,
@@ -81,9 +81,10 @@ impl RaftLog {
         disk: Arc<dyn Disk>,
         settings: SegmentLogConfig,
         durable_snapshot: DurableSnapshotIndex,
+        missing_segments: MissingSegments,
         blocking: BlockingExecutor,
     ) -> Result<Self, LogFileError> {
-        let (file, replayed) = LogFile::open(disk, settings, durable_snapshot)?;
+        let (file, replayed) = LogFile::open(disk, settings, durable_snapshot, missing_segments)?;
         let view = LogView { entries: replayed.entries, state: replayed.state };
         Ok(Self {
             view: Arc::new(RwLock::new(view)),

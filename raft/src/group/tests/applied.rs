@@ -64,7 +64,7 @@ impl StoppedNode {
 }
 
 fn open_sled(directory: &Path) -> Box<dyn AppliedState> {
-    Box::new(SledState::open(directory.join("meta")).unwrap())
+    Box::new(SledState::new(directory.join("meta")))
 }
 
 fn files_under(directory: &Path) -> Vec<PathBuf> {

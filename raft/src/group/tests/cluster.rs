@@ -404,7 +404,7 @@ async fn member_with_real_files_and_threads_resumes_where_it_stopped() {
         let storage = RaftGroupStorage {
             disk: Arc::new(RealDisk::open(directory.path()).unwrap()),
             directory: "raft/global".into(),
-            applied: Box::new(SledState::open(directory.path().join("meta")).unwrap()),
+            applied: Box::new(SledState::new(directory.path().join("meta"))),
             blocking: BlockingExecutor::Threads,
         };
         let settings = RaftGroupConfig { segment_bytes: 1 << 20, ..RaftGroupConfig::default() };

@@ -1,12 +1,12 @@
 //! Runs openraft's storage test suite, and tests what it does not cover: deletion of segments,
 //! corruption, stored formats.
 
-use super::{SEGMENT_BYTES, entry, log_id, open};
+use super::{entry, log_id, open, open_log};
 use crate::{
     group::{
         RaftGroupId, RaftRequest,
         applied::{AppliedState, MemoryState, SledState},
-        log::{DurableSnapshotIndex, LogFileError, LogRecord, RaftLog},
+        log::{DurableSnapshotIndex, LogFileError, LogRecord, MissingSegments, RaftLog},
         runtime::{RaftRuntime, seed_thread},
         snapshot::{self, SnapshotFiles, SnapshotReadError, encode_state_entries},
         state_machine::StateMachineStore,
@@ -21,12 +21,8 @@ use openraft::{
 };
 use proto::state_machine::StateMachine;
 use rand::RngCore;
-use runtime::BlockingExecutor;
 use std::{sync::Arc, time::Duration};
-use store::{
-    disk::{Disk, FaultDisk},
-    segment::SegmentLogConfig,
-};
+use store::disk::{Disk, FaultDisk};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -42,7 +38,7 @@ impl StoreBuilder<Types, RaftLog, StateMachineStore<Placement>, Option<TempDir>>
         let disk: Arc<dyn Disk> = Arc::new(FaultDisk::new(1));
         let directory = self.with_sled.then(|| TempDir::new().unwrap());
         let applied: Box<dyn AppliedState> = match &directory {
-            Some(directory) => Box::new(SledState::open(directory.path().join("meta")).unwrap()),
+            Some(directory) => Box::new(SledState::new(directory.path().join("meta"))),
             None => Box::new(MemoryState),
         };
         let (log, machine) = open(&disk, applied);
@@ -126,16 +122,54 @@ async fn log_with_a_lost_record_is_refused() {
     drop((log, machine));
     let (path, _) = disk.files().into_iter().find(|(path, _)| path.ends_with(".log")).unwrap();
     disk.flip_bit(&path, 2_000, 3);
-    let settings = SegmentLogConfig {
-        segment_bytes: SEGMENT_BYTES,
-        spare_count: 1,
-        ..SegmentLogConfig::new("raft/log")
-    };
-    let opened =
-        RaftLog::open(shared, settings, DurableSnapshotIndex::default(), BlockingExecutor::Inline);
+    let opened = open_log(&shared, DurableSnapshotIndex::default(), MissingSegments::Refetch);
     let error = opened.err().unwrap();
     assert!(matches!(error, LogFileError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("joins as a new one"), "{error}");
+}
+
+/// Writes a log of several segments whose last record is a vote. Returns the path of the newest segment.
+async fn write_log(disk: &FaultDisk) -> String {
+    let (mut log, _machine) =
+        open(&(Arc::new(disk.clone()) as Arc<dyn Disk>), Box::new(MemoryState));
+    for index in 0..200 {
+        log.blocking_append([entry(1, index)]).await.unwrap();
+    }
+    log.save_vote(&Vote::new(2, 1)).await.unwrap();
+    assert!(log.segment_count() > 1);
+    let paths = disk.files().into_iter().map(|(path, _)| path);
+    paths.filter(|path| path.contains(".log")).max().unwrap()
+}
+
+#[tokio::test]
+async fn log_that_was_cut_short_is_refused_at_every_start() {
+    let disk = FaultDisk::new(1);
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let path = write_log(&disk).await;
+    let bytes = store::disk::read_file(&disk, &path).unwrap().unwrap();
+    let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    // The first cut loses only the vote, which no applied state could reveal.
+    for length in [end, end / 2] {
+        disk.delete(&path).unwrap();
+        disk.create(&path, length as u64).unwrap().write_at(0, &bytes[..length]).unwrap();
+        for policy in [MissingSegments::Refetch, MissingSegments::Refuse] {
+            let error = open_log(&shared, DurableSnapshotIndex::default(), policy).err().unwrap();
+            assert!(matches!(error, LogFileError::CutShort { .. }), "{length}: {error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn log_without_its_newest_segment_continues_only_if_other_nodes_are_asked() {
+    let disk = FaultDisk::new(1);
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    disk.delete(&write_log(&disk).await).unwrap();
+    let open_with = |policy| open_log(&shared, DurableSnapshotIndex::default(), policy);
+    let error = open_with(MissingSegments::Refuse).err().unwrap();
+    assert!(matches!(error, LogFileError::CutShort { .. }), "{error}");
+    assert!(open_with(MissingSegments::Refetch).unwrap().has_missing_segments());
+    // The shorter log is the member's log from now on.
+    open_with(MissingSegments::Refuse).unwrap();
 }
 
 #[tokio::test]
