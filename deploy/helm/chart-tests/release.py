@@ -50,8 +50,8 @@ class Release:
         items = self.kubelet.plane.get(f"/api/v1/namespaces/{self.namespace}/{kind}")["items"]
         return {it["metadata"]["name"]: it for it in items}
 
-    def read_secret(self) -> dict[str, str]:
-        data = self.list("secrets")["atoll"].get("data", {})
+    def read_secret(self, name: str = "atoll") -> dict[str, str]:
+        data = self.list("secrets")[name].get("data", {})
         return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
     def read_log(self, pod: str) -> str:

@@ -404,6 +404,7 @@ def test_second_region_joins_and_the_authority_is_rotated(eu: Release, writer: C
         wait_for(
             "the Secrets", lambda: all(it.read_secret()["authority.pem"] == authority for it in (eu, us))
         )
+        wait_for("the join token to be renewed", lambda: us.read_secret("join")["join-token"] != token)
     with writer.check("new gateways and a new volume after the rotation"):
         predecessor = read_ids(us)["atoll-1"]
         eu.kubectl("rollout", "restart", "deployment/atoll-gateway")

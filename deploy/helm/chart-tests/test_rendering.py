@@ -52,6 +52,13 @@ def test_scaling_restarts_no_pod_and_a_changed_setting_restarts_all() -> None:
     assert all(before != after for before, after in zip(templates(), changed))
 
 
+def test_nodes_of_a_second_region_may_renew_their_join_token() -> None:
+    objects = render("--set", "join.tokenSecret=join,join.seeds={eu:6572}")
+    rules = [it for it in objects["Role/atoll-node"]["rules"] if it["resourceNames"] == ["join"]]
+    assert [it["verbs"] for it in rules] == [["get", "patch"]]
+    assert 'join_secret = "join"' in read_settings(objects["StatefulSet/atoll"])
+
+
 def test_one_value_gives_the_gateways_the_reference_role_and_restarts_no_node() -> None:
     before, after = render(), render("--set", "gateways.reference=true")
     roles = re.compile(r'roles = \["gateway", "reference"\]')

@@ -37,6 +37,11 @@ pub struct StatefulSetSection {
     /// If true, pod 0 creates a new cluster, unless the Secret already contains a `join-token`. If
     /// false, the pods add their region to the existing cluster at `cluster.seeds`.
     pub creates_cluster: bool,
+    /// The name of a Secret whose key `join-token` contains the join token of a region that does not
+    /// create the cluster. The region's leader updates that token after each rotation of the
+    /// certificate authority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub join_secret: Option<String>,
 }
 
 impl NodeConfig {

@@ -42,6 +42,34 @@ impl Secret {
         let bytes = STANDARD.decode(self.object["data"][key].as_str()?).ok()?;
         String::from_utf8(bytes).ok().filter(|text| !text.is_empty())
     }
+
+    /// Makes the join token that an administrator has put into this Secret name the present authority.
+    pub async fn renew_join_token(
+        &self,
+        api: &ApiServer,
+        access: &AccessControl,
+    ) -> Result<(), ApiServerError> {
+        let renewed = self.get(JOIN_TOKEN).and_then(|token| {
+            with_present_authority(&token, access).filter(|renewed| renewed != token.trim())
+        });
+        self.write(api, renewed.map(|token| (JOIN_TOKEN, token)).into_iter().collect()).await
+    }
+
+    /// Sets these keys, unless the Secret has changed since it was read.
+    async fn write(
+        &self,
+        api: &ApiServer,
+        keys: BTreeMap<&str, String>,
+    ) -> Result<(), ApiServerError> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let version = &self.object["metadata"]["resourceVersion"];
+        let patch = json!({ "metadata": { "resourceVersion": version }, "stringData": keys });
+        api.patch(&self.path, &patch).await?;
+        tracing::info!(secret = self.path, keys = ?keys.keys(), "a Secret was written");
+        Ok(())
+    }
 }
 
 /// Keeps the Secret complete.
@@ -95,12 +123,7 @@ impl SecretKeeper {
             wanted.insert(key, with_present_authority(&token, access).unwrap_or(token));
         }
         wanted.retain(|key, text| secret.get(key).as_ref() != Some(text));
-        if !wanted.is_empty() {
-            let version = &secret.object["metadata"]["resourceVersion"];
-            let patch = json!({ "metadata": { "resourceVersion": version }, "stringData": wanted });
-            api.patch(&secret.path, &patch).await?;
-            tracing::info!(keys = ?wanted.keys(), "the region's Secret was written");
-        }
+        secret.write(api, wanted).await?;
         self.pending.clear();
         Ok(())
     }

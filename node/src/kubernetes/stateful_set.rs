@@ -158,7 +158,11 @@ impl StatefulSet {
                     .complete(&self.api, &secret, settings.creates_cluster, &admin, &*storage)
                     .await
             };
-            let results = [complete_secret.await, self.remove_surplus_nodes(&admin).await];
+            let results = [
+                complete_secret.await,
+                self.renew_join_token(&admin).await,
+                self.remove_surplus_nodes(&admin).await,
+            ];
             for error in results.into_iter().filter_map(Result::err) {
                 record_error(&error);
                 tracing::warn!(
@@ -168,6 +172,14 @@ impl StatefulSet {
             }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    async fn renew_join_token(&self, admin: &RegionAdmin) -> anyhow::Result<()> {
+        let Some(name) = &self.settings.join_secret else { return Ok(()) };
+        let secret = Secret::fetch(&self.api, name).await?;
+        Ok(secret
+            .renew_join_token(&self.api, &admin.node.global.catalog().registry().access)
+            .await?)
     }
 
     /// Gives the region the object store that the chart's values name. They are read from the API server, because with a

@@ -28,6 +28,9 @@
   {{- $_ := set $settings.node "stop_within" (printf "%ds" (int $v.nodes.stopWithinSeconds)) }}
   {{- $_ := set $settings "store" (dict "max_bytes" (printf "%sB" $v.nodes.storage.size)) }}
   {{- $set := dict "name" $name "secret" $name "cluster_file" "/etc/atoll/settings/cluster.toml" "creates_cluster" (empty $v.join.seeds) }}
+  {{- with $v.join.tokenSecret }}
+    {{- $_ := set $set "join_secret" . }}
+  {{- end }}
   {{- $_ := set $settings "kubernetes" (dict "stateful_set" $set) }}
   {{- if $v.cluster.initialSecret }}
     {{- $_ := set $settings.cluster "authority_key_file" "/etc/atoll/initial/authority.key" }}

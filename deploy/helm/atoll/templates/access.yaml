@@ -22,6 +22,10 @@ metadata:
     {{- include "atoll.labels" $ | nindent 4 }}
 rules:
   - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}], verbs: [get, patch] }
+  {{- with $.Values.join.tokenSecret }}
+  # The join token names the certificate authority, so a rotation updates it.
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ quote . }}], verbs: [get, patch] }
+  {{- end }}
   - { apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get] }
   # The volume of a node is deleted after a scale-down, once all its shards have their copies elsewhere.
   - apiGroups: [""]
