@@ -15,6 +15,7 @@ use crate::{
     components::Components,
     config::{ClusterConfig, HistorySection, MemoryBudget, NodeConfig, OidcSection},
     controllers::{region_activation, voter_manager::VoterManager},
+    data_dir::DataDirError,
     kubernetes::{
         self,
         stateful_set::{Founder, StatefulSet},
@@ -29,7 +30,7 @@ use crate::{
     },
     node::Node,
     start::running_node::RunningNode,
-    start_error::{NodeRemovedError, StartError, io},
+    start_error::{GatewayRetiredError, NodeRemovedError, StartError, io},
     storage::NodeStorage,
 };
 use anyhow::anyhow;
@@ -45,7 +46,11 @@ use metadata::{
     registry_client::RegistryClient,
 };
 use metadata_startup::MetadataStartup;
-use peer::{Dispatcher, Mesh, datagrams::Socket, security::GossipAuthentication};
+use peer::{
+    Dispatcher, Mesh,
+    datagrams::Socket,
+    security::{GossipAuthentication, Removal},
+};
 use probes::Probes;
 use proto::{
     environment::Clock,
@@ -280,6 +285,14 @@ fn keep_registered(
     receiver
 }
 
+/// Deletes the secrets of a node that its cluster refuses. Only a retired gateway can start again.
+fn give_up_secrets(storage: &dyn NodeStorage, removal: Removal) -> Result<(), DataDirError> {
+    match removal {
+        Removal::Permanent => storage.record_removal(),
+        Removal::Retired => storage.forget_identity(),
+    }
+}
+
 /// Answers health checks with the reason, and nothing else, until the process is stopped. A process
 /// that ended would be started again and again by supervisors such as Kubernetes.
 async fn stay_removed(
@@ -478,7 +491,14 @@ async fn join_cluster(
         set.start_founder(founder, workers);
     }
     let is_in_kubernetes = settings.kubernetes.is_some();
-    peers.register(cluster_init::InitHandler { requests, is_in_kubernetes, me: me.clone() });
+    // The sender is dropped with this function, when no server answers clients with NOT_READY any more.
+    let (_joining, joining) = watch::channel(());
+    peers.register(cluster_init::InitHandler {
+        requests,
+        joining,
+        is_in_kubernetes,
+        me: me.clone(),
+    });
     let guard = peers.clear_on_drop();
     let server = peer::serve(peer_listener, me.clone(), peers.clone(), max_handshakes);
     workers.spawn_consumer("peer-server", async move {
@@ -499,9 +519,12 @@ async fn join_cluster(
     let node = me.node;
     let groups = tokio::select! {
         biased;
-        () = me.security.removed_nodes().wait_for(node) => {
-            storage.record_removal()?;
-            return Err(NodeRemovedError(node).into());
+        removal = me.security.removed_nodes().wait_for(node) => {
+            give_up_secrets(&**storage, removal)?;
+            return Err(match removal {
+                Removal::Permanent => NodeRemovedError(node).into(),
+                Removal::Retired => GatewayRetiredError(node).into(),
+            });
         }
         reason = me.security.process_runs().wait_until_refused(node) => {
             return Err(StartError::SecondProcess(reason));

@@ -27,6 +27,9 @@ pub enum StartError {
     /// Another node said that this one was removed. It has deleted its secrets.
     #[error(transparent)]
     Removed(#[from] NodeRemovedError),
+    /// Another node said that this gateway is locked out. It has deleted its certificate and its id.
+    #[error(transparent)]
+    Retired(#[from] GatewayRetiredError),
     /// Another process runs with this node's id.
     #[error("{0}")]
     SecondProcess(String),
@@ -65,6 +68,14 @@ pub enum StartError {
     "node {0} was removed from its cluster; to let this machine join as a new node, stop the process and empty its data directory"
 )]
 pub struct NodeRemovedError(pub NodeId);
+
+/// This gateway has stayed away from its cluster for too long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "gateway {0} had left its cluster, which no longer accepts its certificate; start it again with a valid join token in \
+     cluster.join_token_file, so that it joins under a new id"
+)]
+pub struct GatewayRetiredError(pub NodeId);
 
 /// Converts the error of a file or network operation. `operation` is a verb phrase.
 pub fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> StartError {

@@ -183,7 +183,50 @@ fn gateway_that_can_join_again_gives_up_its_certificate_when_it_stops() {
     }
     nodes[gateway].start().unwrap();
     let (_, log) = nodes.wait_for_exit(gateway);
-    assert!(log.contains("was removed from its cluster"), "{log}");
+    assert!(log.contains("no longer accepts its certificate"), "{log}");
+}
+
+#[test]
+fn gateway_that_stays_away_is_locked_out_and_needs_a_token_to_return() {
+    let mut nodes = SecuredTestNodes::new();
+    nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
+    let admin = nodes.init_cluster(0);
+    let token = nodes.create_join_token(0, &admin);
+    let seeds = [nodes[0].peer_address()];
+    let options = SecuredNodeOptions { seeds: &seeds, token: Some(&token), ..Default::default() };
+    let gateway = nodes.add_node_with("front", &options, |node| {
+        node.configure("node.roles = ['gateway']");
+    });
+    let id_file = nodes[gateway].data_dir.join("node-id");
+    let wait_until_listed = |nodes: &SecuredTestNodes| {
+        wait_for("the gateway to be listed", || {
+            let members = nodes.atoll(0, 0, &admin, &["node", "list"]).stdout;
+            let id = std::fs::read_to_string(&id_file).ok()?;
+            members.contains(id.trim()).then_some(id)
+        })
+    };
+    let first_id = wait_until_listed(&nodes);
+    wait_for("the gateway to be ready", || nodes.get(gateway, "/readyz", &admin));
+
+    // Its token is used up, so it needs its certificate for a restart.
+    assert!(nodes[gateway].stop(DEADLINE).unwrap().success());
+    assert!(!nodes.atoll(0, 0, &admin, &["node", "list"]).expect_success().contains("front"));
+    nodes[gateway].start().unwrap();
+    assert_eq!(wait_until_listed(&nodes), first_id);
+
+    nodes[gateway].pause();
+    nodes[0].configure("node.lock_out_gateways_after = '1s'");
+    nodes[0].start().unwrap();
+    wait_for("the gateway to be locked out", || {
+        nodes[0].read_log().contains("all regions refuse its certificate").then_some(())
+    });
+    nodes[gateway].resume();
+    let (status, log) = nodes.wait_for_exit(gateway);
+    assert!(status == Some(1) && log.contains("no longer accepts its certificate"), "{log}");
+
+    nodes[gateway].write_file("join", &nodes.create_join_token(0, &admin));
+    nodes[gateway].start().unwrap();
+    assert_ne!(wait_until_listed(&nodes), first_id);
 }
 
 #[test]

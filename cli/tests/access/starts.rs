@@ -72,3 +72,12 @@ fn unsecured_cluster_requires_certificate_files_for_tls() {
     output.expect_failure(1, &["[tls] names no files", "tls.certificate_file and tls.key_file"]);
     init(&node, "secure = true").expect_success();
 }
+
+#[test]
+fn definitions_can_be_applied_as_soon_as_init_returns() {
+    let node = start_node(&[], "");
+    init(&node, "").expect_success();
+    node.get("/v1/status").unwrap();
+    let view = "{ name: counts, features: [{ name: day, type: int64 }] }";
+    node.apply_definitions(&format!("project: shop\nviews: [{view}]")).unwrap();
+}

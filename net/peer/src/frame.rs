@@ -59,12 +59,17 @@ pub(super) enum FrameKind {
     Pause = 7,
     /// A hello in response to a caller that was removed from the cluster. The connection ends.
     Removed = 8,
+    /// The same for a gateway that has left, and may join again under another id. Since format 7.
+    Retired = 9,
 }
 
 impl FrameKind {
     fn from_number(number: u8) -> Option<Self> {
-        use FrameKind::{Call, Failure, Hello, Message, Pause, Ping, Rejected, Removed, Response};
-        let all = [Hello, Rejected, Message, Call, Response, Failure, Ping, Pause, Removed];
+        use FrameKind::{
+            Call, Failure, Hello, Message, Pause, Ping, Rejected, Removed, Response, Retired,
+        };
+        let all =
+            [Hello, Rejected, Message, Call, Response, Failure, Ping, Pause, Removed, Retired];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
 }

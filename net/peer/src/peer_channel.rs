@@ -10,7 +10,7 @@ use super::{
     keepalive::Keepalive,
     server::SECOND_PROCESS,
 };
-use crate::security::{PeerProof, PeerSecurity};
+use crate::security::{PeerProof, PeerSecurity, Removal};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::{backoff::Backoff, id::NodeId};
@@ -261,7 +261,7 @@ pub(super) fn check_hello_response(
     let security = &local_node.security;
     let refused = |text: String| io::Error::new(io::ErrorKind::PermissionDenied, text);
     let process_runs = security.process_runs();
-    if !matches!(frame.kind, FrameKind::Hello | FrameKind::Removed) {
+    if !matches!(frame.kind, FrameKind::Hello | FrameKind::Removed | FrameKind::Retired) {
         if frame.payload == SECOND_PROCESS {
             process_runs.record_refusal();
         }
@@ -281,8 +281,10 @@ pub(super) fn check_hello_response(
         return Err(refused(format!("node {other} was removed from the cluster")));
     }
     // This comes last: only a member is believed, because this node then deletes its secrets.
-    if frame.kind == FrameKind::Removed {
-        security.removed_nodes().insert(hello.node);
+    if frame.kind != FrameKind::Hello {
+        let removal =
+            if frame.kind == FrameKind::Retired { Removal::Retired } else { Removal::Permanent };
+        security.removed_nodes().insert(hello.node, removal);
         return Err(refused("this node was removed from the cluster".into()));
     }
     if local_node.hears_other_run(other, response.process_run) {
@@ -315,6 +317,7 @@ async fn receive_responses(
             FrameKind::Hello
             | FrameKind::Rejected
             | FrameKind::Removed
+            | FrameKind::Retired
             | FrameKind::Message
             | FrameKind::Call => {
                 return Err(io::Error::new(

@@ -36,7 +36,7 @@ pub use peer_tls::{AcceptedPeerConnection, PeerProof, PeerSecurity};
 pub use previous_certificate::PreviousCertificate;
 pub(crate) use process_runs::ConnectedRun;
 pub use process_runs::{ProcessRunTable, describe_second_process};
-pub use removed_nodes::RemovedNodeSet;
+pub use removed_nodes::{Removal, RemovedNodeSet};
 pub use tls_listener::{ServerTlsError, ServerTlsIdentity, SharedTlsAcceptor, TlsListener};
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use super::{
     },
     keepalive::Keepalive,
 };
-use crate::security::{AcceptedPeerConnection, ConnectedRun, PeerProof, RemovedNodeSet};
+use crate::security::{AcceptedPeerConnection, ConnectedRun, PeerProof, Removal, RemovedNodeSet};
 use anyhow::bail;
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -132,8 +132,12 @@ async fn complete_handshake(
     };
     let removed_nodes = local_node.security.removed_nodes().clone();
     // A caller that claims to be no member may name any node, but not with any certificate.
-    let is_removed = removed_nodes.contains(proof.certified_node().unwrap_or(hello.node));
-    let kind = if is_removed { FrameKind::Removed } else { FrameKind::Hello };
+    let removal = removed_nodes.find(proof.certified_node().unwrap_or(hello.node));
+    let kind = match removal {
+        Some(Removal::Permanent) => FrameKind::Removed,
+        Some(Removal::Retired) => FrameKind::Retired,
+        None => FrameKind::Hello,
+    };
     let is_watched =
         hello.class == TrafficClass::Metadata && matches!(peer, ConnectingPeer::Member);
     let process_runs = local_node.security.process_runs();
@@ -141,7 +145,7 @@ async fn complete_handshake(
     let mut frame = Frame::without_payload(kind);
     frame.payload = local_node.hello(hello.node, hello.class).encode();
     write_frame(&mut writer, &frame).await?;
-    Ok((!is_removed).then_some(PeerSession {
+    Ok(removal.is_none().then_some(PeerSession {
         reader,
         writer,
         node: hello.node,
@@ -162,7 +166,7 @@ impl PeerSession {
         tokio::select! {
             written = write_queued_frames(self.writer, &mut queue, &keepalive, or_ping) => written,
             read = handle_frames(&mut self.reader, &keepalive, self.node, self.peer, run, &responses, &handler) => read,
-            () = self.removed_nodes.wait_for(self.node) => Err(io::Error::other("the node was removed")),
+            _ = self.removed_nodes.wait_for(self.node) => Err(io::Error::other("the node was removed")),
             () = self.distrusted => Err(io::Error::other("the certificate authority was replaced")),
         }
     }
@@ -351,6 +355,7 @@ async fn handle_frames(
             FrameKind::Hello
             | FrameKind::Rejected
             | FrameKind::Removed
+            | FrameKind::Retired
             | FrameKind::Response
             | FrameKind::Failure => {
                 return Err(io::Error::new(

@@ -128,6 +128,7 @@ async fn receive_response(reader: &mut ConnectionReader) -> Result<Bytes, PeerCa
             FrameKind::Hello
             | FrameKind::Rejected
             | FrameKind::Removed
+            | FrameKind::Retired
             | FrameKind::Message
             | FrameKind::Call => {
                 return Err(PeerCallError::ConnectionLost);

@@ -296,6 +296,10 @@ pub struct NodeSection {
     /// period again.
     #[serde(default = "default_trust_tokens_for")]
     pub trust_tokens_for: ConfigDuration,
+    /// How long a gateway that has left a secure cluster can return with its certificate. After that,
+    /// it needs a join token. The setting of the region's Raft leader applies.
+    #[serde(default = "default_lock_out_gateways_after")]
+    pub lock_out_gateways_after: ConfigDuration,
 }
 
 impl NodeSection {
@@ -311,6 +315,7 @@ impl NodeSection {
             when_cut_off: CutOffReadiness::default(),
             stop_within: default_stop_within(),
             trust_tokens_for: default_trust_tokens_for(),
+            lock_out_gateways_after: default_lock_out_gateways_after(),
         }
     }
 
@@ -355,6 +360,11 @@ pub enum CutOffReadiness {
 
 fn default_stop_within() -> ConfigDuration {
     ConfigDuration(Duration::from_secs(30))
+}
+
+/// Long enough for a machine to reboot, or for a network to be repaired.
+fn default_lock_out_gateways_after() -> ConfigDuration {
+    ConfigDuration(Duration::from_hours(1))
 }
 
 /// Long enough for a region to keep serving through a network partition.

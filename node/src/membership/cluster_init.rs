@@ -36,7 +36,7 @@ use std::{
 use tokio::{
     sync::{
         mpsc::{self, error::TrySendError},
-        oneshot,
+        oneshot, watch,
     },
     time::{Instant, sleep, timeout},
 };
@@ -50,6 +50,8 @@ const SILENT_SEED: &str =
     "or pass --ignore-silent-seeds if you are sure that there is no cluster yet";
 /// How long such a seed has to start.
 const SEED_WAIT: Duration = Duration::from_secs(10);
+/// How long the answer to `atoll init` waits for the node's gateway.
+const GATEWAY_WAIT: Duration = Duration::from_secs(20);
 /// The unit of the pause before such a node is called again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -294,6 +296,8 @@ pub struct InitHandler {
     /// Passes requests to the node's start, which receives them until the node belongs to a
     /// cluster.
     pub requests: mpsc::Sender<InitRequest>,
+    /// Closes once the calls of clients reach the node's gateway.
+    pub joining: watch::Receiver<()>,
     /// Whether the node is a pod that initializes or joins its cluster by itself.
     pub is_in_kubernetes: bool,
     pub me: LocalNode,
@@ -324,7 +328,10 @@ impl Handler<InitOptions> for InitHandler {
             Err(TrySendError::Full(_)) => return Err(PeerHandlerError(INITIALIZING.into())),
             Err(TrySendError::Closed(_)) => return Err(self.closed_error()),
         }
-        response.await.map_err(|_| self.closed_error())?
+        let cluster = response.await.map_err(|_| self.closed_error())??;
+        // The caller's next command may need the gateway. The cluster exists even if that is late.
+        let _ = timeout(GATEWAY_WAIT, self.joining.clone().changed()).await;
+        Ok(cluster)
     }
 }
 
@@ -644,7 +651,8 @@ mod tests {
             process_run: ProcessRunId(1),
             security: peer::security::PeerSecurity::default(),
         };
-        let handler = InitHandler { requests, is_in_kubernetes: false, me: me.clone() };
+        let (_, joining) = watch::channel(());
+        let handler = InitHandler { requests, joining, is_in_kubernetes: false, me: me.clone() };
         let options = InitOptions {
             config: ClusterConfig::single(),
             restore: None,

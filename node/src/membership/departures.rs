@@ -5,7 +5,9 @@ use super::gossip::liveness::Liveness;
 use crate::node::Node;
 use anyhow::bail;
 use metadata::group::MetadataGroup;
+use proto::format::ClusterFormat;
 use raft::placement::{Placement, PlacementCommand, PlacementOutcome, RegisteredNode};
+use registry::Registry;
 use runtime::{wait_for_next_period, workers::record_error};
 use shards::shard::CopyExpiry;
 use std::{sync::Arc, time::Duration};
@@ -29,7 +31,10 @@ pub async fn run((node, liveness): (Arc<Node>, Liveness)) {
         for member in placement.nodes.values() {
             let (command, reason) = if member.is_stateless() {
                 let is_due = silence(&node, &liveness, member) >= gateway_expiry(&node, member);
-                (is_due.then(|| deregistration(member)), "the gateway is silent")
+                (
+                    is_due.then(|| deregistration(member, &node.global.group().latest())),
+                    "the gateway is silent",
+                )
             } else {
                 let is_due = find_successors(&placement, member)
                     .any(|successor| liveness.is_alive(successor.node))
@@ -57,8 +62,13 @@ fn gateway_expiry(node: &Node, gateway: &RegisteredNode) -> Duration {
     GATEWAY_EXPIRY.max(CopyExpiry::max_silence(node.store.settings().erase_within) + MIN_SILENCE)
 }
 
-pub fn deregistration(member: &RegisteredNode) -> PlacementCommand {
-    PlacementCommand::Deregister { node: member.node, process_run: member.process_run }
+/// The command that drops a gateway. In a secure cluster, its certificate is refused unless it returns.
+pub fn deregistration(member: &RegisteredNode, registry: &Registry) -> PlacementCommand {
+    let RegisteredNode { node, process_run, .. } = *member;
+    if registry.access.authority.is_some() && registry.format >= ClusterFormat::SAFE_DEFAULTS {
+        return PlacementCommand::Depart { node, process_run };
+    }
+    PlacementCommand::Deregister { node, process_run }
 }
 
 /// Proposes a command, and fails unless it was carried out.

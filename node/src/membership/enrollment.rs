@@ -7,6 +7,7 @@
 
 mod client;
 mod decommissioned_regions;
+mod departed_gateways;
 mod renewal;
 mod retirement;
 mod rotation;

@@ -3,7 +3,7 @@
 //! the region copies the record to the registry, for the other regions.
 
 use metadata::group::MetadataGroup;
-use peer::security::RemovedNodeSet;
+use peer::security::{Removal, RemovedNodeSet};
 use proto::{environment::Clock, id::NodeId};
 use raft::placement::Placement;
 use registry::{Registry, RegistryCommand, RegistryRequest};
@@ -38,9 +38,11 @@ impl RemovalEnforcer {
                 has_no_vote(**node, voters.map(|voters| voters.into_keys().collect()))
             });
             let only_in_region: Vec<NodeId> = only_in_region.copied().collect();
-            let retired = registry.access.retired_gateways.keys();
-            for node in in_registry.iter().chain(&only_in_region).chain(retired) {
-                self.removed_nodes.insert(*node);
+            for node in in_registry.iter().chain(&only_in_region) {
+                self.removed_nodes.insert(*node, Removal::Permanent);
+            }
+            for node in registry.access.retired_gateways.keys() {
+                self.removed_nodes.insert(*node, Removal::Retired);
             }
             if let Some(node) = only_in_region.first()
                 && self.regional.status().is_leader

@@ -156,6 +156,10 @@ fn start_certificates(
             issuer.clone(),
             CertificateIssuer::remove_decommissioned_nodes,
         );
+        let state = (issuer.clone(), settings.node.lock_out_gateways_after.0);
+        workers.spawn("departed-gateways", state, |(issuer, limit)| {
+            issuer.lock_out_departed_gateways(limit)
+        });
         workers.spawn_consumer(
             "certificate-renewal",
             issuer.run_renewal(Arc::downgrade(storage), settings.clone()),

@@ -3,14 +3,15 @@
 use crate::{
     kubernetes::stateful_set::StatefulSet,
     membership::{departures, enrollment::GatewayRetirement, safe_stop::SafeStop},
-    start_error::NodeRemovedError,
+    start::give_up_secrets,
+    start_error::{GatewayRetiredError, NodeRemovedError},
     storage::NodeStorage,
 };
 use futures::future::join;
 use gateway::Readiness;
 use history::RegionHistory;
 use metadata::MetadataGroups;
-use peer::security::RemovedNodeSet;
+use peer::security::{Removal, RemovedNodeSet};
 use raft::placement::RegisteredNode;
 use runtime::workers::{STOP_TIMEOUT, Workers};
 use shards::shard::LogThreadEvent;
@@ -84,7 +85,11 @@ impl RunningNode {
         let node = self.member.node;
         tokio::select! {
             biased;
-            () = removed_nodes.wait_for(node) => NodeFailure::Removed(NodeRemovedError(node)),
+            removal = removed_nodes.wait_for(node) => match removal {
+                Removal::Permanent => NodeFailure::Removed(NodeRemovedError(node)),
+                // As a fault, it makes a supervisor start the gateway again.
+                Removal::Retired => NodeFailure::Fault(GatewayRetiredError(node).to_string()),
+            },
             reason = self.wait_for_fault() => NodeFailure::Fault(reason),
         }
     }
@@ -195,17 +200,15 @@ impl RunningNode {
         self.workers.stop_servers().await;
         warn_of_lost_lookups(self.history.archive_last_lookups(LOOKUPS_TIMEOUT).await);
         self.workers.stop().await;
-        let mut is_retiring = false;
         if self.member.is_stateless() && *self.is_stopping.borrow() {
             // If this fails, the region's leader drops the gateway after a while.
-            let command = departures::deregistration(&self.member);
+            let command = departures::deregistration(&self.member, &self.groups.global.latest());
             if let Err(error) = departures::propose(&self.groups.regional, &command).await {
                 tracing::info!(%error, "this gateway could not leave its region");
-            } else if let Some(retirement) = &self.retirement {
-                is_retiring = true;
-                if let Err(error) = retirement.run(&self.groups.global, &*self.storage).await {
-                    tracing::warn!(id = %self.member.node, %error, "the certificate of this gateway may still be valid");
-                }
+            } else if let Some(retirement) = &self.retirement
+                && let Err(error) = retirement.run(&self.groups.global, &*self.storage).await
+            {
+                tracing::warn!(id = %self.member.node, %error, "the certificate of this gateway may still be valid");
             }
         }
         let (reply, stopped) = oneshot::channel();
@@ -219,10 +222,9 @@ impl RunningNode {
         let _ = timeout(STOP_TIMEOUT, shards_end.wait_for(Option::is_some)).await;
         self.groups.regional.stop().await;
         self.groups.global.stop().await;
-        // No task can write a secret any more. A gateway that retires may hear that its old id is refused.
-        if self.removed_nodes.contains(self.member.node)
-            && !is_retiring
-            && let Err(error) = self.storage.record_removal()
+        // No task can write a secret any more.
+        if let Some(removal) = self.removed_nodes.find(self.member.node)
+            && let Err(error) = give_up_secrets(&*self.storage, removal)
         {
             tracing::error!(%error, "this node was removed but could not delete its secrets; delete its data directory");
         }

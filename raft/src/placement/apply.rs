@@ -32,6 +32,8 @@ impl Placement {
             | PlacementCommand::Drain { .. }
             | PlacementCommand::Remove { .. }
             | PlacementCommand::Deregister { .. }
+            | PlacementCommand::Depart { .. }
+            | PlacementCommand::ForgetDeparture { .. }
             | PlacementCommand::ChangeMany { .. }
             | PlacementCommand::SaveCheckpoints { .. }
             | PlacementCommand::Archive(_)
@@ -129,6 +131,15 @@ impl Placement {
                 }
                 self.remove_node(node)
             }
+            PlacementCommand::Depart { node, process_run } => {
+                self.execute(PlacementCommand::Deregister { node, process_run })?;
+                self.departed_gateways.insert(node, self.revision);
+                Ok(())
+            }
+            PlacementCommand::ForgetDeparture { node } => {
+                self.departed_gateways.remove(&node);
+                Ok(())
+            }
             PlacementCommand::Change { shard, expected, change } => {
                 self.change_shard(shard, expected, change, Position(0))
             }
@@ -187,6 +198,7 @@ impl Placement {
             // appears again, it must not count as a replica.
             self.retired_stores.extend(present.store.filter(|store| member.store != Some(*store)));
         }
+        self.departed_gateways.remove(&member.node);
         self.nodes.insert(member.node, Arc::new(member));
         Ok(())
     }

@@ -71,6 +71,11 @@ pub enum PlacementCommand {
     /// Drops this process run of a node that stores no rows and may not vote. The node may register
     /// again. Since version 6.
     Deregister { node: NodeId, process_run: ProcessRunId },
+    /// Like [`Self::Deregister`], and lists the node as departed until it registers again. Since
+    /// version 8.
+    Depart { node: NodeId, process_run: ProcessRunId },
+    /// Stops listing a departed gateway, because all regions refuse its certificate. Since version 8.
+    ForgetDeparture { node: NodeId },
 }
 
 impl PlacementCommand {
@@ -270,6 +275,7 @@ impl state_machine::VersionedCommand for PlacementCommand {
             {
                 ClusterFormat::SAFE_DEFAULTS
             }
+            Self::Depart { .. } | Self::ForgetDeparture { .. } => ClusterFormat::SAFE_DEFAULTS,
             _ => ClusterFormat::EVENT_STREAMS,
         }
     }

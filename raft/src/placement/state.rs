@@ -33,6 +33,9 @@ pub struct Placement {
     pub shards: BTreeMap<ShardId, Arc<ShardConfig>>,
     /// The nodes that operators removed. They can never register again.
     pub removed_nodes: BTreeSet<NodeId>,
+    /// The gateways that have left and whose certificates still work, each with the revision after
+    /// which it left.
+    pub departed_gateways: BTreeMap<NodeId, Revision>,
     /// The sources that the region reads, or has read.
     pub sources: BTreeMap<SourceId, Arc<SourceState>>,
     /// How far the region's writes are archived.

@@ -13,7 +13,10 @@ use proto::{
     },
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 const HEAD: &str = "head";
 const ARCHIVE: &str = "archive";
@@ -27,6 +30,8 @@ struct PlacementHeader {
     retired: BTreeSet<StoreId>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed_nodes: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    departed_gateways: BTreeMap<NodeId, Revision>,
 }
 
 impl StateMachine for Placement {
@@ -49,6 +54,7 @@ impl StateMachine for Placement {
                 policy: next.policy,
                 retired: next.retired_stores.clone(),
                 removed_nodes: next.removed_nodes.clone(),
+                departed_gateways: next.departed_gateways.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
         }
@@ -90,6 +96,7 @@ impl StateMachine for Placement {
             policy: head.policy,
             retired_stores: head.retired,
             removed_nodes: head.removed_nodes,
+            departed_gateways: head.departed_gateways,
             archive: entries
                 .get(ARCHIVE)
                 .map_or(Ok(Arc::default()), |json| decode_entry(ARCHIVE, json))?,

@@ -243,7 +243,7 @@ fn close_when_refused(
     let removed_nodes = removed_nodes.clone();
     tokio::spawn(async move {
         tokio::select! {
-            () = removed_nodes.wait_for(node) => connection.close(REFUSED, REMOVED.as_bytes()),
+            _ = removed_nodes.wait_for(node) => connection.close(REFUSED, REMOVED.as_bytes()),
             () = distrusted => connection.close(REFUSED, b"the certificate authority was replaced"),
             _ = connection.closed() => {}
         }

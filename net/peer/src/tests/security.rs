@@ -4,7 +4,8 @@ use super::{AUTHENTICATED_JOIN, JOIN, TIMEOUT, local_node, mesh, start_server};
 use crate::{
     LocalNode, PeerCallError, SingleCallError, TrafficClass,
     security::{
-        CertificateAuthority, CertificateRequest, NodeIdentity, PeerSecurity, generate_key_pair,
+        CertificateAuthority, CertificateRequest, NodeIdentity, PeerSecurity, Removal,
+        generate_key_pair,
     },
     single_call::call_address_with_frame,
 };
@@ -236,7 +237,7 @@ async fn removed_node_is_refused_with_its_certificate_and_learns_it() {
     let authority = CertificateAuthority::generate().unwrap();
     let identity = |node| issue_identity(&authority, CLUSTER, node, now());
     let callee = node_with_identity(CLUSTER, 2, &identity(2));
-    callee.security.removed_nodes().insert(NodeId(1));
+    callee.security.removed_nodes().insert(NodeId(1), Removal::Permanent);
     // The second caller claims to be another node, which wants to join.
     for (cluster, node) in [(CLUSTER, 1), (0, 7)] {
         let caller = node_with_identity(cluster, node, &identity(1));
@@ -252,8 +253,8 @@ async fn removed_node_is_not_called_and_cannot_remove_its_caller() {
     let [caller, callee] = [1, 2].map(|node| {
         node_with_identity(CLUSTER, node, &issue_identity(&authority, CLUSTER, node, now()))
     });
-    caller.security.removed_nodes().insert(NodeId(2));
-    callee.security.removed_nodes().insert(NodeId(1));
+    caller.security.removed_nodes().insert(NodeId(2), Removal::Permanent);
+    callee.security.removed_nodes().insert(NodeId(1), Removal::Permanent);
     let reason = refusal(caller.clone(), callee, 1).await;
     assert_eq!(reason, "node 0000000000000002 was removed from the cluster");
     assert!(!caller.security.removed_nodes().contains(NodeId(1)));
@@ -268,7 +269,7 @@ async fn removal_closes_an_open_connection_also_without_tls() {
     let mesh = mesh(caller.clone(), &address, events);
     let call = || mesh.call_frame(NodeId(2), TrafficClass::Request, 1, Bytes::new(), TIMEOUT);
     call().await.unwrap();
-    callee.security.removed_nodes().insert(NodeId(1));
+    callee.security.removed_nodes().insert(NodeId(1), Removal::Permanent);
     let removal = caller.security.removed_nodes().wait_for(NodeId(1));
     tokio::time::timeout(TIMEOUT, removal).await.unwrap();
     call().await.unwrap_err();
@@ -294,7 +295,7 @@ async fn links_with_a_removed_node_are_closed_and_refused_in_both_directions() {
     stream.write_u8(7).await.unwrap();
     let (mut accepted, _) = member.accept().await.unwrap();
     assert_eq!(accepted.read_u8().await.unwrap(), 7);
-    security.removed_nodes().insert(NodeId(2));
+    security.removed_nodes().insert(NodeId(2), Removal::Permanent);
     let closed = tokio::time::timeout(TIMEOUT, stream.read_u8()).await;
     let error = format!("{:?}", closed.unwrap().unwrap_err());
     assert!(error.contains("was removed"), "{error}");

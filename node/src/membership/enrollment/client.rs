@@ -114,6 +114,9 @@ pub async fn run_reenrollment(
                 ..me.clone()
             };
             let identity = enroll(&settings, &components, &stranger, &token, &*storage).await?;
+            if let Some(removal) = stranger.security.removed_nodes().find(me.node) {
+                me.security.removed_nodes().insert(me.node, removal);
+            }
             let identity = identity.map_err(anyhow::Error::msg)?;
             anyhow::Ok(me.security.use_identity(&identity, &components.clock)?)
         };

@@ -6,6 +6,7 @@ use crate::placement::{
     command::PlacementError, state::OPERATOR_CHANGES,
 };
 use proto::{
+    format::ClusterFormat,
     id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, ShardId, StoreId},
     request::RequestId,
     state_machine::{IdempotencyKey, StateMachine, VersionedCommand},
@@ -440,4 +441,26 @@ fn shard_of_an_abandoned_primary_continues_in_a_new_incarnation() {
     assert_eq!(config.in_sync, [replica(2, 102)].into());
     assert_eq!(config.primary, replica(2, 102));
     assert!(!placement.is_current(replica(1, 101)));
+}
+
+#[test]
+fn departed_gateway_is_listed_until_it_returns_or_is_forgotten() {
+    let mut placement = placement_with_shard(2, 1);
+    let node = NodeId(9);
+    let mut gateway = registered_node(9, 0, 209, "z1");
+    (gateway.store, gateway.can_vote) = (None, false);
+    let departure = PlacementCommand::Depart { node, process_run: gateway.process_run };
+    assert_eq!(departure.required_format(), ClusterFormat::SAFE_DEFAULTS);
+    let mut revisions = Vec::new();
+    for _ in 0..2 {
+        apply_successfully(&mut placement, PlacementCommand::Register(gateway.clone()));
+        assert!(placement.departed_gateways.is_empty());
+        apply_successfully(&mut placement, departure.clone());
+        assert!(!placement.nodes.contains_key(&node));
+        revisions.push(placement.departed_gateways[&node]);
+    }
+    assert_ne!(revisions[0], revisions[1], "the second absence is counted anew");
+    assert_eq!(Placement::from_entries(&placement.entries()).unwrap(), placement);
+    apply_successfully(&mut placement, PlacementCommand::ForgetDeparture { node });
+    assert!(placement.departed_gateways.is_empty());
 }
