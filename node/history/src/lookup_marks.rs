@@ -2,20 +2,26 @@
 //!
 //! While a service logs, each gateway keeps a *mark* in the store, which says through which time its
 //! lookups are archived. It removes the mark when it stops. A mark that outlives its process becomes
-//! a gap.
+//! a gap. Nobody is left to notice that in a lost region or a restore's old cluster, so the other
+//! regions, or the restored cluster, record the gap.
 
 use crate::{
-    History,
+    History, RegionRecord,
     batch::{BatchWriter, PendingRows},
     gap::{Gap, LOGGED_LOOKUPS},
 };
 use bytes::Bytes;
 use net::object_location::ObjectLocation;
-use proto::id::{NodeId, ProcessRunId};
+use proto::id::{NodeId, ProcessRunId, RegionId};
+use registry::{earlier_history::HistoryFolder, region::Region};
 use std::time::Duration;
+use tokio::time::timeout;
 
 const FOLDER: &str = "logging";
 const CRASHED: &str = "a node crashed or did not answer, and may have lost its logged lookups";
+const LOST: &str = "a region was lost or decommissioned, and may have lost its logged lookups";
+/// The store of a lost region may be lost too, and its client would retry for minutes.
+const LOST_STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A mark is renewed with each batch. It expires after three intervals, but no sooner than this.
 const MIN_LIFETIME: Duration = Duration::from_mins(5);
 
@@ -97,7 +103,8 @@ pub(crate) async fn close(history: &History) -> anyhow::Result<()> {
 /// Replaces the marks of processes that have ended, and those of the `silent` nodes, by a gap.
 pub(crate) async fn record_crashes(history: &History, silent: &[NodeId]) -> anyhow::Result<()> {
     let _turn = history.lookup_mark.lock().await;
-    let mut marks = list(history).await?;
+    record_lost_regions(history).await?;
+    let mut marks = list(&locate_folder(history)?).await?;
     let placement = history.regional.latest();
     let lifetime = MIN_LIFETIME.max(3 * history.config.batch_interval());
     marks.retain(|mark| {
@@ -112,13 +119,86 @@ pub(crate) async fn record_crashes(history: &History, silent: &[NodeId]) -> anyh
     };
     let end_millis = history.now_millis().max(start_millis);
     let gap = Gap::until(LOGGED_LOOKUPS, history.region, end_millis, CRASHED);
-    let gaps = vec![Gap { start_millis: Some(start_millis), ..gap }];
-    let mut batch = BatchWriter::begin(history);
-    batch.write(PendingRows { gaps, ..PendingRows::default() }).await?;
-    batch.propose(Vec::new()).await??;
+    record_gap(history, Gap { start_millis: Some(start_millis), ..gap }).await?;
     for mark in marks {
         mark.locate(history)?.delete().await?;
     }
+    Ok(())
+}
+
+/// Records a gap once when a region is declared lost, and again when it is decommissioned, because
+/// it may have served lookups in between.
+async fn record_lost_regions(history: &History) -> anyhow::Result<()> {
+    let catalog = history.shards.catalog();
+    let registry = catalog.registry();
+    if !registry.has_safe_defaults() {
+        return Ok(());
+    }
+    for region in registry.regions.values() {
+        let Some(folder) = HistoryFolder::of_region(region, history.cluster) else { continue };
+        // A region without a group has never run.
+        if !region.state.is_lost_or_removed() || region.group.is_none() {
+            continue;
+        }
+        let name = format!("region-{}-lost-at-{}", region.id, region.state_revision);
+        let note = locate_folder(history)?.join(&name);
+        if note.get().await?.is_some() {
+            continue;
+        }
+        let later = registry.history.iter().filter(|entry| entry.revision >= region.state_revision);
+        let end_millis = later.map(|entry| entry.at_millis).fold(history.now_millis(), u64::min);
+        let start = match timeout(LOST_STORE_TIMEOUT, find_start_of_loss(region, &folder)).await {
+            Ok(Ok(start)) => start,
+            Ok(Err(_)) | Err(_) => Some(0),
+        };
+        if let Some(start_millis) = start.filter(|millis| *millis <= end_millis) {
+            let gap = Gap::until(LOGGED_LOOKUPS, history.region, end_millis, LOST);
+            record_gap(history, Gap { start_millis: Some(start_millis), ..gap }).await?;
+        }
+        note.put(Bytes::new()).await?;
+    }
+    Ok(())
+}
+
+/// Returns `None` if the region was evacuated, and its gateways have stopped properly.
+async fn find_start_of_loss(
+    region: &Region,
+    folder: &HistoryFolder,
+) -> anyhow::Result<Option<u64>> {
+    let root = crate::open_folder(folder)?;
+    let Some(record) = RegionRecord::read(&root, region.id).await? else { return Ok(Some(0)) };
+    let oldest_mark = find_oldest_mark(&root, region.id).await?;
+    if region.fully_archived_at.is_some() && oldest_mark.is_none() {
+        return Ok(None);
+    }
+    let RegionRecord { complete_through_millis, interval_millis, .. } = record;
+    Ok(Some(find_first_unpublished(oldest_mark, complete_through_millis, interval_millis)))
+}
+
+/// Returns the time from which the tables of a region that has stopped may lack logged lookups. A mark
+/// also covers the batches that were accepted but never published. Those began at most an interval
+/// before the last publication, and another interval allows for their upload.
+pub(crate) fn find_first_unpublished(
+    oldest_mark: Option<u64>,
+    complete_through_millis: u64,
+    interval_millis: u64,
+) -> u64 {
+    complete_through_millis.saturating_sub(2 * interval_millis).min(oldest_mark.unwrap_or(u64::MAX))
+}
+
+/// The earliest time through which one of a region's gateways has archived its lookups.
+pub(crate) async fn find_oldest_mark(
+    root: &ObjectLocation,
+    region: RegionId,
+) -> anyhow::Result<Option<u64>> {
+    let marks = list(&root.join(&format!("{FOLDER}/{region}"))).await?;
+    Ok(marks.iter().map(|mark| mark.archived_through_millis).min())
+}
+
+async fn record_gap(history: &History, gap: Gap) -> anyhow::Result<()> {
+    let mut batch = BatchWriter::begin(history);
+    batch.write(PendingRows { gaps: vec![gap], ..PendingRows::default() }).await?;
+    batch.propose(Vec::new()).await??;
     Ok(())
 }
 
@@ -137,7 +217,7 @@ fn needs_mark(history: &History) -> bool {
 }
 
 async fn remove_own(history: &History, except: Option<Mark>) -> anyhow::Result<()> {
-    for mark in list(history).await? {
+    for mark in list(&locate_folder(history)?).await? {
         if mark.process_run == history.process_run && Some(mark) != except {
             mark.locate(history)?.delete().await?;
         }
@@ -145,8 +225,8 @@ async fn remove_own(history: &History, except: Option<Mark>) -> anyhow::Result<(
     Ok(())
 }
 
-async fn list(history: &History) -> anyhow::Result<Vec<Mark>> {
-    let names = locate_folder(history)?.list().await?;
+async fn list(folder: &ObjectLocation) -> anyhow::Result<Vec<Mark>> {
+    let names = folder.list().await?;
     Ok(names.iter().filter_map(|name| Mark::parse(name)).collect())
 }
 

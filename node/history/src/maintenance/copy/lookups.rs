@@ -10,6 +10,7 @@ use crate::{
     data_file::{DataFileWriter, read_batches, read_column, times},
     delta::AddFile,
     gap::{Gap, LOGGED_LOOKUPS, RESTORE},
+    lookup_marks,
     maintenance::{
         RowFilter, TableMaintenance,
         files::FileOwner,
@@ -28,7 +29,11 @@ use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
 use net::object_location::ObjectLocation;
 use proto::id::RegionId;
-use registry::{Catalog, catalog::CatalogView, earlier_history::EarlierHistory};
+use registry::{
+    Catalog,
+    catalog::CatalogView,
+    earlier_history::{EarlierHistory, EarlierRegion},
+};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::time::Instant;
 
@@ -61,6 +66,10 @@ pub(super) async fn copy_all(
             let views = related::list_newest_views(&root, catalog).await?;
             old_regions.push((*id, root, views));
         }
+    }
+    for (id, region) in &earlier.regions {
+        let root = old_regions.iter().find(|(other, ..)| other == id).map(|(_, root, _)| root);
+        copy_gaps(history, *id, region, root, restored_at_millis).await?;
     }
     let mut logs = Vec::new();
     for (id, root, views) in &old_regions {
@@ -179,7 +188,10 @@ impl<'a> OldLog<'a> {
         {
             copies = self.copy_files(&copy, &source, target, erased_ids, through_millis).await?;
         }
-        self.copy_gaps(through_millis).await?;
+        if through_millis < copy.restored_at_millis {
+            let gap = new_gap(copy.region, through_millis, copy.restored_at_millis);
+            publish_new_gaps(copy.history, vec![gap]).await?;
+        }
         copy.commit(target, began, &copies).await
     }
 
@@ -228,24 +240,50 @@ impl<'a> OldLog<'a> {
         }
         Ok(copies)
     }
+}
 
-    /// Publishes the periods in which the old region dropped lookups, and the one that is not copied.
-    /// All views share these gaps, so the table may have them already.
-    async fn copy_gaps(&self, through_millis: u64) -> anyhow::Result<()> {
-        let TableCopy { history, restored_at_millis, id, region, .. } = self.copy;
-        let mut gaps = read_gaps(std::slice::from_ref(self.root), LOGGED_LOOKUPS).await?;
+/// Publishes the periods in which an old region dropped lookups, and the one whose lookups it may not
+/// have archived. A region without any archived lookups can have both.
+async fn copy_gaps(
+    history: &History,
+    id: RegionId,
+    region: &EarlierRegion,
+    root: Option<&ObjectLocation>,
+    restored_at_millis: u64,
+) -> anyhow::Result<()> {
+    let mut oldest_mark = None;
+    let mut gaps = Vec::new();
+    if let Some(root) = root {
+        // An old cluster that still runs records a gap before it removes a mark.
+        oldest_mark = lookup_marks::find_oldest_mark(root, id).await?;
+        gaps = read_gaps(std::slice::from_ref(root), LOGGED_LOOKUPS).await?;
         gaps.retain(|gap| gap.origin == id && gap.start_millis <= Some(restored_at_millis));
-        if through_millis < restored_at_millis {
-            let gap = Gap::until(LOGGED_LOOKUPS, id, restored_at_millis, RESTORE);
-            gaps.push(Gap { start_millis: Some(through_millis), ..gap });
-        }
-        for gap in &mut gaps {
-            gap.origin = region.successor;
-        }
-        let known = read_gaps(std::slice::from_ref(history.root()?), LOGGED_LOOKUPS).await?;
-        gaps.retain(|gap| !known.contains(gap));
-        if gaps.is_empty() { Ok(()) } else { publish_gaps(history, gaps).await }
     }
+    for gap in &mut gaps {
+        gap.origin = region.successor;
+    }
+    if !region.was_removed && (oldest_mark.is_some() || lookup_marks::has_logging_service(history))
+    {
+        let start_millis = lookup_marks::find_first_unpublished(
+            oldest_mark,
+            region.complete_through_millis.unwrap_or(0),
+            history.config.batch_interval().as_millis() as u64,
+        );
+        gaps.push(new_gap(region, start_millis, restored_at_millis));
+    }
+    publish_new_gaps(history, gaps).await
+}
+
+fn new_gap(region: &EarlierRegion, start_millis: u64, restored_at_millis: u64) -> Gap {
+    let gap = Gap::until(LOGGED_LOOKUPS, region.successor, restored_at_millis, RESTORE);
+    Gap { start_millis: Some(start_millis), ..gap }
+}
+
+/// All views share the gaps of logged lookups, and a copy can pause, so the table may have them already.
+async fn publish_new_gaps(history: &History, mut gaps: Vec<Gap>) -> anyhow::Result<()> {
+    let known = read_gaps(std::slice::from_ref(history.root()?), LOGGED_LOOKUPS).await?;
+    gaps.retain(|gap| !known.contains(gap));
+    if gaps.is_empty() { Ok(()) } else { publish_gaps(history, gaps).await }
 }
 
 /// Maintenance may be done with an erasure before the copy ends, and then does not return to it.
