@@ -332,6 +332,7 @@ impl Registry {
                 operation: None,
                 store_epoch: 0,
                 store_move: None,
+                emptied_stores: std::collections::BTreeMap::new(),
                 fully_archived_at: None,
             }),
         );

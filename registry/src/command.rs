@@ -376,7 +376,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
             {
                 ClusterFormat::SAFE_DEFAULTS
             }
-            RegistryRequest::ChangeStore { change, .. } if change.has_scope() => {
+            RegistryRequest::ChangeStore { change, .. } if change.needs_safe_defaults() => {
                 ClusterFormat::SAFE_DEFAULTS
             }
             RegistryRequest::AddRegion { settings }

@@ -11,6 +11,7 @@ use proto::{
     shard::Sharding,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The settings of a cluster that never change after its creation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +60,10 @@ pub struct Region {
     pub store_epoch: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_move: Option<StoreMove>,
+    /// When a move last emptied a store, by the scheme of its URL, in milliseconds since 1970. That
+    /// store may still be able to restore the files. Since format 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub emptied_stores: BTreeMap<String, u64>,
     /// Set while the region's history contains every write that it has ever accepted: the revision
     /// in which its evacuation recorded that.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import shutil
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -29,7 +31,7 @@ from test_erasure import (
     wait_until_removed,
     write_all,
 )
-from test_regions import Region, run_regions
+from test_regions import Region, run_regions, succeeds
 from test_restored_history import BOTH, Lookups
 
 import atoll
@@ -192,19 +194,134 @@ def test_lost_store_is_only_replaced_on_request_and_leaves_a_gap(tmp_path: Path)
         assert train(client, ["profile"], KEPT, now()) == [f"secret of {KEPT}"]
 
 
-def test_other_regions_follow_a_move_and_shared_tables_stay(tmp_path: Path) -> None:
-    with start_regions(tmp_path, eu="own", us="shared", ap="shared") as [eu, us, _]:
+def test_other_regions_follow_a_move(tmp_path: Path) -> None:
+    with start_regions(tmp_path, eu="own", us="other") as [eu, us]:
         define(eu.client, VIEWS)
         write_all(eu.client, BOTH)
         succeed(eu, "history", "flush")
-        assert "cannot move shared tables" in read_refusal(us, tmp_path / "new")
-        assert "choose another bucket" in read_refusal(eu, tmp_path / "shared")
+        assert "choose another bucket" in read_refusal(eu, tmp_path / "other")
         command = "region", "set-object-store", "eu", (tmp_path / "new").as_uri()
         assert "use a gateway of region eu" in run_atoll(us, *command).stderr
 
         succeed(eu, *command)
         wait_until_emptied(eu, tmp_path / "own")
         assert train(us.client, list(BOTH), KEPT, now()) == [f"secret of {KEPT}", [f"secret of {KEPT}"]]
+
+
+def wait_in_each(regions: list[Region], what: str, is_reached: Callable[[Region], object]) -> None:
+    wait_for(what, lambda: all(map(is_reached, regions)))
+
+
+def is_moving(region: Region) -> bool:
+    status = succeed(region, "status")
+    return "is being copied to" in status or "not deleted yet" in status
+
+
+def read_training_set(region: Region, times: list[datetime]) -> list[list[object]]:
+    return [train(region.client, list(BOTH), KEPT, time) for time in times]
+
+
+def write_in_each(regions: list[Region], text: str) -> datetime:
+    """Returns a time at which a training set assumes that the writes have reached all regions."""
+    for region in regions:
+        write_all(region.client, BOTH, time=now(), text=f"{text} in {region.name}")
+    expected = [f"{text} in {regions[-1].name} of {KEPT}"]
+    wait_in_each(regions, "the writes", lambda region: look_up(region.client, ["profile"], KEPT) == expected)
+    arrived = now() + timedelta(seconds=1)
+    wait_for("the assumed lag", lambda: now() > arrived)
+    return arrived
+
+
+def define_in_all(regions: list[Region]) -> None:
+    define(regions[0].client, VIEWS)
+    wait_in_each(
+        regions, "the views", lambda region: succeeds(lambda: look_up(region.client, list(BOTH), KEPT))
+    )
+
+
+def test_regions_move_their_shared_tables_together(tmp_path: Path) -> None:
+    is_done = threading.Event()
+
+    def keep_writing(region: Region) -> list[str]:
+        texts: list[str] = []
+        while not is_done.wait(0.05):
+            texts.append(f"{region.name} {len(texts):06}")
+            event = {"user_id": "busy", "text": texts[-1], "event_time": now()}
+            region.client.write("clicks", [event], timeout=60)
+        return texts
+
+    settings = 'compact_every = "5s"\n[store]\nerase_within = "60s"\n'
+    with run_regions(tmp_path, settings, {"eu": "old", "us": "old"}) as regions, ThreadPoolExecutor() as pool:
+        eu, us = regions
+        define_in_all(regions)
+        times = [write_in_each(regions, "first"), write_in_each(regions, "second")]
+        before = [read_training_set(region, times) for region in regions]
+        assert [row[0] for row in before[0]] == [f"first in us of {KEPT}", f"second in us of {KEPT}"]
+        writes = [pool.submit(keep_writing, region) for region in regions]
+        try:
+            assert "set-object-store` for eu" in set_store(us, tmp_path / "new")
+            assert "set-object-store` for eu" in succeed(us, "status")
+            wait_for("the refusal", lambda: "another move" in read_refusal(eu, tmp_path / "third"))
+            assert "copies its history" in set_store(eu, tmp_path / "new")
+            times.append(write_in_each(regions, "third"))
+        finally:
+            is_done.set()
+        written = sorted(text for texts in writes for text in texts.result())
+        assert eu.client.erase("user", {"user_id": ERASED}).archived
+        wait_in_each(regions, "the end of the move", lambda region: not is_moving(region))
+        wait_until_emptied(eu, tmp_path / "old")
+
+        for region, expected in zip(regions, before):
+            *after, last = read_training_set(region, times)
+            assert after == expected and last[0] == f"third in us of {KEPT}"
+        archived = pa.table(eu.client.history("clicks").scan(predicate="user_id = 'busy' AND NOT _is_copy"))
+        assert sorted(map(str, archived["text"])) == written
+        wait_for("the erasure", lambda: not find_in_files(tmp_path / "new", ERASED))
+        assert not any(path.is_file() for path in tmp_path.glob("new/history/*/moving/*"))
+
+
+def test_shared_move_survives_restarts_and_any_region_can_cancel_it(tmp_path: Path) -> None:
+    def begin_move_that_fails(folder: Path) -> Path:
+        # No listing shows this link. It makes the copy fail when all regions have closed the old store.
+        [root] = (tmp_path / "old" / "history").iterdir()
+        obstacle = folder / "history" / root.name / "regions"
+        obstacle.parent.mkdir(parents=True)
+        obstacle.symlink_to(tmp_path / "nowhere")
+        for region in regions:
+            run_atoll(region, "region", "set-object-store", region.name, folder.as_uri(), "--timeout", "0s")
+        wait_for("the closed store", lambda: any(obstacle.parent.glob("moving/close-*")))
+        wait_for("the failure", lambda: "history-move of node eu-0 keeps failing" in succeed(eu, "status"))
+        return obstacle
+
+    with start_regions(tmp_path, eu="old", us="old") as regions:
+        eu, us = regions
+        define_in_all(regions)
+        times = [write_in_each(regions, "first")]
+        succeed(eu, "history", "flush")
+        begin_move_that_fails(tmp_path / "cancelled")
+        times.append(write_in_each(regions, "second"))
+        assert "cancels the move" in set_store(us, tmp_path / "old")
+        wait_in_each(regions, "the end of the move", lambda region: not is_moving(region))
+        wait_until_emptied(eu, tmp_path / "cancelled")
+        before = read_training_set(eu, times)
+
+        obstacle = begin_move_that_fails(tmp_path / "new")
+        times.append(write_in_each(regions, "third"))
+        for region in regions:
+            region.kill()
+        obstacle.unlink()
+        for region in regions:
+            region.start()
+        for region in regions:
+            wait_until_ready(region.process, region.port)
+        switched = f"the history is in {(tmp_path / 'new').as_uri()}"
+        wait_in_each(regions, "the switch", lambda region: switched in succeed(region, "status"))
+        after = read_training_set(eu, times)
+        assert after[:2] == before
+        assert [row[0] for row in after] == [
+            f"{text} in us of {KEPT}" for text in ("first", "second", "third")
+        ]
+        assert set(after[2][1]) >= {f"third in {name} of {KEPT}" for name in ("eu", "us")}
 
 
 def test_old_files_stay_if_the_new_store_loses_a_table(tmp_path: Path) -> None:

@@ -174,8 +174,8 @@ pub struct History {
     /// Whether the folder is in the data directory, where it competes with the rows for space.
     pub shares_disk: bool,
     pub config: HistoryConfig,
-    /// How long the store can restore a deleted file.
-    pub soft_delete: Duration,
+    /// The setting `history.soft_delete`.
+    pub configured_soft_delete: Option<Duration>,
     pub regional: MetadataGroup<Placement>,
     pub catalogs: watch::Receiver<Arc<Catalog>>,
     pub shards: LocalShardReader,

@@ -65,6 +65,8 @@ const BYTES_PER_ERASURE: usize = 128;
 /// The transaction in a table of events whose version is the millisecond of the last deletion that has removed some. The
 /// totals in an older backup still contain them.
 const EVENTS_DELETED_AT: &str = "atoll/events-deleted-at";
+/// The transaction whose version is the millisecond at which maintenance found the table's view dropped.
+const VIEW_DROPPED_AT: &str = "atoll/view-dropped-at";
 
 pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let period = history.config.grace_period() / 4;
@@ -383,6 +385,17 @@ impl TableMaintenance {
         };
         record_gap(expiry.gap_end_millis).await?;
         self.drop_files(&expiry.files).await
+    }
+
+    /// Returns when maintenance first found the table's view dropped, which may be now.
+    async fn record_drop(&mut self) -> anyhow::Result<u64> {
+        if let Some(millis) = self.table.snapshot.transactions.get(VIEW_DROPPED_AT) {
+            return Ok(*millis);
+        }
+        let version = self.now_millis();
+        let dropped = Transaction { app_id: VIEW_DROPPED_AT.into(), version };
+        self.record(vec![Action::Txn(dropped)]).await?;
+        Ok(version)
     }
 
     /// Drops the files that were archived before a time.

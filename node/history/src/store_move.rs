@@ -5,8 +5,12 @@
 //! 3. The leader copies everything else, and the registry switches to the new store.
 //! 4. The old folder gets the address of the new one, and is emptied after the grace period for readers.
 //!
+//! Regions that share their tables move them together, as [`shared`] describes.
+//!
 //! Each step can be repeated by the next leader. A former leader that wakes up does no harm, because a copy never replaces
 //! or deletes a commit, and a folder that was left is never used again.
+
+mod shared;
 
 use crate::{
     History,
@@ -124,18 +128,14 @@ async fn advance(history: &History, store_move: &StoreMove) -> anyhow::Result<Op
                 target: history.open_root_in(Some(target))?,
                 max_bytes: history.config.batch_bytes,
             };
-            ensure!(
-                crate::exists(&copy.source).await?,
-                "this node finds no history in {}",
-                copy.source.url()
-            );
-            // This names the target in the region's record, so that a restore can tell of an unfinished copy.
-            history.flush(u64::MAX, &[], FLUSH_WAIT).await?;
-            copy.copy_data_files().await?;
-            // The first pass may have taken hours, and the store should be closed only briefly.
-            copy.copy_data_files().await?;
-            history.propose(ArchiveCommand::CloseStore).await??;
-            copy.complete().await?;
+            let Some(region) = history.own_region() else { return Ok(None) };
+            let catalog = history.shards.catalog();
+            if catalog.registry().list_sharers(&region).next().is_some() {
+                let Some(movers) = catalog.registry().list_movers(&region) else { return Ok(None) };
+                return shared::advance(history, &copy, movers).await;
+            }
+            copy_while_open(history, &copy).await?;
+            close_and_complete(history, &copy).await?;
             Ok(Some(StoreChange::Switch))
         }
         StoreMove::Switched { at_millis, .. }
@@ -147,6 +147,7 @@ async fn advance(history: &History, store_move: &StoreMove) -> anyhow::Result<Op
             check_tables_have_survived(&history.open_root_in(source.as_ref())?, history.root()?).await.context(
 "they may be the only complete copy; put back what the new store lacks, or, to take care of them yourself, set the present store again with --accept-loss")?;
             empty_store(history, source.as_ref()).await?;
+            empty_folder(&history.root()?.join(shared::NOTES)).await?;
             Ok(Some(StoreChange::EndMove))
         }
         StoreMove::Cancelled { target } => {
@@ -156,6 +157,24 @@ async fn advance(history: &History, store_move: &StoreMove) -> anyhow::Result<Op
             Ok(Some(StoreChange::EndMove))
         }
     }
+}
+
+async fn copy_while_open(history: &History, copy: &FolderCopy) -> anyhow::Result<()> {
+    ensure!(
+        crate::exists(&copy.source).await?,
+        "this node finds no history in {}",
+        copy.source.url()
+    );
+    // This names the target in the region's record, so that a restore can tell of an unfinished copy.
+    history.flush(u64::MAX, &[], FLUSH_WAIT).await?;
+    copy.copy_data_files().await?;
+    // The first pass may have taken hours, and the store should be closed only briefly.
+    copy.copy_data_files().await
+}
+
+async fn close_and_complete(history: &History, copy: &FolderCopy) -> anyhow::Result<()> {
+    history.propose(ArchiveCommand::CloseStore).await??;
+    copy.complete().await
 }
 
 /// The publisher calls this before its first commit. So a reader that still uses the old folder either finds complete
@@ -301,6 +320,20 @@ impl History {
     /// The unfinished move into or out of this store.
     pub fn store_move(&self) -> Option<StoreMove> {
         self.own_region()?.store_move.clone()
+    }
+
+    pub fn describe_move(&self) -> Option<String> {
+        let region = self.own_region()?;
+        Some(self.shards.catalog().registry().describe_move(&region, region.store_move.as_ref()?))
+    }
+
+    /// How long a deleted file can be restored, in this store or in one that the region has left.
+    pub fn soft_delete(&self) -> Duration {
+        let catalog = self.shards.catalog();
+        let region = catalog.registry().regions.get(&self.region);
+        region.map_or_default(|region| {
+            region.soft_delete(self.configured_soft_delete, self.now_millis())
+        })
     }
 
     /// Returns `None` once the region has a later store.

@@ -375,7 +375,7 @@ impl ErasureHandler {
             try_join_all(nodes.into_iter().map(|node| self.check_files(node, &request))).await?;
         let oldest_snapshot = self.find_oldest_snapshot(&catalog).await?;
         let topic_life = self.check_topics(list, &catalog).await?;
-        let soft_delete = self.node.history.current().map(|history| history.soft_delete);
+        let soft_delete = self.node.history.current().map(|history| history.soft_delete());
         let erase_within = self.node.store.settings().erase_within;
         let mut incomplete = Vec::new();
         for (index, key) in request.keys.iter().enumerate() {

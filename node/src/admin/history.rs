@@ -322,7 +322,7 @@ impl Node {
         } else {
             archive.complete_through_millis(&request.tables)
         };
-        let store_move = history.store_move();
+        let store_move = history.describe_move();
         problem = problem.or_else(|| {
             let (path, table) = archive.list_stuck(&request.tables).next()?;
             Some(Problem::of_table(path, table.reason.clone()))
@@ -342,7 +342,7 @@ impl Node {
                 Some(Problem::of_table(&path, text))
             })
             .or_else(|| describe_missing_changes(history))
-            .or_else(|| Some(Problem::public(store_move?.describe())))
+            .or_else(|| store_move.map(Problem::public))
             .unwrap_or_default();
         let is_copying = history.lacks_earlier_history() && archive.copy.is_none();
         let has_kept_all_writes =
@@ -598,8 +598,17 @@ impl HistoryHandler {
             Some(_) => (reports.await, find_senders.await),
             None => tokio::join!(reports, find_senders),
         };
-        let reports: BTreeMap<RegionId, ArchiveReport> =
+        let mut reports: BTreeMap<RegionId, ArchiveReport> =
             regions.keys().copied().zip(reports).collect();
+        // Regions hear of a switch at different moments. With two URLs, a shared table would be read twice.
+        for (id, report) in &mut reports {
+            if regions[id].store_move.is_some()
+                && !report.url.is_empty()
+                && let Some(folder) = HistoryFolder::of_region(&regions[id], self.node.cluster)
+            {
+                report.url = folder.url;
+            }
+        }
         let arrived_through = |name: &str| {
             let sender = senders.iter().find(|sender| sender.origin == name);
             Some(
@@ -721,7 +730,7 @@ pub(super) fn describe_late_history(node: &Node) -> Vec<String> {
         warnings.push(format!("the history is {lag} behind; see `atoll history status`"));
     }
     warnings.extend(describe_missing_changes(&history).map(|problem| problem.text));
-    warnings.extend(history.store_move().map(|unfinished| unfinished.describe()));
+    warnings.extend(history.describe_move());
     warnings
 }
 

@@ -49,7 +49,7 @@ fn open(node: &Node, region: &Region) -> Option<History> {
             erase_within: node.settings.store.erase_within.0,
             batch_bytes: node.memory.history_batch_bytes(),
         },
-        soft_delete: node.settings.history.soft_delete_in(objects),
+        configured_soft_delete: node.settings.history.soft_delete.map(|period| period.0),
         regional: node.regional.clone(),
         catalogs: node.global.catalogs(),
         shards: node.reader.clone(),

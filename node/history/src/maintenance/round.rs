@@ -156,7 +156,7 @@ pub(super) async fn maintain_all(
 async fn publish_progress(history: &History, progress: ErasureProgress) -> anyhow::Result<()> {
     let bucket = SoftDelete {
         folder: history.root()?.join(&format!("{}/{}", soft_delete::FOLDER, history.region)),
-        period: history.soft_delete,
+        period: history.soft_delete(),
         erase_within: history.config.erase_within,
     };
     let progress = bucket.delay(progress, history.now_millis()).await?;
@@ -221,13 +221,10 @@ impl Round<'_> {
         table.vacuum(self.settled_before).await.map(drop)
     }
 
-    /// Runs all steps on the two tables of a view, and returns their size. Those of a dropped view only lose their
-    /// erased keys, and get the wider types.
+    /// Runs all steps on the two tables of a view, and returns their size.
     async fn maintain_view(&mut self, own: &Tables, view: &CatalogView) -> anyhow::Result<u64> {
         let mut tables = self.erase(own, view).await?;
-        if self.catalog.current_view(view.definition.id).is_some() {
-            self.expire_and_compact(view, &mut tables).await?;
-        }
+        self.expire_and_compact(own, view, &mut tables).await?;
         let narrow_versions = widening::list_narrow_versions(&view.definition);
         tables.changes.widen(&narrow_versions).await?;
         tables.lookups.widen(&narrow_versions).await?;
@@ -236,13 +233,15 @@ impl Round<'_> {
 
     async fn expire_and_compact(
         &self,
+        own: &Tables,
         view: &CatalogView,
         tables: &mut ViewTables,
     ) -> anyhow::Result<()> {
         let ViewTables { changes, lookups } = tables;
         let history = self.history;
         let id = view.definition.id;
-        if view.as_aggregate().is_none() {
+        let is_dropped = self.catalog.current_view(id).is_none();
+        if view.as_aggregate().is_none() && !is_dropped {
             changes.drop_generations(id, self.catalog.registry()).await?;
         }
         let expired_before = retention::lookups_expire_before(
@@ -253,12 +252,21 @@ impl Round<'_> {
         lookups.clear(expired_before).await?;
         lookups.compact().await?;
         // The import would begin again if these files changed.
-        if view.is_importing() {
+        if view.is_importing() && !is_dropped {
             return Ok(());
         }
         let record_gap = async |end_millis| {
             publish_gaps(history, vec![Gap::until(id, history.region, end_millis, EXPIRED)]).await
         };
+        if is_dropped && !changes.own_files().is_empty() {
+            // For one more period, a restore of an older backup gets the newest values, however old they are.
+            let dropped_at = changes.record_drop().await?;
+            if history.age_of(dropped_at) >= view.definition.history().unwrap_or_default() {
+                publish_gaps(history, vec![Gap::until(id, history.region, dropped_at, EXPIRED)])
+                    .await?;
+                return changes.clear(u64::MAX).await;
+            }
+        }
         match RetentionPolicy::choose(view, self.archive) {
             RetentionPolicy::FoldChanges(age) => {
                 let gaps = async {
@@ -268,7 +276,7 @@ impl Round<'_> {
                 changes.fold(age, gaps, record_gap).await?;
             }
             RetentionPolicy::DropEvents(age) => changes.drop_events(age, record_gap).await?,
-            RetentionPolicy::DropStreamEvents => self.expire_stream(view, changes).await?,
+            RetentionPolicy::DropStreamEvents => self.expire_stream(own, view, changes).await?,
             RetentionPolicy::DropSettledFiles => changes.clear(self.settled_before).await?,
             RetentionPolicy::WaitForShards => {}
         }

@@ -35,8 +35,8 @@ impl ErasureHandler {
         let retention = |(region, cached): (RegionId, Option<Duration>)| {
             let region: &Arc<Region> = registry.regions.get(&region)?;
             let topics = self.find_topic_life(region);
-            let soft_delete =
-                self.node.settings.history.soft_delete_in(region.settings.objects.as_ref());
+            let configured = self.node.settings.history.soft_delete.map(|period| period.0);
+            let soft_delete = region.soft_delete(configured, self.node.clock().now().wall_millis());
             let erase_within = self.node.store.settings().erase_within;
             let has_history =
                 region.settings.objects.is_some() || self.node.components.history_store.is_some();

@@ -105,10 +105,11 @@ impl ObjectStoreHandler {
         let decision = self.decide_on_store(region, &request).await;
         let Decision { change, summary } = decision
             .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, format!("{error:#}")))?;
-        let is_copying = match &change {
+        let is_moving = match &change {
             Some(change) => matches!(change, StoreChange::BeginMove(_)),
             None => matches!(region.store_move, Some(StoreMove::Copying { .. })),
         };
+        let is_copying = is_moving && catalog.registry().list_awaited_regions(region).is_empty();
         if let Some(change) = change.filter(|_| !request.dry_run) {
             let request = RegistryRequest::ChangeStore {
                 region: region.id,
@@ -161,12 +162,12 @@ impl ObjectStoreHandler {
                 summary: format!("region {name} has its history in {url}"),
             }),
             Some(copying @ StoreMove::Copying { target }) if !request.accept_loss => {
+                let summary = self.node.global.catalog().registry().describe_move(region, copying);
                 ensure!(
                     target.is_meant_by(&store),
-                    "{}; to cancel that, set the present store again",
-                    copying.describe()
+                    "{summary}; to cancel that, set the present store again"
                 );
-                Ok(Decision { change: None, summary: copying.describe() })
+                Ok(Decision { change: None, summary })
             }
             _ => self.decide_on_new_store(region, store, request.accept_loss).await,
         }
@@ -271,9 +272,17 @@ impl ObjectStoreHandler {
                 in_time(write_and_delete)
                     .await
                     .context("a move must also write to the old store, and delete its files")?;
-                let summary = format!(
-                    "region {name} copies its history to {url}, switches to it, and later deletes the old files"
-                );
+                for sharer in catalog.registry().list_sharers(region) {
+                    in_time(check_shares_folder(region, sharer, old_root)).await?;
+                }
+                let summary = if catalog.registry().list_awaited_regions(region).is_empty() {
+                    format!(
+                        "region {name} copies its history to {url}, switches to it, and later deletes the old files"
+                    )
+                } else {
+                    let copying = StoreMove::Copying { target: store.clone() };
+                    catalog.registry().describe_move(region, &copying)
+                };
                 Ok(Decision::new(StoreChange::BeginMove(store), summary))
             }
             (Ok(_), true) => bail!(
@@ -349,6 +358,26 @@ impl ObjectStoreHandler {
         in_time(object.delete()).await?;
         result.map(drop)
     }
+}
+
+/// One region copies the files of all. If an equal URL meant another store in one of them, its files
+/// would be left behind.
+async fn check_shares_folder(
+    region: &Region,
+    sharer: &Region,
+    root: &ObjectLocation,
+) -> anyhow::Result<()> {
+    // A decommissioned region may have left before its first publication.
+    let can_lack_files =
+        !sharer.state.holds_data() && sharer.settings.objects == region.settings.objects;
+    ensure!(
+        can_lack_files || history::has_published(root, sharer.id).await?,
+        "region {} has the same URL, but none of its files are in {}; if it is new, try again \
+         after `atoll history flush`",
+        sharer.settings.name,
+        root.url()
+    );
+    Ok(())
 }
 
 async fn in_time<T, E: Into<anyhow::Error>>(

@@ -114,27 +114,19 @@ impl Round<'_> {
     /// Drops abandoned loads, and the events that no example within the stream's `history` needs.
     pub(super) async fn expire_stream(
         &self,
+        own: &Tables,
         stream: &CatalogView,
         table: &mut TableMaintenance,
     ) -> anyhow::Result<()> {
         let id = stream.definition.id;
-        let listed: BTreeSet<_> = stream
-            .definition
-            .stream
-            .iter()
-            .flat_map(|state| &state.loads)
-            .map(|load| load.request.id.0)
-            // The registry lists this load only when its import has ended.
-            .chain([INHERITED_LOAD.0])
-            .collect();
-        let last_change = self.catalog.registry().history.back();
-        let listed_at = last_change.map_or(0, |change| change.at_millis).min(table.now_millis());
-        let abandoned = retention::select_abandoned_loads(table.own_files(), listed, listed_at);
-        table.drop_files(&abandoned).await?;
-
-        let longest_window = self
-            .catalog
-            .views()
+        // The record of a dropped stream lacks its later loads, and its views are dropped too.
+        let mut views: Vec<&Arc<CatalogView>> = own.views.iter().collect();
+        if self.catalog.current_view(id).is_some() {
+            self.drop_abandoned_loads(stream, table).await?;
+            views = self.catalog.views().collect();
+        }
+        let longest_window = views
+            .into_iter()
             .filter(|view| view.definition.stream_id() == Some(id))
             .filter_map(|view| Some(view.as_aggregate()?.definition.retention))
             .max();
@@ -153,6 +145,31 @@ impl Round<'_> {
             .collect();
         publish_gaps(self.history, gaps).await?;
         table.drop_files(&expiry.files).await
+    }
+
+    async fn drop_abandoned_loads(
+        &self,
+        stream: &CatalogView,
+        table: &mut TableMaintenance,
+    ) -> anyhow::Result<()> {
+        let registry = self.catalog.registry();
+        let listed: BTreeSet<_> = stream
+            .definition
+            .stream
+            .iter()
+            .flat_map(|state| &state.loads)
+            .map(|load| load.request.id.0)
+            // The registry lists this load only when its import has ended.
+            .chain([INHERITED_LOAD.0])
+            .collect();
+        let last_change = registry.history.back();
+        let listed_at = last_change.map_or(0, |change| change.at_millis).min(table.now_millis());
+        let mut files = table.own_files();
+        // These files tell training sets that the old cluster has served loads which its backup lacks.
+        if let Some(earlier) = &registry.earlier_history {
+            files.retain(|file| Some(archived_at(file)) > earlier.restored_at_millis);
+        }
+        table.drop_files(&retention::select_abandoned_loads(files, listed, listed_at)).await
     }
 
     /// A logged list of an article's last readers does not say whose erasure concerns it. So the
