@@ -184,6 +184,7 @@ def find_stream_gaps(
 
     reach = reach_micros(read.columns.values()) + read.view.events.max_future_us
     gaps = _list_forgotten_builds(read) + _list_restored_builds(read, latest) + outages
+    gaps += _list_dropped_loads(read, files)
     for timeline in list_timelines(read, earliest, latest):
         for supply in timeline.supplies:
             for gap in list_missing(supply.load):
@@ -204,6 +205,16 @@ def _list_restored_builds(read: ViewRead, latest: int) -> list[Gap]:
         for build, (since, until) in list_build_periods(read.view.stream)
         if build.may_lack_events and since <= restored_at < min(until, latest)
     ]
+
+
+def _list_dropped_loads(read: ViewRead, files: list[StreamFile]) -> list[Gap]:
+    """A restored cluster counts only the loads in its backup, but the old one has served later ones too."""
+    restored_at = read.view.restore.at_us
+    listed = {LIVE, *(load.id for load in read.view.stream.loads)}
+    first = min((file.known_times[0] for file in files if file.load not in listed), default=NEVER)
+    if read.visibility.known != "served" or first > restored_at:
+        return []
+    return [Gap(first, restored_at, "the old cluster may have served a load that its backup lacks")]
 
 
 def _list_forgotten_builds(read: ViewRead) -> list[Gap]:
