@@ -42,7 +42,7 @@ pub use outbox::{Audience, Outbox, OutboxEffect, OutboxEvent};
 pub use receiver::{
     AppliedWatermark, BlockReason, LinkEffect, LinkEvent, LinkState, ReadStart, RegionLink,
 };
-pub use region_copy::{InvalidCopyError, RegionCopy};
+pub use region_copy::{CompletionStep, InvalidCopyError, RegionCopy};
 pub use row_comparer::{RowComparer, RowDifference, RowDigest, can_repair};
 pub use sequence_check::follows;
 pub use tombstone_collector::{LatenessBounds, TombstoneCollector, TombstoneCollectorInput};

@@ -85,6 +85,28 @@ fn collecting_tombstones_after_own_streams_alone_restores_deleted_rows() {
     assert!(runs.any(|error| error.starts_with("wrong rows")));
 }
 
+fn copy_after_a_missed_deletion(seed: u64, bug: DeleteSimulationBug) -> Result<(), String> {
+    let mut simulation = DeleteSimulation::new(seed, bug);
+    simulation.miss_a_deletion()?;
+    simulation.heal()
+}
+
+#[test]
+fn failover_during_a_copy_leaves_no_deleted_row() {
+    for seed in 0..SEEDS / 4 {
+        let bug = DeleteSimulationBug::Failovers;
+        assert_eq!(copy_after_a_missed_deletion(seed, bug), Ok(()), "seed {seed}");
+        assert_eq!(run(seed, bug).err(), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn resuming_the_requested_stream_first_leaves_deleted_rows_after_a_failover() {
+    let bug = DeleteSimulationBug::FailoversWithReversedCompletion;
+    let mut runs = (0..SEEDS).filter_map(|seed| copy_after_a_missed_deletion(seed, bug).err());
+    assert!(runs.any(|error| error.starts_with("wrong rows")));
+}
+
 #[test]
 fn rows_lost_in_one_region_are_detected_and_repaired() {
     let mut counts = EventCounts::default();

@@ -24,6 +24,30 @@ pub enum InvalidCopyError {
     TombstonesCollected,
 }
 
+/// One of the log entries that complete a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CompletionStep<Stream> {
+    /// The stream continues from the position that it had at the source.
+    Resume(Stream),
+    /// The log gets the result of [`RegionCopy::finish`].
+    AdoptWatermarks,
+}
+
+impl<Stream> CompletionStep<Stream> {
+    /// Lists the steps in the order in which to log them. A failover may keep only the first few.
+    ///
+    /// The stream that needed the copy comes last, because the next primary repeats the copy only
+    /// while that stream lacks entries. Otherwise, another stream could deliver an old write whose
+    /// deletion the copy has skipped.
+    pub fn list(streams: Vec<Stream>, is_requested: impl Fn(&Stream) -> bool) -> Vec<Self> {
+        let (requested, others): (Vec<_>, Vec<_>) = streams.into_iter().partition(is_requested);
+        let mut steps: Vec<_> = others.into_iter().map(Self::Resume).collect();
+        steps.push(Self::AdoptWatermarks);
+        steps.extend(requested.into_iter().map(Self::Resume));
+        steps
+    }
+}
+
 /// A copy of another region's rows. It lasts from before the first row is read until after the last
 /// one.
 #[derive(Debug, Clone)]

@@ -35,6 +35,8 @@ pub struct DurableRows {
 /// A copy from another region that is in progress.
 pub struct CopyInProgress {
     pub region_id: RegionId,
+    /// The region whose stream needs the copy.
+    pub origin: RegionId,
     pub copy: RegionCopy,
     /// The source's position in each stream before its first row was read.
     pub source_positions: BTreeMap<RegionId, usize>,
@@ -53,6 +55,8 @@ pub struct DeletionModelRegion {
     /// The source of a copy that removes missing rows and has not completed yet. Until then,
     /// entries of other streams must not be applied.
     pub sweeping_copy_from: Option<RegionId>,
+    /// Whether the primary has changed during that copy. The new one knows nothing of it.
+    pub is_sweep_forgotten: bool,
     /// The regions that this region knows.
     pub known_region_ids: Vec<RegionId>,
 }
@@ -60,6 +64,11 @@ pub struct DeletionModelRegion {
 impl DeletionModelRegion {
     pub fn applied_count(&self, origin: RegionId) -> usize {
         self.disk.applied.get(&origin).copied().unwrap_or_default()
+    }
+
+    /// The source of the copy for which the primary pauses all streams.
+    pub fn known_sweep_source(&self) -> Option<RegionId> {
+        if self.is_sweep_forgotten { None } else { self.sweeping_copy_from }
     }
 
     pub fn apply(&mut self, key: u8, row: &Row) {

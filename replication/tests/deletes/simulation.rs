@@ -16,7 +16,8 @@ use proto::{
 use replication::{
     MonotonicMicros,
     link::{
-        InvalidCopyError, LatenessBounds, RegionCopy, TombstoneCollector, TombstoneCollectorInput,
+        CompletionStep, InvalidCopyError, LatenessBounds, RegionCopy, TombstoneCollector,
+        TombstoneCollectorInput,
     },
 };
 use smallvec::SmallVec;
@@ -32,6 +33,10 @@ pub enum DeleteSimulationBug {
     Nothing,
     /// Regions sometimes lose rows that nobody deleted.
     LostRows,
+    /// Primaries change during copies, and may lose the last entries that complete a copy.
+    Failovers,
+    /// The same, and those entries are logged in the reverse order.
+    FailoversWithReversedCompletion,
     Rule(InjectedBug),
 }
 
@@ -177,21 +182,17 @@ impl DeleteSimulation {
         let injected = match self.bug {
             DeleteSimulationBug::Rule(bug) => BugInjection::with(bug),
             DeleteSimulationBug::Nothing | DeleteSimulationBug::LostRows => BugInjection::NONE,
+            DeleteSimulationBug::Failovers
+            | DeleteSimulationBug::FailoversWithReversedCompletion => return Ok(()),
         };
         let compared = [first, second].map(|id| (id, &self.regions[&id]));
         let repairs = compare(compared, injected);
-        match self.bug {
-            DeleteSimulationBug::LostRows => {
-                self.pending_repairs.extend(repairs);
-                Ok(())
-            }
-            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) if repairs.is_empty() => {
-                Ok(())
-            }
-            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) => {
-                Err(format!("regions {first} and {second} are reported to differ"))
-            }
+        if matches!(self.bug, DeleteSimulationBug::LostRows) {
+            self.pending_repairs.extend(repairs);
+        } else if !repairs.is_empty() {
+            return Err(format!("regions {first} and {second} are reported to differ"));
         }
+        Ok(())
     }
 
     fn lose_row(&mut self, id: RegionId) {
@@ -275,6 +276,10 @@ impl DeleteSimulation {
             origin: id,
         });
         let key = self.rng.between(0, u64::from(KEYS) - 1) as u8;
+        self.append(id, key, row);
+    }
+
+    fn append(&mut self, id: RegionId, key: u8, row: Row) {
         self.region(id).apply(key, &row);
         let stream = self.streams.get_mut(&id).expect("every region has a stream");
         stream.entries.push((key, row));
@@ -308,7 +313,7 @@ impl DeleteSimulation {
         }
         let applied = region.applied_count(origin);
         let missing_from = (applied < stream.first).then_some(origin);
-        if let Some(source) = region.sweeping_copy_from.or(missing_from) {
+        if let Some(source) = region.known_sweep_source().or(missing_from) {
             self.begin_copy(id, source);
             return;
         }
@@ -342,6 +347,8 @@ impl DeleteSimulation {
 
     fn update_watermarks(&mut self, id: RegionId) {
         let micros = MonotonicMicros(self.millis * 1_000);
+        let source = self.regions[&id].sweeping_copy_from.map(|source| &self.regions[&source]);
+        let collected_at_source = source.map(|source| source.disk.watermarks.collected);
         let region = self.region(id);
         let closed = |origin: &RegionId| region.closed.get(origin).copied().unwrap_or_default();
         let other_regions =
@@ -360,7 +367,10 @@ impl DeleteSimulation {
             region.tombstone_collector.next_watermarks(micros, &input, lateness)
         {
             region.disk.watermarks = watermarks;
-            region.sweeping_copy_from = None;
+            if !region.is_sweep_forgotten || Some(watermarks.complete) >= collected_at_source {
+                region.sweeping_copy_from = None;
+                region.is_sweep_forgotten = false;
+            }
         }
     }
 
@@ -400,6 +410,7 @@ impl DeleteSimulation {
         region.disk = disk;
         region.copy = None;
         region.sweeping_copy_from = None;
+        region.is_sweep_forgotten = false;
         region.closed.clear();
         region.tombstone_collector = tombstone_collector;
         self.counts.fallbacks += 1;
@@ -443,9 +454,11 @@ impl DeleteSimulation {
                 self.counts.sweeping_copies += u64::from(copy.removes_missing_rows());
                 if copy.removes_missing_rows() {
                     self.region(id).sweeping_copy_from = Some(source_id);
+                    self.region(id).is_sweep_forgotten = false;
                 }
                 self.region(id).copy = Some(CopyInProgress {
                     region_id: source_id,
+                    origin: preferred_source,
                     copy,
                     source_positions,
                     next_key: 0,
@@ -460,6 +473,10 @@ impl DeleteSimulation {
         let Some(mut copy) = self.region(id).copy.take() else {
             return;
         };
+        if self.may_fail_over(id, &copy) && self.rng.chance_per_mille(50) {
+            self.region(id).is_sweep_forgotten = true;
+            return;
+        }
         let source = &self.regions[&copy.region_id].disk;
         if copy.next_key == KEYS {
             self.end_copy(id, &copy);
@@ -490,18 +507,73 @@ impl DeleteSimulation {
             Ok(watermarks) => watermarks,
             Err(InvalidCopyError::SourceBehind | InvalidCopyError::TombstonesCollected) => return,
         };
-        let region = self.region(id);
-        region.disk.watermarks = watermarks;
-        for (origin, applied_by_source) in &copy.source_positions {
-            if *origin != id && (*origin == copy.region_id || copy.copy.removes_missing_rows()) {
-                let applied = region.disk.applied.entry(*origin).or_default();
-                *applied = (*applied).max(*applied_by_source);
+        let mut streams: Vec<_> = copy.source_positions.iter().collect();
+        streams.retain(|(origin, _)| {
+            **origin != id && (**origin == copy.region_id || copy.copy.removes_missing_rows())
+        });
+        let mut steps = CompletionStep::list(streams, |(origin, _)| **origin == copy.origin);
+        if matches!(self.bug, DeleteSimulationBug::FailoversWithReversedCompletion) {
+            steps.reverse();
+        }
+        if self.may_fail_over(id, copy) && self.rng.chance_per_mille(500) {
+            steps.truncate(self.rng.index(steps.len()));
+            self.region(id).is_sweep_forgotten = true;
+        }
+        let disk = &mut self.region(id).disk;
+        for step in steps {
+            match step {
+                CompletionStep::Resume((origin, applied_by_source)) => {
+                    let applied = disk.applied.entry(*origin).or_default();
+                    *applied = (*applied).max(*applied_by_source);
+                }
+                CompletionStep::AdoptWatermarks => disk.watermarks = watermarks,
             }
         }
     }
 
+    /// Failovers interrupt the copies that remove rows, and that a stream needs because of a gap.
+    fn may_fail_over(&self, id: RegionId, copy: &CopyInProgress) -> bool {
+        matches!(
+            self.bug,
+            DeleteSimulationBug::Failovers | DeleteSimulationBug::FailoversWithReversedCompletion
+        ) && copy.copy.removes_missing_rows()
+            && self.regions[&id].applied_count(copy.origin) < self.streams[&copy.origin].first
+    }
+
+    /// Makes region 3 need a copy from region 1, which has deleted a row of region 2 and collected the
+    /// tombstone. The stream of region 2 still has that row. Random steps reach this state too rarely.
+    pub fn miss_a_deletion(&mut self) -> Result<(), String> {
+        let [deleter, writer, receiver] = [1, 2, 3].map(RegionId);
+        self.save_disk(receiver);
+        for origin in [writer, deleter] {
+            self.millis += 1_000;
+            let write_time = self.next_timestamp(origin);
+            let version = CellVersion { event_time: write_time.event_time(), write_time, origin };
+            let mut row = Row::deleted(version);
+            if origin == writer {
+                row = Row::default();
+                row.set(FeatureId(0), Cell::Latest { version, content: CellValue::Null });
+            }
+            self.append(origin, 0, row);
+        }
+        self.millis += 2 * MAX_LATENESS.as_millis() as u64;
+        self.deliver_all()?;
+        self.collect_tombstones(deleter);
+        self.restore_saved_disk(receiver);
+        self.streams.get_mut(&deleter).expect("every region has a stream").first = 1;
+        Ok(())
+    }
+
     /// Delivers everything to every region. Then all regions must return the same rows.
     pub fn heal(&mut self) -> Result<(), String> {
+        self.deliver_all()?;
+        if matches!(self.bug, DeleteSimulationBug::LostRows) {
+            return self.repair_all();
+        }
+        self.regions.values().try_for_each(DeletionModelRegion::check)
+    }
+
+    fn deliver_all(&mut self) -> Result<(), String> {
         let ids: Vec<RegionId> = self.regions.keys().copied().collect();
         for round in 0..400 {
             if round % 20 == 19 && self.find_missing_stream().is_none() {
@@ -525,12 +597,7 @@ impl DeleteSimulation {
                 "region {id} never receives the complete stream of region {other}"
             ));
         }
-        match self.bug {
-            DeleteSimulationBug::LostRows => self.repair_all(),
-            DeleteSimulationBug::Nothing | DeleteSimulationBug::Rule(_) => {
-                self.regions.values().try_for_each(DeletionModelRegion::check)
-            }
-        }
+        Ok(())
     }
 
     /// Finds a region that has not applied the complete stream of another region, and that other
@@ -538,7 +605,7 @@ impl DeleteSimulation {
     fn find_missing_stream(&self) -> Option<(RegionId, RegionId)> {
         self.regions.iter().find_map(|(id, region)| {
             let is_missing = |(other, stream): &(&RegionId, &Stream)| {
-                region.sweeping_copy_from.is_some()
+                region.known_sweep_source().is_some()
                     || region.applied_count(**other) < stream.entries.len()
             };
             let missing = self.streams.iter().find(is_missing);

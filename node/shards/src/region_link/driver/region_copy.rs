@@ -21,7 +21,7 @@ use proto::{
 use registry::regions::StreamCopyRequest;
 use replication::{
     RemoteEntry, ReplicaEvent,
-    link::{AppliedWatermark, LinkEvent, RegionCopy},
+    link::{AppliedWatermark, CompletionStep, LinkEvent, RegionCopy},
 };
 use tokio::sync::oneshot;
 
@@ -140,10 +140,16 @@ impl RegionLinks {
         if copy.removes_missing_rows() {
             self.check_other_streams_paused(command.shard)?;
         }
-        for stream in streams {
-            self.resume_after_copy(shards, command.shard, command.residency, stream);
+        for step in CompletionStep::list(streams, |stream| stream.origin == command.origin) {
+            match step {
+                CompletionStep::Resume(stream) => {
+                    self.resume_after_copy(shards, command.shard, command.residency, stream);
+                }
+                CompletionStep::AdoptWatermarks => {
+                    self.adopt_tombstone_watermarks(shards, command.shard, tombstone_watermarks);
+                }
+            }
         }
-        self.adopt_tombstone_watermarks(shards, command.shard, tombstone_watermarks);
         if command.origin == self.region {
             self.record_recovered_source(shards, command)?;
         }
