@@ -2,7 +2,8 @@
 //! writes the definitions, and finally the manifest.
 //!
 //! The definitions are read after the rows, so they include every schema with which a row was
-//! written.
+//! written. If a view was rebuilt meanwhile and its earlier totals are gone, no generation is in all
+//! parts, and the backup begins again.
 
 use super::last_events::LastEvents;
 use anyhow::bail;
@@ -13,7 +14,7 @@ use client::{
 };
 use futures::{StreamExt as _, stream};
 use net::object_location::{ObjectLocation, ObjectStoreError};
-use proto::{backoff::Backoff, codec::DecodeError};
+use proto::{backoff::Backoff, codec::DecodeError, id::ViewId};
 use registry::{Catalog, Registry};
 use shards::backup::{
     manifest::{
@@ -59,6 +60,20 @@ pub enum BackupError {
     Client(#[from] ClientError),
     #[error("{}; the backup is not complete, run the same command again to read the missing parts", .0.join("; "))]
     Unreadable(Vec<String>),
+    /// The views that were rebuilt during both attempts.
+    #[error(
+        "the backup is not complete: it lacks the totals of view {}, because a build has replaced them during each attempt; run the same command again, or add --allow-missing-totals so that a restore builds them from the history",
+        .0.join(" and of view ")
+    )]
+    MissingTotals(Vec<String>),
+}
+
+/// What to do if the totals of a view were replaced and dropped while the parts were read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MissingTotals {
+    /// Read all parts again, and fail if that does not help.
+    Refuse,
+    Allow,
 }
 
 /// Why one attempt to read a part failed.
@@ -80,6 +95,8 @@ pub struct BackupSummary {
     pub manifest: BackupManifest,
     /// The number of parts that an earlier run had finished.
     pub resumed_parts: usize,
+    /// The aggregate views whose totals it lacks.
+    pub views_without_totals: Vec<String>,
 }
 
 struct BackupRun<'a> {
@@ -97,6 +114,7 @@ pub async fn create(
     folder: ObjectLocation,
     gateways: &GatewayClient,
     rows_per_second: Option<f64>,
+    missing_totals: MissingTotals,
     mut progress: impl FnMut(usize, usize, u64),
 ) -> Result<BackupSummary, BackupError> {
     let mut registry = load_definitions(gateways, &[]).await?;
@@ -104,25 +122,34 @@ pub async fn create(
         folder,
         gateways,
         cluster: registry.cluster_id.clone(),
-        catalog: Catalog::from_registry(
-            &Registry::from_backup(&String::from_utf8_lossy(&registry.registry))
-                .unwrap_or_default(),
-            &Catalog::default(),
-        ),
+        catalog: Catalog::from_registry(&parse_definitions(&registry), &Catalog::default()),
         rate_limiter: Mutex::new(RowRateLimiter::new(rows_per_second, Instant::now())),
     };
     let mut parts = run.finished_parts().await?;
-    let resumed_parts = parts.len();
-    loop {
+    let mut resumed_parts = parts.len();
+    let mut has_begun_again = false;
+    let views_without_totals = loop {
         parts = run.read_parts(&registry, parts, &mut progress).await?;
+        let served = load_definitions(gateways, &[]).await?;
         // The backup stores the newest definitions. If they have a residency whose rows were not
         // read, for example because the gateway received them late, read those rows too.
         let previous = std::mem::replace(&mut registry, load_definitions(gateways, &parts).await?);
         let was_read = |residency| previous.residencies.contains(residency);
-        if registry.residencies.iter().all(was_read) {
-            break;
+        if !registry.residencies.iter().all(was_read) {
+            continue;
         }
-    }
+        let views =
+            find_views_without_totals(&parse_definitions(&registry), &parse_definitions(&served));
+        if views.is_empty() || missing_totals == MissingTotals::Allow {
+            break views;
+        }
+        if has_begun_again {
+            return Err(BackupError::MissingTotals(views));
+        }
+        run.discard(std::mem::take(&mut parts)).await?;
+        resumed_parts = 0;
+        has_begun_again = true;
+    };
     parts.sort_by_key(|part| (part.shard, part.residency));
     let has_history = !registry.history_url.is_empty();
     let manifest = run.complete(parts, registry).await?;
@@ -134,7 +161,22 @@ pub async fn create(
     {
         tracing::debug!(%error, "the history was not flushed after the backup");
     }
-    Ok(BackupSummary { manifest, resumed_parts })
+    Ok(BackupSummary { manifest, resumed_parts, views_without_totals })
+}
+
+fn parse_definitions(response: &v1::BackUpRegistryResponse) -> Registry {
+    Registry::from_backup(&String::from_utf8_lossy(&response.registry)).unwrap_or_default()
+}
+
+/// In place of a generation that is gone, the definitions of a backup have a new one without features.
+fn find_views_without_totals(backup: &Registry, served: &Registry) -> Vec<String> {
+    let lacks_totals = |id: ViewId| {
+        let build = backup.generations.get(&id).and_then(|generations| generations.served_build());
+        served.views.contains_key(&id)
+            && backup.current_generation(id) > served.current_generation(id)
+            && build.is_some_and(|build| build.computations.is_empty())
+    };
+    backup.views.values().filter(|view| lacks_totals(view.id)).map(|view| view.label()).collect()
 }
 
 async fn load_definitions(
@@ -175,6 +217,17 @@ impl BackupRun<'_> {
             }
         }
         Ok(parts)
+    }
+
+    /// Deletes finished parts. The record of a part goes first, so that no later run relies on its objects.
+    async fn discard(&self, parts: Vec<BackupPart>) -> Result<(), BackupError> {
+        for part in parts {
+            self.folder.join(&BackupPart::file_name(part.shard, part.residency)).delete().await?;
+            for object in part.objects {
+                self.folder.join(&object.name).delete().await?;
+            }
+        }
+        Ok(())
     }
 
     /// Reads all parts that are not in `parts` yet. Returns all of them.

@@ -5,7 +5,10 @@ use super::{
     arguments::SubcommandAccessArguments, context::CommandContext, exit_status::UsageError,
 };
 use crate::{
-    backup::{create, open::Backup},
+    backup::{
+        create::{self, MissingTotals},
+        open::Backup,
+    },
     output::{Output, PartProgress},
 };
 use clap::{Args, Subcommand};
@@ -33,6 +36,11 @@ pub struct BackupArguments {
     /// Read the finished backup to check for damage, and record the successful check in the cluster
     #[arg(long)]
     pub verify: bool,
+
+    /// Complete the backup even if a build has replaced an aggregate view's totals meanwhile. A
+    /// restore then serves that view only after building it from the history
+    #[arg(long)]
+    pub allow_missing_totals: bool,
 
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
@@ -66,15 +74,18 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
     }
     let started = Instant::now();
     let mut progress = PartProgress::new(output, "parts");
+    let missing_totals =
+        if arguments.allow_missing_totals { MissingTotals::Allow } else { MissingTotals::Refuse };
     let summary = create::create(
         ObjectLocation::parse(&to)?,
         &context.gateways,
         arguments.rows_per_second,
+        missing_totals,
         |completed, total, rows| progress.show(completed as u64, total as u64, rows),
     )
     .await;
     progress.end();
-    let create::BackupSummary { manifest, resumed_parts } = summary?;
+    let create::BackupSummary { manifest, resumed_parts, views_without_totals } = summary?;
     record_in_cluster(context, &manifest, false).await;
     if arguments.verify {
         open_and_verify(output, &to).await?;
@@ -89,6 +100,11 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
         );
         if arguments.verify {
             text.push_str("\nthe backup is complete and undamaged");
+        }
+        for view in &views_without_totals {
+            text.push_str(&format!(
+                "\nthe backup lacks the totals of view {view}, which was rebuilt meanwhile"
+            ));
         }
         if resumed_parts > 0 {
             text.push_str(&format!(
