@@ -333,6 +333,9 @@ pub struct Chunk {
     /// The number of earlier events in the log.
     pub first_offset: u64,
     pub origin: ChunkOrigin,
+    /// Whether no further chunk of the same write follows. Only chunks of the write API store this,
+    /// and those of earlier releases never say so.
+    pub ends_write: bool,
     pub events: Vec<StreamEvent>,
 }
 
@@ -399,7 +402,7 @@ impl Chunk {
         let mut out = self.cluster.0.to_le_bytes().to_vec();
         out.reserve(self.events.iter().map(|event| event.fields.as_bytes().len() + 16).sum());
         let origin = match self.origin {
-            ChunkOrigin::WriteApi => [0, 0, 0],
+            ChunkOrigin::WriteApi => [0, self.ends_write.into(), 0],
             ChunkOrigin::Kafka { source, topic, .. } => [1, source.0.into(), topic.into()],
             ChunkOrigin::Load(LoadPart { load, part }) => [2, load.0, part],
         };
@@ -430,7 +433,9 @@ impl Chunk {
         let cluster = ClusterId(u128::from_le_bytes(reader.array()?));
         let revision = Revision(reader.varint()?);
         let first_offset = reader.varint()?;
-        let origin = match [reader.varint()?, reader.varint()?, reader.varint()?] {
+        let numbers = [reader.varint()?, reader.varint()?, reader.varint()?];
+        let ends_write = matches!(numbers, [0, 1, _]);
+        let origin = match numbers {
             [0, ..] => ChunkOrigin::WriteApi,
             [1, source, topic] => ChunkOrigin::Kafka {
                 source: SourceId(source as u32),
@@ -456,7 +461,7 @@ impl Chunk {
             let fields = CellList::decode(count, bytes.slice_ref(reader.take(length)?))?;
             events.push(StreamEvent { time: EventTime::saturating(micros), record, fields });
         }
-        Ok(Self { cluster, revision, first_offset, origin, events })
+        Ok(Self { cluster, revision, first_offset, origin, ends_write, events })
     }
 }
 
@@ -485,6 +490,7 @@ mod tests {
                 topic: 77,
                 pass: KafkaPass { incarnations: 17, is_replay: false },
             },
+            ends_write: false,
             events: events.iter().map(to_event).collect(),
         }
     }
@@ -493,6 +499,14 @@ mod tests {
     fn stored_bytes_of_a_chunk_never_change() {
         let bytes = kafka_chunk(&[(5, 20, Some(vec![42]))]).encode();
         assert_eq!(bytes[16..], [9, 100, 1, 2, 77, 68, 10, 3, 40, 1, 7, 1, 0, 1, 0, 0, 0, 42]);
+    }
+
+    #[test]
+    fn chunk_of_the_write_api_says_whether_it_ends_its_write() {
+        for ends_write in [false, true] {
+            let chunk = Chunk { origin: ChunkOrigin::WriteApi, ends_write, ..kafka_chunk(&[]) };
+            assert_eq!(Chunk::decode(&chunk.encode().into()), Ok(chunk));
+        }
     }
 
     #[test]

@@ -238,6 +238,13 @@ impl Catalog {
         self.max_future() + self.max_offset()
     }
 
+    /// How far the deletion of an aggregate view's key is dated ahead. It covers the events that were
+    /// accepted until that time, so it must allow for the fastest clock. Nodes of the previous release
+    /// judge events by their event times alone.
+    pub fn deletion_lead(&self) -> Duration {
+        if self.registry.has_safe_defaults() { self.max_offset() } else { self.erasure_lead() }
+    }
+
     /// Recognizes the tombstone of an erasure that is older than the lists, until it is copied into one.
     /// Merging has dropped the flag of most, but only an erasure is dated further ahead than any write may be.
     pub fn unlisted_erasure(&self, view: &CatalogView, record: &RecordView<'_>) -> Option<Erasure> {

@@ -9,6 +9,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     record::UnsealedRecord,
     request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection, RowSummary},
+    time::EventTime,
 };
 use smallvec::SmallVec;
 use std::{collections::BTreeSet, time::Duration};
@@ -116,6 +117,8 @@ pub enum WriteOrder {
     /// By an event time that lies this long after the write time. An erasure uses it, so that its
     /// tombstone hides every row that a client can write now.
     AfterWriteTime(Duration),
+    /// Like `WriteTime`, but no earlier than this. New totals use it to follow the deletion of their key.
+    WriteTimeFrom(EventTime),
 }
 
 /// How a write to one shard ended. The same type travels from the replica to the gateway, also from another

@@ -180,14 +180,6 @@ impl MultiRegionScenario {
         REGIONS.map(|_| shared.clone())
     }
 
-    fn max_future(&self) -> Duration {
-        if self.event_operation == Some(EventOperation::Delete) {
-            Duration::from_secs(1)
-        } else {
-            MAX_FUTURE
-        }
-    }
-
     fn event_feed_config(&self) -> EventFeedConfig {
         let mut clock_errors = [CLOCK_RESOLUTION; REGIONS.len()];
         for event in self.schedule().events() {
@@ -200,7 +192,7 @@ impl MultiRegionScenario {
         EventFeedConfig {
             seed: self.seed,
             operation: self.event_operation,
-            max_future: self.max_future(),
+            max_future: MAX_FUTURE,
             clock_errors,
             machine_clock: shared_history::wall_micros,
         }
@@ -372,7 +364,6 @@ fn add_nodes(
     let regions: Vec<(&str, u8)> =
         REGIONS.iter().zip(REGION_SIZES).map(|(name, (_, copies))| (*name, copies)).collect();
     let mut cluster_config = multi_region_cluster_config(&regions);
-    cluster_config.cluster.max_future.0 = scenario.max_future();
     if scenario.event_operation == Some(EventOperation::Skew) {
         cluster_config.cluster.max_offset.0 = faults::MAX_CLOCK_SKEW;
     }

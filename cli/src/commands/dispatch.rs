@@ -109,7 +109,7 @@ pub enum Command {
     /// Delete one row from a view.
     ///
     /// An aggregate view must be the only view of its stream. It loses all events of the key for good,
-    /// also in training sets, and ignores the key's events of the next five minutes.
+    /// also in training sets. The key's later events count as usual.
     ///
     /// To remove a person's data from all views and from the history, use `atoll erase` instead.
     Delete(DeleteArguments),

@@ -253,7 +253,12 @@ fn new_windows_get_the_earlier_events_of_all_regions_once() {
     }
     for (feature, count) in [("views_90d", 68), ("views_6h", 8), ("views_30d", 68)] {
         wait_for_values(&cluster, &format!("engagement:{feature}"), |id| {
-            json!(if (1..QUIET).contains(&id) { count } else { 0 })
+            json!(match id {
+                // Two events have followed its deletion.
+                0 => 2,
+                1..QUIET => count,
+                _ => 0,
+            })
         });
     }
     wait_until_equal(&cluster);

@@ -124,7 +124,7 @@ def new_history(key: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
             is_hidden = False
         # After a data loss, a region archives some events again.
         rows += [row, row | {"_is_copy": True}] if draw.random() < 0.15 else [row]
-        if time > erased_through and not is_hidden:
+        if min(time, known) > erased_through and not is_hidden:
             events.append(row)
     return rows, events
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import io
 import json
+import shutil
 import subprocess
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -91,10 +93,10 @@ def examples_of_now() -> pd.DataFrame:
     return pd.DataFrame(KEYS | {"at": datetime.now(UTC)})
 
 
-def serve_and_train(feed: atoll.Client, feature: str) -> list[object]:
+def serve_and_train(feed: atoll.Client, feature: str, **options: Any) -> list[object]:
     """Returns the present values, on which a lookup and a training set must agree."""
     served = feed.lookup(features=[feature], rows=KEYS, timeout=30).to_dict()[feature]
-    trained = feed.training_set(examples_of_now(), features=[feature], time="at").to_arrow()
+    trained = feed.training_set(examples_of_now(), features=[feature], time="at", **options).to_arrow()
     assert trained[feature].to_pylist() == served
     return served
 
@@ -287,6 +289,52 @@ def test_view_can_be_loaded_twice_and_the_last_load_undone(feed: atoll.Client) -
     assert serve_and_train(feed, "recent:dwells") == [[], [10], []]
 
 
+def test_deletion_removes_earlier_events_and_blocks_no_later_one(feed: atoll.Client) -> None:
+    def write(dwell: int, time: datetime) -> int:
+        return feed.write("recent", {"article_id": 7, "dwell": dwell}, event_time=time).superseded
+
+    start = datetime.now(UTC)
+    ahead = start + timedelta(minutes=4)
+    assert [write(1, start), write(2, ahead)] == [0, 0]
+    feed.delete("recent", {"article_id": 7}, timeout=60)
+    assert [write(3, datetime.now(UTC)), write(4, ahead), write(1, start)] == [0, 0, 1]
+    # Only these training sets contain events that are dated after their examples.
+    assert serve_and_train(feed, "recent:dwells", known="served") == [[4, 3], [], []]
+
+    add_features(feed, RECENT, Feature("total", aggregate="sum", of="dwell", window="1d"))
+    assert serve_and_train(feed, "recent:total", known="served") == [7, 0, 0]
+
+
+def test_backup_that_outlasts_the_totals_of_a_view_begins_again(
+    feed: atoll.Client, address: str, tmp_path: Path
+) -> None:
+    def back_up(folder: Path, *options: str) -> str:
+        command = [find_binary(), "--gateway", address, "backup", "--to", folder, *options]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    def read_manifest(folder: Path) -> dict[str, Any]:
+        return json.loads((folder / "manifest.json").read_text())["backup"]
+
+    write_events(feed)
+    complete, partial = tmp_path / "complete", tmp_path / "partial"
+    back_up(complete)
+    # This is what a backup leaves if it is interrupted after its last part.
+    first = read_manifest(complete)
+    (complete / "manifest.json").unlink()
+    (complete / "_progress").mkdir(exist_ok=True)
+    for part in first["parts"]:
+        (complete / f"_progress/{part['shard']:05}-{part['placement']:05}.json").write_text(json.dumps(part))
+    shutil.copytree(complete, partial)
+    add_features(feed, RECENT, Feature("total", aggregate="sum", of="dwell", window="1d"))
+    status, output = run_atoll(address, feed, "view", "purge", "recent")
+    assert status == 0, output
+
+    assert "lacks the totals" not in back_up(complete, "--verify")
+    assert read_manifest(complete)["began_at_us"] > first["ended_at_us"]
+    assert "lacks the totals of view recent@1" in back_up(partial, "--allow-missing-totals")
+    assert read_manifest(partial)["began_at_us"] == first["began_at_us"]
+
+
 def test_view_gets_a_correction_a_field_and_a_new_filter(feed: atoll.Client) -> None:
     def count(name: str, **where: str) -> Feature:
         return Feature(name, aggregate="count", window="7d", where=where)
@@ -343,11 +391,11 @@ def test_new_windows_fill_themselves_and_equal_the_training_set(feed: atoll.Clie
     write_events(feed)
     names = [f"engagement:{it}" for it in ("views_1h", "views_30d", "longest", "last")]
     served = feed.lookup(features=names, rows=KEYS).to_dict()
-    assert [served[name] for name in names] == [[8, 0, 0], [12, 0, 0], [20, None, None], [[20, 10], [], []]]
+    assert [served[name] for name in names] == [[8, 1, 0], [12, 1, 0], [20, None, None], [[20, 10], [], []]]
     trained = feed.training_set(examples_of_now(), features=names, time="at").to_arrow().to_pydict()
     assert [trained[name] for name in names] == [served[name] for name in names]
     feed.delete("engagement", {"article_id": 7})
-    assert feed.lookup(features=names[:2], rows=KEYS).to_numpy().sum() == 0
+    assert feed.lookup(features=names[:2], rows=KEYS).to_numpy().tolist() == [[0, 0], [1, 1], [0, 0]]
 
 
 def test_new_list_leaves_out_earlier_strings_that_it_cannot_keep(feed: atoll.Client) -> None:

@@ -33,6 +33,8 @@ REGRESSIONS = [
     " load clicks 1 -10d; extend clicks; erase 2",
     "create spread; create kept; write spread 1 -10m v; write kept 1 -10m v; erase 1; write spread 1 now v;"
     " backup; lift 1; flush; recover; write spread 1 -10m v; write spread 1 now v",
+    "create clicks; write clicks 1 soon v; delete clicks 1 now; write clicks 1 now v; write clicks 1 -10m v;"
+    " extend clicks",
     "create small; create plain; rollback 1; backfill plain 1 -10m v",
 ]
 

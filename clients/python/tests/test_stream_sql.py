@@ -153,7 +153,7 @@ def blank(event: dict[str, Any]) -> dict[str, Any]:
         name: None
         for entity, key, through in ERASURES
         for name in RULES[entity][1]
-        if event[RULES[entity][0]] == key and event["event_time"] <= through
+        if event[RULES[entity][0]] == key and min(event["event_time"], event["_known_time"]) <= through
     }
 
 

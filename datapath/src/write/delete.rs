@@ -3,6 +3,9 @@
 //! The request's own tombstones hide the keys from lookups. Further tombstones and notices hide them
 //! in the other generations and in training sets. Entries in the views' deletion lists come last,
 //! and keep builds and replays from bringing the events back.
+//!
+//! A deletion covers the events that are dated or accepted up to its date. The call returns once all
+//! clocks have passed that date, so the key's next event counts.
 
 use super::{
     CompletedWrite, WriteContext, WriteExecutor,
@@ -18,7 +21,8 @@ use registry::{
     Catalog,
     catalog::{CatalogProject, CatalogView},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::sleep;
 use wire::packed;
 
 impl WriteExecutor {
@@ -79,6 +83,7 @@ impl WriteExecutor {
         response.accepted -= unknown.len() as u64;
         response.unknown.extend(unknown);
         response.unknown.sort_unstable();
+        let listed_at = self.clock.now().monotonic_micros();
 
         // Waiting for an absent region in an early step would have prevented the later ones. The
         // shards recognize these repeats, which therefore only wait for the confirmations.
@@ -88,6 +93,15 @@ impl WriteExecutor {
                 self.send_step(catalog, project, rows, context)
             });
             add_confirmations(response, join_all(repeats).await);
+        }
+        if response.accepted > 0 && catalog.registry().has_safe_defaults() {
+            // The entries may have been dated by the fastest clock, and the slowest must pass them too.
+            let delay = catalog.deletion_lead() + catalog.max_offset();
+            let passed_at = listed_at + delay.as_micros() as u64;
+            // The deletion is complete, so a short timeout must not make it fail.
+            let end = passed_at.min(request.deadline.0.saturating_sub(quarter));
+            let now = self.clock.now().monotonic_micros();
+            sleep(Duration::from_micros(end.saturating_sub(now))).await;
         }
         Ok(completed)
     }

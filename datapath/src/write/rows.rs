@@ -445,6 +445,7 @@ impl RowChanges<'_> {
             return Ok(WriteContent::Event(EventWrite {
                 fields: cells,
                 offset: None,
+                accepted_at: None,
                 blanking: None,
             }));
         }

@@ -229,6 +229,9 @@ pub struct EventWrite {
     pub fields: CellList,
     /// Set in a batch of the kind [`BatchKind::Events`].
     pub offset: Option<EventOffset>,
+    /// When the stream accepted the event, if that was before its event time. A later deletion then
+    /// covers the event. This needs [`proto::format::ClusterFormat::SAFE_DEFAULTS`].
+    pub accepted_at: Option<EventTime>,
     /// Tells a stream to store the event without its erased fields. They are sent anyway, so that
     /// all attempts of a request have the same fingerprint.
     pub blanking: Option<Box<Blanking>>,

@@ -31,6 +31,8 @@ impl TopicOffset {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event<'a> {
     pub(crate) time: EventTime,
+    /// See [`Self::existed_since`].
+    existed_since: EventTime,
     pub(crate) offset: Option<TopicOffset>,
     /// The stored bytes of each field; `None` if it is null or missing.
     pub(crate) fields: SmallVec<Option<&'a [u8]>, 6>,
@@ -60,7 +62,7 @@ impl EventError {
 impl<'a> Event<'a> {
     /// An event from the history, with the stored bytes of each field.
     pub fn archived(time: EventTime, fields: impl IntoIterator<Item = Option<&'a [u8]>>) -> Self {
-        Self { time, offset: None, fields: fields.into_iter().collect() }
+        Self { time, existed_since: time, offset: None, fields: fields.into_iter().collect() }
     }
 
     /// An event that its stream has accepted, and that no view may refuse. Fields that are newer than
@@ -78,7 +80,18 @@ impl<'a> Event<'a> {
                 *slot = value;
             }
         }
-        Self { time, offset, fields }
+        Self { time, existed_since: time, offset, fields }
+    }
+
+    /// Adds the time at which the stream accepted the event, which may precede its event time.
+    #[must_use]
+    pub fn accepted_at(self, time: EventTime) -> Self {
+        Self { existed_since: self.time.min(time), ..self }
+    }
+
+    /// The time by which a deletion judges the event: the earlier of its event time and its acceptance.
+    pub const fn existed_since(&self) -> EventTime {
+        self.existed_since
     }
 
     pub const fn time(&self) -> EventTime {

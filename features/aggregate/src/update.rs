@@ -41,7 +41,8 @@ pub struct KeyRows<'a> {
 pub struct UpdateContext<'a> {
     pub schema: &'a AggregateSchema,
     pub writer: EventWriter,
-    /// The version of the new partial aggregate. Its event time is `now` or later.
+    /// The version of the new partial aggregate. Its event time is `now` or later, and must
+    /// follow the key's deletion.
     pub version: CellVersion,
     /// The primary's clock.
     pub now: EventTime,
@@ -86,11 +87,6 @@ pub fn add_events(
 ) -> Result<Update, DecodeError> {
     let deletion = rows.base.deletion.max(rows.overlay.deletion);
     let deletion = deletion.map_or_default(|deletion| deletion.event_time);
-    if context.now <= deletion {
-        // A deletion is dated ahead, and would hide what is written before that time.
-        let skipped = EventCounts { deleted: events.len() as u32, ..EventCounts::default() };
-        return Ok(Update { change: None, skipped });
-    }
     let base = find_partial(rows.base, context)?;
     let overlay = find_partial(rows.overlay, context)?;
     let newest_id = base.iter().chain(&overlay).map(|partial| partial.view.header.base).max();
@@ -171,7 +167,7 @@ fn collect_events(
             skipped.repeated += 1;
         } else if event.time < earliest.max(schema.forgotten_before) {
             skipped.expired += 1;
-        } else if event.time <= hidden_through {
+        } else if event.existed_since() <= hidden_through {
             skipped.deleted += 1;
         } else {
             event.offset.into_iter().for_each(|offset| offsets.set(offset));

@@ -24,7 +24,7 @@ use proto::{
     erasure::{Erasure, ErasureKind, KeyDigest},
     id::{FeatureId, RowSetId},
     key::KeyHash,
-    name::{EVENT_TIME, Name},
+    name::{EVENT_TIME, KNOWN_TIME, Name},
     time::EventTime,
 };
 use registry::{Catalog, catalog::CatalogView, stream::ErasureRule};
@@ -232,7 +232,8 @@ impl StreamErasures {
     }
 
     /// Blanks the events of erased keys. The batch may have only some of the table's columns, but
-    /// it needs `event_time`, and the join keys of each entity that blanks one of its columns.
+    /// it needs `event_time`, `_known_time`, and the join keys of each entity that blanks one of its
+    /// columns.
     pub fn blank(&self, batch: RecordBatch) -> anyhow::Result<RecordBatch> {
         Ok(self.blank_if_erased(&batch)?.unwrap_or(batch))
     }
@@ -301,8 +302,16 @@ impl Rule {
     fn find_erased_rows(&self, batch: &RecordBatch) -> anyhow::Result<BooleanArray> {
         let columns = self.find_key_columns(batch)?;
         let event_times = times(batch, EVENT_TIME).context("erasures need the event times")?;
+        let known_times =
+            batch.column_by_name(KNOWN_TIME).context("erasures need the known times")?;
+        let known_times: &TimestampMicrosecondArray = known_times.as_primitive();
         let is_erased = |row: usize| {
-            let time = EventTime::saturating(event_times[row].cast_unsigned());
+            // An event that was accepted before the erasure is covered, even if it is dated later.
+            let mut micros = event_times[row];
+            if known_times.is_valid(row) {
+                micros = micros.min(known_times.value(row));
+            }
+            let time = EventTime::saturating(micros.cast_unsigned());
             // A field can be longer than any key.
             columns.iter().all(|index| batch.column(*index).is_valid(row))
                 && (event_times[row] != DELETED_MICROS || !columns.is_empty())
@@ -446,6 +455,22 @@ views:
         events[0] = json!({ "event_time": 0 });
         assert_eq!(json_arrow::to_rows(&blanked), events);
         assert!(erasures.blank_if_erased(&blanked).unwrap().is_none());
+    }
+
+    #[test]
+    fn event_is_blanked_if_it_is_dated_or_accepted_until_the_erasure() {
+        let catalog = stream_catalog();
+        let stream = catalog.streams().next().unwrap();
+        let schema = TableDefinition::for_view(stream, &catalog).schema;
+        let mut erasures = StreamErasures::without_entries(stream, &catalog);
+        let notice = json!({ "event_time": 5, "_erased_entity": "user", "user_id": "ada" });
+        erasures.add_notices(&json_arrow::to_batch(&schema, &[notice]).unwrap());
+
+        let events = [(5, 9), (9, 5), (6, 6)].map(
+            |(time, known)| json!({ "event_time": time, "_known_time": known, "user_id": "ada" }),
+        );
+        let blanked = erasures.blank(json_arrow::to_batch(&schema, &events).unwrap()).unwrap();
+        assert_eq!([0, 1, 2].map(|row| blanked["user_id"].is_null(row)), [true, true, false]);
     }
 
     #[test]

@@ -511,6 +511,7 @@ impl DecodedBatch {
                         WriteContent::Event(EventWrite {
                             fields: row.cells,
                             offset: Some(EventOffset { partition, offset: position.offset }),
+                            accepted_at: None,
                             blanking: None,
                         })
                     }
@@ -558,9 +559,12 @@ fn check_row(
     let schema = schema.expect("a view keeps all its schemas");
     let content = match &view.kind {
         ViewKind::Rows => RowChange::Set(row.cells).into(),
-        ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
-            WriteContent::Event(EventWrite { fields: row.cells, offset: None, blanking: None })
-        }
+        ViewKind::Aggregate(_) | ViewKind::Stream(_) => WriteContent::Event(EventWrite {
+            fields: row.cells,
+            offset: None,
+            accepted_at: None,
+            blanking: None,
+        }),
     };
     let uses_event_time = content.is_event() || view.definition.order_by == OrderBy::EventTime;
     apply_checks(view, schema, &content, &mut Violations::default())?;

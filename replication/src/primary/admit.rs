@@ -229,6 +229,7 @@ fn push_row(builder: &mut EntryBuilder, row: PreparedRow, write_time: Hlc, heade
         WriteOrder::EventTime => None,
         WriteOrder::WriteTime => Some(write_time.event_time()),
         WriteOrder::AfterWriteTime(span) => Some(write_time.event_time().plus(span)),
+        WriteOrder::WriteTimeFrom(earliest) => Some(write_time.event_time().max(earliest)),
     };
     for mut encoded in row.records {
         record::set_write_time(&mut encoded, write_time, event_time);

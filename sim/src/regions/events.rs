@@ -76,7 +76,7 @@ pub(super) const SECOND: u64 = 1_000_000;
 pub const PARTITIONS: u32 = 3;
 const KEYS: u64 = 6;
 const DELETED_KEY: i64 = 1;
-/// So long after the date of a deletion, every region knows it and counts new events.
+/// So long after a deletion, every region knows it and counts new events.
 const DELETION_DELAY: u64 = 60 * SECOND;
 const ROUNDS_PER_DELETION: u64 = 15;
 const PAUSE: Duration = Duration::from_millis(300);
@@ -135,7 +135,7 @@ impl EventTopics for SimulatedTopics {
 pub struct EventFeedConfig {
     pub seed: u64,
     pub operation: Option<EventOperation>,
-    /// The setting of the cluster. A deletion is dated so far ahead.
+    /// The setting of the cluster.
     pub max_future: Duration,
     /// How far the time that each region uses may be wrong.
     pub clock_errors: [Duration; REGIONS.len()],
@@ -396,10 +396,9 @@ impl EventFeed {
             let deletion_sent_at = first_deletion_sent_at.filter(|_| key == DELETED_KEY);
             let hidden_until = deletion_sent_at
                 .filter(|_| is_due(*deleted))
-                .map_or(0, |at| at + self.max_future_micros - self.max_clock_error());
-            let counted_from = deletion_sent_at.map_or(0, |_| {
-                deleted.map_or(u64::MAX, |(_, at)| at + self.max_future_micros + DELETION_DELAY)
-            });
+                .map_or(0, |at| at - self.max_clock_error());
+            let counted_from = deletion_sent_at
+                .map_or(0, |_| deleted.map_or(u64::MAX, |(_, at)| at + DELETION_DELAY));
             let sent: Vec<_> = events.iter().filter(|event| event.key == key).collect();
             let allowed = sent.iter().filter(|event| event.time >= hidden_until);
             let required = sent.iter().filter(|event| {

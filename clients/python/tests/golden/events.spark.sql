@@ -91,7 +91,7 @@ archived_events AS (
   LEFT JOIN late ON late.origin = c._origin AND late._late_shard = 0
     AND late._hour = (greatest(unix_micros(c._known_time), stalled._counted) - (greatest(unix_micros(c._known_time), stalled._counted)) % 3600000000)
     AND greatest(unix_micros(c._known_time), stalled._counted) >= late._since AND greatest(unix_micros(c._known_time), stalled._counted) < late._until
-  WHERE unix_micros(c.event_time) >= _earliest - 660000000 AND unix_micros(c.event_time) > coalesce(erased0._through, -1)),
+  WHERE unix_micros(c.event_time) >= _earliest - 660000000 AND least(unix_micros(c.event_time), unix_micros(c._known_time)) > coalesce(erased0._through, -1)),
 -- Those that an example can see.
 events AS (
   SELECT *, unix_micros(c.event_time) AS _at FROM archived_events AS c WHERE _visible <= _latest),

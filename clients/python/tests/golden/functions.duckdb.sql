@@ -75,7 +75,7 @@ archived_events AS MATERIALIZED (
   LEFT JOIN late ON late.origin = c._origin AND late._late_shard = 0
     AND late._hour = (greatest(epoch_us(c._known_time), stalled._counted) - (greatest(epoch_us(c._known_time), stalled._counted)) % 3600000000)
     AND greatest(epoch_us(c._known_time), stalled._counted) >= late._since AND greatest(epoch_us(c._known_time), stalled._counted) < late._until
-  WHERE epoch_us(c.event_time) >= _earliest - 660000000 AND epoch_us(c.event_time) > coalesce(erased0._through, -1)),
+  WHERE epoch_us(c.event_time) >= _earliest - 660000000 AND least(epoch_us(c.event_time), epoch_us(c._known_time)) > coalesce(erased0._through, -1)),
 -- Those that an example can see.
 plain_events AS (
   SELECT *, epoch_us(c.event_time) AS _at FROM archived_events AS c WHERE _visible <= _latest),

@@ -89,7 +89,7 @@ archived_events AS MATERIALIZED (
     c."event_time",
     c."action",
     c."is_new",
-    CASE WHEN epoch_us(c.event_time) > coalesce(erased1._through, -1) THEN c."item" END AS "item"
+    CASE WHEN least(epoch_us(c.event_time), epoch_us(c._known_time)) > coalesce(erased1._through, -1) THEN c."item" END AS "item"
   FROM unique_events AS c JOIN example_keys ON c."user_id" = _k0
   JOIN supplies ON _supplier = coalesce(c._load, -1) AND epoch_us(c._known_time) < _written_before
     AND epoch_us(c.event_time) >= _start AND epoch_us(c.event_time) < _end
@@ -103,7 +103,7 @@ archived_events AS MATERIALIZED (
   LEFT JOIN late ON late.origin = c._origin AND late._late_shard = _shard
     AND late._hour = (greatest(epoch_us(c._known_time), stalled._counted) - (greatest(epoch_us(c._known_time), stalled._counted)) % 3600000000)
     AND greatest(epoch_us(c._known_time), stalled._counted) >= late._since AND greatest(epoch_us(c._known_time), stalled._counted) < late._until
-  WHERE epoch_us(c.event_time) >= _earliest - 660000000 AND epoch_us(c.event_time) > coalesce(erased0._through, -1)),
+  WHERE epoch_us(c.event_time) >= _earliest - 660000000 AND least(epoch_us(c.event_time), epoch_us(c._known_time)) > coalesce(erased0._through, -1)),
 -- Those that an example can see.
 events AS (
   SELECT *, epoch_us(c.event_time) AS _at FROM archived_events AS c WHERE _visible <= _latest),

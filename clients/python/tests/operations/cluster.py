@@ -22,9 +22,8 @@ import atoll
 PROJECT = "p"
 TIMEOUT_SECONDS = 120
 
-# An erasure is dated `max_future` ahead, and a primary allows twice for clocks that differ by half a second.
+# An erasure is dated `max_future` ahead, and a lift has to wait for that date.
 MAX_FUTURE_SECONDS = 1
-ERASURE_LEAD_SECONDS = MAX_FUTURE_SECONDS + 1
 
 
 @dataclass(frozen=True)

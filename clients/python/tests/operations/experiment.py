@@ -15,7 +15,7 @@ from typing import Any
 
 import atoll
 
-from .cluster import Cluster, Setup, Topic
+from .cluster import MAX_FUTURE_SECONDS, Cluster, Setup, Topic
 from .model import ENTITY_OF_KIND, Change, Erasures, Feature, Generation, Values, View, parse_seconds
 
 # No other number in the files of the history is near this one.
@@ -146,6 +146,8 @@ class Experiment:
 
     def to_event_time(self, age: str) -> float:
         """Rows of the same age have the same event time, so their order of arrival decides."""
+        if age == "soon":
+            return round(time.time(), 3) + 0.99 * MAX_FUTURE_SECONDS
         return round(time.time(), 3) - 0.001 if age == "now" else self.started_at + parse_seconds(age)
 
     def to_row(self, view: View, key: int, event_time: float, values: Values) -> dict[str, Any]:

@@ -98,7 +98,8 @@ class View:
         previous: The generation to which an undo returns.
         state: "live", "removed" while a rollback can bring it back, or "dropped".
         has_lasting_gap: Whether the history may lack changes that also matter to future lookups.
-        deletions: For an aggregate view, in which a deletion is as final as an erasure.
+        deletions: For an aggregate view, where a deletion covers the events that were dated or accepted
+            before it.
     """
 
     kind: str
@@ -173,7 +174,8 @@ class View:
         """Returns the changes that count at a time, the winner last."""
 
         def counts(change: Change) -> bool:
-            if self.is_erased(key, change.event_time):
+            date = min(change.event_time, change.known_time) if self.has_events else change.event_time
+            if self.is_erased(key, date):
                 return False
             # Loaded events are served from their load on, and training sets see them from their own time.
             if self.has_events and change.is_backfill:

@@ -12,7 +12,7 @@ from typing import Any
 import pyarrow as pa
 
 from .checks import look_up
-from .cluster import ERASURE_LEAD_SECONDS, PROJECT, TIMEOUT_SECONDS, wait_for_success, wait_until
+from .cluster import PROJECT, TIMEOUT_SECONDS, wait_for_success, wait_until
 from .experiment import Experiment, Rule, Violation, operation, to_datetime
 from .model import NEVER, Change, Generation, View, new_generation
 
@@ -105,8 +105,8 @@ def race(test: Experiment, view: View, key_word: str, beside: str = "nothing") -
 def delete(test: Experiment, view: View, key_word: str, age: str) -> None:
     key = _to_key(view, key_word)
     if view.has_events:
+        through = time.time()
         test.attempt(lambda: test.client.delete(view.label, view.join_keys(key), **EVERYWHERE))
-        through = _wait_until_erasure_has_passed()
         position = next(index for index, other in enumerate(test.views) if other is view)
         for version in test.views[position:]:
             if version.kind == view.kind:
@@ -139,13 +139,6 @@ def lift(test: Experiment, key_word: str) -> None:
             test.erasures.through[key] = result.accepted_after.timestamp()
             # A row with the age `now` is dated a millisecond or two ago.
             wait_until(test.erasures.through[key] + 0.01)
-
-
-def _wait_until_erasure_has_passed() -> float:
-    """Returns a time that separates the erased data from what the sequence writes next."""
-    now = time.time()
-    wait_until(now + ERASURE_LEAD_SECONDS)
-    return now
 
 
 @operation

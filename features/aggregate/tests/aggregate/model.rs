@@ -315,7 +315,8 @@ impl<'a> Model<'a> {
         };
         let events: Vec<_> =
             part.events.iter().map(|event| self.events[*event].event.clone()).collect();
-        let change = self.view.update(&rows, &events, &context).change;
+        let accepted_at = |index: usize| self.events[part.events[index]].produced;
+        let change = self.view.update_accepted_at(&rows, &events, accepted_at, &context).change;
         self.overlay_count += usize::from(matches!(change, Some((Layer::Overlay, _))));
         if change.is_none() && self.has(Bug::EarlyAcknowledgement) {
             return self.acknowledge(part);
@@ -529,7 +530,7 @@ impl<'a> Model<'a> {
         }
         if self.happens(10) {
             self.deletions[shard % KEYS] =
-                Some((Row::deleted(version(self.now.plus(MAX_FUTURE), shard / KEYS)), None));
+                Some((Row::deleted(version(self.now, shard / KEYS)), None));
             self.shards[shard].tail.clear();
             self.send_deletion(shard);
         }
@@ -555,10 +556,10 @@ impl<'a> Model<'a> {
             return Err(Violation::Twice);
         }
         let time_of = |id: &usize| self.events[*id].event.time;
-        if counted
-            .iter()
-            .any(|id| Some(time_of(id)) <= rows.0[0].deletion.map(|deletion| deletion.event_time))
-        {
+        if counted.iter().any(|id| {
+            Some(time_of(id).min(self.events[*id].produced))
+                <= rows.0[0].deletion.map(|deletion| deletion.event_time)
+        }) {
             return Err(Violation::Undeleted);
         }
         let expected = WINDOW_MINUTES.map(|minutes| {
@@ -593,7 +594,7 @@ impl<'a> Model<'a> {
             let [counted, others @ ..] =
                 [0, 1, 2].map(|region| self.check_lookup(shard_of(region, key), self.now));
             let counted = counted?;
-            // Events are dropped until the time of a deletion has passed, and all regions have it.
+            // A region that lacks a deletion adds events to totals that the deletion will hide.
             let dropped_until = self.deletions[key]
                 .as_ref()
                 .map(|(row, since)| row.deletion.unwrap().event_time.max(since.unwrap()));

@@ -143,13 +143,22 @@ fn deletion_of_the_base_hides_the_overlay_and_all_events_up_to_its_time() {
         view.read(&key, at(2)),
         Ok(vec![Int64(0), Float64(0.0), Null, TypedValue::List(vec![])])
     );
-    let early = view.add(&mut key, &[event(301, 1, 0, 31)], &view.context(SOURCE, at(300)));
     let replay = [event(1, 1, 0, 30), event(300, 1, 0, 32), event(301, 1, 0, 33)];
     let late = view.add(&mut key, &replay, &view.context(SOURCE, at(301)));
-    assert_eq!(
-        (early.skipped.deleted, late.skipped.deleted, count(&view, &key, 301)),
-        (1, 2, Ok(Int64(1)))
-    );
+    assert_eq!((late.skipped.deleted, count(&view, &key, 301)), (2, Ok(Int64(1))));
+}
+
+#[test]
+fn deletion_hides_a_future_event_only_if_it_was_accepted_before() {
+    let view = view();
+    let mut key = TestKey::default();
+    key.apply(Layer::Base, &Row::deleted(version(at(10), 2)));
+    let events = [event(20, 1, 0, 1), event(20, 1, 0, 2)];
+    // The primary's clock is behind that of the stream.
+    let context = UpdateContext { now: at(10), ..view.context(SOURCE, at(11)) };
+    let update = view.update_accepted_at(&key, &events, |index| [at(10), at(11)][index], &context);
+    update.change.iter().for_each(|(layer, row)| key.apply(*layer, row));
+    assert_eq!((update.skipped.deleted, count(&view, &key, 21)), (1, Ok(Int64(1))));
 }
 
 #[test]

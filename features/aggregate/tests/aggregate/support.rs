@@ -148,9 +148,21 @@ impl TestView {
         events: &[TestEvent],
         context: &UpdateContext<'_>,
     ) -> Update {
+        self.update_accepted_at(key, events, |index| events[index].time, context)
+    }
+
+    /// Like [`Self::update`], with the time at which the stream has accepted each event.
+    pub fn update_accepted_at(
+        &self,
+        key: &TestKey,
+        events: &[TestEvent],
+        accepted_at: impl Fn(usize) -> EventTime,
+        context: &UpdateContext<'_>,
+    ) -> Update {
         let cells: Vec<_> = events.iter().map(|event| self.encode_fields(&event.fields)).collect();
-        let events = events.iter().zip(&cells).map(|(event, cells)| {
+        let events = events.iter().zip(&cells).enumerate().map(|(index, (event, cells))| {
             Event::from_stream(&self.schema, event.time, cells, event.offset)
+                .accepted_at(accepted_at(index))
         });
         let [base, overlay] = &key.0;
         add_events(&events.collect::<Vec<_>>(), KeyRows { base, overlay }, context).unwrap()

@@ -262,6 +262,7 @@ mod tests {
                 revision: Revision(3),
                 first_offset: 10,
                 origin,
+                ends_write: false,
                 events,
             };
             let version =

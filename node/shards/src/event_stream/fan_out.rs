@@ -12,6 +12,7 @@ use proto::{
     injected_bug::{BugInjection, InjectedBug},
     row::EventWriter,
     shard::Sharding,
+    time::EventTime,
 };
 use registry::{Catalog, catalog::CatalogView};
 
@@ -34,10 +35,11 @@ pub(super) struct FanOut<'a> {
 
 impl FanOut<'_> {
     /// Returns one batch for each sequence of offsets among the chunks, in the order in which to write them.
+    /// Each chunk comes with the time at which it was appended.
     /// The number of each row is the index of its chunk, and that of its write is the event's index in the chunk.
-    pub fn to_batches(&self, chunks: &[Chunk]) -> Vec<(EventTopic, Vec<WritePart>)> {
+    pub fn to_batches(&self, chunks: &[(Chunk, EventTime)]) -> Vec<(EventTopic, Vec<WritePart>)> {
         let mut batches = Vec::<(EventTopic, Vec<WritePart>)>::new();
-        for topic in chunks.iter().filter_map(|chunk| self.topic_of(chunk)) {
+        for topic in chunks.iter().filter_map(|(chunk, _)| self.topic_of(chunk)) {
             if batches.iter().any(|(earlier, _)| *earlier == topic) {
                 continue;
             }
@@ -45,9 +47,9 @@ impl FanOut<'_> {
             // Newer generations come first, so a switch never takes back an event that a lookup has seen.
             for view in self.catalog.generations_fed_by(self.stream) {
                 let first = rows.len();
-                for (chunk, index) in chunks.iter().zip(0..) {
+                for ((chunk, appended_at), index) in chunks.iter().zip(0..) {
                     if self.topic_of(chunk) == Some(topic) {
-                        self.add_events(chunk, index, view, &mut rows);
+                        self.add_events(chunk, *appended_at, index, view, &mut rows);
                     }
                 }
                 // The events of a key become adjacent, and keep their order.
@@ -78,7 +80,14 @@ impl FanOut<'_> {
         }
     }
 
-    fn add_events(&self, chunk: &Chunk, index: u32, view: &CatalogView, rows: &mut Vec<RoutedRow>) {
+    fn add_events(
+        &self,
+        chunk: &Chunk,
+        appended_at: EventTime,
+        index: u32,
+        view: &CatalogView,
+        rows: &mut Vec<RoutedRow>,
+    ) {
         let Some(feed) = view.feed() else { return };
         // The build of this generation takes earlier chunks from the history.
         if chunk.revision < feed.build.revision {
@@ -94,6 +103,7 @@ impl FanOut<'_> {
         let may_repeat = pass.is_some_and(|pass| {
             pass.is_replay || self.may_overlook_repeats && feed.build.takes_replays
         });
+        let can_send_times = self.catalog.registry().has_safe_defaults();
         let entity = &view.entity;
         rows.reserve(chunk.events.len());
         for (event, own_offset) in chunk.events.iter().zip(chunk.first_offset..) {
@@ -119,9 +129,16 @@ impl FanOut<'_> {
             let shard = shard_of(shard_key.as_ref().unwrap_or(&key));
             let own_place = (SourcePartition(self.partition.0.into()), own_offset);
             let (partition, offset) = event.record.unwrap_or(own_place);
+            // A replay does not know when the stream first accepted its events, and must not undo a deletion.
+            let accepted_at = if chunk.origin.is_replay() {
+                event.time.minus(self.catalog.erasure_lead())
+            } else {
+                appended_at
+            };
             let content = WriteContent::Event(EventWrite {
                 fields: event.fields.clone(),
                 offset: Some(EventOffset { partition, offset }),
+                accepted_at: (can_send_times && accepted_at < event.time).then_some(accepted_at),
                 blanking: None,
             });
             let mut routed = route_row(view, shard, key, content);

@@ -25,6 +25,7 @@ use proto::{
     id::{ClusterId, Incarnation, Position, SourceId},
     injected_bug::InjectedBug,
     request::RequestId,
+    time::EventTime,
     token::ConsistencyToken,
 };
 use registry::{Catalog, catalog::CatalogView};
@@ -287,19 +288,21 @@ impl Follower {
                 row_count += view_count * chunk.events.len();
                 bytes += view_count * row.cell.len();
                 last_position = row.position;
-                if row.written_at_millis >= self.started_at_millis
+                if row.written_at.millis() >= self.started_at_millis
                     && !chunk.origin.is_replay()
                     && !matches!(chunk.origin, ChunkOrigin::Load(_))
                 {
-                    appended_at_millis.push(row.written_at_millis);
+                    appended_at_millis.push(row.written_at.millis());
                 }
                 let event_count = chunk.events.len() as u32;
                 counts.push(CountedChunk {
                     position: row.position,
+                    appended_at_millis: row.written_at.millis(),
                     event_count,
+                    ends_write: chunk.ends_write,
                     ignored: IgnoredEvents::default(),
                 });
-                chunks.push(chunk);
+                chunks.push((chunk, EventTime::saturating(row.written_at.micros())));
             }
             checkpoint.chunk_count += 1;
         }
@@ -421,7 +424,13 @@ mod tests {
         let none = IgnoredEvents::default();
         for (position, event_count, ignored) in [(300, 1_024, ignored), (301, 6, none)] {
             let position = Position(position);
-            checkpoint.superseded.record(CountedChunk { position, event_count, ignored });
+            checkpoint.superseded.record(CountedChunk {
+                position,
+                appended_at_millis: 5_000,
+                event_count,
+                ends_write: ignored == none,
+                ignored,
+            });
         }
 
         let stored = checkpoint.encode(4, CLUSTER, ClusterFormat::SAFE_DEFAULTS);

@@ -1,5 +1,5 @@
 //! Remembers how many events of recent chunks belonged to deleted or erased keys, so that their
-//! write can report them. Pure.
+//! write can report them for as long as it may be repeated. Pure.
 //!
 //! The counts are part of the follower's checkpoint. After a failover, the next follower gets those
 //! of later chunks by sending them again.
@@ -7,18 +7,26 @@
 use proto::{
     codec::{ByteReader, DecodeError, put_difference, put_varint},
     id::Position,
+    limits::REQUEST_ID_WINDOW,
     reason::ErrorReason,
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::VecDeque, ops::AddAssign};
+use std::{collections::VecDeque, ops::AddAssign, sync::Arc};
 
 /// The reason with which a key's primary names such events to the follower. It is unambiguous,
 /// because only the stream checks event times.
 pub(crate) const KEY_WAS_DELETED: ErrorReason = ErrorReason::EventTimeTooOld;
 /// Likewise, for the events of a key that an erasure blocks.
 pub(crate) const KEY_IS_BLOCKED: ErrorReason = ErrorReason::EventTimeInFuture;
-/// A writer asks as soon as its chunks are counted, so few others can have followed them.
-const MAX_CHUNKS: usize = 1_024;
+/// The id of a request may be dated ahead, so its repeats can span more than one window.
+const RETENTION_MILLIS: u64 = 2 * REQUEST_ID_WINDOW.as_millis() as u64;
+/// So many always fit the checkpoint's row. A write with ignored events usually takes two.
+const MAX_CHUNKS: usize = 8_192;
+/// The size of a part allows no more chunks than this.
+const MAX_CHUNKS_PER_WRITE: usize = 64;
+/// The event count of an entry that stands for any number of chunks without ignored events. No write
+/// has so many events, so none reaches across such an entry.
+const OMITTED_CHUNKS: u32 = u32::MAX;
 
 /// The numbers of events that their keys did not count. Nodes send both as one number, which equals
 /// `superseded` in the formats without blocking erasures.
@@ -52,21 +60,47 @@ impl AddAssign for IgnoredEvents {
 pub(super) struct CountedChunk {
     /// The entry that has appended the chunk.
     pub position: Position,
+    pub appended_at_millis: u64,
     pub event_count: u32,
+    /// See [`proto::event_stream::Chunk::ends_write`].
+    pub ends_write: bool,
     pub ignored: IgnoredEvents,
 }
 
-/// The chunks of a log, from the oldest one with ignored events. Usually there are none.
+impl CountedChunk {
+    fn is_fully_counted(&self) -> bool {
+        self.ignored == IgnoredEvents::default()
+    }
+}
+
+/// The chunks of a log that have ignored events, each with the later chunks of its write. Usually
+/// there are none. The follower clones this for each batch, and most batches do not change it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct SupersededEvents(VecDeque<CountedChunk>);
+pub(super) struct SupersededEvents(Arc<VecDeque<CountedChunk>>);
 
 impl SupersededEvents {
-    pub fn record(&mut self, chunk: CountedChunk) {
-        self.0.push_back(chunk);
-        let has_none = |old: &CountedChunk| old.ignored == IgnoredEvents::default();
-        while self.0.len() > MAX_CHUNKS || self.0.front().is_some_and(has_none) {
-            self.0.pop_front();
+    pub fn record(&mut self, mut chunk: CountedChunk) {
+        let is_omitted = chunk.is_fully_counted() && !self.awaits_rest_of_write();
+        if is_omitted {
+            chunk.event_count = OMITTED_CHUNKS;
+            chunk.ends_write = true;
         }
+        if !is_omitted || self.0.back().is_some_and(|last| last.event_count != OMITTED_CHUNKS) {
+            Arc::make_mut(&mut self.0).push_back(chunk);
+        }
+        let is_obsolete = |old: &CountedChunk| {
+            old.is_fully_counted()
+                || old.appended_at_millis + RETENTION_MILLIS < chunk.appended_at_millis
+        };
+        while self.0.len() > MAX_CHUNKS || self.0.front().is_some_and(is_obsolete) {
+            Arc::make_mut(&mut self.0).pop_front();
+        }
+    }
+
+    /// Whether the next chunk may belong to a write with ignored events.
+    fn awaits_rest_of_write(&self) -> bool {
+        let recent = self.0.iter().rev().take(MAX_CHUNKS_PER_WRITE);
+        recent.take_while(|chunk| !chunk.ends_write).any(|chunk| !chunk.is_fully_counted())
     }
 
     /// Counts the ignored ones among the last `event_count` events up to a position. One part of
@@ -88,24 +122,35 @@ impl SupersededEvents {
     /// The stored form is the number of chunks, and then the fields of each, all as varints.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(self.0.len() as u64, out);
-        let mut previous = 0;
-        for CountedChunk { position, event_count, ignored } in &self.0 {
-            put_difference(position.0, previous, out);
-            put_varint((*event_count).into(), out);
-            put_varint((*ignored).into(), out);
-            previous = position.0;
+        let mut last_position = 0;
+        let mut last_millis = 0;
+        for chunk in self.0.iter() {
+            put_difference(chunk.position.0, last_position, out);
+            put_difference(chunk.appended_at_millis, last_millis, out);
+            put_varint(chunk.event_count.into(), out);
+            put_varint(chunk.ends_write.into(), out);
+            put_varint(chunk.ignored.into(), out);
+            last_position = chunk.position.0;
+            last_millis = chunk.appended_at_millis;
         }
     }
 
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
-        let mut events = Self::default();
+        let mut chunks = VecDeque::new();
         let mut position = Position(0);
+        let mut appended_at_millis = 0;
         for _ in 0..reader.varint()? {
             position = Position(reader.difference(position.0)?);
-            let event_count = reader.varint_as()?;
-            events.record(CountedChunk { position, event_count, ignored: reader.varint()?.into() });
+            appended_at_millis = reader.difference(appended_at_millis)?;
+            chunks.push_back(CountedChunk {
+                position,
+                appended_at_millis,
+                event_count: reader.varint_as()?,
+                ends_write: reader.varint()? != 0,
+                ignored: reader.varint()?.into(),
+            });
         }
-        Ok(events)
+        Ok(Self(Arc::new(chunks)))
     }
 }
 
@@ -113,13 +158,59 @@ impl SupersededEvents {
 mod tests {
     use super::*;
 
+    /// The only chunk of a write, appended one millisecond after the previous position.
+    fn chunk(position: u64, event_count: u32, superseded: u32) -> CountedChunk {
+        CountedChunk {
+            position: Position(position),
+            appended_at_millis: position,
+            event_count,
+            ends_write: true,
+            ignored: IgnoredEvents { superseded, erased: 2 * superseded },
+        }
+    }
+
+    #[test]
+    fn repeated_write_gets_its_count_however_many_chunks_follow() {
+        // Chunks from Kafka or from an earlier release never say that they end their write.
+        for (can_end, max_length) in [(true, 5), (false, 2 * MAX_CHUNKS_PER_WRITE + 4)] {
+            let mut events = SupersededEvents::default();
+            for position in 1..=100_000 {
+                let (event_count, superseded, is_last) = match position {
+                    1 => (1_024, 7, false),
+                    50_000 => (1_024, 0, false),
+                    50_001 => (3, 2, true),
+                    _ => (1, 0, true),
+                };
+                let ends_write = can_end && is_last;
+                events.record(CountedChunk {
+                    ends_write,
+                    ..chunk(position, event_count, superseded)
+                });
+            }
+            let writes = [(2, 1_025), (3, 1), (40_000, 8_000), (50_001, 1_027), (100_000, 8_000)];
+            let counts = writes.map(|(last, count)| events.count(Position(last), count).superseded);
+            assert_eq!(counts, [7, 0, 0, 2, 0]);
+            assert!(events.0.len() <= max_length, "{}", events.0.len());
+        }
+    }
+
+    #[test]
+    fn counts_are_forgotten_once_no_write_can_be_repeated() {
+        let mut events = SupersededEvents::default();
+        events.record(chunk(1, 5, 3));
+        events.record(chunk(1 + RETENTION_MILLIS, 1, 0));
+        assert_eq!(events.count(Position(1), 5).superseded, 3);
+        events.record(chunk(2 + RETENTION_MILLIS, 1, 0));
+        assert!(events.is_empty());
+    }
+
     #[test]
     fn write_gets_the_superseded_events_of_its_own_chunks() {
         let mut events = SupersededEvents::default();
         let chunks = [(1, 5, 0), (2, 3, 3), (4, 1_024, 10), (5, 6, 1), (7, 2, 0)];
         for (position, event_count, superseded) in chunks {
-            let ignored = IgnoredEvents { superseded, erased: 2 * superseded };
-            events.record(CountedChunk { position: Position(position), event_count, ignored });
+            let ends_write = position != 4;
+            events.record(CountedChunk { ends_write, ..chunk(position, event_count, superseded) });
         }
         let writes = [(1, 5), (2, 3), (3, 0), (5, 1_030), (7, 2)];
         let counts = writes.map(|(last, event_count)| events.count(Position(last), event_count));

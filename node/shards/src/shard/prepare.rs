@@ -19,6 +19,7 @@ use proto::{
     changelog::{date_change, is_order_unknown},
     codec::DecodeError,
     erasure::{Erasure, ErasureKind, KeyDigest},
+    event_stream::{StreamRowKey, StreamRowKind},
     format::ClusterFormat,
     hlc::Hlc,
     id::{Incarnation, RegionId, RowSetId},
@@ -39,7 +40,7 @@ use proto::{
 use registry::catalog::{Catalog, CatalogView, ViewKind};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::SmallVec;
-use std::ops::ControlFlow;
+use std::{ops::ControlFlow, time::Duration};
 
 /// How many rows ahead of the current one the cells are prefetched.
 pub(super) const PREFETCH_DISTANCE: usize = 3;
@@ -474,6 +475,11 @@ pub(super) fn without_erased(
     (!row.is_empty()).then_some(row)
 }
 
+/// How far the entries of a list are dated ahead, and the notices that precede them.
+fn lead_of(list: &CatalogView, catalog: &Catalog) -> Duration {
+    if catalog.is_deletion_list(list) { catalog.deletion_lead() } else { catalog.erasure_lead() }
+}
+
 /// Adds a digest to an erasure list. The gateway has sent the token of the key's tombstones, so the entry is
 /// dated no earlier than they are, and can take their place.
 fn admit_list_entry(
@@ -484,7 +490,7 @@ fn admit_list_entry(
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
     let catalog = context.catalog;
-    let mut erasure = Erasure::dated(context.default_event_time.plus(catalog.erasure_lead()));
+    let mut erasure = Erasure::dated(context.default_event_time.plus(lead_of(list, catalog)));
     if catalog.registry().format >= ClusterFormat::SAFE_DEFAULTS
         && !catalog.is_deletion_list(list)
         && let Some(digest) = KeyDigest::from_bytes(row.key.as_bytes())
@@ -508,7 +514,16 @@ fn admit_erasure_of_owner(
     view: &CatalogView,
     context: &ValidationContext<'_>,
 ) -> Result<AdmittedRow, RequestError> {
-    let order = WriteOrder::AfterWriteTime(context.catalog.erasure_lead());
+    let catalog = context.catalog;
+    let mut lead = catalog.erasure_lead();
+    if view.is_stream()
+        && let StreamRowKind::Erasure { list, .. } =
+            StreamRowKey::decode(row.key.as_bytes()).map_err(damaged)?.kind
+        && let Some(list) = catalog.view(list)
+    {
+        lead = lead_of(list, catalog);
+    }
+    let order = WriteOrder::AfterWriteTime(lead);
     let notice = encode_erasure_notice(new_version(row, order, context), row.key.as_bytes(), view)?;
     let row = PreparedRow { records: SmallVec::from([notice]), order };
     Ok(AdmittedRow { row, effect: SERVED, max_write_time: None })
@@ -587,7 +602,9 @@ fn new_version(row: &WriteRow, order: WriteOrder, context: &ValidationContext<'_
         WriteOrder::EventTime => row.event_time.unwrap_or(context.default_event_time),
         // A placeholder until the write time is known. It exceeds every stored event time, so the
         // row counts as the newest.
-        WriteOrder::WriteTime | WriteOrder::AfterWriteTime(_) => EventTime::MAX,
+        WriteOrder::WriteTime | WriteOrder::AfterWriteTime(_) | WriteOrder::WriteTimeFrom(_) => {
+            EventTime::MAX
+        }
     };
     CellVersion { event_time, write_time: UNKNOWN_WRITE_TIME, origin: context.region }
 }

@@ -309,8 +309,9 @@ fn blank_restored_chunk(
     find_blanking: impl Fn(&CellList, EventTime) -> Option<Blanking>,
 ) -> Option<Bytes> {
     let (record, mut chunk) = decode_restored_chunk(row, catalog)?;
+    let accepted_at = EventTime::saturating(record.version().write_time.micros());
     for event in &mut chunk.events {
-        if let Some(blanking) = find_blanking(&event.fields, event.time) {
+        if let Some(blanking) = find_blanking(&event.fields, event.time.min(accepted_at)) {
             event.fields = blanking.apply(&event.fields);
         }
     }

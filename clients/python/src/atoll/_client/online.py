@@ -259,8 +259,8 @@ class OnlineMethods(ClientBase):
         everywhere, use `Client.erase`.
 
         An aggregate view is an exception, and must be the only view of its stream. It loses all events of the
-        key for good, also in training sets, and ignores the key's events of the next five minutes. Such a
-        deletion takes no `event_time`.
+        key for good, also in training sets. The key's later events count as usual. Such a deletion takes
+        about a second, and has no `event_time`.
 
         Args:
             view, ack, on_rejected, timeout: See `Client.write`.

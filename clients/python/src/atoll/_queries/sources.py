@@ -114,7 +114,7 @@ class ViewHistory:
         sources = {"changes": replace(everything, period=period)}
         if read.has_events:
             scan = plan_scan(read, self.stream_files, earliest, latest)
-            sources = _list_stream_sources(read, scan, sources["changes"], is_recent)
+            sources = _list_stream_sources(read, scan, sources["changes"], oldest)
         else:
             erasures = everything.select([*keys, "_write_time", "_erased", "event_time", "_known_time"])
             sources["erasures"] = replace(erasures, flag="_erased", period=is_recent)
@@ -160,9 +160,7 @@ class ViewHistory:
         return int(late["arrival_time"].cast("int64").to_numpy().max(initial=expected))
 
 
-def _list_stream_sources(
-    read: ViewRead, scan: StreamScan, rows: Source, is_recent: str | None
-) -> dict[str, Source]:
+def _list_stream_sources(read: ViewRead, scan: StreamScan, rows: Source, oldest: int) -> dict[str, Source]:
     import pyarrow as pa
 
     events = replace(rows, tables=[table.with_files(scan.event_files) for table in rows.tables])
@@ -176,6 +174,9 @@ def _list_stream_sources(
     if list_erasure_rules(read):
         tables = [table.with_files(scan.notice_files) for table in rows.tables]
         schema = rows.schema.append(pa.field("_erased_entity", pa.string()))
+        # A notice also covers the events that were accepted before it, and are dated later.
+        oldest -= read.view.events.max_future_us
+        is_recent = f"event_time >= '{format_micros(oldest)}'" if oldest > 0 else None
         sources["erasures"] = Source(tables, schema, is_recent, "_erased")
     return sources
 

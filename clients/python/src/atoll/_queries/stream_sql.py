@@ -166,7 +166,7 @@ def _join_erasures(steps: Steps, read: ViewRead) -> list[str]:
 def _list_conditions_to_keep(read: ViewRead, fields: list[str]) -> list[str]:
     """The conditions under which no erasure removes the event `c`, or blanks one of these fields in it."""
     return [
-        f"{read.event_time} > coalesce(erased{number}._through, -1)"
+        f"least({read.event_time}, {read.known_time}) > coalesce(erased{number}._through, -1)"
         for number, rule in enumerate(list_erasure_rules(read))
         if not rule.key_fields or any(name in rule.blanked_fields for name in fields)
     ]

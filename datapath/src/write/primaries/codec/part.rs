@@ -48,13 +48,15 @@ const EVENT: u16 = u16::MAX - 4;
 const ERASED_EVENT: u16 = u16::MAX - 5;
 /// The same for an event that loses the fields whose ids follow.
 const BLANKED_EVENT: u16 = u16::MAX - 6;
+/// Precedes the time at which an event was accepted, and then one of the markers of events.
+const EARLY_EVENT: u16 = u16::MAX - 7;
 const HAS_READER: u8 = 1;
 const HAS_EVENT_ORIGIN: u8 = 2;
 const NULL: u32 = u32::MAX;
 /// Stands for a row without an event time.
 const NO_EVENT_TIME: u64 = u64::MAX;
 const FORMAT: &str = "part of a write";
-const _: () = assert!(FEATURES_PER_VIEW < BLANKED_EVENT as usize && CELL_BYTES < NULL as usize);
+const _: () = assert!(FEATURES_PER_VIEW < EARLY_EVENT as usize && CELL_BYTES < NULL as usize);
 
 /// A part of a write as it is sent between nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -185,8 +187,12 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
             encode_position(position.map(|position| [position.changelog, position.offset]), out);
             encode_change(change, out);
         }
-        WriteContent::Event(EventWrite { fields, offset, blanking }) => {
+        WriteContent::Event(EventWrite { fields, offset, accepted_at, blanking }) => {
             encode_position(offset.map(|place| [place.partition.0.into(), place.offset]), out);
+            if let Some(time) = accepted_at {
+                out.extend(EARLY_EVENT.to_le_bytes());
+                out.extend(time.micros().to_le_bytes());
+            }
             encode_blanking(blanking.as_deref(), out);
             encode_cells(fields, out);
         }
@@ -330,7 +336,13 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
         1 => Some([reader.u64()?, reader.u64()?]),
         _ => return Err(reader.malformed("a row neither has nor lacks a position")),
     };
-    let blanking = match reader.u16()? {
+    let mut marker = reader.u16()?;
+    let mut accepted_at = None;
+    if marker == EARLY_EVENT {
+        accepted_at = Some(EventTime::saturating(reader.u64()?));
+        marker = reader.u16()?;
+    }
+    let blanking = match marker {
         EVENT => None,
         ERASED_EVENT => Some(Box::new(Blanking::All)),
         BLANKED_EVENT => {
@@ -339,6 +351,9 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
             let fields = (0..count).map(|_| reader.u16().map(FeatureId));
             let fields = fields.collect::<Result<_, _>>()?;
             Some(Box::new(Blanking::Fields { fields, is_blocked }))
+        }
+        _ if accepted_at.is_some() => {
+            return Err(reader.malformed("a row has the time of an event"));
         }
         count => {
             let position =
@@ -353,7 +368,7 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
     };
     let offset = position.map(to_offset).transpose()?;
     let fields = decode_cells(reader.u16()?, reader, bytes)?;
-    Ok(WriteContent::Event(EventWrite { fields, offset, blanking }))
+    Ok(WriteContent::Event(EventWrite { fields, offset, accepted_at, blanking }))
 }
 
 /// `count` is the number of cells, or the marker that takes its place.

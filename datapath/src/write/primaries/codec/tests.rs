@@ -127,11 +127,27 @@ fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
     let offset = Some(EventOffset { partition: SourcePartition(2), offset: 9 });
     let blanked = |blanking| {
         let blanking = Some(Box::new(blanking));
-        WriteContent::Event(EventWrite { fields: CellList::default(), offset, blanking })
+        WriteContent::Event(EventWrite {
+            fields: CellList::default(),
+            offset,
+            accepted_at: None,
+            blanking,
+        })
     };
     let contents = [
         WriteContent::Row(RowWrite { change: RowChange::Delete, position }),
-        WriteContent::Event(EventWrite { fields: CellList::default(), offset, blanking: None }),
+        WriteContent::Event(EventWrite {
+            fields: CellList::default(),
+            offset,
+            accepted_at: None,
+            blanking: None,
+        }),
+        WriteContent::Event(EventWrite {
+            fields: CellList::default(),
+            offset,
+            accepted_at: Some(EventTime::saturating(5)),
+            blanking: None,
+        }),
         blanked(Blanking::All),
         blanked(Blanking::Fields { fields: [0, 300].map(FeatureId).into(), is_blocked: true }),
     ];

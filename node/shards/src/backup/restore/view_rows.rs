@@ -175,6 +175,7 @@ impl RestoreWriter {
             let content = WriteContent::Event(EventWrite {
                 fields: CellList::default(),
                 offset: None,
+                accepted_at: None,
                 blanking: None,
             });
             route_stream_row(stream, &key, content, &sharding)

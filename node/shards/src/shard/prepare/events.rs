@@ -74,7 +74,13 @@ pub(super) fn prepare_keys(
     let row_set = rest[0].row_set;
     if let Some(stream) = context.catalog.view(row_set).filter(|view| view.is_stream()) {
         let rows = take_events_of_key(&mut rest);
-        add_change(rows, stream::append(rows, stream, context, current_rows), prepared, capacity)?;
+        let following = rest.first();
+        add_change(
+            rows,
+            stream::append(rows, following, stream, context, current_rows),
+            prepared,
+            capacity,
+        )?;
         // Any further append must see the stream's new head.
         return ControlFlow::Break(());
     }
@@ -207,7 +213,7 @@ fn change_key(
     let overlay = decode(overlay, overlay_view)?;
     let erased_through = erasure.map(|erasure| erasure.through);
     let selected = events.len();
-    events.retain(|event| Some(event.time()) > erased_through);
+    events.retain(|event| Some(event.existed_since()) > erased_through);
     let erased = (selected - events.len()) as u32;
     let update_context = UpdateContext {
         schema: &aggregate.stored.schema,
@@ -229,6 +235,11 @@ fn change_key(
             Row { deletion: base.deletion.max(Some(deletion)), ..base.clone() }
         });
     let rows = KeyRows { base: erased_base.as_ref().unwrap_or(&base), overlay: &overlay };
+    // A deletion is dated ahead, and would hide totals with an earlier version.
+    if let Some(deletion) = rows.base.deletion.max(overlay.deletion) {
+        change.row.order =
+            WriteOrder::WriteTimeFrom(Erasure::dated(deletion.event_time).next_date());
+    }
     let update = injected_bugs::add_events(&events, rows, &update_context, context)
         .unwrap_or_else(|| add_events(&events, rows, &update_context))
         .map_err(damaged)?;
@@ -275,9 +286,10 @@ fn name_deleted_events(
     {
         return;
     }
-    let is_selected = |row: &&WriteRow| select_event(row, aggregate, context).is_some();
-    let mut hidden: Vec<_> = rows.iter().filter(is_selected).collect();
-    hidden.sort_by_key(|row| row.event_time);
+    let existed_since =
+        |row: &WriteRow| Some(select_event(row, aggregate, context)?.existed_since());
+    let mut hidden: Vec<_> = rows.iter().filter(|row| existed_since(row).is_some()).collect();
+    hidden.sort_by_cached_key(|row| existed_since(row));
     hidden.truncate(skipped_count as usize);
     // The stream has already reported the expired events.
     let expired_before = aggregate.expired_before(context.min_write_time.event_time());
@@ -301,7 +313,9 @@ fn select_event<'a>(
         offset: place.offset,
     });
     let schema = &aggregate.stored.schema;
-    let event = Event::from_stream(schema, row.event_time?, &written.fields, offset);
+    let time = row.event_time?;
+    let event = Event::from_stream(schema, time, &written.fields, offset)
+        .accepted_at(written.accepted_at.unwrap_or(time));
     event.is_selected(schema).then_some(event)
 }
 
@@ -320,7 +334,7 @@ pub(super) fn admit_deletion(
         );
         return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
     }
-    let order = WriteOrder::AfterWriteTime(context.catalog.erasure_lead());
+    let order = WriteOrder::AfterWriteTime(context.catalog.deletion_lead());
     let deletion = Row::deleted(new_version(row, order, context));
     let records =
         [view, find_view(aggregate.stored.overlay, context.catalog)?].into_iter().map(|view| {

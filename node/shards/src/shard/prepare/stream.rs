@@ -18,6 +18,7 @@ use proto::{
         Chunk, ChunkOrigin, KafkaOffset, KafkaOffsets, KafkaPass, LogHead, LogId, StreamEvent,
         StreamRowKey, StreamRowKind, read_cell,
     },
+    hlc::Hlc,
     id::{ClusterId, FeatureId, Position},
     injected_bug::InjectedBug,
     reason::{ErrorReason, RequestError},
@@ -33,9 +34,11 @@ struct AdmittedEvent {
     is_blocked: bool,
 }
 
-/// Appends adjacent events with the same key as one chunk, or writes a barrier.
+/// Appends adjacent events with the same key as one chunk, or writes a barrier. `following` is the
+/// next row of their part.
 pub(super) fn append(
     rows: &[WriteRow],
+    following: Option<&WriteRow>,
     stream: &CatalogView,
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
@@ -62,6 +65,7 @@ pub(super) fn append(
             }
         }
         outcome.accepted = events.len() as u32;
+        let ends_write = !following.is_some_and(|next| next.is_event_of_same_key(&rows[0]));
         let chunk_count_before = head.chunk_count;
         if let ChunkOrigin::Kafka { source, topic, pass } = origin {
             let stored = read(StreamRowKind::Offsets(source))?.map_or_default(|row| row.cell);
@@ -77,11 +81,11 @@ pub(super) fn append(
             if state.replays_kafka_in(context.region) {
                 let pass = KafkaPass { is_replay: true, ..pass };
                 let origin = ChunkOrigin::Kafka { source, topic, pass };
-                new_rows.extend(add_chunk(&mut head, log, cluster, origin, repeats));
+                new_rows.extend(add_chunk(&mut head, log, cluster, origin, ends_write, repeats));
             }
         }
         outcome.add(count_unserved(&events, origin, stream, context));
-        new_rows.extend(add_chunk(&mut head, log, cluster, origin, events));
+        new_rows.extend(add_chunk(&mut head, log, cluster, origin, ends_write, events));
         if head.chunk_count == chunk_count_before {
             return Ok(KeyChange::without_records(outcome));
         }
@@ -136,6 +140,7 @@ fn add_chunk(
     log: LogId,
     cluster: ClusterId,
     origin: ChunkOrigin,
+    ends_write: bool,
     events: Vec<AdmittedEvent>,
 ) -> Option<(StreamRowKind, Vec<u8>)> {
     if events.is_empty() {
@@ -143,8 +148,14 @@ fn add_chunk(
     }
     let events = events.into_iter().map(|admitted| admitted.event).collect();
     let kind = StreamRowKind::Chunk { log, number: head.chunk_count };
-    let chunk =
-        Chunk { cluster, revision: head.revision, first_offset: head.event_count, origin, events };
+    let chunk = Chunk {
+        cluster,
+        revision: head.revision,
+        first_offset: head.event_count,
+        origin,
+        ends_write,
+        events,
+    };
     head.chunk_count += 1;
     if !origin.is_replay() {
         head.event_count += chunk.events.len() as u64;
@@ -157,7 +168,7 @@ pub(crate) struct StreamRow {
     pub cell: Bytes,
     /// The entry that has written the row.
     pub position: Position,
-    pub written_at_millis: u64,
+    pub written_at: Hlc,
 }
 
 /// Reads one of a stream's rows. Returns `None` if the row does not exist or is deleted.
@@ -181,7 +192,7 @@ pub(crate) fn read_stream_row(
     Ok(read_cell(&record, schema).map_err(damaged)?.map(|cell| StreamRow {
         cell: bytes.slice_ref(cell),
         position: record.position(),
-        written_at_millis: record.version().write_time.millis(),
+        written_at: record.version().write_time,
     }))
 }
 

@@ -146,6 +146,7 @@ fn write(catalog: &Catalog, rows: &mut TestRows, position: u64, row: WriteRow) -
                 WriteOrder::EventTime => None,
                 WriteOrder::WriteTime => Some(hlc.event_time()),
                 WriteOrder::AfterWriteTime(span) => Some(hlc.event_time().plus(span)),
+                WriteOrder::WriteTimeFrom(earliest) => Some(hlc.event_time().max(earliest)),
             };
             set_write_time(&mut record, hlc, event_time);
             seal(&mut record.bytes, proto::id::Position(position));

@@ -20,8 +20,7 @@ pub(super) fn add_events(
     if bug.has(InjectedBug::NoClockMargin) {
         let now = validation.min_write_time.event_time().plus(CLOCK_MARGIN);
         let context = UpdateContext { now, ..*context };
-        // A later time would also end the wait after a deletion, which is another rule.
-        return rows.base.deletion.is_none().then(|| aggregate::add_events(events, rows, &context));
+        return Some(aggregate::add_events(events, rows, &context));
     }
     let deletion = rows.base.deletion.max(rows.overlay.deletion);
     let (seen_deletion, claimed_time) = if bug.has(InjectedBug::DeletionHidesByVersion) {
