@@ -13,6 +13,7 @@ mod field_value;
 mod lenient_json;
 
 mod avro;
+mod column_defaults;
 mod connect;
 mod encryption;
 mod protobuf;

@@ -3,6 +3,7 @@
 use crate::record::{
     SchemaReference, SkipReason, SourceRecord,
     avro::AvroEncoding,
+    column_defaults::ColumnDefaults,
     field_value::FieldValue,
     framing::{self, MessageHint, NamedSchema, RecordPart},
     hopsworks, invalid,
@@ -99,6 +100,30 @@ impl ContentsReader {
         }
         self.read_unnamed(value, encoding)
             .map_err(|error| name_format(error, "value", value).into())
+    }
+
+    /// Whether the schema of a record's value gives a column this default. Debezium's Protobuf schemas
+    /// are not searched. This parses JSON again, so it is not meant for every record.
+    pub fn is_default(
+        &self,
+        record: &SourceRecord<'_>,
+        column: &str,
+        value: &FieldValue<'_>,
+    ) -> bool {
+        let contents = record.value.unwrap_or_default();
+        let schema = match self.find_schema(record, contents) {
+            Ok(Some(named)) => {
+                self.schemas.get(&named.reference).and_then(|schema| schema.as_ref().ok())
+            }
+            Ok(None) | Err(_) => self.fixed_schema.as_ref(),
+        };
+        match schema.map(|schema| &**schema) {
+            Some(RecordSchema::Avro(schema)) => schema.defaults.contains(column, value),
+            Some(RecordSchema::Json(schema)) => ColumnDefaults::of(schema).contains(column, value),
+            Some(RecordSchema::Protobuf(_) | RecordSchema::Invalid(_)) => false,
+            None => serde_json::from_slice::<serde_json::Value>(contents)
+                .is_ok_and(|json| ColumnDefaults::of(&json["schema"]).contains(column, value)),
+        }
     }
 
     fn read_unnamed<'a>(

@@ -516,3 +516,42 @@ fn deleted_row_whose_join_key_may_be_a_default_is_refused() {
     restarted.decoder.record_whole_rows();
     assert_eq!(restarted.result(last)["delete"]["sku"], 50);
 }
+
+/// The table has the columns `sku not null default 7` and `units not null default 1`, so nothing in
+/// a deleted row is blank.
+#[test]
+fn first_deletion_without_full_identity_is_refused_if_the_schema_names_the_default() {
+    let with_connect_schema = |sku: u8| {
+        let columns = json!([
+            { "field": "id", "type": "int64" },
+            { "field": "sku", "type": "int64", "default": 7 },
+            { "field": "units", "type": "int64", "default": 1 },
+        ]);
+        let before = json!({ "field": "before", "type": "struct", "fields": columns });
+        let payload = json!({
+            "op": "d", "ts_ms": 1, "source": { "connector": "postgresql" },
+            "before": { "id": 2, "sku": sku, "units": 1 },
+        });
+        let schema = json!({ "type": "struct", "fields": [before] });
+        json!({ "schema": schema, "payload": payload }).to_string().into_bytes()
+    };
+    let flattened = SourceSettings {
+        key_format: KeyFormat::String,
+        ..with_schema(
+            r#"{"type": "record", "name": "Value", "fields": [{"name": "id", "type": "long"},
+            {"name": "sku", "type": "long", "default": 7}, {"name": "units", "type": "long", "default": 1},
+            {"name": "__op", "type": "string"}]}"#,
+        )
+    };
+    let in_avro = |sku: u8| vec![4, 2 * sku, 2, 2, b'd'];
+    for (settings, of_default, of_real_key) in [
+        (SourceSettings::default(), with_connect_schema(7), with_connect_schema(20)),
+        (flattened, in_avro(7), in_avro(20)),
+    ] {
+        let mut topic = stock(&settings, &ViewMapping::default());
+        topic.decoder.record_whole_rows();
+        let mut delete = |value: &[u8]| topic.explain(&keyed(b"2", Some(value))).result;
+        assert_advice(&delete(&of_default), "REPLICA IDENTITY FULL");
+        assert_eq!(delete(&of_real_key), deletion(20));
+    }
+}

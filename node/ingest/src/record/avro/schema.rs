@@ -1,6 +1,7 @@
 //! Avro schemas, parsed once and then followed by [`super::datum`].
 
 use crate::record::{
+    column_defaults::ColumnDefaults,
     connect::{SemanticType, find_semantic_type},
     encryption::{FieldLabel, read_tags},
     field_shape::FieldShape,
@@ -22,6 +23,7 @@ pub struct AvroSchema {
     pub(super) aliases: BTreeMap<TypeIndex, Vec<(String, usize)>>,
     /// For each record, the labels of its fields.
     labels: BTreeMap<TypeIndex, Vec<FieldLabel>>,
+    pub defaults: ColumnDefaults,
     pub(super) root: TypeIndex,
     /// The root as Hopsworks' client writes it: lists, maps and records are serialized one by one and
     /// stored as nullable bytes, although the registered schema does not say so.
@@ -77,8 +79,8 @@ impl AvroSchema {
         }
         let root = parser.parse_text(text)?;
         let hopsworks_root = parser.add_hopsworks_root(root);
-        let SchemaParser { types, aliases, labels, .. } = parser;
-        Ok(Self { types, aliases, labels, root, hopsworks_root })
+        let SchemaParser { types, aliases, labels, defaults, .. } = parser;
+        Ok(Self { types, aliases, labels, defaults, root, hopsworks_root })
     }
 
     /// The type of the field at `path`, if the schema has it.
@@ -223,6 +225,7 @@ impl AvroSchema {
 
 #[derive(Default)]
 struct SchemaParser {
+    defaults: ColumnDefaults,
     types: Vec<AvroType>,
     aliases: BTreeMap<TypeIndex, Vec<(String, usize)>>,
     labels: BTreeMap<TypeIndex, Vec<FieldLabel>>,
@@ -233,6 +236,7 @@ struct SchemaParser {
 impl SchemaParser {
     fn parse_text(&mut self, text: &str) -> anyhow::Result<TypeIndex> {
         let json: Json = serde_json::from_str(&remove_comments(text))?;
+        self.defaults.add(&json);
         self.parse(&json, "")
     }
 

@@ -98,6 +98,7 @@ impl RecordDecoder {
                 }
                 None => {
                     !has_zero
+                        && !self.has_default_key(record, fields)
                         && self.differs_from_default(&key)
                         && !self.has_only_keys(described.row, kafka_key)
                 }
@@ -112,6 +113,15 @@ impl RecordDecoder {
         }
         let event_time = self.read_deletion_time(record, fields, described.event, now)?;
         Ok(IngestOutcome::Delete { key, event_time })
+    }
+
+    /// Whether a join key has the default that the record's schema gives its column. Earlier records
+    /// cannot vouch for such a key, because the table may have stopped logging whole rows since.
+    fn has_default_key(&self, record: &SourceRecord<'_>, fields: RecordFields<'_, '_>) -> bool {
+        self.mapping.keys.iter().filter(|key| !key.path.is_in_key).any(|key| {
+            let column = key.path.names.last().zip(fields.find(&key.path));
+            column.is_some_and(|(name, value)| self.reader.is_default(record, name, value))
+        })
     }
 
     /// Whether a deleted row has other columns than its keys, and all of them are blank. A table that has
