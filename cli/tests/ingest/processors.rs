@@ -261,3 +261,29 @@ fn older_upsert_and_tombstone_with_a_binary_key_are_refused_with_the_setting_tha
         wait_for_values(&node, name, 1, &json!({ "cents": 2 }));
     }
 }
+
+#[test]
+fn latest_includes_a_backdated_record_that_follows_the_apply() {
+    let Some(broker) = KafkaBroker::start("latest") else {
+        return;
+    };
+    let node = start_node(&broker, 1);
+    let topic = UserTopic::create(&broker, "late", 1);
+    let send = |id: i64| {
+        let value = STANDARD.encode(json!({ "id": id, "cents": 5 }).to_string());
+        let timestamp_ms = 1_700_000_000_000_i64;
+        topic
+            .send_recorded(&json!({ "value": value, "timestamp_ms": timestamp_ms, "headers": {} }));
+    };
+    send(1);
+    node.apply(&format!(
+        "{ENTITY}sources: [{{ name: late, topic: late, brokers: lab, start: latest }}]"
+    ));
+    send(2);
+    node.apply(&format!(
+        "{ENTITY}sources: [{{ name: late, topic: late, brokers: lab, start: latest }}]\n\
+         views: [{{ name: late, entity: thing, from: {{ source: late }}, features: [{{ name: cents, type: int64 }}] }}]"
+    ));
+    wait_for_values(&node, "late", 2, &json!({ "cents": 5 }));
+    assert_eq!(node.row("late", 1)["cents"][0], Json::Null);
+}

@@ -170,7 +170,7 @@ impl FedView {
 }
 
 /// The sources that a region reads. There are none while a backup is restored. A source that feeds
-/// no view is not read, so that the first view gets all its records.
+/// no view is not read, so that the first view gets all its records. It only finds its first offsets.
 pub fn plan_sources(
     catalog: &Catalog,
     region: RegionId,
@@ -185,7 +185,7 @@ pub fn plan_sources(
         })
         .filter(|_| registry.restore_progress.is_none())
         .map(|source| (source.id, plan_source(catalog, source)))
-        .filter(|(_, plan)| !plan.views.is_empty())
+        .filter(|(_, plan)| !plan.views.is_empty() || plan.awaits_first_offsets(catalog))
         .collect()
 }
 
@@ -216,6 +216,18 @@ impl PartitionAssignment {
     /// Identifies the topic in the offsets that shards and streams store.
     pub fn topic_hash(&self) -> u32 {
         self.topic.hash()
+    }
+
+    /// Whether the fencing token is still current.
+    pub fn is_current(
+        &self,
+        placement: &Placement,
+        source: SourceId,
+        partition: SourcePartition,
+    ) -> bool {
+        placement.reader_of_source(source, partition).is_some_and(|(_, config)| {
+            (config.incarnation, config.epoch) == (self.token.incarnation, self.token.epoch)
+        })
     }
 }
 

@@ -3,9 +3,29 @@
 
 use crate::topic::{SourceTopic, SourceTopicError, TopicDescription};
 use futures::future::try_join_all;
-use proto::id::SourcePartition;
+use proto::{id::SourcePartition, name::Name};
 use raft::placement::source::SourceState;
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use registry::Catalog;
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
+use tokio::sync::watch;
+
+/// Waits until the sources of these projects know where they begin. Every later record then counts,
+/// even if it is dated before the apply.
+pub async fn wait_for_first_offsets(
+    mut catalogs: watch::Receiver<Arc<Catalog>>,
+    projects: &[Name],
+) {
+    let are_known = |catalog: &Arc<Catalog>| {
+        let registry = catalog.registry();
+        !registry.has_safe_defaults()
+            || !registry.sources.values().any(|source| {
+                source.lacks_first_offsets()
+                    && projects.contains(&registry.projects[&source.project])
+            })
+    };
+    // The catalogs end only when the node stops.
+    let _ = catalogs.wait_for(are_known).await;
+}
 
 /// Finds the first offset of each partition. That is its end, unless records have arrived since the
 /// source was applied. `period` lasts from then until now, in milliseconds since 1970.

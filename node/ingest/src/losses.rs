@@ -7,23 +7,41 @@
 use crate::topic::{SourceTopic, SourceTopicError, TopicDescription, TopicRecord};
 use futures::future::try_join_all;
 use proto::id::SourcePartition;
-use raft::placement::source::{ReadMark, SourceState};
+use raft::placement::source::{ReadMark, SourcePause, SourceState};
 use registry::source::{
     Source,
-    positions::{PartitionLosses, RecordLoss, kafka_offset},
+    positions::{PartitionLosses, RecordLoss, TopicLosses, kafka_offset},
 };
-use std::{collections::BTreeMap, ops::Range};
+use std::ops::Range;
 
 /// The beginning of the reason for which a loss stops a source.
 pub const LOSS_REASON: &str = "Kafka has lost records";
 
-/// The losses in a source's topic that nobody has accepted.
+/// What resuming a source accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundLosses {
     pub topic_id: String,
-    pub losses: BTreeMap<SourcePartition, RecordLoss>,
-    /// The views may lack records from this time on, in milliseconds since 1970.
-    pub since_millis: u64,
+    /// It has no losses if those that stopped the source have turned out to be none.
+    pub found: TopicLosses,
+}
+
+pub fn is_stopped_by_loss(state: &SourceState) -> bool {
+    matches!(&state.pause, Some(SourcePause::Refused { reason }) if reason.starts_with(LOSS_REASON))
+}
+
+/// The loss for which the source was stopped before a restore or a move, and the start of its gap.
+/// A partition that has a checkpoint is compared with the topic instead.
+pub fn find_inherited_loss(
+    source: &Source,
+    state: &SourceState,
+    topic_id: &str,
+    partition: SourcePartition,
+) -> Option<(RecordLoss, u64)> {
+    if state.checkpoints.contains_key(&partition) {
+        return None;
+    }
+    let unaccepted = source.unaccepted_losses(topic_id)?;
+    Some((*unaccepted.losses.get(&partition)?, unaccepted.since_millis))
 }
 
 /// Compares all checkpoints of a source with its topic.
@@ -46,7 +64,7 @@ pub async fn find_losses(
             } else {
                 let offsets = topic.offsets(partition).await?;
                 let log = PartitionLog { topic, partition, offsets, accepted: &accepted };
-                let mark = checkpoint.read_mark.filter(|mark| has_survived(mark, &accepted));
+                let mark = checkpoint.read_mark.map(|mark| limit_to_survivors(mark, &accepted));
                 log.find_loss(checkpoint.next_offset, mark).await?
             };
             let written_millis = checkpoint.read_mark.and_then(|mark| mark.written_millis);
@@ -54,18 +72,27 @@ pub async fn find_losses(
             Ok::<_, SourceTopicError>(loss.map(|loss| (partition, loss, since_millis)))
         });
     }
-    let found: Vec<_> = try_join_all(checks).await?.into_iter().flatten().collect();
+    let mut found: Vec<_> = try_join_all(checks).await?.into_iter().flatten().collect();
+    found.extend((0..partitions).map(SourcePartition).filter_map(|partition| {
+        let (loss, since_millis) = find_inherited_loss(source, state, &identity.id, partition)?;
+        Some((partition, loss, since_millis))
+    }));
     let since_millis = found.iter().map(|(_, _, since_millis)| *since_millis).min();
-    Ok(since_millis.map(|since_millis| FoundLosses {
+    let recorded_millis = source.unaccepted_losses(&identity.id).map(|stop| stop.since_millis);
+    let losses = found.into_iter().map(|(partition, loss, _)| (partition, loss)).collect();
+    Ok(since_millis.or(recorded_millis).map(|since_millis| FoundLosses {
         topic_id: identity.id,
-        losses: found.into_iter().map(|(partition, loss, _)| (partition, loss)).collect(),
-        since_millis,
+        found: TopicLosses { losses, since_millis },
     }))
 }
 
-/// Whether no accepted truncation has removed the last record before a mark.
-pub fn has_survived(mark: &ReadMark, accepted: &PartitionLosses) -> bool {
-    accepted.offset_of(mark.next_position) == kafka_offset(mark.next_position)
+/// Moves a mark back before the records that accepted truncations have removed.
+pub fn limit_to_survivors(mark: ReadMark, accepted: &PartitionLosses) -> ReadMark {
+    let offset = accepted.offset_of(mark.next_position);
+    if offset == kafka_offset(mark.next_position) {
+        return mark;
+    }
+    ReadMark { next_position: accepted.position_of(offset), ..mark }
 }
 
 /// Says why a source stops.
@@ -147,6 +174,29 @@ impl PartitionLog<'_> {
             || low < read_end
                 && self.read_one(low).await?.is_some_and(|record| record.offset < read_end);
         Ok(is_truncated.then_some(low))
+    }
+
+    /// The epoch of the partition's last record. Markers and aborted records may follow that record.
+    pub async fn find_newest_epoch(&self) -> Result<Option<i32>, SourceTopicError> {
+        let Range { start, end } = self.offsets;
+        let mut offset = end;
+        let mut step = 2_u64;
+        while offset > start {
+            offset = end.saturating_sub(step).max(start);
+            step = step.saturating_mul(16);
+            let mut stream = self.topic.read(self.partition, offset).await?;
+            let mut last = None;
+            while let Some(record) = stream.next().await?.pop() {
+                if record.offset + 1 >= end {
+                    return Ok(record.leader_epoch);
+                }
+                last = Some(record);
+            }
+            if let Some(last) = last {
+                return Ok(last.leader_epoch);
+            }
+        }
+        Ok(None)
     }
 
     /// The first record at or after an offset.

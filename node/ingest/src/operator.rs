@@ -5,7 +5,7 @@ use super::{
     assignment::plan_source,
     batch::RecordResult,
     connector::{SourceConnector, dead_letter_topic},
-    losses::{FoundLosses, LOSS_REASON, find_losses},
+    losses::{FoundLosses, LOSS_REASON, find_losses, is_stopped_by_loss},
     progress::{
         PartitionProblem, REPORTED_REFUSALS, SourceProgress, SourceProgressTable, SourceReport,
     },
@@ -131,8 +131,7 @@ impl SourceOperator {
         source: &Arc<Source>,
     ) -> Result<Option<FoundLosses>, ApiError> {
         let state = self.regional.latest().sources.get(&source.id).cloned().unwrap_or_default();
-        if !matches!(&state.pause, Some(SourcePause::Refused { reason }) if reason.starts_with(LOSS_REASON))
-        {
+        if !is_stopped_by_loss(&state) {
             return Ok(None);
         }
         let topic =

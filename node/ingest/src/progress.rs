@@ -4,6 +4,7 @@ use super::{
     assignment::PartitionAssignment,
     batch::{RecordResult, UnservedRows},
     decoder::SourceDecoder,
+    takeover::Takeover,
     watermarks::PartitionWatermark,
 };
 use datapath::deadline::MonotonicInstant;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 use tokio::sync::Notify;
 
@@ -26,6 +28,10 @@ const LONG_TRANSACTION_MILLIS: u64 = 60_000;
 
 /// How many ends of a partition are kept while its reader is behind.
 const MAX_AWAITED_ENDS: usize = 64;
+
+/// A node that has not seen a topic for this long, for example because it was frozen, does not know
+/// where the topic ended when it was deleted.
+const MAX_UNWATCHED: Duration = Duration::from_secs(30);
 
 /// How many of the last refused records of a source are reported.
 pub const REPORTED_REFUSALS: usize = 10;
@@ -71,6 +77,7 @@ impl SourceProgressTable {
             if let Some(partition) = partitions.get_mut(&update.partition) {
                 let token = partition.assignment.token;
                 partition.is_saved |= partition.next_offset == Some(update.checkpoint.next_offset)
+                    && partition.read_mark == update.checkpoint.read_mark
                     && (token.incarnation, token.epoch) == update.fence;
             }
         }
@@ -138,11 +145,18 @@ struct PartitionProgress {
     /// The ends below are Kafka's own offsets.
     next_offset: Option<u64>,
     read_mark: Option<ReadMark>,
+    takeover: Option<Takeover>,
     is_saved: bool,
     /// The end of the partition, as last seen.
     end_offset: Option<u64>,
     /// An earlier end, after which the topic still existed. `end_offset` may be that of its successor.
     confirmed_end: Option<u64>,
+    /// Whether the last attempt to find the end has failed.
+    has_missed_end: bool,
+    /// Whether records may have arrived after `confirmed_end` while the brokers did not answer.
+    may_have_unseen_records: bool,
+    /// When the topic was last seen. `None` once it is known to be deleted.
+    topic_seen_at: Option<MonotonicInstant>,
     /// Whether the reader has reached the end, and no record since.
     is_at_end: bool,
     /// The end that was first seen after the reader reached it. If the end is later now, the reader
@@ -254,6 +268,7 @@ impl SourceProgress {
         &self,
         assignments: &BTreeMap<SourcePartition, PartitionAssignment>,
         topic_partitions: u32,
+        now: MonotonicInstant,
         known_partitions: impl Fn(SourcePartition) -> u32,
     ) {
         let mut partitions = self.partitions.lock();
@@ -277,9 +292,13 @@ impl SourceProgress {
                 known_partitions: known_partitions(*partition),
                 next_offset: None,
                 read_mark: None,
+                takeover: None,
                 is_saved: true,
                 end_offset: None,
                 confirmed_end: None,
+                has_missed_end: false,
+                may_have_unseen_records: false,
+                topic_seen_at: Some(now),
                 is_at_end: false,
                 reached_end: None,
                 writes_since_millis: None,
@@ -385,13 +404,30 @@ impl SourceProgress {
         });
     }
 
+    /// Adds the mark to the next checkpoint.
     pub fn set_read_mark(
         &self,
         partition: SourcePartition,
         assignment: &PartitionAssignment,
         mark: Option<ReadMark>,
     ) {
-        self.update(partition, assignment, |progress| progress.read_mark = mark);
+        self.update(partition, assignment, |progress| {
+            progress.read_mark = mark;
+            progress.is_saved = false;
+        });
+    }
+
+    pub fn set_takeover(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        takeover: Option<Takeover>,
+    ) {
+        self.update(partition, assignment, |progress| progress.takeover = takeover);
+    }
+
+    pub fn takeover(&self, partition: SourcePartition) -> Option<Takeover> {
+        self.partitions.lock().get(&partition)?.takeover
     }
 
     pub fn read_mark(&self, partition: SourcePartition) -> Option<ReadMark> {
@@ -463,6 +499,7 @@ impl SourceProgress {
         let Some(progress) = partitions.get_mut(&partition) else {
             return;
         };
+        progress.has_missed_end = end_offset.is_none();
         progress.end_offset = end_offset.or(progress.end_offset);
         if let Some((first_offset, high_watermark)) = end_offset.zip(high_watermark) {
             let known = progress.open_transaction.filter(|open| open.first_offset == first_offset);
@@ -480,10 +517,29 @@ impl SourceProgress {
             if is_behind { progress.behind_since_millis.or(Some(now_millis)) } else { None };
     }
 
-    /// Records that the topic has not been replaced since its ends were last seen.
-    pub fn confirm_ends(&self) {
+    /// Records which topic the brokers have under the source's name, if any.
+    pub fn confirm_ends(&self, topic: Option<&TopicIdentity>, now: MonotonicInstant) {
         for progress in self.partitions.lock().values_mut() {
-            progress.confirmed_end = progress.end_offset;
+            let was_unwatched =
+                progress.topic_seen_at.is_some_and(|seen_at| seen_at.age(now.0) > MAX_UNWATCHED);
+            if topic == Some(&progress.assignment.topic) {
+                progress.confirmed_end = progress.end_offset;
+                progress.may_have_unseen_records = progress.has_missed_end || was_unwatched;
+                progress.topic_seen_at = Some(now);
+            } else {
+                progress.may_have_unseen_records |= was_unwatched;
+                progress.topic_seen_at = None;
+            }
+        }
+    }
+
+    /// Records that the brokers do not answer. Producers may still reach them.
+    pub fn doubt_ends(&self) {
+        let mut partitions = self.partitions.lock();
+        for progress in partitions.values_mut().filter(|progress| progress.topic_seen_at.is_some())
+        {
+            progress.has_missed_end = true;
+            progress.may_have_unseen_records = true;
         }
     }
 
@@ -616,7 +672,8 @@ impl SourceProgress {
 impl PartitionProgress {
     fn has_reached_confirmed_end(&self) -> bool {
         let next_offset = self.next_offset.map(kafka_offset);
-        self.confirmed_end.map_or(self.is_at_end, |end| next_offset >= Some(end))
+        !self.may_have_unseen_records
+            && self.confirmed_end.map_or(self.is_at_end, |end| next_offset >= Some(end))
     }
 
     fn lag_records(&self) -> Option<u64> {
@@ -696,7 +753,12 @@ mod tests {
             replay: 0,
         };
         let progress = SourceProgress::default();
-        progress.set_assignments(&[(PARTITION, assignment.clone())].into(), 1, |_| 1);
+        progress.set_assignments(
+            &[(PARTITION, assignment.clone())].into(),
+            1,
+            MonotonicInstant(0),
+            |_| 1,
+        );
         let lag = |now_millis| {
             let report = progress.report(now_millis);
             (report.lag_records, report.lag_seconds)
@@ -725,6 +787,29 @@ mod tests {
         progress.pause();
         progress.set_end_offset(PARTITION, Some(9), Some(9), 17_000);
         assert_eq!(lag(18_000), (Some(1), 1.0));
+    }
+
+    #[test]
+    fn end_of_a_topic_that_was_deleted_while_the_node_was_frozen_is_unknown() {
+        let assign = |id: &str| PartitionAssignment {
+            token: ReaderToken { shard: ShardId(1), incarnation: Incarnation(1), epoch: Epoch(1) },
+            events: None,
+            topic: TopicIdentity { name: "clicks".into(), id: id.into() },
+            replay: 0,
+        };
+        let [old, new] = ["a", "b"].map(assign);
+        for (seconds, is_finished) in [(1, true), (60, false)] {
+            let progress = SourceProgress::default();
+            let start = MonotonicInstant(0);
+            progress.set_assignments(&[(PARTITION, old.clone())].into(), 1, start, |_| 1);
+            progress.advance(PARTITION, &old, 5, &[]);
+            progress.set_end_offset(PARTITION, Some(5), Some(5), 0);
+            progress.confirm_ends(Some(&old.topic), start);
+            let now = MonotonicInstant(seconds * 1_000_000);
+            progress.confirm_ends(Some(&new.topic), now);
+            progress.set_assignments(&[(PARTITION, new.clone())].into(), 1, now, |_| 1);
+            assert_eq!(progress.has_finished(PARTITION, &old.topic), is_finished);
+        }
     }
 
     #[test]

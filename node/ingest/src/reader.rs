@@ -7,6 +7,7 @@
 mod fetch;
 
 use super::{
+    FactRecorder,
     assignment::{PartitionAssignment, SourceReadPlan, StartPosition, plan_source},
     batch::{
         AttemptOutcome, ConsecutiveRejections, MAX_CONSECUTIVE_REJECTIONS, PendingWrite,
@@ -16,6 +17,7 @@ use super::{
     delayed_deletions::{DelayedDeletions, DeletionExchange},
     losses::describe_loss,
     progress::{PartitionProblem, REPORTED_REFUSALS, RefusedRecord, SourceProgress},
+    takeover::Takeover,
 };
 use crate::topic::{
     DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic, TopicPass,
@@ -44,10 +46,13 @@ use proto::{
     row::EventWriter,
     time::EventTime,
 };
-use raft::placement::{Placement, source::ReadMark};
+use raft::placement::{
+    Placement,
+    source::{ReadMark, SourceCheckpoint, WriteBound},
+};
 use registry::{
     Catalog,
-    source::positions::{PartitionLosses, kafka_offset},
+    source::positions::{PartitionLosses, RecordLoss, kafka_offset},
 };
 use runtime::BlockingExecutor;
 use std::{pin::pin, sync::Arc, time::Duration};
@@ -76,6 +81,8 @@ const SCHEMA_ATTEMPTS: usize = 5;
 /// How many times a reader must find a loss until it stops the source. This node may hear that the
 /// source was resumed before it hears that the loss was accepted.
 const LOSS_ATTEMPTS: usize = 3;
+/// How long a reader waits for a checkpoint until it says so, and has it saved again.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What all readers of a node share.
 pub struct ReaderEnvironment {
@@ -108,8 +115,9 @@ pub struct PartitionReader {
     pub save_requests: Arc<Notify>,
     pub partition: SourcePartition,
     pub assignment: PartitionAssignment,
-    /// Whether the previous topic of this name may have been deleted with unread records.
-    pub follows_unfinished_topic: bool,
+    pub facts: Arc<dyn FactRecorder>,
+    /// A loss that the partition itself does not show, such as the unread records of a deleted topic.
+    pub known_loss: Option<RecordLoss>,
     pub start: StartPosition,
     /// Whether an earlier reader may have written records after `start`.
     pub may_repeat_records: bool,
@@ -148,6 +156,8 @@ struct ReadPosition {
     /// supersede themselves, which says nothing about the topic.
     repeats_before: u64,
     mark: Option<ReadMark>,
+    /// `None` until this node has opened the partition.
+    takeover: Option<Takeover>,
     /// The epoch of a new leader, until it is known that this leader has truncated nothing.
     unchecked_epoch: Option<i32>,
     /// The monotonic time until which events are collected.
@@ -174,6 +184,10 @@ impl ReadPosition {
         }
     }
 
+    fn bound(&self) -> WriteBound {
+        self.mark.map_or_default(|mark| mark.bound)
+    }
+
     /// The position of the first record that is not written.
     fn checkpoint(&self) -> u64 {
         self.next_offset().min(self.delayed.first_offset().unwrap_or(u64::MAX))
@@ -198,6 +212,7 @@ impl PartitionReader {
             delayed: DelayedDeletions::default(),
             repeats_before: if self.may_repeat_records { u64::MAX } else { 0 },
             mark: self.start_mark,
+            takeover: self.progress.takeover(self.partition),
             unchecked_epoch: None,
             next_write_micros: 0,
         };
@@ -214,10 +229,14 @@ impl PartitionReader {
                 Ok(batch) => batch,
                 Err(end) => return end,
             };
+            // Without a checkpoint, the next reader could not tell whether Kafka has deleted records
+            // after these. Without their bound, it could give them new positions, and count them twice.
+            let bound = position.bound();
+            self.publish_mark(&position);
             tokio::select! {
                 biased;
                 () = &mut stopped => return ReaderExit::Stopped,
-                () = self.wait_for_first_checkpoint() => {}
+                () = self.wait_for_checkpoint(&position, |saved| saved.bound() >= bound) => {}
             }
             if self.is_paused() || !self.is_plan_current(&mut checked_revision) {
                 // Until the supervisor knows of the change, it would start this reader again.
@@ -274,18 +293,30 @@ impl PartitionReader {
         rejections.continue_with(&decoded.results[..records.len()], exempt_count)
     }
 
-    /// Without a checkpoint, the next reader would begin at the oldest record that Kafka still has,
-    /// and could not tell whether some were deleted after those that this one has written.
-    async fn wait_for_first_checkpoint(&self) {
+    /// Waits until the region has saved a checkpoint that `suffices`, and has not replaced this reader.
+    async fn wait_for_checkpoint(
+        &self,
+        position: &ReadPosition,
+        suffices: impl Fn(&SourceCheckpoint) -> bool,
+    ) {
+        let source = self.plan.source.id;
         let is_saved = |placement: &Arc<Placement>| {
-            let state = placement.sources.get(&self.plan.source.id);
+            let state = placement.sources.get(&source);
             let checkpoint = state.and_then(|state| state.checkpoints.get(&self.partition));
-            checkpoint.is_some_and(|checkpoint| checkpoint.topic == self.assignment.topic)
+            self.assignment.is_current(placement, source, self.partition)
+                && checkpoint
+                    .is_some_and(|saved| saved.topic == self.assignment.topic && suffices(saved))
         };
-        if !is_saved(&self.placements.borrow()) {
+        let mut placements = self.placements.clone();
+        while !is_saved(&placements.borrow_and_update()) {
+            self.publish_mark(position);
             self.save_requests.notify_one();
-            // The placements end only when the node stops.
-            let _ = self.placements.clone().wait_for(is_saved).await;
+            let saved = async { placements.wait_for(&is_saved).await.is_ok() };
+            if timeout(SAVE_TIMEOUT, saved).await != Ok(true) {
+                let message =
+                    "the region's Raft group has not saved the partition's checkpoint yet";
+                self.report_and_back_off(position.next_offset(), message).await;
+            }
         }
     }
 
@@ -312,6 +343,9 @@ impl PartitionReader {
     async fn read_batch(&self, position: &mut ReadPosition) -> Result<PendingBatch, ReaderExit> {
         let now = || self.environment.clock.now().monotonic_micros();
         let mut loss_attempts = 0;
+        if self.lacks_bound(position) {
+            position.stream = None;
+        }
         let mut records = loop {
             let deadline = position.delayed.deadline_micros();
             if let Some(stream) =
@@ -341,6 +375,16 @@ impl PartitionReader {
                     position.is_at_end = false;
                     let message = match error {
                         FetchError::NewLeader => continue,
+                        FetchError::PossibleTruncation { offset, leader_epoch } => {
+                            match self.assume_truncation(position, offset, leader_epoch).await {
+                                Ok(()) => {
+                                    // The new positions change the plan, which ends this reader.
+                                    sleep(RETRY_BACKOFF).await;
+                                    continue;
+                                }
+                                Err(error) => error.0,
+                            }
+                        }
                         FetchError::Topic(error) => error.0,
                         FetchError::Loss(loss) => {
                             let reason = describe_loss(self.partition, loss);
@@ -715,11 +759,16 @@ impl PartitionReader {
         self.progress.advance(self.partition, &self.assignment, position.checkpoint(), results);
     }
 
-    /// Adds the mark to the next checkpoint, if all nodes can read it.
+    /// Whether all nodes can read a checkpoint with a mark. A bound proves that to a node whose
+    /// definitions lag behind.
+    fn saves_marks(&self, position: &ReadPosition) -> bool {
+        position.bound() != WriteBound::default()
+            || self.environment.catalogs.borrow().registry().has_safe_defaults()
+    }
+
     fn publish_mark(&self, position: &ReadPosition) {
-        if self.environment.catalogs.borrow().registry().has_safe_defaults() {
-            self.progress.set_read_mark(self.partition, &self.assignment, position.mark);
-        }
+        let mark = position.mark.filter(|_| self.saves_marks(position));
+        self.progress.set_read_mark(self.partition, &self.assignment, mark);
     }
 
     /// Reports why the partition makes no progress, and waits.

@@ -9,6 +9,7 @@
 
 pub mod region;
 mod topic_changes;
+mod truncations;
 
 use super::{FactRecorder, IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
 use crate::topic::{MemoryTopics, SourceTopicError, TopicRecord};

@@ -14,11 +14,11 @@ use super::{
     batch::UnservedRows,
     decoder::SourceDecoder,
     first_offsets::find_first_offsets,
-    losses::has_survived,
+    losses::{find_inherited_loss, find_losses, is_stopped_by_loss, limit_to_survivors},
     progress::SourceProgress,
     reader::{PartitionReader, ReaderExit},
 };
-use crate::topic::{SourceTopic, TopicDescription};
+use crate::topic::{SourceTopic, TopicDescription, TopicLookup};
 use anyhow::Context as _;
 use datapath::deadline::MonotonicInstant;
 use kafka::settings::CredentialsWatch;
@@ -31,7 +31,7 @@ use raft::placement::{
     Placement, PlacementCommand,
     source::{SourceCommand, SourceState},
 };
-use registry::source::positions::TopicFact;
+use registry::source::positions::{RecordLoss, TopicFact};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -46,8 +46,8 @@ const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const OPEN_BACKOFF: Duration = Duration::from_secs(5);
 /// How long to wait until the placement shows that a source is stopped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the search for a source's first offsets may take.
-const FIRST_OFFSETS_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the search for a source's first offsets, or for its losses, may take.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after a failure.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -192,9 +192,10 @@ impl SourceSupervisor {
     /// offsets.
     async fn check_topic(&mut self) -> TopicCheck {
         // The description lists each partition that had records at this time.
-        let asked_at = MonotonicInstant(self.service.environment.clock.now().monotonic_micros());
-        match self.topic.describe().await {
-            Ok(description) => {
+        let asked_at = self.now();
+        match self.topic.look_up().await {
+            Ok(TopicLookup::Found(description)) => {
+                self.progress.confirm_ends(Some(&description.identity), self.now());
                 let previous = self.description.replace(description.clone());
                 if previous.is_some_and(|previous| previous.identity != description.identity) {
                     tracing::warn!(
@@ -204,17 +205,22 @@ impl SourceSupervisor {
                     );
                     return TopicCheck::Recreated;
                 }
-                self.progress.confirm_ends();
-                // The search reads the partitions, so their readers must have ended.
+                // The searches read the partitions, so their readers must have ended.
                 if self.readers.is_empty()
-                    && let Err(error) = self.record_first_offsets(&description).await
+                    && let Err(error) = self.record_facts(&description).await
                 {
                     self.service.report_error(&self.progress, &format!("{error:#}"));
                     return TopicCheck::Unchanged;
                 }
                 self.progress.clear_error();
             }
+            Ok(TopicLookup::Missing(error)) => {
+                self.progress.confirm_ends(None, self.now());
+                self.service.report_error(&self.progress, &error.0);
+                return TopicCheck::Unchanged;
+            }
             Err(error) => {
+                self.progress.doubt_ends();
                 self.service.report_error(&self.progress, &error.0);
                 return TopicCheck::Unchanged;
             }
@@ -250,30 +256,45 @@ impl SourceSupervisor {
         TopicCheck::Unchanged
     }
 
-    /// Stores where a source with `start: latest` begins, if this node reads its first partition.
-    async fn record_first_offsets(&self, description: &TopicDescription) -> anyhow::Result<()> {
+    fn now(&self) -> MonotonicInstant {
+        MonotonicInstant(self.service.environment.clock.now().monotonic_micros())
+    }
+
+    /// Stores where a source with `start: latest` begins, or which losses have stopped a source, if
+    /// this node reads its first partition.
+    async fn record_facts(&self, description: &TopicDescription) -> anyhow::Result<()> {
         let environment = &self.service.environment;
         let catalog = Arc::clone(&environment.catalogs.borrow());
         let placement = self.service.placement();
-        if !self.plan.awaits_first_offsets(&catalog)
-            || !assign_partitions(&placement, self.service.own_id, &self.plan, description)
-                .contains_key(&SourcePartition(0))
+        if !assign_partitions(&placement, self.service.own_id, &self.plan, description)
+            .contains_key(&SourcePartition(0))
         {
             return Ok(());
         }
         let source = &self.plan.source;
+        let topic_id = &description.identity.id;
         let state = placement.sources.get(&source.id).cloned().unwrap_or_default();
-        let now_millis = environment.clock.now().wall_millis();
-        let period = source.start_millis().unwrap_or(now_millis)
-            ..=now_millis + catalog.max_offset().as_millis() as u64;
-        let search = find_first_offsets(&*self.topic, description, &state, period);
-        let found = timeout(FIRST_OFFSETS_TIMEOUT, search).await;
-        let fact =
-            TopicFact::FirstOffsets(found.context("the first offsets were not found in time")??);
-        let recorded = self.service.facts.record(source.id, description.identity.id.clone(), fact);
-        recorded.await.map_err(|error| {
-            anyhow::anyhow!("the first offsets cannot be stored: {}", error.message)
-        })
+        let (subject, fact) = if self.plan.awaits_first_offsets(&catalog) {
+            let now_millis = environment.clock.now().wall_millis();
+            let period = source.start_millis().unwrap_or(now_millis)
+                ..=now_millis + catalog.max_offset().as_millis() as u64;
+            let search = find_first_offsets(&*self.topic, description, &state, period);
+            let found = timeout(SEARCH_TIMEOUT, search).await;
+            let offsets = found.context("the first offsets were not found in time")??;
+            ("first offsets", TopicFact::FirstOffsets(offsets))
+        } else if is_stopped_by_loss(&state) && source.unaccepted_losses(topic_id).is_none() {
+            let found = timeout(SEARCH_TIMEOUT, find_losses(&*self.topic, source, &state)).await;
+            let found = found.context("the lost records were not found in time")??;
+            let Some(losses) = found.filter(|losses| losses.topic_id == *topic_id) else {
+                return Ok(());
+            };
+            ("offsets of the lost records", source.stop_for(topic_id, losses.found))
+        } else {
+            return Ok(());
+        };
+        let recorded = self.service.facts.record(source.id, topic_id.clone(), fact).await;
+        recorded
+            .map_err(|error| anyhow::anyhow!("the {subject} cannot be stored: {}", error.message))
     }
 
     /// Starts and stops readers as the placement says.
@@ -287,7 +308,7 @@ impl SourceSupervisor {
         let assignments = assign_partitions(&placement, own_id, &self.plan, description);
         let state = placement.sources.get(&source).cloned().unwrap_or_default();
         let partitions = description.partitions;
-        self.progress.set_assignments(&assignments, partitions, |partition| {
+        self.progress.set_assignments(&assignments, partitions, self.now(), |partition| {
             let checkpoint = state.checkpoints.get(&partition);
             checkpoint
                 .filter(|checkpoint| checkpoint.topic == description.identity)
@@ -360,6 +381,14 @@ impl SourceSupervisor {
         // Only a source from before cluster format 7 requires no time zone.
         let is_old = mark.is_none() && !self.plan.source.requires_time_zone;
         let accepted_refusals = state.accepted_refusals.get(&partition).copied();
+        let known_loss = if self.has_unfinished_topic(partition, &assignment, state)
+            && !losses.follows_deleted_topic
+        {
+            Some(RecordLoss::DeletedTopic)
+        } else {
+            find_inherited_loss(&self.plan.source, state, &assignment.topic.id, partition)
+                .map(|(loss, _)| loss)
+        };
         let reader = PartitionReader {
             environment: Arc::clone(&self.service.environment),
             placements: self.service.placements.clone(),
@@ -370,10 +399,11 @@ impl SourceSupervisor {
             save_requests: Arc::clone(&self.service.table.save_requests),
             partition,
             assignment: assignment.clone(),
-            follows_unfinished_topic: self.has_unfinished_topic(partition, &assignment, state),
+            facts: Arc::clone(&self.service.facts),
+            known_loss,
             start,
             may_repeat_records: written.is_none() && saved.is_some(),
-            start_mark: mark.filter(|mark| has_survived(mark, &losses)),
+            start_mark: mark.map(|mark| limit_to_survivors(mark, &losses)),
             old_checkpoint: saved.filter(|_| is_old).map(|saved| saved.next_offset),
             earliest_millis: self.plan.earliest_millis(state),
             error_limit_start_offset: accepted_refusals.map_or(0, |end| losses.position_of(end)),
@@ -443,7 +473,7 @@ impl SourceSupervisor {
         let has_ended = |placement: &Arc<Placement>| {
             let state = placement.sources.get(&source);
             state.is_some_and(|state| state.pause.is_some())
-                || !is_current(placement, source, partition, assignment)
+                || !assignment.is_current(placement, source, partition)
         };
         let mut placements = self.service.placements.clone();
         // Repeating a successful proposal could undo an operator's `resume`.
@@ -462,23 +492,10 @@ impl RunningReader {
     /// Ends the reader. One that was replaced is aborted, because shards refuse its rows. Any other
     /// one completes the rows that it has sent.
     fn end(&self, partition: SourcePartition, source: SourceId, placement: &Placement) {
-        if is_current(placement, source, partition, &self.assignment) {
+        if self.assignment.is_current(placement, source, partition) {
             self.stop.send_replace(true);
         } else {
             self.task.abort();
         }
     }
-}
-
-/// Whether the assignment's fencing token is still current.
-fn is_current(
-    placement: &Placement,
-    source: SourceId,
-    partition: SourcePartition,
-    assignment: &PartitionAssignment,
-) -> bool {
-    let token = assignment.token;
-    placement.reader_of_source(source, partition).is_some_and(|(_, config)| {
-        (config.incarnation, config.epoch) == (token.incarnation, token.epoch)
-    })
 }

@@ -61,7 +61,15 @@ pub struct SourceTopicConfig {
 /// The topic of a source, and the topic for its records that cannot be used.
 #[async_trait]
 pub trait SourceTopic: Send + Sync {
-    async fn describe(&self) -> Result<TopicDescription, SourceTopicError>;
+    /// Fails if the brokers do not say whether the topic exists.
+    async fn look_up(&self) -> Result<TopicLookup, SourceTopicError>;
+
+    async fn describe(&self) -> Result<TopicDescription, SourceTopicError> {
+        match self.look_up().await? {
+            TopicLookup::Found(description) => Ok(description),
+            TopicLookup::Missing(error) => Err(error),
+        }
+    }
 
     /// The offset of the first record in a partition, and the one after the last that can be read.
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError>;
@@ -118,7 +126,7 @@ pub trait SourceTopic: Send + Sync {
 
 /// The records of one partition, in order.
 #[async_trait]
-pub trait PartitionStream: Send {
+pub trait PartitionStream: Send + Sync {
     /// Waits for the next record. Returns it with those behind it that have arrived, up to the
     /// limits of a batch. Returns none, once, when the end of the partition is reached. Offsets do not
     /// show that: the last ones may belong to the markers of transactions.
@@ -134,6 +142,13 @@ pub struct TopicPass {
     pub topic_id: String,
     /// The number of the replay; 0 for the first reading.
     pub replay: u32,
+}
+
+/// What the brokers answer when they are asked for a topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TopicLookup {
+    Found(TopicDescription),
+    Missing(SourceTopicError),
 }
 
 /// A topic as it exists now.

@@ -20,7 +20,7 @@ use gateway::{
     access::{AuditNote, Caller, Permission},
     registry::RegistryBackend,
 };
-use ingest::{SourceConnector, check_mappings};
+use ingest::{SourceConnector, check_mappings, wait_for_first_offsets};
 use metadata::registry_client::{RegistryClient, idempotency_key};
 use proto::{
     id::{ProjectId, Revision},
@@ -34,11 +34,14 @@ use registry::{
     quota::Quota, search::RegistryItem,
 };
 use shards::shard::storage_quota::ProjectUsageMap;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::time::{Instant, timeout_at};
 use wire::v1;
 
 /// The limit on history entries in one response.
 const MAX_HISTORY_ENTRIES: usize = 1_000;
+/// How long after its start an apply waits for the brokers of new sources. The whole call has 10 s.
+const FIRST_OFFSETS_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Handles registry calls.
 pub struct RegistryHandler {
@@ -224,6 +227,8 @@ impl RegistryBackend for RegistryHandler {
             self.check_not_managed_by_files(definitions.iter().map(|file| &file.project))?;
         }
         let omitted = omitted_objects(request.prune);
+        let deadline = Instant::now() + FIRST_OFFSETS_TIMEOUT;
+        let projects: Vec<_> = definitions.iter().map(|file| file.project.clone()).collect();
         let (plan, ..) = self.plan_definitions(&definitions, omitted, |_| false).await;
         if !plan.is_possible() {
             return Err(responses::refusals_to_error(plan.refusals, &request.files));
@@ -236,7 +241,10 @@ impl RegistryBackend for RegistryHandler {
             breaking_changes: breaking_changes(request.break_readers),
             keeps_removed_rows: true,
         };
-        self.change(&caller.author(), key, command, &request.files).await
+        let response = self.change(&caller.author(), key, command, &request.files).await?;
+        let _ =
+            timeout_at(deadline, wait_for_first_offsets(self.global.catalogs(), &projects)).await;
+        Ok(response)
     }
 
     async fn get(

@@ -491,7 +491,7 @@ impl Placement {
                 update;
             if self.is_current_reader(source, partition, incarnation, epoch) {
                 let state = Arc::make_mut(self.sources.entry(source).or_default());
-                state.checkpoints.insert(partition, checkpoint);
+                state.save_checkpoint(partition, checkpoint);
             }
         }
     }

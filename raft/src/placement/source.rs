@@ -4,7 +4,7 @@
 //! A partition belongs to a shard, and the shard's primary reads it under the shard's fencing token.
 //! `docs/internals/streams.md` explains why that suffices.
 
-use proto::id::{Epoch, Incarnation, RowSetId, SourceId, SourcePartition};
+use proto::id::{Epoch, Incarnation, Revision, RowSetId, SourceId, SourcePartition};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +81,7 @@ pub struct SourceCheckpoint {
 }
 
 /// How far a partition was read, also before a replay. It shows whether Kafka has truncated it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReadMark {
     pub next_position: u64,
@@ -89,6 +89,40 @@ pub struct ReadMark {
     pub leader_epoch: Option<i32>,
     /// The timestamp of the last record that Atoll has written. A gap would begin there.
     pub written_millis: Option<u64>,
+    #[serde(default)]
+    pub bound: WriteBound,
+}
+
+/// Limits what the readers of a partition have written, also after their last checkpoint. A reader
+/// saves a higher bound before it writes a record beyond the saved one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WriteBound {
+    /// The bound holds until the source's definition changes, because another region may read the
+    /// source after that. It is 0 if there is no bound.
+    pub source_revision: Revision,
+    /// No written position follows more truncations than these.
+    pub truncations: u64,
+    /// No written record has a later epoch.
+    pub leader_epoch: Option<i32>,
+}
+
+impl SourceCheckpoint {
+    pub fn bound(&self) -> WriteBound {
+        self.read_mark.map_or_default(|mark| mark.bound)
+    }
+}
+
+impl SourceState {
+    /// A proposal that has timed out can still arrive after a later one. It must not lower the bound.
+    pub fn save_checkpoint(&mut self, partition: SourcePartition, checkpoint: SourceCheckpoint) {
+        let is_outdated = self.checkpoints.get(&partition).is_some_and(|saved| {
+            saved.topic == checkpoint.topic && saved.bound() > checkpoint.bound()
+        });
+        if !is_outdated {
+            self.checkpoints.insert(partition, checkpoint);
+        }
+    }
 }
 
 /// For which aggregate views a partition is read, and since which data loss.

@@ -7,7 +7,7 @@
 
 use super::{Source, SourceStart};
 use crate::Registry;
-use proto::id::{SourceId, SourcePartition};
+use proto::id::{Revision, SourceId, SourcePartition};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,6 +21,11 @@ pub const fn kafka_offset(position: u64) -> u64 {
     position % POSITIONS_PER_TRUNCATION
 }
 
+/// How many truncations precede the record at this position.
+pub const fn count_truncations(position: u64) -> u64 {
+    position / POSITIONS_PER_TRUNCATION
+}
+
 /// The facts about one topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TopicPositions {
@@ -28,6 +33,21 @@ pub struct TopicPositions {
     /// For `start: latest`. A partition that is not listed was added later.
     first_offsets: Option<BTreeMap<SourcePartition, u64>>,
     losses: BTreeMap<SourcePartition, PartitionLosses>,
+    /// How often an operator has resumed the source after a loss.
+    #[serde(default)]
+    acceptances: u64,
+    /// Why the source is stopped, for a restored cluster, which has no checkpoints to tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unaccepted: Option<TopicLosses>,
+}
+
+/// The losses in a topic that nobody has accepted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicLosses {
+    pub losses: BTreeMap<SourcePartition, RecordLoss>,
+    /// The views may lack records from this time on, in milliseconds since 1970.
+    pub since_millis: u64,
 }
 
 /// The losses of one partition that an operator has accepted.
@@ -59,7 +79,13 @@ pub enum RecordLoss {
 pub enum TopicFact {
     /// Only the first report counts.
     FirstOffsets(BTreeMap<SourcePartition, u64>),
+    /// These losses have stopped the source. Ignored if it was resumed since they were found.
+    Stop { found: TopicLosses, acceptances: u64 },
+    /// An operator accepts these losses.
     Losses(BTreeMap<SourcePartition, RecordLoss>),
+    /// A new leader may have truncated records that only a failed reader knew of. Ignored if the
+    /// source has changed, because its next readers may have written the new leader's records.
+    PossibleTruncation { partition: SourcePartition, loss: RecordLoss, source_revision: Revision },
 }
 
 impl PartitionLosses {
@@ -71,7 +97,7 @@ impl PartitionLosses {
 
     /// The offset of the first record at or after this position.
     pub fn offset_of(&self, position: u64) -> u64 {
-        let later = self.truncations.iter().skip((position / POSITIONS_PER_TRUNCATION) as usize);
+        let later = self.truncations.iter().skip(count_truncations(position) as usize);
         later.copied().fold(kafka_offset(position), u64::min)
     }
 
@@ -116,6 +142,16 @@ impl Source {
         losses.cloned().unwrap_or_default()
     }
 
+    pub fn unaccepted_losses(&self, topic_id: &str) -> Option<&TopicLosses> {
+        self.find_topic(topic_id)?.unaccepted.as_ref()
+    }
+
+    /// Describes losses that were found by comparing a topic with this state of the source.
+    pub fn stop_for(&self, topic_id: &str, found: TopicLosses) -> TopicFact {
+        let acceptances = self.find_topic(topic_id).map_or(0, |topic| topic.acceptances);
+        TopicFact::Stop { found, acceptances }
+    }
+
     fn find_topic(&self, id: &str) -> Option<&TopicPositions> {
         self.positions.iter().find(|topic| topic.topic_id == id)
     }
@@ -141,7 +177,19 @@ impl Registry {
             TopicFact::FirstOffsets(offsets) => {
                 topic.first_offsets.get_or_insert(offsets);
             }
+            TopicFact::Stop { found, acceptances } => {
+                if acceptances == topic.acceptances {
+                    topic.unaccepted.get_or_insert(found);
+                }
+            }
+            TopicFact::PossibleTruncation { partition, loss, source_revision } => {
+                if source_revision == source.revisions.changed {
+                    topic.losses.entry(partition).or_default().accept(loss);
+                }
+            }
             TopicFact::Losses(losses) => {
+                topic.acceptances += 1;
+                topic.unaccepted = None;
                 for (partition, loss) in losses {
                     topic.losses.entry(partition).or_default().accept(loss);
                 }

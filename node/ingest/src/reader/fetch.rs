@@ -5,10 +5,11 @@ use super::{PartitionReader, ReadPosition};
 use crate::{
     assignment::StartPosition,
     losses::{PartitionLog, describe_loss},
+    takeover::Takeover,
     topic::{SourceTopicError, TopicRecord},
 };
-use raft::placement::source::ReadMark;
-use registry::source::positions::{RecordLoss, kafka_offset};
+use raft::placement::source::{ReadMark, SourceCheckpoint, WriteBound};
+use registry::source::positions::{RecordLoss, TopicFact, count_truncations, kafka_offset};
 use std::cmp::Ordering;
 
 /// Why a reader must open its partition again.
@@ -16,6 +17,11 @@ pub(super) enum FetchError {
     Topic(SourceTopicError),
     /// The partition has another leader, which may have truncated it.
     NewLeader,
+    /// A new leader's records begin at this offset, where an earlier reader may have written others.
+    PossibleTruncation {
+        offset: u64,
+        leader_epoch: Option<i32>,
+    },
     Loss(RecordLoss),
 }
 
@@ -41,21 +47,74 @@ impl PartitionReader {
                 record.offset = self.losses.position_of(record.offset);
             }
             let Some(last) = records.last() else { return Ok(records) };
-            let mark = position.mark.get_or_insert(ReadMark {
-                next_position: 0,
-                leader_epoch: last.leader_epoch,
-                written_millis: None,
-            });
-            if last.leader_epoch > mark.leader_epoch {
-                position.unchecked_epoch = last.leader_epoch;
-                return Err(FetchError::NewLeader);
-            }
-            mark.next_position = mark.next_position.max(last.offset + 1);
+            self.advance_mark(position, &records, last)?;
             records.retain(|record| record.millis().is_none_or(|at| at >= self.earliest_millis));
             if !records.is_empty() {
                 return Ok(records);
             }
         }
+    }
+
+    /// Moves the mark past records, unless they may have replaced others that were written.
+    fn advance_mark(
+        &self,
+        position: &mut ReadPosition,
+        records: &[TopicRecord],
+        last: &TopicRecord,
+    ) -> Result<(), FetchError> {
+        let mark = position.mark.get_or_insert_default();
+        mark.leader_epoch = mark.leader_epoch.or(last.leader_epoch);
+        if last.leader_epoch > mark.leader_epoch {
+            position.unchecked_epoch = last.leader_epoch;
+            return Err(FetchError::NewLeader);
+        }
+        if mark.bound != WriteBound::default() {
+            let takeover = position.takeover.as_mut().expect("the partition is open");
+            takeover.check(records, mark.bound).map_err(|first| {
+                FetchError::PossibleTruncation {
+                    offset: kafka_offset(first.offset),
+                    leader_epoch: first.leader_epoch,
+                }
+            })?;
+            self.progress.set_takeover(self.partition, &self.assignment, position.takeover);
+            mark.bound.leader_epoch = mark.bound.leader_epoch.max(last.leader_epoch);
+            mark.bound.truncations = mark.bound.truncations.max(count_truncations(last.offset));
+        }
+        mark.next_position = mark.next_position.max(last.offset + 1);
+        Ok(())
+    }
+
+    /// Gives new positions to the records from an offset on, which nobody has written.
+    pub(super) async fn assume_truncation(
+        &self,
+        position: &ReadPosition,
+        offset: u64,
+        leader_epoch: Option<i32>,
+    ) -> Result<(), SourceTopicError> {
+        // The registry cannot fence a replaced reader. This checkpoint proves that any successor begins
+        // after the new leader, and so writes nothing until it has asked for the same positions.
+        let knows_leader = |saved: &SourceCheckpoint| {
+            saved.read_mark.is_some_and(|mark| mark.leader_epoch >= leader_epoch)
+        };
+        self.wait_for_checkpoint(position, knows_leader).await;
+        self.check_same_topic().await?;
+        let fact = TopicFact::PossibleTruncation {
+            partition: self.partition,
+            loss: self.losses.truncation_at(offset),
+            source_revision: position.bound().source_revision,
+        };
+        let topic_id = self.assignment.topic.id.clone();
+        self.facts.record(self.plan.source.id, topic_id, fact).await.map_err(|error| {
+            SourceTopicError(format!(
+                "the partition's leader changed during a failover, and the registry cannot store that: {}",
+                error.message
+            ))
+        })
+    }
+
+    pub(super) fn lacks_bound(&self, position: &ReadPosition) -> bool {
+        position.bound().source_revision < self.plan.source.revisions.changed
+            && self.saves_marks(position)
     }
 
     /// Moves the checkpoint to the end of a partition whose records are all written. Otherwise the
@@ -82,11 +141,10 @@ impl PartitionReader {
     }
 
     async fn open(&self, position: &mut ReadPosition) -> Result<(), FetchError> {
-        if self.follows_unfinished_topic
-            && !self.losses.follows_deleted_topic
-            && self.environment.catalogs.borrow().registry().has_safe_defaults()
+        if let Some(loss) = self.known_loss
+            && self.saves_marks(position)
         {
-            return Err(FetchError::Loss(RecordLoss::DeletedTopic));
+            return Err(FetchError::Loss(loss));
         }
         let (wanted, latest) = match position.offset {
             StartPosition::Offset(next) => (u64::MAX, Some(next)),
@@ -118,7 +176,7 @@ impl PartitionReader {
         let mut offset = self.losses.offset_of(next).max(log.offsets.start);
         if let Some(loss) = log.find_loss(next, doubtful_mark).await? {
             self.check_same_topic().await?;
-            if self.environment.catalogs.borrow().registry().has_safe_defaults() {
+            if self.saves_marks(position) {
                 position.offset = StartPosition::Offset(next);
                 self.publish_mark(position);
                 let checkpoint = position.checkpoint();
@@ -137,6 +195,21 @@ impl PartitionReader {
             mark.leader_epoch = mark.leader_epoch.max(position.unchecked_epoch.take());
         }
         let end = self.losses.position_of(log.offsets.end);
+        let takeover = position.takeover.get_or_insert(Takeover { end, is_complete: false });
+        let takeover_end = takeover.end;
+        if self.lacks_bound(position) {
+            // Another region, or a cluster that was backed up, may have written any present record.
+            let leader_epoch = log.find_newest_epoch().await?;
+            let next_position = self.losses.position_of(offset);
+            let mark = ReadMark { next_position, leader_epoch, ..ReadMark::default() };
+            position.mark.get_or_insert(mark).bound = WriteBound {
+                source_revision: self.plan.source.revisions.changed,
+                truncations: count_truncations(end),
+                leader_epoch,
+            };
+            position.takeover = Some(Takeover { end: takeover_end, is_complete: true });
+        }
+        self.progress.set_takeover(self.partition, &self.assignment, position.takeover);
         position.repeats_before = position.repeats_before.min(end);
         position.offset = StartPosition::Offset(self.losses.position_of(offset));
         self.advance(position, &[]);

@@ -7,7 +7,10 @@ use datapath::write::writer::{RowChange, ShardWriter, WriteBatch, WriteBatchOutc
 use parking_lot::Mutex;
 use proto::{
     environment::Entropy,
-    id::{NodeId, ProcessRunId, RegionId, ReplicaId, RowSetId, ShardId, SourceId, StoreId},
+    id::{
+        NodeId, ProcessRunId, RegionId, ReplicaId, RowSetId, ShardId, SourceId, SourcePartition,
+        StoreId,
+    },
     key::EntityKey,
     reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber},
@@ -201,23 +204,37 @@ impl SimulatedRegion {
                 *self.nodes[node].frozen_until.lock() = Instant::now() + span;
                 self.pause(1_000).await;
             }
-            let mut state = self.state.lock();
-            for shard in (0..SHARDS).map(ShardId) {
-                let config = Arc::clone(&state.placement.shards[&shard]);
-                let successor = (node + 1 + self.random_below(NODES as u64 - 1) as usize) % NODES;
-                if config.primary == replica(node) {
-                    state.placement.apply(PlacementCommand::Change {
-                        shard,
-                        expected: Some((config.incarnation, config.epoch)),
-                        change: ShardChange::Promote {
-                            new_primary: replica(successor),
-                            process_run: PROCESS_RUN,
-                            removed: BTreeSet::new(),
-                        },
-                    });
-                }
+            self.replace_primary(node);
+        }
+    }
+
+    /// Makes other nodes the primaries of a node's shards.
+    fn replace_primary(&self, node: usize) {
+        let mut state = self.state.lock();
+        for shard in (0..SHARDS).map(ShardId) {
+            let config = Arc::clone(&state.placement.shards[&shard]);
+            let successor = (node + 1 + self.random_below(NODES as u64 - 1) as usize) % NODES;
+            if config.primary == replica(node) {
+                state.placement.apply(PlacementCommand::Change {
+                    shard,
+                    expected: Some((config.incarnation, config.epoch)),
+                    change: ShardChange::Promote {
+                        new_primary: replica(successor),
+                        process_run: PROCESS_RUN,
+                        removed: BTreeSet::new(),
+                    },
+                });
             }
         }
+    }
+
+    /// Gives the first partition of a source another reader.
+    pub fn replace_reader(&self, source: SourceId) {
+        let state = self.state.lock();
+        let (_, config) = state.placement.reader_of_source(source, SourcePartition(0)).unwrap();
+        let node = config.primary.node.0 as usize;
+        drop(state);
+        self.replace_primary(node);
     }
 
     async fn apply_placements(self: Arc<Self>, node: usize) {

@@ -6,6 +6,7 @@ use crate::{
     assignment::plan_source,
     losses::{FoundLosses, find_losses},
     topic::{MemoryTopics, TopicRecord},
+    wait_for_first_offsets,
 };
 use proto::{
     format::ClusterFormat,
@@ -20,18 +21,21 @@ use raft::placement::{
 };
 use registry::{
     Catalog,
-    source::{Source, positions::TopicFact},
+    source::{
+        Source,
+        positions::{TopicFact, TopicLosses},
+    },
     testing::catalog_in_format,
 };
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-const PARTITION: SourcePartition = SourcePartition(0);
+pub(super) const PARTITION: SourcePartition = SourcePartition(0);
 /// The time at which each test begins, and applies its source.
-const NOW_MILLIS: i64 = 1_795_000_000_000;
+pub(super) const NOW_MILLIS: i64 = 1_795_000_000_000;
 
 /// Each record has a key of its own, so that no record hides another.
-fn publish(topics: &MemoryTopics, numbers: Range<u64>, timestamp_millis: i64) {
+pub(super) fn publish(topics: &MemoryTopics, numbers: Range<u64>, timestamp_millis: i64) {
     for number in numbers {
         let timestamp_millis = Some(timestamp_millis);
         let record = TopicRecord { timestamp_millis, ..new_record(number, number) };
@@ -39,13 +43,13 @@ fn publish(topics: &MemoryTopics, numbers: Range<u64>, timestamp_millis: i64) {
     }
 }
 
-fn new_topic() -> MemoryTopics {
+pub(super) fn new_topic() -> MemoryTopics {
     let topics = MemoryTopics::default();
     topics.create("activity", 1);
     topics
 }
 
-async fn start(topics: &MemoryTopics, start: &str) -> QuietRegion {
+pub(super) async fn start(topics: &MemoryTopics, start: &str) -> QuietRegion {
     let definitions =
         DEFINITIONS.replace("topic: activity", &format!("topic: activity, start: {start}"));
     let catalog = catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], &definitions);
@@ -60,11 +64,11 @@ async fn start(topics: &MemoryTopics, start: &str) -> QuietRegion {
 }
 
 impl QuietRegion {
-    fn source(&self) -> Arc<Source> {
+    pub(super) fn source(&self) -> Arc<Source> {
         Arc::clone(self.catalogs.borrow().registry().sources.values().next().unwrap())
     }
 
-    fn state(&self) -> Arc<SourceState> {
+    pub(super) fn state(&self) -> Arc<SourceState> {
         Arc::clone(&self.region.placements(0).borrow().sources[&self.source().id])
     }
 
@@ -78,7 +82,7 @@ impl QuietRegion {
     }
 
     /// Does what `atoll ingest resume` does after a loss.
-    async fn accept_losses(&self) -> FoundLosses {
+    pub(super) async fn accept_losses(&self) -> TopicLosses {
         let connector = SourceConnector {
             region: RegionId(1),
             settings: Arc::new(super::NoKafka),
@@ -90,9 +94,10 @@ impl QuietRegion {
         let source = self.source();
         let plan = plan_source(&self.catalogs.borrow(), &source);
         let topic = connector.open_topic(&plan).unwrap();
-        let found = find_losses(&*topic, &source, &self.state()).await.unwrap().unwrap();
+        let losses = find_losses(&*topic, &source, &self.state()).await.unwrap();
+        let FoundLosses { topic_id, found } = losses.unwrap();
         let fact = TopicFact::Losses(found.losses.clone());
-        self.catalogs.record(source.id, found.topic_id.clone(), fact).await.unwrap();
+        self.catalogs.record(source.id, topic_id, fact).await.unwrap();
         self.resume().await;
         found
     }
@@ -244,6 +249,58 @@ async fn new_topic_stops_the_source_only_if_the_old_one_had_unread_records() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_topic_stops_the_source_if_the_old_one_was_deleted_while_it_was_unreachable() {
+    let topics = new_topic();
+    publish(&topics, 0..2, NOW_MILLIS);
+    let quiet = start(&topics, "earliest").await;
+    // Neither an earlier outage, nor one after the topic is gone, hides any record.
+    topics.while_unreachable(sleep(Duration::from_secs(5))).await;
+    sleep(LAST_MESSAGES).await;
+    topics.delete("activity");
+    sleep(3 * LAST_MESSAGES).await;
+    topics.while_unreachable(sleep(Duration::from_secs(5))).await;
+    topics.create("activity", 1);
+    sleep(LAST_MESSAGES).await;
+    publish(&topics, 2..3, NOW_MILLIS);
+    sleep(LAST_MESSAGES).await;
+    assert_eq!((quiet.written_numbers(), &quiet.state().pause), (vec![0, 1, 2], &None));
+
+    let outage = async {
+        publish(&topics, 3..5, NOW_MILLIS);
+        sleep(Duration::from_secs(5)).await;
+        topics.create("activity", 1);
+    };
+    topics.while_unreachable(outage).await;
+    sleep(LAST_MESSAGES).await;
+    quiet.assert_stopped("the topic was deleted and created again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_that_was_stopped_for_lost_records_stops_again_after_a_restore() {
+    let topics = new_topic();
+    publish(&topics, 0..2, NOW_MILLIS - 7);
+    let quiet = start(&topics, "earliest").await;
+    quiet.operate(SourceCommand::Pause).await;
+    publish(&topics, 2..5, NOW_MILLIS);
+    topics.keep_only("activity", PARTITION, 4..5);
+    quiet.resume().await;
+    let restore = async |original: &QuietRegion| {
+        let registry = original.catalogs.borrow().registry().clone();
+        let catalog = Catalog::from_registry(&registry, &Catalog::default());
+        let restored = QuietRegion::start_with(topics.clone(), catalog);
+        sleep(LAST_MESSAGES).await;
+        restored
+    };
+
+    let restored = restore(&quiet).await;
+    restored.assert_stopped("deleted those before offset 4");
+    let found = restored.accept_losses().await;
+    assert_eq!(found.since_millis.cast_signed(), NOW_MILLIS - 7);
+    assert_eq!(restored.written_numbers(), [4]);
+    assert_eq!(restore(&restored).await.written_numbers(), [4]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn unread_records_of_a_partition_that_the_new_topic_lacks_stop_the_source() {
     for has_unread_record in [false, true] {
         let topics = MemoryTopics::default();
@@ -325,6 +382,32 @@ async fn latest_includes_records_that_arrive_before_the_topic_is_reached() {
     publish(&topics, 0..2, NOW_MILLIS - 1);
     publish(&topics, 2..3, NOW_MILLIS);
     assert_eq!(start(&topics, "latest").await.written_numbers(), [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn latest_includes_backdated_records_after_the_apply_even_if_the_first_view_comes_later() {
+    let topics = new_topic();
+    publish(&topics, 0..2, NOW_MILLIS - 1);
+    let definitions = DEFINITIONS.replace("topic: activity", "topic: activity, start: latest");
+    let catalog = catalog_in_format(ClusterFormat::SAFE_DEFAULTS, &["eu"], &definitions);
+    let mut registry = catalog.registry().clone();
+    for source in registry.sources.values_mut() {
+        Arc::make_mut(source).topic_since_millis = Some(NOW_MILLIS.cast_unsigned());
+    }
+    let views = std::mem::take(&mut registry.views);
+    let without_views = Catalog::from_registry(&registry, &Catalog::default());
+    let quiet = QuietRegion::start_with(topics.clone(), without_views);
+    let projects: Vec<_> = registry.projects.values().cloned().collect();
+    let wait = wait_for_first_offsets(quiet.catalogs.subscribe(), &projects);
+    tokio::time::timeout(LAST_MESSAGES, wait).await.unwrap();
+
+    publish(&topics, 2..3, NOW_MILLIS - 60_000);
+    sleep(LAST_MESSAGES).await;
+    let mut registry = quiet.catalogs.borrow().registry().clone();
+    registry.views = views;
+    quiet.catalogs.send_replace(Arc::new(Catalog::from_registry(&registry, &Catalog::default())));
+    sleep(LAST_MESSAGES).await;
+    assert_eq!(quiet.written_numbers(), [2]);
 }
 
 #[tokio::test(start_paused = true)]

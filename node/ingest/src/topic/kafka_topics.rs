@@ -6,7 +6,7 @@
 
 use super::{
     DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
-    SourceTopicConfig, SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
+    SourceTopicConfig, SourceTopicError, TopicLookup, TopicPass, TopicProvider, TopicRecord,
     dead_letter_retention,
     dead_letters::{DeadLetterWriter, REQUEST_TIMEOUT, partition_number},
     native::{describe_topic, read_headers, read_high_watermark, read_leader_epoch},
@@ -232,7 +232,7 @@ impl KafkaTopic {
 
 #[async_trait]
 impl SourceTopic for KafkaTopic {
-    async fn describe(&self) -> Result<TopicDescription, SourceTopicError> {
+    async fn look_up(&self) -> Result<TopicLookup, SourceTopicError> {
         let clients = Arc::clone(&self.0);
         let request = move || describe_topic(clients.consumer().client(), &clients.name);
         let described = tokio::task::spawn_blocking(request).await;

@@ -2,7 +2,7 @@
 
 use super::{
     DeadLetter, MAX_BATCH_RECORDS, PartitionStream, SourceTopic, SourceTopicConfig,
-    SourceTopicError, TopicDescription, TopicPass, TopicProvider, TopicRecord,
+    SourceTopicError, TopicDescription, TopicLookup, TopicPass, TopicProvider, TopicRecord,
 };
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -11,7 +11,10 @@ use raft::placement::source::TopicIdentity;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -27,6 +30,8 @@ pub struct MemoryTopics {
     published: watch::Sender<u64>,
     /// The maximum number of records that a reader gets at once.
     batch_records: usize,
+    /// Whether readers get neither records nor descriptions. Producers are not affected.
+    is_unreachable: Arc<AtomicBool>,
 }
 
 impl Default for MemoryTopics {
@@ -64,7 +69,12 @@ impl MemoryPartition {
 impl MemoryTopics {
     /// Creates the topics of a process, whose readers get at most this many records at once.
     pub fn with_batches_of(batch_records: usize) -> Self {
-        Self { topics: Arc::default(), published: watch::Sender::new(0), batch_records }
+        Self {
+            topics: Arc::default(),
+            published: watch::Sender::new(0),
+            batch_records,
+            is_unreachable: Arc::default(),
+        }
     }
 
     /// Creates an empty topic. It replaces one of the same name.
@@ -112,6 +122,26 @@ impl MemoryTopics {
             partition.leader_epoch += 1;
         });
         changed.expect("the test has created the partition");
+    }
+
+    #[cfg(test)]
+    pub fn delete(&self, name: &str) {
+        self.topics.lock().remove(name);
+    }
+
+    /// Cuts the readers off while `outage` runs.
+    #[cfg(test)]
+    pub async fn while_unreachable(&self, outage: impl Future<Output = ()>) {
+        self.is_unreachable.store(true, Ordering::Relaxed);
+        outage.await;
+        self.is_unreachable.store(false, Ordering::Relaxed);
+    }
+
+    fn check_reachable(&self) -> Result<(), SourceTopicError> {
+        if self.is_unreachable.load(Ordering::Relaxed) {
+            return Err(SourceTopicError("the brokers do not answer".to_owned()));
+        }
+        Ok(())
     }
 
     /// Sets the offset of a partition's consumer group, if the partition exists.
@@ -172,14 +202,17 @@ struct OpenMemoryTopic {
 
 #[async_trait]
 impl SourceTopic for OpenMemoryTopic {
-    async fn describe(&self) -> Result<TopicDescription, SourceTopicError> {
-        self.topics.with_topic(&self.name, |topic| TopicDescription {
+    async fn look_up(&self) -> Result<TopicLookup, SourceTopicError> {
+        self.topics.check_reachable()?;
+        let described = self.topics.with_topic(&self.name, |topic| TopicDescription {
             identity: TopicIdentity { name: self.name.clone(), id: topic.id.to_string() },
             partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
-        })
+        });
+        Ok(described.map_or_else(TopicLookup::Missing, TopicLookup::Found))
     }
 
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError> {
+        self.topics.check_reachable()?;
         self.topics.with_partition(&self.name, partition, |partition| partition.offsets())
     }
 
@@ -277,6 +310,7 @@ impl PartitionStream for MemoryRecords {
         let mut published = self.topics.published.subscribe();
         loop {
             published.borrow_and_update();
+            self.topics.check_reachable()?;
             let next_offset = self.next_offset;
             let batch_records = self.topics.batch_records;
             let read = |partition: &mut MemoryPartition| {

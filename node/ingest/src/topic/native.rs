@@ -4,7 +4,7 @@
 //! The id tells a topic from one that was deleted and created again under the same name. Offsets of
 //! the old topic would skip records of the new one without an error.
 
-use super::{SourceTopicError, TopicDescription};
+use super::{SourceTopicError, TopicDescription, TopicLookup};
 use anyhow::bail;
 use bytes::Bytes;
 use raft::placement::source::TopicIdentity;
@@ -21,19 +21,32 @@ use std::{
 /// The timeout of the request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The brokers have answered that the topic does not exist.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct UnknownTopicError(String);
+
 /// Describes a topic. Blocks the thread.
 pub(super) fn describe_topic<C: ClientContext>(
     client: &Client<C>,
     topic: &str,
-) -> Result<TopicDescription, SourceTopicError> {
+) -> Result<TopicLookup, SourceTopicError> {
     let invalid_name = |_| SourceTopicError(format!("{topic:?} is not the name of a topic"));
     let name = CString::new(topic).map_err(invalid_name)?;
-    let (id, partitions) = request_description(client, &name)
-        .map_err(|error| SourceTopicError(format!("topic {topic} cannot be described: {error}")))?;
-    Ok(TopicDescription {
-        identity: TopicIdentity { name: topic.to_owned(), id },
-        partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
-    })
+    match request_description(client, &name) {
+        Ok((id, partitions)) => Ok(TopicLookup::Found(TopicDescription {
+            identity: TopicIdentity { name: topic.to_owned(), id },
+            partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
+        })),
+        Err(cause) => {
+            let error = SourceTopicError(format!("topic {topic} cannot be described: {cause}"));
+            if cause.is::<UnknownTopicError>() {
+                Ok(TopicLookup::Missing(error))
+            } else {
+                Err(error)
+            }
+        }
+    }
 }
 
 /// Returns the id of a topic and the number of its partitions, or an error for people.
@@ -104,7 +117,13 @@ unsafe fn read_event(event: *mut c::rd_kafka_event_t) -> anyhow::Result<(String,
         if !error.is_null()
             && c::rd_kafka_error_code(error) != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
         {
-            bail!(to_text(c::rd_kafka_error_string(error)));
+            let message = to_text(c::rd_kafka_error_string(error));
+            if c::rd_kafka_error_code(error)
+                == c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART
+            {
+                bail!(UnknownTopicError(message));
+            }
+            bail!(message);
         }
         let mut partitions = 0;
         c::rd_kafka_TopicDescription_partitions(topic, &raw mut partitions);

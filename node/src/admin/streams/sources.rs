@@ -11,7 +11,7 @@ use history::{
     gap::{Gap, SOURCE_LOSS},
     maintenance::publish_gaps,
 };
-use ingest::{FactRecorder as _, SourceOperator};
+use ingest::{FactRecorder as _, FoundLosses, SourceOperator};
 use proto::{reason::ErrorReason, suggestion};
 use registry::{
     Catalog,
@@ -99,7 +99,9 @@ impl SourceHandler {
     /// Lets a source pass the records that Kafka has lost. The gap comes first, so that no failure
     /// leaves the history incomplete without one.
     async fn accept_losses(&self, catalog: &Catalog, source: &Arc<Source>) -> Result<(), ApiError> {
-        let Some(found) = self.source_operator.find_losses(catalog, source).await? else {
+        let Some(FoundLosses { topic_id, found }) =
+            self.source_operator.find_losses(catalog, source).await?
+        else {
             return Ok(());
         };
         let now_millis = self.node.global.wall_millis();
@@ -112,6 +114,7 @@ impl SourceHandler {
             })
             .collect();
         if !gaps.is_empty()
+            && !found.losses.is_empty()
             && let Some(history) = self.node.history.current()
         {
             publish_gaps(&history, gaps).await.map_err(|error| {
@@ -121,7 +124,7 @@ impl SourceHandler {
                 ApiError::new(ErrorReason::NotReady, message)
             })?;
         }
-        self.node.global.record(source.id, found.topic_id, TopicFact::Losses(found.losses)).await
+        self.node.global.record(source.id, topic_id, TopicFact::Losses(found.losses)).await
     }
 
     pub(super) async fn peek_source(

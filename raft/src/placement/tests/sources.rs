@@ -4,7 +4,8 @@ use super::{apply_successfully, policy, region, replica};
 use crate::placement::{
     Placement, PlacementCommand, ShardChange,
     source::{
-        CheckpointUpdate, SourceCheckpoint, SourceCommand, SourcePause, SourceState, TopicIdentity,
+        CheckpointUpdate, ReadMark, SourceCheckpoint, SourceCommand, SourcePause, SourceState,
+        TopicIdentity, WriteBound,
     },
 };
 use proto::{
@@ -39,12 +40,21 @@ fn placement_with_reader() -> Placement {
 }
 
 fn save(placement: &mut Placement, epoch: Epoch, next_offset: u64) {
+    save_with_mark(placement, epoch, next_offset, None);
+}
+
+fn save_with_mark(
+    placement: &mut Placement,
+    epoch: Epoch,
+    next_offset: u64,
+    read_mark: Option<ReadMark>,
+) {
     let update = CheckpointUpdate {
         source: SOURCE,
         partition: PARTITION,
         fence: (INCARNATION, epoch),
         checkpoint: SourceCheckpoint {
-            read_mark: None,
+            read_mark,
             key_checks: Default::default(),
             seen_features: Default::default(),
             whole_rows: Default::default(),
@@ -90,6 +100,17 @@ fn only_the_present_reader_saves_checkpoints_and_stops_a_source() {
 
     let restored = Placement::from_entries(&placement.entries()).unwrap();
     assert_eq!(restored, placement);
+}
+
+#[test]
+fn delayed_checkpoint_does_not_lower_the_bound_of_written_records() {
+    let mut placement = placement_with_reader();
+    for (next_offset, epoch, saved_offset) in [(70, 4, 70), (50, 3, 70), (20, 4, 20)] {
+        let bound = WriteBound { leader_epoch: Some(epoch), ..WriteBound::default() };
+        let mark = ReadMark { bound, ..ReadMark::default() };
+        save_with_mark(&mut placement, SECOND, next_offset, Some(mark));
+        assert_eq!(state(&placement).checkpoints[&PARTITION].next_offset, saved_offset);
+    }
 }
 
 #[test]
