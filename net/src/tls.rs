@@ -2,9 +2,10 @@
 //! connect to gateways.
 
 use rustls::{
-    ClientConfig, RootCertStore,
+    ClientConfig, Error, InconsistentKeys, RootCertStore,
     crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::CertifiedKey,
 };
 use std::sync::Arc;
 
@@ -46,6 +47,20 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Credentia
         return Err(credentials_error("read a certificate")("the file has none"));
     }
     Ok(all)
+}
+
+/// Whether a PEM key is known to belong to another certificate. A key that [`provider`] cannot read may
+/// still suit another library.
+pub fn is_key_of_other_certificate(certificate: &str, key: &str) -> bool {
+    let (Ok(chain), Ok(key)) =
+        (certificates(certificate), PrivateKeyDer::from_pem_slice(key.as_bytes()))
+    else {
+        return false;
+    };
+    matches!(
+        CertifiedKey::from_der(chain, key, &provider()),
+        Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch))
+    )
 }
 
 /// The certificate that a client presents to a gateway that requires one, as PEM.

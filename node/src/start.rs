@@ -41,6 +41,7 @@ use datapath::{
 };
 use futures::future::BoxFuture;
 use gateway::Readiness;
+use kafka::settings::KafkaSettings as _;
 use metadata::{
     MetadataGroups, raft_groups::LocalRaftGroups, region_directory::RegionDirectory,
     registry_client::RegistryClient,
@@ -347,6 +348,10 @@ pub fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
     for (name, brokers) in &settings.kafka {
         let result = brokers.check();
         result.map_err(|error| StartError::Setting(anyhow!("[kafka.{name}]: {error}")))?;
+        // Nodes with other incomplete logins have always started, and report them in their sources.
+        if brokers.mechanism == Some(kafka::SaslMechanism::OAuthBearer) {
+            settings.source_brokers(Some(name), None).map_err(StartError::Setting)?;
+        }
     }
     settings.statistics.check().map_err(StartError::Setting)?;
     if let Some(tracing) = &settings.tracing {

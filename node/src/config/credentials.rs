@@ -87,7 +87,7 @@ impl CredentialsSection {
 
     fn tls(&self, name: &str) -> Result<BrokerTls, CredentialFileError> {
         if let Some(path) = &self.ca_file {
-            check_pem(name, "ca_file", path, "CERTIFICATE")?;
+            read_pem(name, "ca_file", path, "CERTIFICATE")?;
         }
         let client_certificate = match (&self.certificate_file, &self.key_file) {
             (None, None) => None,
@@ -98,8 +98,13 @@ impl CredentialsSection {
                 return Err(file_error(name, "key_file", path, "needs a certificate_file".into()));
             }
             (Some(certificate_file), Some(key_file)) => {
-                check_pem(name, "certificate_file", certificate_file, "CERTIFICATE")?;
-                check_pem(name, "key_file", key_file, "PRIVATE KEY")?;
+                let certificate =
+                    read_pem(name, "certificate_file", certificate_file, "CERTIFICATE")?;
+                let key = read_pem(name, "key_file", key_file, "PRIVATE KEY")?;
+                if net::tls::is_key_of_other_certificate(&certificate, &key) {
+                    let reason = "does not match the certificate in certificate_file".into();
+                    return Err(file_error(name, "key_file", key_file, reason));
+                }
                 Some(ClientCertificate {
                     certificate_file: certificate_file.clone(),
                     key_file: key_file.clone(),
@@ -110,19 +115,19 @@ impl CredentialsSection {
     }
 }
 
-/// Checks that a file has a PEM block whose label ends with `label`.
-fn check_pem(
+/// Reads a file that must have a PEM block whose label ends with `label`.
+fn read_pem(
     name: &str,
     key: &'static str,
     path: &Path,
     label: &str,
-) -> Result<(), CredentialFileError> {
+) -> Result<String, CredentialFileError> {
     let to_error = |reason: String| file_error(name, key, path, reason);
     let text = fs::read_to_string(path).map_err(|error| to_error(format_read_error(&error)))?;
     if !text.contains(&format!(" {label}-----")) {
         return Err(to_error(format!("has no PEM {}", label.to_lowercase())));
     }
-    Ok(())
+    Ok(text)
 }
 
 fn read_line(name: &str, key: &'static str, path: &Path) -> Result<String, CredentialFileError> {
@@ -410,6 +415,16 @@ mod tests {
     }
 
     #[test]
+    fn node_does_not_start_with_an_incomplete_token_login() {
+        let section = toml::from_str("token_url = 'https://login.example/token'").unwrap();
+        let mut settings = config_with_credentials(Some(section));
+        let brokers = "brokers = ['kafka:9093']\nsecurity = 'sasl_ssl'\nmechanism = 'OAUTHBEARER'\ncredentials = 'kafka-eu'";
+        settings.kafka.insert("shop".into(), toml::from_str(brokers).unwrap());
+        let error = crate::check_settings(&settings).unwrap_err().to_string();
+        assert!(error.contains("has no username"), "{error}");
+    }
+
+    #[test]
     fn client_certificate_needs_its_key() {
         let dir = tempfile::tempdir().unwrap();
         let certificate = dir.path().join("client.pem");
@@ -423,6 +438,31 @@ mod tests {
             let error = section.check("eu").unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn key_must_match_its_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: String| {
+            fs::write(dir.path().join(name), text).unwrap();
+            Some(dir.path().join(name))
+        };
+        let [own, other] =
+            [(); 2].map(|()| peer::security::CertificateAuthority::generate().unwrap());
+        let check = |key| {
+            let section = CredentialsSection {
+                certificate_file: file("client.pem", own.certificate().unwrap()),
+                key_file: file("client.key", key),
+                ..CredentialsSection::default()
+            };
+            section.check("eu").map_err(|error| error.to_string())
+        };
+        assert_eq!(check(own.key_pem()), Ok(()));
+        let error = check(other.key_pem()).unwrap_err();
+        assert!(
+            error.starts_with("credentials.eu.key_file") && error.contains("does not match"),
+            "{error}"
+        );
     }
 
     #[test]
