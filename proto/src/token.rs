@@ -75,12 +75,12 @@ pub enum ConsistencyTokenError {
          unchanged, or no token"
     )]
     Malformed(#[from] DecodeError),
-    /// A newer gateway issued it.
+    /// Its first byte is no known version. Most such bytes are no token at all.
     #[error(
-        "the consistency token has version {0}, which this gateway cannot read; send it to a \
-         newer gateway, or send no token"
+        "the consistency token is malformed, or comes from a newer release (its version is {0}); send \
+         the bytes of an earlier response unchanged, or no token"
     )]
-    Newer(u8),
+    UnknownVersion(u8),
     /// Another cluster issued it.
     #[error(
         "another cluster issued the consistency token; send it to that cluster, or send no token"
@@ -204,7 +204,7 @@ impl ConsistencyToken {
         let mut reader = ByteReader::new(bytes, "token");
         let version = reader.u8()?;
         if version == 0 || version > VERSION {
-            return Err(ConsistencyTokenError::Newer(version));
+            return Err(ConsistencyTokenError::UnknownVersion(version));
         }
         if reader.u32()? != short_cluster_id(cluster) {
             return Err(ConsistencyTokenError::OtherCluster);

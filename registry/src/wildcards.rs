@@ -38,16 +38,18 @@ impl Registry {
         columns.iter().eq(service.read_columns())
     }
 
-    /// Warns of each service in the projects of `files` that lacks features of its `view:*`, or has
-    /// them in another order. This registry must be the result of planning `files`.
+    /// Warns of each service that lacks features of its `view:*`, or has them in another order, if
+    /// `files` contain the service or the view. This registry must be the result of planning `files`.
     pub fn warn_of_outdated_wildcards(&self, files: &[DefinitionFile]) -> Vec<String> {
         let names = NameIndex::new(self);
-        let mut projects = BTreeSet::new();
+        let mut listed_services = BTreeSet::new();
+        let mut listed_views = BTreeSet::new();
         let mut pinned = BTreeSet::new();
         let mut omitted = BTreeSet::new();
         for file in files {
             let Some(project) = self.project(file.project.as_str()) else { continue };
-            projects.insert(project);
+            listed_services.extend(file.services.iter().map(|service| (project, &service.name)));
+            listed_views.extend(file.views.iter().map(|view| (project, &view.name)));
             let pins_columns = |service: &&ServiceDefinition| service.columns.is_some();
             pinned.extend(
                 file.services.iter().filter(pins_columns).map(|service| (project, &service.name)),
@@ -64,14 +66,17 @@ impl Registry {
         }
         let mut warnings = Vec::new();
         for service in self.services.values() {
-            if !projects.contains(&service.project)
-                || pinned.contains(&(service.project, &service.name))
-            {
+            let key = (service.project, &service.name);
+            if pinned.contains(&key) {
                 continue;
             }
-            for reference in
-                service.references.iter().filter(|reference| reference.feature.is_none())
-            {
+            let is_listed = |reference: &FeatureReference| {
+                listed_services.contains(&key)
+                    || listed_views.contains(&(service.project, &reference.view.name))
+            };
+            let wildcards =
+                service.references.iter().filter(|reference| reference.feature.is_none());
+            for reference in wildcards.filter(|reference| is_listed(reference)) {
                 let view =
                     names.view(self, service.project, &reference.view.name, reference.view.version);
                 warnings.extend(view.and_then(|view| {

@@ -72,18 +72,22 @@ pub fn format_plan(plan: &PlanResponse, flags: PlanFlags) -> String {
     }
     let broken = plan.changes.iter().filter(|change| change.breaks_readers);
     parts.extend(broken.map(|change| {
-        let readers = if change.read_by.is_empty() {
-            "direct lookups".to_owned()
-        } else {
-            change.read_by.join(", ")
-        };
+        let readers = change.read_by.join(", ");
         // Only the meaning of a view's name belongs to no version of that view.
         if change.object.starts_with("view ") && !change.object.contains('@') {
             let old = change.from();
+            let reader = if readers.is_empty() {
+                "a client may still read".to_owned()
+            } else {
+                format!("{readers} still reads")
+            };
             return format!(
-                "breaks writers that name no version: {readers} still reads {old}, so first \
+                "breaks writers that name no version: {reader} {old}, so first \
                  change the writers to name {old} explicitly"
             );
+        }
+        if readers.is_empty() {
+            return format!("breaks readers: {}, if any client still reads it", change.object);
         }
         format!("breaks readers: {}, read by {readers}", change.object)
     }));
@@ -231,6 +235,10 @@ mod tests {
         assert!(text.contains("view item_sales@1"), "{text}");
         assert!(text.contains("breaks readers: view old@1, read by ranking_v1"), "{text}");
         assert!(text.ends_with("2 changes compared with revision 41"), "{text}");
+        let mut without_services = plan();
+        without_services.changes[1].read_by.clear();
+        let text = format_plan(&without_services, PlanFlags::default());
+        assert!(text.contains("view old@1, if any client still reads it"), "{text}");
         let unlisted: Vec<String> = (1..=30).map(|view| format!("view v{view}@1")).collect();
         let text = format_plan(&PlanResponse { unlisted, ..plan() }, PlanFlags::default());
         let line = "(remove it with --prune): view v1@1, view v2@1, view v3@1, view v4@1, view v5@1 and 25 more";

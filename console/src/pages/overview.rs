@@ -73,7 +73,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         shared.load[span_index].get_with(client, v1::NodeLoadRequest { seconds: span_seconds }),
     )?;
     let mut notices: Vec<_> = find_late_regions(&regions).collect();
-    notices.extend(list_warnings(&status, &workers));
+    notices.extend(list_warnings(&status, &workers, &sources));
     notices.extend(find_late_data(&status, &sources));
     notices.extend(health::list_notices(&activity));
     notices.sort_by_key(|notice| notice.tone != "bad");
@@ -137,15 +137,28 @@ fn find_late_regions(health: &v1::RegionHealthResponse) -> impl Iterator<Item = 
     })
 }
 
-fn list_warnings(status: &v1::StatusResponse, workers: &v1::ListWorkersResponse) -> Vec<Notice> {
+fn list_warnings(
+    status: &v1::StatusResponse,
+    workers: &v1::ListWorkersResponse,
+    sources: &v1::ListSourcesResponse,
+) -> Vec<Notice> {
+    // A stopped source gets a notice of its own, which links to its page.
+    let has_own_notice = |text: &str| {
+        let mut stopped = sources.sources.iter().filter(|source| source.state == "stopped");
+        stopped.any(|source| {
+            text.starts_with(&format!("source {}/{} has stopped", source.project, source.name))
+        })
+    };
     // The most severe warning comes first.
     let is_severe = status.shards_without_primary > 0;
-    let warnings = status.warnings.iter().enumerate().map(|(index, text)| Notice {
-        tone: if index == 0 && is_severe { "bad" } else { "warn" },
-        text: text.clone(),
-        link: "Nodes",
-        url: "/console/operations".into(),
-    });
+    let warnings = status.warnings.iter().filter(|text| !has_own_notice(text)).enumerate().map(
+        |(index, text)| Notice {
+            tone: if index == 0 && is_severe { "bad" } else { "warn" },
+            text: text.clone(),
+            link: "Nodes",
+            url: "/console/operations".into(),
+        },
+    );
     let is_reachable =
         |name: &&String| status.nodes.iter().any(|node| node.name == **name && node.reachable);
     let silent = workers.unreachable_nodes.iter().filter(is_reachable).map(|node| Notice {
@@ -237,4 +250,28 @@ fn format_steps(steps: &[v1::TrafficStep]) -> String {
         let _ = write!(json, ",{}]", (step.rows_per_second * 100.0).round() / 100.0);
     }
     json + "]"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stopped_source_is_listed_once() {
+        let warnings =
+            ["clicks", "orders"].map(|name| format!("source shop/{name} has stopped, so"));
+        let status = v1::StatusResponse { warnings: warnings.to_vec(), ..Default::default() };
+        let mut sources = v1::ListSourcesResponse {
+            sources: vec![v1::SourceStatus::default()],
+            ..Default::default()
+        };
+        let source = &mut sources.sources[0];
+        (source.project, source.name, source.state) =
+            ("shop".into(), "clicks".into(), "stopped".into());
+        let mut notices = list_warnings(&status, &v1::ListWorkersResponse::default(), &sources);
+        notices.extend(find_late_data(&status, &sources));
+        let links: Vec<_> =
+            notices.iter().map(|notice| (notice.link, notice.text.contains("clicks"))).collect();
+        assert_eq!(links, [("Nodes", false), ("Source", true)]);
+    }
 }

@@ -115,6 +115,15 @@ fn plan_names_the_features_that_an_existing_service_lacks() {
 }
 
 #[test]
+fn plan_warns_only_if_its_files_contain_the_service_or_the_view() {
+    let grown = counts(&["day", "week"]);
+    let registry = registry_after(&[counts(&["week"]) + RANKER, grown.clone()]);
+    let files =
+        [grown, format!("project: shop\n{RANKER}"), counts(&["day"]).replace("counts", "other")];
+    assert_eq!(files.map(|file| warnings(&registry, &file).len()), [1, 1, 0]);
+}
+
+#[test]
 fn order_of_the_file_counts_only_from_format_7_on() {
     let mut registry = registry_in_format(ClusterFormat::EVENT_STREAMS);
     let last = counts(&["day", "week"]) + RANKER;
