@@ -280,7 +280,8 @@ impl Catalog {
             } else {
                 suggest_names(name, self.projects.keys().map(Name::as_str), "projects")
             };
-            let message = format!("there is no project {name:?}; {hint}");
+            let message =
+                format!("there is no project {name:?} (`atoll apply` creates projects); {hint}");
             RequestError::for_field(ErrorReason::UnknownProject, "project", message)
         })
     }

@@ -453,7 +453,7 @@ fn unknown_project(registry: &registry::Registry, caller: &Caller, name: &str) -
     let names =
         registry.projects.values().map(Name::as_str).filter(|project| caller.can_see(project));
     let hint = suggestion::suggest_names(name, names, "projects");
-    let message = format!("there is no project {name:?}; {hint}");
+    let message = format!("there is no project {name:?} (`atoll apply` creates projects); {hint}");
     ApiError::for_field(ErrorReason::UnknownProject, "project", message)
 }
 
