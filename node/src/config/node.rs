@@ -634,20 +634,6 @@ pub struct HistorySection {
     pub soft_delete: Option<ConfigDuration>,
 }
 
-impl HistorySection {
-    /// How long a region's object store can restore a deleted object.
-    pub fn soft_delete_in(&self, store: Option<&registry::region::ObjectStoreConfig>) -> Duration {
-        let Some(store) = store else { return Duration::ZERO };
-        match self.soft_delete {
-            Some(period) => period.0,
-            None if store.url.starts_with("gs:") || store.url.starts_with("az:") => {
-                Duration::from_hours(7 * 24)
-            }
-            None => Duration::ZERO,
-        }
-    }
-}
-
 impl Default for HistorySection {
     fn default() -> Self {
         Self {
