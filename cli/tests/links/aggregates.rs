@@ -214,8 +214,7 @@ fn check_hot_key_and_bad_events(cluster: &MultiRegionCluster) {
 #[test]
 fn new_windows_get_the_earlier_events_of_all_regions_once() {
     let store = tempfile::tempdir().unwrap();
-    let object_store =
-        format!("[region.object_store]\nurl = \"file://{}\"\n", store.path().display());
+    let object_store = format!("object_store.url = \"file://{}\"\n", store.path().display());
     let settings = REGIONS.iter().fold(direct_settings(), |settings, name| {
         let name = format!("name = \"{name}\"\n");
         settings.replace(&name, &(name.clone() + &object_store))
