@@ -289,29 +289,29 @@ async fn post(harness: &GatewayHarness, path: &str, body: &Value) -> (u16, Strin
 }
 
 #[tokio::test]
-async fn projects_and_keys_match_without_regard_to_case_and_unknown_columns_are_refused() {
+async fn names_match_without_regard_to_case_and_unknown_columns_are_refused() {
     let harness = feast_harness(FeastCompatibility::Spec);
     let write = async |columns: Value| {
         let mut frame = json!({ "Customer-Id": [1], "created": [null], "event_timestamp": [fill_times("{T-5}")] });
         let columns = columns.as_object().unwrap().clone();
         frame.as_object_mut().unwrap().extend(columns);
-        let body = json!({ "push_source_name": "customer_activity", "df": frame });
+        let body = json!({ "push_source_name": "Customer_Activity", "df": frame });
         post(&harness, "/push", &body).await
     };
-    assert_eq!(write(json!({ "orders_30d": [4] })).await.0, 200);
+    assert_eq!(write(json!({ "ORDERS_30D": [4] })).await.0, 200);
     for (columns, words) in [
         (json!({ "order_30d": [5] }), "did you mean orders_30d?"),
-        (json!({ "orders_30d": [5], "customer_id": [6] }), "several columns for customer_id"),
+        (json!({ "orders_30d": [5], "Orders_30d": [6] }), "several columns for orders_30d"),
     ] {
         let (status, text) = write(columns).await;
         assert!(status == 400 && text.contains(words), "{status} {text}");
     }
     let body =
-        json!({ "entities": { "Customer_ID": [1] }, "features": ["customer_activity:orders_30d"] });
+        json!({ "entities": { "Customer_ID": [1] }, "features": ["Customer_Activity:Orders_30d"] });
     let (status, text) = post(&harness, "/feast/Shop/get-online-features", &body).await;
     assert_eq!(status, 200, "{text}");
     let columns = columns_by_name(&serde_json::from_str(&text).unwrap());
-    assert_eq!(columns["orders_30d"]["values"], json!([4]));
+    assert_eq!(columns["Orders_30d"]["values"], json!([4]));
     assert_eq!(columns["Customer_ID"]["values"], json!([1]));
 }
 
@@ -401,7 +401,7 @@ async fn features_and_services_that_record_their_names_in_feast_refuse_similar_n
             if name == recorded {
                 assert_eq!(status, 200, "{name}: {text}");
             } else {
-                assert!(status == 400 && text.contains(recorded), "{name}: {status} {text}");
+                assert!(status == 400 && text.contains("use that name"), "{name}: {status} {text}");
             }
         };
         for (name, recorded) in
@@ -421,47 +421,21 @@ async fn features_and_services_that_record_their_names_in_feast_refuse_similar_n
 }
 
 #[tokio::test]
-async fn object_without_a_record_answers_only_to_its_own_name() {
-    let user = entity("user", &[("id", "int64")]);
-    let clicks = view("clicks", &user, vec![feature("count", "int64")]);
-    let model = json!({ "name": "model", "features": ["clicks:count"] });
-    let file =
-        json!({ "project": "shop", "entities": [user], "views": [clicks], "services": [model] });
-    let catalog = after_applying(&[file.to_string()]);
-    let harness = GatewayHarness::with_feast(catalog, FeastConfig::default());
-    let write = |view: &str, feature: &str, value: i64| {
-        let frame =
-            json!({ "id": [1], feature: [value], "event_timestamp": [fill_times("{T-5}")] });
-        ("/write-to-online-store", json!({ "feature_view_name": view, "df": frame }))
-    };
-    let read = |field: &str, names: Value| {
-        ("/get-online-features", json!({ "entities": { "id": [1] }, field: names }))
-    };
-    let (path, body) = write("clicks", "count", 3);
-    assert_eq!(post(&harness, path, &body).await.0, 200);
-    for ((path, body), advice) in [
-        (write("Clicks", "count", 4), "the tag `feast:name=Clicks`"),
-        (write("clicks", "Count", 5), "`(in Feast: Count)`"),
-        (read("features", json!(["Clicks:count"])), "the tag `feast:name=Clicks`"),
-        (read("features", json!(["clicks:Count"])), "`(in Feast: Count)`"),
-        (read("feature_service", json!("Model")), "the tag `feast:name=Model`"),
-    ] {
-        let (status, text) = post(&harness, path, &body).await;
-        assert!(status == 400 && text.contains(advice), "{body}: {status} {text}");
-    }
-    let (path, body) = read("feature_service", json!("model"));
-    let (_, text) = post(&harness, path, &body).await;
-    let columns = columns_by_name(&serde_json::from_str(&text).unwrap());
-    assert_eq!(columns["count"]["values"], json!([3]));
-}
-
-#[tokio::test]
-async fn request_with_two_names_for_one_join_key_is_refused() {
+async fn request_with_two_names_for_one_object_is_refused() {
     let harness = feast_harness(FeastCompatibility::Spec);
+    let key = json!({ "customer_id": [1] });
     let keys = json!({ "customer_id": [1], "Customer_ID": [2] });
-    let body = json!({ "entities": keys, "features": ["customer_activity:orders_30d"] });
-    let (status, text) = post(&harness, "/get-online-features", &body).await;
-    assert!(status == 400 && text.contains("both have the name customer_id"), "{status} {text}");
+    for (entities, other, name) in [
+        (&key, "Customer_Activity:segment", "customer_activity"),
+        (&key, "customer_activity:Orders_30d", "orders_30d"),
+        (&keys, "customer_activity:segment", "customer_id"),
+    ] {
+        let body =
+            json!({ "entities": entities, "features": ["customer_activity:orders_30d", other] });
+        let (status, text) = post(&harness, "/get-online-features", &body).await;
+        let expected = format!("both have the name {name} in Atoll");
+        assert!(status == 400 && text.contains(&expected), "{status} {text}");
+    }
 }
 
 #[tokio::test]

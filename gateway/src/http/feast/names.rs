@@ -1,8 +1,7 @@
 //! Keeps apart the names of Feast that are the same in Atoll, such as `Clicks` and `clicks`.
 //!
-//! Each view, feature and service has exactly one name in Feast: the one that it records, and otherwise
-//! its name in Atoll. Any other name may belong to another object of the caller's repository, which
-//! Atoll cannot see. The plugin and `atoll import feast` write the records.
+//! The plugin and `atoll import feast` record an object's name in Feast, and all other names are then
+//! refused. An object without a record accepts any of them, but only one in each request.
 
 use super::error::FeastError;
 use proto::name::Name;
@@ -32,13 +31,13 @@ pub fn find_foreign_view<'a>(
     let view = found.map_err(|_| not_found())?;
     let tags = &view.definition.settings.tags;
     let recorded = find_tag(tags, PLUGIN_TAG).or_else(|| find_tag(tags, IMPORT_TAG));
-    check_record("feature view", name, recorded, || advise_tag(name))?;
+    check_record("feature view", name, recorded)?;
     Ok(view)
 }
 
 /// Refuses a name that leads to the service with these tags, but is that of another one.
 pub fn check_service(name: &str, tags: &[String]) -> Result<(), FeastError> {
-    check_record("feature service", name, find_tag(tags, IMPORT_TAG), || advise_tag(name))
+    check_record("feature service", name, find_tag(tags, IMPORT_TAG))
 }
 
 /// Refuses a name that leads to a feature of the view, but is that of another one.
@@ -53,58 +52,46 @@ pub fn check_feature(view: &CatalogView, name: &str) -> Result<(), FeastError> {
     let recorded = record
         .map(|(_, recorded)| recorded)
         .filter(|recorded| Name::from_foreign(recorded) == in_atoll);
-    check_record("feature", name, recorded, || {
-        format!("end its description with `{FEATURE_RECORD}{name})`")
-    })
-}
-
-fn advise_tag(name: &str) -> String {
-    format!("give it the tag `{IMPORT_TAG}{name}`")
+    // Only names that change are recorded. But the import of release 0.3.0 has replaced the
+    // descriptions in the plugin's views, and with them their records.
+    let tags = &view.definition.settings.tags;
+    let has_records = find_tag(tags, IMPORT_TAG).is_some()
+        || (find_tag(tags, PLUGIN_TAG).is_some() && description.is_empty());
+    check_record("feature", name, recorded.or_else(|| has_records.then_some(in_atoll.as_str())))
 }
 
 fn find_tag<'a>(tags: &'a [String], start: &str) -> Option<&'a str> {
     tags.iter().find_map(|tag| tag.strip_prefix(start))
 }
 
-/// `advise` says how to record the name by hand.
-fn check_record(
-    kind: &str,
-    name: &str,
-    recorded: Option<&str>,
-    advise: impl FnOnce() -> String,
-) -> Result<(), FeastError> {
+fn check_record(kind: &str, name: &str, recorded: Option<&str>) -> Result<(), FeastError> {
     // The plugin replaces the end of a very long name by a digest.
     let is_same = |recorded: &str| {
         recorded == name
             || recorded.split_once('…').is_some_and(|(start, _)| name.starts_with(start))
     };
-    let in_atoll = Name::from_foreign(name);
-    if is_same(recorded.unwrap_or(in_atoll.as_str())) {
-        return Ok(());
+    match recorded {
+        Some(recorded) if !is_same(recorded) => Err(FeastError::caller(format!(
+            "{kind} {name:?} would be {} in Atoll, which contains the values of {kind} \
+             {recorded:?}; use that name, or rename one of the two in Feast",
+            Name::from_foreign(name)
+        ))),
+        Some(_) | None => Ok(()),
     }
-    Err(FeastError::caller(match recorded {
-        Some(recorded) => format!(
-            "{kind} {name:?} would be {in_atoll} in Atoll, which contains the values of {kind} \
-             {recorded:?}; use that name, or rename one of the two in Feast"
-        ),
-        None => format!(
-            "{kind} {name:?} would be {in_atoll} in Atoll, which does not record that name and may be \
-             another {kind}; if they are the same, run `atoll import feast` again and apply the \
-             result, or {}",
-            advise()
-        ),
-    }))
 }
 
-/// Refuses two join keys of a request that are the same in Atoll. Keys need no record, because the
-/// requested views determine which key is meant.
-pub fn check_distinct_keys<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<(), FeastError> {
+/// Refuses two names of a request that are the same in Atoll. `kind` says what they are, such as
+/// "feature views".
+pub fn check_distinct<'a>(
+    kind: &str,
+    names: impl IntoIterator<Item = &'a str>,
+) -> Result<(), FeastError> {
     let mut seen = BTreeMap::new();
     for name in names {
         let other = *seen.entry(Name::from_foreign(name)).or_insert(name);
         if other != name {
             return Err(FeastError::caller(format!(
-                "the join keys {other:?} and {name:?} both have the name {} in Atoll; rename one of \
+                "the {kind} {other:?} and {name:?} both have the name {} in Atoll; rename one of \
                  them in Feast",
                 Name::from_foreign(name)
             )));

@@ -3,7 +3,7 @@
 use super::{
     FeastCall,
     error::FeastError,
-    names::{check_distinct_keys, check_feature, check_service, find_foreign_view},
+    names::{check_distinct, check_feature, check_service, find_foreign_view},
     time,
     validate::{BodyValidator, Flag},
     value,
@@ -159,7 +159,17 @@ fn referenced_features(
     if references.is_empty() {
         return Err(FeastError::caller("No features specified for retrieval"));
     }
-    references.iter().map(|reference| referenced_feature(project, reference)).collect()
+    let features = references.iter().map(|reference| referenced_feature(project, reference));
+    let features: Vec<RequestedFeature> = features.collect::<Result<_, _>>()?;
+    let mut by_view = BTreeMap::<&str, Vec<&str>>::new();
+    for feature in &features {
+        by_view.entry(&feature.view_name).or_default().push(&feature.feature_name);
+    }
+    check_distinct("feature views", by_view.keys().copied())?;
+    for names in by_view.into_values() {
+        check_distinct("features", names)?;
+    }
+    Ok(features)
 }
 
 /// Parses `view:feature` or `view@v2:feature`.
@@ -274,7 +284,7 @@ impl RequestedEntities {
             find_request_feature(features, name).is_some()
                 || find_key(project, features, name).is_some()
         });
-        check_distinct_keys(used_names)?;
+        check_distinct("join keys", used_names)?;
         let mut columns = BTreeMap::new();
         for (name, values) in entities {
             let request_feature = find_request_feature(features, &name);
