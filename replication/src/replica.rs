@@ -72,12 +72,6 @@ impl ReplicaProtocol {
         self.core.is_validated |= self.core.trusts_any_disk();
     }
 
-    /// Validates the log of a shard that was created after this process run had registered. No earlier
-    /// run can have acknowledged any of its entries.
-    pub const fn validate_new_shard(&mut self) {
-        self.core.is_validated = true;
-    }
-
     /// Makes all later timestamps of this log exceed `hlc`, after the node's clock was
     /// [realigned](proto::hlc::HybridClock::realign). This replica may have promised that.
     pub fn continue_after(&mut self, hlc: Hlc) {

@@ -193,12 +193,6 @@ impl PlacementDriver {
         loop {
             let placement = Arc::clone(&states.borrow_and_update());
             let configurations = changed_configurations(&sent, &placement);
-            let created = find_created_shards(&sent, &placement, self.node, self.process_run);
-            if !created.is_empty()
-                && self.shard_events.send(LogThreadEvent::ShardsCreated(created)).await.is_err()
-            {
-                return;
-            }
             sent = Arc::clone(&placement);
             changes.add(&configurations);
             placements.send_replace(placement);
@@ -462,20 +456,6 @@ impl PlacementDriver {
             is_loading: report.is_loading,
         }
     }
-}
-
-/// The shards of `node` that were created after its process run had registered. The registration proves
-/// that `previous` is not from an older volume, whose placement can lack shards that exist.
-fn find_created_shards(
-    previous: &Placement,
-    placement: &Placement,
-    node: NodeId,
-    process_run: ProcessRunId,
-) -> Vec<ShardId> {
-    if previous.nodes.get(&node).is_none_or(|member| member.process_run != process_run) {
-        return Vec::new();
-    }
-    placement.shards_of(node).filter(|shard| !previous.shards.contains_key(shard)).collect()
 }
 
 /// The configurations that differ from those in an earlier placement. The read replicas of a shard

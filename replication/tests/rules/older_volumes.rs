@@ -27,19 +27,6 @@ fn restarted_primary_waits_for_every_member_and_removes_none() {
 }
 
 #[test]
-fn secondary_takes_over_from_a_silent_first_primary_only_if_it_saw_the_shard_created() {
-    for has_seen_creation in [false, true] {
-        let mut harness = ReplicaHarness::with_tail(Vec::new());
-        if has_seen_creation {
-            harness.replica.validate_new_shard();
-        }
-        harness.step(ReplicaEvent::Configuration(configuration(1, 2, &[1, 2, 3])));
-        let effects = harness.step(ReplicaEvent::Configuration(configuration(2, 1, &[1, 2, 3])));
-        assert_eq!(appended_headers(&effects).len(), usize::from(has_seen_creation));
-    }
-}
-
-#[test]
 fn restarted_primary_gives_way_to_a_longer_log() {
     let mut harness = restarted_primary();
     let effects = harness.report_log_end(member(3), fence(2), Some(log_position(1, 4)));

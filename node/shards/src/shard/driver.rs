@@ -356,16 +356,6 @@ impl ShardDriver {
         self.publish_changes();
     }
 
-    /// Lets these replicas take over even if their first primary fails before it has validated them.
-    pub(super) fn validate_new_shards(&mut self, shards: Vec<ShardId>) {
-        for shard in shards {
-            if !self.replicas.contains_key(&shard) {
-                self.open_empty_replica(shard);
-            }
-            self.replicas.get_mut(&shard).expect("the replica is open").validate_new_shard();
-        }
-    }
-
     pub(super) fn apply_configurations(
         &mut self,
         configurations: Vec<(ShardId, ReplicaSetConfig)>,

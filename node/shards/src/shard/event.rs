@@ -34,8 +34,6 @@ pub enum LogThreadEvent {
     Write(PartWriteRequest),
     /// Messages from a peer's replicas.
     Messages { from: NodeId, messages: Vec<(ShardId, ReplicaMessage)> },
-    /// Shards with a replica on this node that were created after this process run had registered.
-    ShardsCreated(Vec<ShardId>),
     /// Committed configurations of shards.
     Configurations(Vec<(ShardId, ReplicaSetConfig)>),
     /// A newer catalog.
@@ -88,7 +86,6 @@ impl LogThreadEvent {
     pub const fn is_activity(&self) -> bool {
         match self {
             Self::Write(_)
-            | Self::ShardsCreated(_)
             | Self::Configurations(_)
             | Self::Catalog(_)
             | Self::PeerUp(_)

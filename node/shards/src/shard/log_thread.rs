@@ -40,7 +40,6 @@ impl LogThread {
         match event {
             LogThreadEvent::Write(write) => shards.admit_write(write),
             LogThreadEvent::Messages { from, messages } => shards.handle_messages(from, messages),
-            LogThreadEvent::ShardsCreated(created) => shards.validate_new_shards(created),
             LogThreadEvent::Configurations(all) => shards.apply_configurations(all),
             LogThreadEvent::Catalog(catalog) => {
                 shards.update_catalog(catalog);

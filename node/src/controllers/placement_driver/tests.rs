@@ -36,16 +36,3 @@ fn proposal_of_primary_becomes_one_shard_change() {
     check(7, &[1], &ShardChange::Leave { leavers });
     check(7, &[1, 2, 3], &ShardChange::Renew { process_run: ProcessRunId(7) });
 }
-
-#[test]
-fn shard_is_new_only_for_a_process_that_had_registered_before_it_existed() {
-    use crate::admin::test_fixtures::region;
-    let before = region(3, &[&[1, 2]]);
-    let after = region(3, &[&[1, 2], &[1, 2], &[1, 3]]);
-    let find = |previous: &Placement, process_run| {
-        find_created_shards(previous, &after, NodeId(2), ProcessRunId(process_run))
-    };
-    assert_eq!(find(&before, 2), [ShardId(1)]);
-    assert_eq!(find(&before, 9), [], "an earlier process may have acknowledged entries");
-    assert_eq!(find(&Placement::default(), 2), []);
-}
