@@ -287,3 +287,31 @@ fn latest_includes_a_backdated_record_that_follows_the_apply() {
     wait_for_values(&node, "late", 2, &json!({ "cents": 5 }));
     assert_eq!(node.row("late", 1)["cents"][0], Json::Null);
 }
+
+/// The reader compares only records with the same features, so the primary must notice this one.
+#[test]
+fn older_upsert_is_refused_although_the_reader_does_not_know_its_predecessor() {
+    let Some(broker) = KafkaBroker::start("forgotten") else {
+        return;
+    };
+    let node = start_node(&broker, 1);
+    let topic = UserTopic::create(&broker, "top", 1);
+    node.apply(&format!(
+        "{ENTITY}sources: [{{ name: top, topic: top, brokers: lab }}]\n\
+         views: [{{ name: top, entity: thing, from: {{ source: top, event_time: {{ field: at }} }}, \
+                    features: [{{ name: cents, type: int64 }}, {{ name: place, type: int64 }}] }}]"
+    ));
+    let send = |value: Json| {
+        let value = STANDARD.encode(value.to_string());
+        topic.send_recorded(&json!({ "key": STANDARD.encode("1"), "value": value, "headers": {} }));
+    };
+    send(json!({ "id": 1, "at": "2026-11-20T15:00:00Z", "cents": 1, "place": 1 }));
+    wait_for_values(&node, "top", 1, &json!({ "cents": 1, "place": 1 }));
+    send(json!({ "id": 1, "at": "2026-11-20T12:00:00Z", "cents": 2 }));
+    wait_for("a refusal that names the setting", || {
+        let status = read_status(&node, "top");
+        (status["refused"] == 1 && status.to_string().contains("remove from.event_time"))
+            .then_some(())
+    });
+    wait_for_values(&node, "top", 1, &json!({ "cents": 1, "place": 1 }));
+}

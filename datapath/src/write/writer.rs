@@ -13,6 +13,7 @@ use proto::{
         RowSetId, SchemaVersion, ShardId, SourcePartition,
     },
     key::{EntityKey, KeyHash},
+    reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber},
     row::EventWriter,
     time::EventTime,
@@ -221,6 +222,23 @@ pub struct RowWrite {
     pub change: RowChange,
     /// Set if the change comes from a partition of a Kafka topic, which orders it against deletions.
     pub position: Option<ChangelogPosition>,
+    /// Whether the change is an upsert that no reader has written before. If it loses to the stored
+    /// row, the primary writes it and also reports [`older_upsert_error`]. This needs a position, and
+    /// [`proto::format::ClusterFormat::SAFE_DEFAULTS`].
+    pub is_new_upsert: bool,
+}
+
+const OLDER_UPSERT_ERROR: &str = "the record has an older event time than the row that it would replace, so the view keeps \
+     that row; if the last record of a key must win, as behind a Top-N, remove from.event_time, and if the records are \
+     late events instead of upserts, set from.tombstones: ignore";
+
+/// The refusal of an upsert that may be either a late event or the new content of its row.
+pub fn older_upsert_error() -> RequestError {
+    RequestError::for_field(ErrorReason::InvalidRequest, "from.event_time", OLDER_UPSERT_ERROR)
+}
+
+pub fn is_older_upsert_error(error: &RequestError) -> bool {
+    error.message == OLDER_UPSERT_ERROR
 }
 
 /// An event of an aggregate view. It is added to totals, so a repeat must be recognized and skipped.
@@ -271,7 +289,7 @@ pub struct EventOffset {
 
 impl From<RowChange> for WriteContent {
     fn from(change: RowChange) -> Self {
-        Self::Row(RowWrite { change, position: None })
+        Self::Row(RowWrite { change, position: None, is_new_upsert: false })
     }
 }
 

@@ -13,7 +13,7 @@
 use datapath::write::{
     group::group,
     rows::RoutedRow,
-    writer::{RowChange, RowWrite, WriteContent, WritePart},
+    writer::{RowChange, RowWrite, WriteContent, WritePart, is_older_upsert_error},
 };
 use hashbrown::{HashTable, hash_table::Entry};
 use proto::{
@@ -47,6 +47,17 @@ impl RecordChange {
     /// The change with its position, if it deletes the row.
     pub(super) fn deletion(&self) -> Option<&RowWrite> {
         self.row.row.content.as_row().filter(|write| write.change == RowChange::Delete)
+    }
+
+    fn is_new_upsert(&self) -> bool {
+        self.row.row.content.as_row().is_some_and(|write| write.is_new_upsert)
+    }
+
+    /// See [`RowWrite::is_new_upsert`].
+    pub(super) fn set_new_upsert(&mut self, is_new_upsert: bool) {
+        if let WriteContent::Row(write) = &mut self.row.row.content {
+            write.is_new_upsert = is_new_upsert;
+        }
     }
 
     /// The hash of the key and the view.
@@ -153,7 +164,8 @@ impl PendingWrite {
                     let row = &mut change.row.row;
                     let cells = row.content.cells().expect("only rows join a deletion");
                     let change = RowChange::Replace(cells.clone());
-                    row.content = WriteContent::Row(RowWrite { change, position });
+                    row.content =
+                        WriteContent::Row(RowWrite { change, position, is_new_upsert: false });
                     true
                 }
             });
@@ -198,6 +210,7 @@ impl PendingWrite {
     pub fn superseded_rows_to_resend(self) -> Option<Self> {
         let mut changes = self.changes_with_hidden_rows;
         changes.retain(|change| self.uncovered.contains(&change.hash()));
+        changes.iter_mut().for_each(|change| change.set_new_upsert(false));
         (!changes.is_empty()).then(|| Self::for_rows(changes))
     }
 
@@ -277,7 +290,8 @@ impl PendingWrite {
             }
             return;
         }
-        if self.with_hidden_rows.contains(&origin.hash) {
+        // An older upsert was written, and the rows that it hides are older still.
+        if self.with_hidden_rows.contains(&origin.hash) && !is_older_upsert_error(&error) {
             self.uncovered.insert(origin.hash);
         }
         let refusal = RecordRefusal { view: origin.view, error };
@@ -393,8 +407,9 @@ fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
         if is_newer { (later_cells, earlier_cells) } else { (earlier_cells, later_cells) };
     match (covers(winner, loser), is_newer) {
         (true, true) => Coverage::LaterHidesEarlier,
-        (true, false) => Coverage::EarlierHidesLater,
-        (false, _) => Coverage::Neither,
+        // The primary must see an upsert to report it.
+        (true, false) if !later.is_new_upsert() => Coverage::EarlierHidesLater,
+        (true, false) | (false, _) => Coverage::Neither,
     }
 }
 

@@ -79,6 +79,7 @@ struct ViewDecoder {
 }
 
 impl ViewDecoder {
+    /// Returns whether the record is an upsert, unless it is known to be older than its predecessor.
     fn check_upsert_order(
         &self,
         outcome: &IngestOutcome,
@@ -86,17 +87,17 @@ impl ViewDecoder {
         position: ChangelogPosition,
         catalog: &Catalog,
         now: EventTime,
-    ) -> Result<(), RequestError> {
+    ) -> Result<bool, RequestError> {
         if let (IngestOutcome::Delete { key, .. }, Some(Some(order))) =
             (outcome, self.upsert_order.get())
         {
             order.record_deletion(key.as_bytes());
         }
         let IngestOutcome::Write(row) = outcome else {
-            return Ok(());
+            return Ok(false);
         };
         if record.key.is_none() {
-            return Ok(());
+            return Ok(false);
         }
         let order = self.upsert_order.get_or_init(|| {
             let order_by = catalog.view(self.view).map(|view| view.definition.order_by);
@@ -107,13 +108,14 @@ impl ViewDecoder {
         // The shard may reject a row from the future, which then must not make later rows look old.
         let is_checked = row.event_time <= Some(now) && self.decoder.key_check() == KeyCheck::Same;
         let order = order.as_ref().filter(|_| is_checked);
-        order.map_or(Ok(()), |order| order.check_row(row, position))
+        order.map_or(Ok(false), |order| order.check_row(row, position).map(|()| true))
     }
 }
 
 /// The decoded records of a batch.
 #[derive(Debug, Default)]
 pub struct DecodedBatch {
+    /// Each upsert among them counts as new, until the reader says otherwise.
     pub changes: Vec<RecordChange>,
     pub refusals: RefusalMap,
     /// The refused records that do not stop the source: they are written in part or to another view, or
@@ -266,8 +268,12 @@ impl SourceDecoder {
                                 now,
                             );
                             // A late row is written all the same, because the history needs it.
+                            let first_change = batch.changes.len();
                             let added =
                                 batch.add_outcome(outcome, view, partition, position, catalog);
+                            if let Some(change) = batch.changes.get_mut(first_change) {
+                                change.set_new_upsert(checked == Ok(true));
+                            }
                             if let Err(error) = added.and(checked) {
                                 batch.refuse(view, error);
                             }
@@ -494,7 +500,9 @@ impl DecodedBatch {
         let schema = view.schema(decoder.schema);
         let schema = schema.expect("a view keeps all its schemas");
         let record = self.results.len() - 1;
-        let to_row = |change| WriteContent::Row(RowWrite { change, position: Some(position) });
+        let to_row = |change| {
+            WriteContent::Row(RowWrite { change, position: Some(position), is_new_upsert: false })
+        };
         let mut add = |key, event_time, content, result| {
             apply_checks(view, schema, &content, &mut self.violations)?;
             let row = route_row(view, schema, catalog, key, event_time, content)?;

@@ -32,7 +32,7 @@ use datapath::{
         checks::ViolationCounts,
         writer::{
             AckLevel, BatchKind, EventBatch, EventOrigin, EventTopic, EventWrite, ShardWriter,
-            WriteBatch, WriteContent, WritePart,
+            WriteBatch, WriteContent, WritePart, is_older_upsert_error,
         },
     },
 };
@@ -284,9 +284,10 @@ impl PartitionReader {
         decoded: &mut DecodedBatch,
         rejections: &mut ConsecutiveRejections,
     ) -> Option<usize> {
-        for index in decoded.refusals.keys().filter(|index| !decoded.partly_refused.contains(index))
-        {
-            decoded.results[*index] = RecordResult::Refused;
+        for (index, refusal) in &decoded.refusals {
+            if !decoded.partly_refused.contains(index) && !is_older_upsert_error(&refusal.error) {
+                decoded.results[*index] = RecordResult::Refused;
+            }
         }
         let exempt_count =
             records.partition_point(|record| record.offset < self.error_limit_start_offset);
@@ -408,6 +409,12 @@ impl PartitionReader {
         let offset = records.first().map_or(position.next_offset(), |first| first.offset);
         let mut decoded = self.decode(&records, offset).await;
         self.environment.violations.add(&decoded.violations);
+        let first_new = self.first_new_position(position);
+        for change in &mut decoded.changes {
+            if records[change.record].offset < first_new {
+                change.set_new_upsert(false);
+            }
+        }
         let rows = decoded
             .changes
             .iter()
@@ -425,6 +432,13 @@ impl PartitionReader {
             decoded,
             records,
         })
+    }
+
+    /// The position from which nobody has written a record, if all primaries can be told so.
+    fn first_new_position(&self, position: &ReadPosition) -> u64 {
+        let takeover = position.takeover.filter(|_| self.saves_marks(position));
+        let read_before = self.start_mark.map_or(0, |mark| mark.next_position);
+        takeover.map_or(u64::MAX, |takeover| takeover.end.max(read_before))
     }
 
     /// Adds further records to a batch, until it is full or all readers of the source write.

@@ -2,23 +2,19 @@
 //!
 //! Such a record is ambiguous. It may be a late event, which must lose, or the new content of the row,
 //! which must win. It is written as a late event, and its dead letter tells the user to decide.
+//!
+//! The primary notices it for any key, but cannot tell a repeated record from a new one. So it checks
+//! only the records that have arrived since the reader began, and this module checks the backlog too.
 
 use crate::record::RecordRow;
+use datapath::write::writer::older_upsert_error;
 use parking_lot::Mutex;
-use proto::{
-    reason::{ErrorReason, RequestError},
-    time::EventTime,
-    version::ChangelogPosition,
-};
+use proto::{reason::RequestError, time::EventTime, version::ChangelogPosition};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// How many keys a view remembers, in 1.5 MiB. A Top-N reorders its rows all the time, so it is noticed
 /// even if most of its keys are forgotten.
 const REMEMBERED_KEYS: usize = 1 << 16;
-
-const OLDER_UPSERT_ERROR: &str = "the record has an older event time than the row that it would replace, so the view keeps \
-     that row; if the last record of a key must win, as behind a Top-N, remove from.event_time, and if the records are \
-     late events instead of upserts, set from.tombstones: ignore";
 
 #[derive(Debug, Clone, Copy, Default)]
 struct LastRow {
@@ -57,11 +53,7 @@ impl UpsertOrder {
             && last.offset < position.offset
             && last.event_time > event_time
         {
-            return Err(RequestError::for_field(
-                ErrorReason::InvalidRequest,
-                "from.event_time",
-                OLDER_UPSERT_ERROR,
-            ));
+            return Err(older_upsert_error());
         }
         *last = LastRow { identity, offset: position.offset, event_time };
         Ok(())

@@ -53,6 +53,7 @@ fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChan
                 content: WriteContent::Row(RowWrite {
                     change,
                     position: Some(ChangelogPosition { changelog: 1, offset: record as u64 }),
+                    is_new_upsert: false,
                 }),
             },
         },

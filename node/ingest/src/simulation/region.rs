@@ -181,6 +181,17 @@ impl SimulatedRegion {
         rows.filter(|row| row.row_set == view).cloned().collect()
     }
 
+    /// The positions of the rows that the primaries were asked to check as new upserts.
+    pub fn new_upserts(&self) -> Vec<u64> {
+        let state = self.state.lock();
+        let rows = state.logs.values().flatten().flat_map(|part| &part.rows);
+        let writes = rows.filter_map(|row| row.content.as_row());
+        writes
+            .filter(|write| write.is_new_upsert)
+            .map(|write| write.position.unwrap().offset)
+            .collect()
+    }
+
     /// The last change of a row in the log of its shard.
     pub fn last_change(&self, view: RowSetId, key: &EntityKey) -> Option<RowChange> {
         let state = self.state.lock();

@@ -27,7 +27,7 @@ use registry::{
     },
     testing::catalog_in_format,
 };
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 pub(super) const PARTITION: SourcePartition = SourcePartition(0);
@@ -442,4 +442,27 @@ async fn only_records_that_are_read_for_the_first_time_count_as_superseded() {
     publish_late_update(2);
     sleep(LAST_MESSAGES).await;
     assert_eq!(superseded(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn primaries_check_only_the_upserts_that_no_reader_can_have_written() {
+    let topics = new_topic();
+    let publish_upsert = |key: u64| {
+        let record = TopicRecord {
+            key: Some(key.to_string().into()),
+            timestamp_millis: Some(NOW_MILLIS),
+            ..new_record(key, key)
+        };
+        topics.publish("activity", PARTITION, record).unwrap();
+    };
+    publish_upsert(1);
+    let quiet = start(&topics, "earliest").await;
+    publish_upsert(2);
+    sleep(LAST_MESSAGES).await;
+    quiet.operate(SourceCommand::Pause).await;
+    publish_upsert(3);
+    quiet.resume().await;
+    quiet.operate(SourceCommand::Replay { from_millis: 0 }).await;
+    assert_eq!(BTreeSet::from_iter(quiet.region.new_upserts()), BTreeSet::from([1, 2]));
+    assert_eq!(quiet.region.new_upserts().len(), 2);
 }

@@ -12,7 +12,9 @@ use crate::erasure::{combine, find_erasure, find_unlisted_erasure, read_entry};
 use bytes::Bytes;
 use datapath::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
-    writer::{EventBatch, EventOrigin, RowChange, RowWrite, WriteContent, WriteRow},
+    writer::{
+        EventBatch, EventOrigin, RowChange, RowWrite, WriteContent, WriteRow, older_upsert_error,
+    },
 };
 use prefetch_index::prefetch_index;
 use proto::{
@@ -226,7 +228,18 @@ pub fn prepare(
             Err(error) => Err(error),
         };
         match admitted {
-            Ok(admitted) => admitted.add_to(&mut prepared),
+            Ok(admitted) => {
+                if matches!(admitted.effect, RowEffect::OlderUpsert) {
+                    let error = older_upsert_error();
+                    let rejection = RowRejection { write: row.write, row: row.row, error };
+                    if capacity.reserve_rejection(&rejection) {
+                        prepared.outcome.rejected.push(rejection);
+                    } else if !is_first {
+                        break;
+                    }
+                }
+                admitted.add_to(&mut prepared);
+            }
             Err(error) => {
                 let rejection = RowRejection { write: row.write, row: row.row, error };
                 if !capacity.reserve_rejection(&rejection) {
@@ -271,6 +284,8 @@ enum RowEffect {
     /// The row changed nothing, or is a deletion that left newer values. The stored data has this
     /// event time.
     Superseded { by: Option<EventTime>, lost_values: u32 },
+    /// The row is a new upsert that changed nothing. The history gets it, and its sender is told.
+    OlderUpsert,
     /// The row is older than the view's TTL or its expiry watermark.
     Expired,
     /// An erasure blocks the row's key.
@@ -290,6 +305,7 @@ impl AdmittedRow {
                 outcome.superseded_values += lost_values;
                 outcome.superseded_by = outcome.superseded_by.max(by);
             }
+            RowEffect::OlderUpsert => outcome.superseded += 1,
             RowEffect::Expired => outcome.expired += 1,
             RowEffect::Erased => outcome.erased += 1,
         }
@@ -395,6 +411,7 @@ fn admit_change(
     }
     let mut served_time =
         row.event_time.filter(|_| order == WriteOrder::EventTime && write.change.cells().is_some());
+    let mut has_stored_cells = false;
     let (mut records, mut effect) = match encode_new_row(row, write, view, version, current_rows)? {
         Some(record) => (SmallVec::from([record]), SERVED),
         None => {
@@ -412,6 +429,7 @@ fn admit_change(
             let current = read_merged_row(row, view, &sent, current_rows)?
                 .and_then(|current| without_erased(current, listed, schema));
             let is_purged = is_dated_by_offset && version.event_time < view.expiry_watermark;
+            has_stored_cells = current.as_ref().is_some_and(Row::has_cells);
             let sent = order_by_offset(write, order, version, sent, current.as_ref())?;
             match sent.and_then(|sent| without_erased(sent, erasure, schema)) {
                 Some(sent) if !is_purged => {
@@ -430,7 +448,12 @@ fn admit_change(
     {
         tombstone.flag_as_erasure();
     }
-    if served_time.is_some_and(|time| is_too_old(time, view, context.min_write_time)) {
+    if write.is_new_upsert
+        && has_stored_cells
+        && matches!(effect, RowEffect::Superseded { by, .. } if by.is_none_or(|by| by > version.event_time))
+    {
+        effect = RowEffect::OlderUpsert;
+    } else if served_time.is_some_and(|time| is_too_old(time, view, context.min_write_time)) {
         effect = RowEffect::Expired;
     }
     Ok(AdmittedRow { row: PreparedRow { records, order }, effect, max_write_time })

@@ -50,13 +50,15 @@ const ERASED_EVENT: u16 = u16::MAX - 5;
 const BLANKED_EVENT: u16 = u16::MAX - 6;
 /// Precedes the time at which an event was accepted, and then one of the markers of events.
 const EARLY_EVENT: u16 = u16::MAX - 7;
+/// Precedes the change of a row with [`RowWrite::is_new_upsert`].
+const NEW_UPSERT: u16 = u16::MAX - 8;
 const HAS_READER: u8 = 1;
 const HAS_EVENT_ORIGIN: u8 = 2;
 const NULL: u32 = u32::MAX;
 /// Stands for a row without an event time.
 const NO_EVENT_TIME: u64 = u64::MAX;
 const FORMAT: &str = "part of a write";
-const _: () = assert!(FEATURES_PER_VIEW < EARLY_EVENT as usize && CELL_BYTES < NULL as usize);
+const _: () = assert!(FEATURES_PER_VIEW < NEW_UPSERT as usize && CELL_BYTES < NULL as usize);
 
 /// A part of a write as it is sent between nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -183,8 +185,11 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
     out.extend((key.len() as u16).to_le_bytes());
     out.extend(key);
     match &row.content {
-        WriteContent::Row(RowWrite { change, position }) => {
+        WriteContent::Row(RowWrite { change, position, is_new_upsert }) => {
             encode_position(position.map(|position| [position.changelog, position.offset]), out);
+            if *is_new_upsert {
+                out.extend(NEW_UPSERT.to_le_bytes());
+            }
             encode_change(change, out);
         }
         WriteContent::Event(EventWrite { fields, offset, accepted_at, blanking }) => {
@@ -358,8 +363,10 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
         count => {
             let position =
                 position.map(|[changelog, offset]| ChangelogPosition { changelog, offset });
+            let is_new_upsert = count == NEW_UPSERT;
+            let count = if is_new_upsert { reader.u16()? } else { count };
             let change = decode_change(count, reader, bytes)?;
-            return Ok(WriteContent::Row(RowWrite { change, position }));
+            return Ok(WriteContent::Row(RowWrite { change, position, is_new_upsert }));
         }
     };
     let to_offset = |[partition, offset]: [u64; 2]| match partition.try_into() {

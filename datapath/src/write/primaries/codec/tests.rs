@@ -135,7 +135,12 @@ fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
         })
     };
     let contents = [
-        WriteContent::Row(RowWrite { change: RowChange::Delete, position }),
+        WriteContent::Row(RowWrite { change: RowChange::Delete, position, is_new_upsert: false }),
+        WriteContent::Row(RowWrite {
+            change: RowChange::Set(CellList::default()),
+            position,
+            is_new_upsert: true,
+        }),
         WriteContent::Event(EventWrite {
             fields: CellList::default(),
             offset,

@@ -491,9 +491,37 @@ fn deletion_of_a_changelog_that_may_have_been_collected_leaves_newer_values() {
         content: WriteContent::Row(RowWrite {
             change: RowChange::Delete,
             position: Some(proto::version::ChangelogPosition { changelog: 1, offset: 5 }),
+            is_new_upsert: false,
         }),
         ..new_write(&catalog, "facts", two_hours_ago, RowChange::Delete)
     };
     let rejected = prepare_one(&catalog, replayed, &rows).outcome.rejected;
     assert_eq!(rejected[0].error.reason, ErrorReason::EventTimeTooOld);
+}
+
+#[test]
+fn new_upsert_that_loses_to_the_stored_row_is_archived_and_reported() {
+    let catalog = catalog();
+    let mut rows = TestRows::default();
+    let stored = new_write(&catalog, "facts", EVENT_MICROS, set(&[(0, 1)]));
+    write(&catalog, &mut rows, 1, stored);
+    for (event_micros, is_new_upsert, rejected) in [
+        (EVENT_MICROS - 1, true, vec![older_upsert_error()]),
+        (EVENT_MICROS - 1, false, vec![]),
+        (EVENT_MICROS, true, vec![]),
+    ] {
+        let position = Some(proto::version::ChangelogPosition { changelog: 1, offset: 5 });
+        let upsert = WriteRow {
+            content: WriteContent::Row(RowWrite {
+                change: set(&[(0, 2)]),
+                position,
+                is_new_upsert,
+            }),
+            ..new_write(&catalog, "facts", event_micros, RowChange::Delete)
+        };
+        let prepared = prepare_one(&catalog, upsert, &rows);
+        assert!(!prepared.rows[0].records.is_empty());
+        let errors = prepared.outcome.rejected.into_iter().map(|rejection| rejection.error);
+        assert_eq!(Vec::from_iter(errors), rejected);
+    }
 }
