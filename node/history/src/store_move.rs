@@ -5,7 +5,7 @@
 //! 3. The leader copies everything else, and the registry switches to the new store.
 //! 4. The old folder gets the address of the new one, and is emptied after the grace period for readers.
 //!
-//! Regions that share their tables move them together, as [`shared`] describes.
+//! Regions that share their tables move them together, as the module `shared` describes.
 //!
 //! Each step can be repeated by the next leader. A former leader that wakes up does no harm, because a copy never replaces
 //! or deletes a commit, and a folder that was left is never used again.
