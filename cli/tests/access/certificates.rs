@@ -6,7 +6,9 @@ use super::secured_test_nodes::{
     has_certificate_for, is_private, read_gateway_certificate,
 };
 use data_encoding::HEXLOWER;
-use peer::security::{CertificateAuthority, CertificateRequest, NodeCredentials};
+use peer::security::{
+    CERTIFICATE_LIFETIME, CertificateAuthority, CertificateRequest, NodeCredentials,
+};
 use proto::id::NodeId;
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::Value as Json;
@@ -72,7 +74,7 @@ fn sign_credentials_at(
         names: vec!["localhost".into(), "127.0.0.1".into()],
     };
     let cluster = read_credentials(nodes, authority_node).cluster;
-    authority.issue_credentials(cluster, &request, signed_at_millis).unwrap()
+    authority.issue_credentials(cluster, &request, signed_at_millis, CERTIFICATE_LIFETIME).unwrap()
 }
 
 fn read_node_id(nodes: &SecuredTestNodes, node: usize) -> NodeId {

@@ -187,6 +187,34 @@ fn gateway_that_can_join_again_gives_up_its_certificate_when_it_stops() {
 }
 
 #[test]
+fn gateway_gets_a_lasting_certificate_only_once_it_is_a_member() {
+    let mut nodes = SecuredTestNodes::new();
+    nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
+    let admin = nodes.init_cluster(0);
+    let seeds = [nodes[0].peer_address()];
+    let [stranger, member] = ["nowhere", "eu"].map(|region| {
+        let token = nodes.create_join_token(0, &admin);
+        let options =
+            SecuredNodeOptions { seeds: &seeds, token: Some(&token), ..Default::default() };
+        nodes.add_node_with(&format!("front-{region}"), &options, |node| {
+            node.configure(&format!("node.roles = ['gateway']\nnode.region = '{region}'"));
+        })
+    });
+    let read_hours = |node| {
+        let identity = nodes
+            .secret_path(node, "identity.json")
+            .exists()
+            .then(|| read_identity(&nodes, node))?;
+        Some(
+            (identity["not_after_millis"].as_u64()? - identity["signed_at_millis"].as_u64()?)
+                / 3_600_000,
+        )
+    };
+    wait_for("a lasting certificate", || read_hours(member).filter(|hours| *hours == 30 * 24));
+    assert_eq!(wait_for("a first certificate", || read_hours(stranger)), 1);
+}
+
+#[test]
 fn gateway_that_stays_away_is_locked_out_and_needs_a_token_to_return() {
     let mut nodes = SecuredTestNodes::new();
     nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });

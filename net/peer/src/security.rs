@@ -23,7 +23,7 @@ mod tls_listener;
 pub use authority_storage::{
     AUTHORITY_KEY, AuthorityKeys, create_authority, load_authority_certificate,
 };
-pub use certificate_authority::CertificateAuthority;
+pub use certificate_authority::{CERTIFICATE_LIFETIME, CertificateAuthority};
 pub use gossip_socket::{AuthenticatedUdpSocket, GossipAuthentication, GossipKeys};
 pub use join_token::{JoinToken, JoinTokenError};
 pub use link_tls::LinkTlsConfig;

@@ -19,7 +19,10 @@ use raft::{
 };
 use registry::Registry;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The limit on nodes of a region that are sent to a node that looks for the region.
 const MAX_CONTACTS: usize = 8;
@@ -31,6 +34,9 @@ pub struct RegionMembers {
     /// The version of this data.
     pub version: RegionMembersVersion,
     pub members: BTreeMap<NodeId, Arc<RegisteredNode>>,
+    /// The gateways that have left, and that the region has not locked out yet.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub departed_gateways: BTreeSet<NodeId>,
     /// How many shards the region has to have.
     pub shards: u16,
     /// How many shards are placed, so that they have a primary.
@@ -61,6 +67,7 @@ impl RegionMembers {
                 revision: placement.revision,
             },
             members: placement.nodes.clone(),
+            departed_gateways: placement.departed_gateways.keys().copied().collect(),
             shards: policy.shards,
             placed: u16::try_from(placement.shards.len()).unwrap_or(u16::MAX),
         })

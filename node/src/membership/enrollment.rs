@@ -24,8 +24,8 @@ use parking_lot::RwLock;
 use peer::{
     Call, Dispatcher, Handler, Json, LocalNode, Mesh, PeerHandlerError, TrafficClass,
     security::{
-        AuthorityKeys, CertificateRequest, CredentialsError, NodeCredentials, PreviousCertificate,
-        public_key_bytes,
+        AuthorityKeys, CERTIFICATE_LIFETIME, CertificateRequest, CredentialsError, NodeCredentials,
+        PreviousCertificate, public_key_bytes,
     },
 };
 use proto::{
@@ -46,6 +46,9 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a node may take to say whether it has the authority's key.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the certificate lasts with which a gateway joins. Only a member can renew it, so a
+/// gateway that never registers, and that no region would lock out, soon loses its access.
+const FIRST_GATEWAY_LIFETIME: Duration = Duration::from_hours(1);
 const NO_KEY: &str = "this node does not have the authority's key";
 
 /// The request of a node that joins.
@@ -137,7 +140,9 @@ impl Handler<EnrollmentRequest> for CertificateIssuer {
         self.use_join_token(&enrollment)
             .await
             .map_err(|error| PeerHandlerError(error.to_string()))?;
-        self.sign(&enrollment.asks)
+        let lifetime =
+            if enrollment.is_stateless { FIRST_GATEWAY_LIFETIME } else { CERTIFICATE_LIFETIME };
+        self.sign(&enrollment.asks, lifetime)
     }
 }
 
@@ -168,7 +173,7 @@ impl Handler<RenewCertificate> for CertificateIssuer {
         if self.is_removed(from) {
             return Err(PeerHandlerError(format!("node {from} is no longer a member")));
         }
-        self.sign(&request)
+        self.sign(&request, CERTIFICATE_LIFETIME)
     }
 }
 
@@ -236,22 +241,37 @@ impl CertificateIssuer {
         self.signing.keys().can_issue(&self.global.latest().access)
     }
 
-    fn sign(&self, request: &CertificateRequest) -> Result<NodeCredentials, PeerHandlerError> {
-        let credentials =
-            self.issue_credentials(request).map_err(|error| PeerHandlerError(error.to_string()))?;
+    fn sign(
+        &self,
+        request: &CertificateRequest,
+        lifetime: Duration,
+    ) -> Result<NodeCredentials, PeerHandlerError> {
+        let credentials = self
+            .issue_credentials(request, lifetime)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
 
         tracing::info!(node = %request.node, "signed a node's certificate");
         Ok(credentials)
     }
 
-    fn issue_credentials(&self, request: &CertificateRequest) -> anyhow::Result<NodeCredentials> {
+    fn issue_credentials(
+        &self,
+        request: &CertificateRequest,
+        lifetime: Duration,
+    ) -> anyhow::Result<NodeCredentials> {
         if self.has_removal_record(request.node) {
             bail!(NodeRemovedError(request.node));
         }
         let cluster = self.me.cluster.cluster().context("this node belongs to no cluster yet")?;
         let now = self.clock.now().wall_millis();
         let registry = self.global.latest();
-        Ok(self.signing.keys().issue_credentials(&registry.access, cluster, request, now)?)
+        Ok(self.signing.keys().issue_credentials(
+            &registry.access,
+            cluster,
+            request,
+            now,
+            lifetime,
+        )?)
     }
 
     /// Calls the other voters until one succeeds. The request of a voter is not forwarded again.

@@ -12,7 +12,7 @@ use proto::id::{ClusterId, TokenId};
 use registry::access::{
     AccessControl, AccessRole, AccessToken, ClusterSecurity, RoleGrant, TokenPurpose, TokenSecret,
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// The secret with the [`AuthorityKeys`]. Only nodes that may sign have it.
 pub const AUTHORITY_KEY: &str = "authority.key";
@@ -77,6 +77,7 @@ impl AuthorityKeys {
         cluster: ClusterId,
         request: &CertificateRequest,
         at_millis: u64,
+        lifetime: Duration,
     ) -> Result<NodeCredentials, CredentialsError> {
         let trusted: Option<Vec<_>> =
             access.trusted_authorities().map(|authority| self.find(authority)).collect();
@@ -84,7 +85,7 @@ impl AuthorityKeys {
             let reason = "the authority's key is not in secrets/";
             return Err(credentials_error("sign the node's certificate")(reason));
         };
-        let issued = signer.issue_credentials(cluster, request, at_millis)?;
+        let issued = signer.issue_credentials(cluster, request, at_millis, lifetime)?;
         Ok(NodeCredentials {
             // The authority signs its certificate anew each time. All nodes get the registry's copy.
             authority: access.trusted_authorities().collect(),

@@ -27,7 +27,7 @@ const VALIDITY_YEARS: i32 = 60;
 /// The validity of a node's certificate. It is renewed when a third of that remains. So a cluster
 /// continues for at least ten days while no node can reach the authority, and a stolen certificate
 /// is usable for at most thirty days.
-pub(super) const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(24 * 30);
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(24 * 30);
 /// A certificate is valid from this long before it is signed, so that nodes whose clocks are behind
 /// accept it.
 const BACKDATED_BY: Duration = Duration::from_hours(1);
@@ -87,6 +87,7 @@ impl CertificateAuthority {
         cluster: ClusterId,
         request: &CertificateRequest,
         at_millis: u64,
+        lifetime: Duration,
     ) -> Result<SignedCertificate, CredentialsError> {
         let public_key = PublicKey::read(&request.public_key)?;
         let identity_names =
@@ -108,12 +109,12 @@ impl CertificateAuthority {
         let epoch = date_time_ymd(1970, 1, 1);
         let now = Duration::from_millis(at_millis);
         params.not_before = epoch + now.saturating_sub(BACKDATED_BY);
-        params.not_after = epoch + (now + CERTIFICATE_LIFETIME);
+        params.not_after = epoch + (now + lifetime);
         let issuer = Issuer::new(self.params(), &self.key);
         let signed = params.signed_by(&public_key, &issuer);
         Ok(SignedCertificate {
             certificate: signed.map_err(credentials_error("sign the node's certificate"))?.pem(),
-            not_after_millis: (now + CERTIFICATE_LIFETIME).as_millis() as u64,
+            not_after_millis: (now + lifetime).as_millis() as u64,
         })
     }
 
@@ -123,8 +124,9 @@ impl CertificateAuthority {
         cluster: ClusterId,
         request: &CertificateRequest,
         at_millis: u64,
+        lifetime: Duration,
     ) -> Result<NodeCredentials, CredentialsError> {
-        let signed = self.sign(cluster, request, at_millis)?;
+        let signed = self.sign(cluster, request, at_millis, lifetime)?;
         Ok(NodeCredentials {
             cluster,
             authority: self.certificate()?,

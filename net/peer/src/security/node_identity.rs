@@ -1,6 +1,7 @@
 //! The identity of a node in a secure cluster: its key pair and the credentials that the authority
 //! issued.
 
+use super::CERTIFICATE_LIFETIME;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, NodeId};
@@ -153,11 +154,10 @@ impl NodeCredentials {
         now_millis >= self.not_after_millis
     }
 
-    /// Whether the credentials should be renewed, which is the case when a third of their validity
-    /// remains.
+    /// Whether at most a third of a member's full validity remains. That is always true of the short
+    /// certificate with which a gateway joins.
     pub fn needs_renewal(&self, now_millis: u64) -> bool {
-        let validity = self.not_after_millis.saturating_sub(self.signed_at_millis);
-        now_millis + validity / 3 >= self.not_after_millis
+        now_millis + CERTIFICATE_LIFETIME.as_millis() as u64 / 3 >= self.not_after_millis
     }
 }
 
@@ -191,21 +191,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_renewed_when_a_third_of_their_validity_remains() {
+    fn credentials_are_renewed_when_ten_days_remain() {
+        const DAY: u64 = 24 * 3_600_000;
         let credentials = NodeCredentials {
             cluster: ClusterId(1),
             authority: String::new(),
             certificate: String::new(),
             names: Vec::new(),
-            not_after_millis: 1_300,
-            signed_at_millis: 1_000,
+            not_after_millis: 30 * DAY,
+            signed_at_millis: 0,
             gossip: String::new(),
             other_gossip: None,
             rotation_step: 0,
         };
-        for (now, due) in [(1_000, false), (1_199, false), (1_200, true), (2_000, true)] {
+        for (now, due) in [(0, false), (20 * DAY - 1, false), (20 * DAY, true), (40 * DAY, true)] {
             assert_eq!(credentials.needs_renewal(now), due, "{now}");
         }
-        assert!(!credentials.is_expired(1_299) && credentials.is_expired(1_300));
+        assert!(!credentials.is_expired(30 * DAY - 1) && credentials.is_expired(30 * DAY));
     }
 }

@@ -51,7 +51,8 @@ impl PreviousCertificate<'_> {
 mod tests {
     use super::{
         super::{
-            CertificateAuthority, CertificateRequest, generate_key_pair, node_identity::decode_hex,
+            CERTIFICATE_LIFETIME, CertificateAuthority, CertificateRequest, generate_key_pair,
+            node_identity::decode_hex,
         },
         *,
     };
@@ -68,7 +69,9 @@ mod tests {
             public_key: public_key.clone(),
             names: Vec::new(),
         };
-        let credentials = authority.issue_credentials(ClusterId(1), &request, LONG_AGO).unwrap();
+        let credentials = authority
+            .issue_credentials(ClusterId(1), &request, LONG_AGO, CERTIFICATE_LIFETIME)
+            .unwrap();
         let key = decode_hex(&public_key).unwrap();
         let another_key = decode_hex(&generate_key_pair().unwrap().1).unwrap();
         let issuing_authority = authority.certificate().unwrap();

@@ -38,7 +38,12 @@ fn issue_identity(
 ) -> NodeIdentity {
     let (key, public_key) = generate_key_pair().unwrap();
     let request = CertificateRequest { node: NodeId(node), public_key, names: Vec::new() };
-    let credentials = authority.issue_credentials(ClusterId(cluster), &request, signed_at);
+    let credentials = authority.issue_credentials(
+        ClusterId(cluster),
+        &request,
+        signed_at,
+        crate::security::CERTIFICATE_LIFETIME,
+    );
     NodeIdentity { key, credentials: credentials.unwrap() }
 }
 

@@ -95,12 +95,17 @@ pub async fn request_credentials(
 }
 
 /// Asks the seeds for new credentials whenever other nodes no longer know the authority of this one's.
-/// That happens to a gateway that was cut off and forgotten during a rotation.
+/// That happens to a gateway that was cut off and forgotten during a rotation. It also asks when the
+/// certificate has expired, because a gateway may wait for its region longer than its first one lasts.
 pub async fn run_reenrollment(
     (settings, components, me, storage): (NodeConfig, Components, LocalNode, Weak<dyn NodeStorage>),
 ) {
     loop {
-        me.security.wait_until_authority_refused().await;
+        tokio::select! {
+            biased;
+            () = me.security.wait_until_authority_refused() => {}
+            () = wait_until_expired(&me.security, &*components.clock) => {}
+        }
         let attempt = async {
             let file = settings.cluster.join_token_file.as_ref();
             let file = file.context("cluster.join_token_file is not set")?;
@@ -123,6 +128,15 @@ pub async fn run_reenrollment(
         if me.security.has_certificate() {
             attempt.await.unwrap_or_else(record_error);
         }
+        sleep(REENROLLMENT_INTERVAL).await;
+    }
+}
+
+async fn wait_until_expired(security: &PeerSecurity, clock: &dyn Clock) {
+    while security
+        .certificate_expiry_millis()
+        .is_none_or(|expiry| clock.now().wall_millis() < expiry)
+    {
         sleep(REENROLLMENT_INTERVAL).await;
     }
 }

@@ -39,7 +39,7 @@ impl CertificateIssuer {
         let mut nodes = BTreeSet::new();
         for region in self.region_directory.others() {
             if is_removed(region.region) {
-                nodes.extend(region.members.keys().copied());
+                nodes.extend(region.members.keys().chain(&region.departed_gateways));
             }
         }
         if self.global.voters().keys().any(|voter| nodes.contains(voter))

@@ -8,7 +8,9 @@ use super::{
 use crate::{config::NodeConfig, storage::NodeStorage};
 use anyhow::ensure;
 use metadata::region_directory::peer_address;
-use peer::security::{AuthorityKeys, CertificateRequest, NodeCredentials, NodeIdentity, NodeKey};
+use peer::security::{
+    AuthorityKeys, CERTIFICATE_LIFETIME, CertificateRequest, NodeCredentials, NodeIdentity, NodeKey,
+};
 use proto::id::NodeId;
 use registry::access::RotationPhase;
 use runtime::workers::record_error;
@@ -90,7 +92,7 @@ impl CertificateIssuer {
 
     async fn renew(&self, request: &CertificateRequest) -> anyhow::Result<NodeCredentials> {
         if self.can_sign() {
-            return self.issue_credentials(request);
+            return self.issue_credentials(request, CERTIFICATE_LIFETIME);
         }
         // Node 0 stands for no caller, so the request is forwarded even if this node is a voter.
         Ok(self.forward_to_voters(NodeId(0), &RenewCertificate(request.clone())).await?)

@@ -266,8 +266,14 @@ impl MetadataStartup<'_> {
             NodeKey::load_or_create(self.storage).map_err(|error| refused(error.to_string()))?;
         let request = enrollment::certificate_request(&key, self.me.node, self.settings);
         let clock = &self.components.clock;
-        let credentials =
-            keys.issue_credentials(access, cluster, &request, clock.now().wall_millis())?;
+        let now_millis = clock.now().wall_millis();
+        let credentials = keys.issue_credentials(
+            access,
+            cluster,
+            &request,
+            now_millis,
+            security::CERTIFICATE_LIFETIME,
+        )?;
         let identity = NodeIdentity::save(self.storage, &key, credentials)?;
         Ok(self.me.security.use_identity(&identity, clock)?)
     }
