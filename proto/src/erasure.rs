@@ -6,7 +6,7 @@
 
 use crate::{
     codec::DecodeError,
-    id::{FeatureId, RegionId},
+    id::{FeatureId, RegionId, RowSetId},
     key::{EntityKey, KeyHash, TAG_DIGEST, key_check},
     record::{RecordView, UNKNOWN_WRITE_TIME},
     row::{Cell, CellValue, Row},
@@ -40,6 +40,19 @@ impl KeyDigest {
         bytes[17..19].copy_from_slice(&key_check(key).to_le_bytes());
         bytes[19..].copy_from_slice(&digest(&SHA256, key).as_ref()[..13]);
         Self(bytes)
+    }
+
+    /// The key of a *marker*, an entry that names no key. It says that a generation of an aggregate view
+    /// has lost later events together with a deleted key. `shard_hash` comes from
+    /// [`crate::shard::Sharding::copy_hash`]. This needs [`crate::format::ClusterFormat::SAFE_DEFAULTS`].
+    pub fn marker(generation: RowSetId, shard_hash: u64) -> Self {
+        let mut digest = Self::new(&generation.0.to_le_bytes(), shard_hash);
+        digest.0[17..].fill(0);
+        digest
+    }
+
+    pub fn is_marker(self) -> bool {
+        self.field(17) == [0; 15]
     }
 
     /// Returns `None` if these bytes are a real key.

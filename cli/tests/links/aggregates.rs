@@ -7,6 +7,7 @@ use super::{
 use jiff::{SignedDuration, Timestamp};
 use proto::request::RequestId;
 use serde_json::{Value as Json, json};
+use std::path::Path;
 use test_harness::{
     broker::KafkaBroker,
     multi_region::{MultiRegionCluster, REGIONS},
@@ -210,16 +211,48 @@ fn check_hot_key_and_bad_events(cluster: &MultiRegionCluster) {
     assert_eq!(found["features"][1]["statuses"], json!(["NOT_FOUND"]), "{found}");
 }
 
-/// Region b is down when the features are added, and gets further events before it has built them.
-#[test]
-fn new_windows_get_the_earlier_events_of_all_regions_once() {
-    let store = tempfile::tempdir().unwrap();
-    let object_store = format!("object_store.url = \"file://{}\"\n", store.path().display());
+fn start_with_store(store: &Path) -> MultiRegionCluster {
+    let object_store = format!("object_store.url = \"file://{}\"\n", store.display());
     let settings = REGIONS.iter().fold(direct_settings(), |settings, name| {
         let name = format!("name = \"{name}\"\n");
         settings.replace(&name, &(name.clone() + &object_store))
     });
-    let mut cluster = MultiRegionCluster::start_with_settings(&settings);
+    MultiRegionCluster::start_with_settings(&settings)
+}
+
+/// Region c is down during the deletion, and takes the next events while region a is down.
+#[test]
+fn events_after_a_deletion_count_although_their_region_had_not_heard_of_it() {
+    let store = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_store(store.path());
+    apply_definitions(&cluster, DEFINITIONS, "engagement:ctr_1h");
+    write_present_views(&cluster, 2);
+    wait_for_count(&cluster, "views_1h", 1);
+
+    cluster.kill_region(2);
+    let keys = build_rows(0..QUIET, |_| json!({}));
+    let body = json!({ "project": "lab", "view": "engagement", "keys": keys, "deadline": "30s" });
+    assert_eq!(cluster.post(0, "/v1/delete", &body).1["accepted"], QUIET);
+    cluster.kill_region(0);
+    cluster.restart_region(2);
+    cluster.wait_until_fully_replicated(2);
+    write_present_views(&cluster, 2);
+    write_present_views(&cluster, 2);
+
+    cluster.restart_region(0);
+    cluster.wait_until_fully_replicated(0);
+    wait_for("a build", || {
+        cluster.run(1, &["registry", "history"]).1.contains("serve the new build").then_some(())
+    });
+    wait_for_count(&cluster, "views_1h", 2);
+    wait_until_equal(&cluster);
+}
+
+/// Region b is down when the features are added, and gets further events before it has built them.
+#[test]
+fn new_windows_get_the_earlier_events_of_all_regions_once() {
+    let store = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_store(store.path());
     apply_definitions(&cluster, DEFINITIONS, "engagement:ctr_1h");
     write_past_views(&cluster);
     (0..6).for_each(|round| write_present_views(&cluster, round % REGIONS.len()));

@@ -4,6 +4,7 @@
 //! [`Eraser`] removes the rows that were stored before their erasure arrived.
 
 mod eraser;
+pub(crate) mod late_deletions;
 mod list_entries;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 //! any moment, and two nodes can run it at once. `docs/internals/streams.md` has the design.
 
 mod erasures;
+mod late_deletions;
 pub mod room;
 mod steps;
 
@@ -50,6 +51,8 @@ enum Task {
     /// Asks for a new build if the served generation may contain erased values, and withholds
     /// features if that build is too late.
     Erase { generation: RowSetId },
+    /// Asks for a new build if a deletion has taken later events from the served generation.
+    Repair { generation: RowSetId },
 }
 
 /// Starts and stops this node's jobs for as long as the node runs.
@@ -114,6 +117,10 @@ fn list_tasks(
     let own_slices = list_own_slices(node, stream, catalog, placement);
     for view in registry.views_of_stream(stream.definition.id) {
         let Some(generations) = registry.generations.get(&view.id) else { continue };
+        // Only another region can hear of a deletion late.
+        if stream.regions.len() > 1 && generations.replacement.is_none() {
+            tasks.push(Task::Repair { generation: generations.current.generation });
+        }
         if let Some((generation, build)) = generations.running_build()
             && build.suspended_by.is_none()
         {
@@ -213,7 +220,7 @@ fn find_built_view(job: Job, catalog: &Catalog) -> Option<Arc<CatalogView>> {
         Task::Compute { generation, .. } | Task::Switch { generation } => {
             catalog.view(generation).cloned()
         }
-        Task::Recover { .. } | Task::Erase { .. } => None,
+        Task::Recover { .. } | Task::Erase { .. } | Task::Repair { .. } => None,
     }
 }
 
@@ -228,6 +235,7 @@ fn describe(job: Job, catalog: &Catalog) -> String {
             ("build", catalog.view(generation))
         }
         Task::Erase { generation } => ("look for erased values in", catalog.view(generation)),
+        Task::Repair { generation } => ("look for lost events in", catalog.view(generation)),
     };
     let name = object.map(|view| view.definition.object_name());
     format!("{action} {}", name.as_deref().unwrap_or("a removed view"))

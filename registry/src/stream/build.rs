@@ -134,7 +134,8 @@ pub enum BuildChange {
     Complete {
         complete_at_millis: u64,
     },
-    /// Says that the served generation may contain erased values, which leads to a new build.
+    /// Says that the served generation may contain erased values, or has lost other events with them.
+    /// This leads to a new build.
     Erase,
     /// Says that an erasure which blanks these fields has reached its deadline. This concerns all
     /// generations of the view that began before the erasure, including one that is being built.

@@ -785,7 +785,7 @@ fn latest_event_time(stored: &Row, sent: &Row) -> Option<EventTime> {
         .max()
 }
 
-pub(super) fn encode_row(
+pub(crate) fn encode_row(
     row: &Row,
     kind: RecordKind,
     key: &[u8],

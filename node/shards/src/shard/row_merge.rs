@@ -5,6 +5,7 @@ use super::prepare::{
     CurrentRows, IndexedRowKey, current_row, damaged, encode_erasure_notice, encode_row,
     without_erased,
 };
+use crate::erasure::late_deletions::find_lost_update;
 use proto::{
     erasure::{Erasure, KeyDigest},
     id::RegionId,
@@ -25,6 +26,8 @@ pub struct MergeOutcome {
     pub row: Option<MergedRow>,
     /// Set if the received row and the stored row have conflicting versions.
     pub conflict: Option<MergeConflict>,
+    /// See [`find_lost_update`].
+    pub lost_update: Option<CellVersion>,
 }
 
 /// Two regions wrote the same cells, so one version of each of them is lost.
@@ -102,14 +105,15 @@ pub fn merge_row(
     let newest_schema = view.newest_schema();
     let mut received = record.to_row(schema).map_err(damaged)?.widened(schema, newest_schema);
     received.drop_expired(view.expiry_watermark);
+    let lost_update = find_lost_update(&[&received], options.erasure);
     let mut received = without_erased(received, options.erasure, newest_schema).unwrap_or_default();
     if received.is_empty() {
-        return Ok(MergeOutcome::default());
+        return Ok(MergeOutcome { lost_update, ..MergeOutcome::default() });
     }
     let key = IndexedRowKey::from_record(record, hash);
-    let current = current_row(key, view, &received, rows)?
-        .and_then(|current| without_erased(current, options.erasure, newest_schema))
-        .unwrap_or_default();
+    let current = current_row(key, view, &received, rows)?.unwrap_or_default();
+    let lost_update = lost_update.or(find_lost_update(&[&current, &received], options.erasure));
+    let current = without_erased(current, options.erasure, newest_schema).unwrap_or_default();
     let conflict = find_conflict(&current, &received);
     if let Some(copy) = options.complete_copy {
         let deletion = current.infer_deletion(&received, |version| copy.covers(version));
@@ -122,7 +126,7 @@ pub fn merge_row(
     merged.drop_expired(view.expiry_watermark);
     let is_unchanged = merged == current;
     if is_unchanged && !options.always_write {
-        return Ok(MergeOutcome { row: None, conflict });
+        return Ok(MergeOutcome { row: None, conflict, lost_update });
     }
     let to_record = |row: &Row, kind| encode_row(row, kind, record.key(), newest_schema);
     let recovered_changes = options
@@ -130,7 +134,7 @@ pub fn merge_row(
         .map(|own_region_id| changes_from_region(&current, &merged, own_region_id));
     merged.collect_deletion(rows.tombstone_watermark(), view.definition.longest_lateness());
     if is_unchanged && merged.is_empty() {
-        return Ok(MergeOutcome { row: None, conflict });
+        return Ok(MergeOutcome { row: None, conflict, lost_update });
     }
     let row = match recovered_changes.filter(|changes| !changes.is_empty()) {
         None => MergedRow::Row(to_record(&merged, RecordKind::Image)?),
@@ -142,16 +146,17 @@ pub fn merge_row(
             to_record(&merged, RecordKind::Image)?,
         ])),
     };
-    Ok(MergeOutcome { row: Some(row), conflict })
+    Ok(MergeOutcome { row: Some(row), conflict, lost_update })
 }
 
-/// Returns the records that take what an erasure covers out of the stored row with the key of `record`.
+/// Returns the records that take what an erasure covers out of the stored row with the key of `record`,
+/// and the result of [`find_lost_update`].
 pub fn erase_stored_row(
     record: &RecordView<'_>,
     view: &CatalogView,
     erasure: Erasure,
     rows: &impl CurrentRows,
-) -> Result<SmallVec<UnsealedRecord, 2>, RequestError> {
+) -> Result<(SmallVec<UnsealedRecord, 2>, Option<CellVersion>), RequestError> {
     let key = IndexedRowKey::from_record(record, record.index_hash());
     let schema = view.newest_schema();
     let stored = current_row(key, view, &Row::default(), rows)?.unwrap_or_default();
@@ -181,7 +186,7 @@ pub fn erase_stored_row(
         let version = CellVersion { event_time: through, ..record.version() };
         records.push(encode_erasure_notice(version, key.key, view)?);
     }
-    Ok(records)
+    Ok((records, find_lost_update(&[&stored], Some(erasure))))
 }
 
 fn find_conflict(existing: &Row, incoming: &Row) -> Option<MergeConflict> {

@@ -1,6 +1,6 @@
 //! Makes one attempt at a job of a stream.
 
-use super::{Job, Task, erasures, list_own_slices};
+use super::{Job, Task, erasures, late_deletions, list_own_slices};
 use crate::{admin::lag::LagHandler, endpoints::catalog_feed::CatalogFeed, node::Node};
 use anyhow::{Context as _, ensure};
 use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
@@ -122,6 +122,10 @@ impl StreamBuilder {
                 let pause = erasures::check(self, &self.node, view, &catalog).await?;
                 sleep(pause).await;
                 Ok(())
+            }
+            Task::Repair { generation } => {
+                let Some(view) = catalog.view(generation) else { return Ok(()) };
+                late_deletions::check(self, view).await
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::{
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use proto::{
-    erasure::Erasure,
+    erasure::{Erasure, KeyDigest},
     id::{Position, ResidencyId, Revision, RowSetId, ShardId},
     record::{RecordKind, RecordView, encode},
 };
@@ -193,6 +193,10 @@ impl LocalRows {
                 let Some(view) = self.catalog.view(record.row_set()) else {
                     continue;
                 };
+                // Each region has markers of its own.
+                if KeyDigest::from_bytes(record.key()).is_some_and(KeyDigest::is_marker) {
+                    continue;
+                }
                 let erasure = find_erasure(view, record.key(), &self.catalog, &rows)?;
                 if !visit(
                     view.definition.residency,

@@ -3,7 +3,7 @@
 
 use super::RegionLinks;
 use crate::{
-    erasure::find_erasure,
+    erasure::{find_erasure, late_deletions::new_markers},
     region_link::{RowErasureCommand, RowMergeError, RowRepairCommand},
     shard::{
         ShardDriver,
@@ -32,7 +32,12 @@ use replication::{
     link::{RegionCopy, can_repair},
 };
 use smallvec::SmallVec;
-use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 
 /// How long entries that could not be appended wait before they are read again.
 pub(super) const RETRY_INTERVAL: MonotonicMicros = MonotonicMicros(250_000);
@@ -240,7 +245,12 @@ impl RegionLinks {
                 complete_copy: source.complete_copy,
                 always_write: source.always_write,
             };
-            let MergeOutcome { row, conflict } = merge_row(&record, view, hash, &overlay, options)?;
+            let MergeOutcome { row, conflict, lost_update } =
+                merge_row(&record, view, hash, &overlay, options)?;
+            if let Some(version) = lost_update {
+                let markers = new_markers(view, shard, version, &catalog, &overlay.rows)?;
+                self.append_merged_rows(shards, source, markers)?;
+            }
             if let Some(conflict) =
                 conflict.filter(|_| !view.is_erasure_list() && !view.is_stream())
             {
@@ -361,12 +371,17 @@ impl RegionLinks {
         let catalog = Arc::clone(shards.catalog());
         let rows = PrimaryRows::new(shards.writer(), shard);
         let mut removals = Vec::new();
+        let mut marked = BTreeSet::new();
         for record in records {
             let record = RecordView::parse(record)?;
             if let Some(view) = catalog.view(record.row_set())
                 && let Some(erasure) = find_erasure(view, record.key(), &catalog, &rows)?
             {
-                removals.extend(erase_stored_row(&record, view, erasure, &rows)?);
+                let (records, lost_update) = erase_stored_row(&record, view, erasure, &rows)?;
+                if let Some(version) = lost_update.filter(|_| marked.insert(view.definition.id)) {
+                    removals.extend(new_markers(view, shard, version, &catalog, &rows)?);
+                }
+                removals.extend(records);
             }
         }
         let source = RowOrigin {
