@@ -138,7 +138,8 @@ impl Operator {
         self.write_and_read_everywhere().await
     }
 
-    /// Checks that each gateway switches from all of the old rows to all of the new ones.
+    /// Checks that each gateway switches from all of the old rows to all of the new ones, and has done
+    /// so when the replacement returns.
     async fn replace_view(&mut self) -> Result<()> {
         self.wait_for_copies().await?;
         let old_rows = self.newest_rows();
@@ -148,7 +149,7 @@ impl Operator {
             v1::BeginReplacementRequest { project, view: VIEW.into(), ..Default::default() };
         let target = admin.begin_replacement(begin).await?.into_inner().target;
         self.write(&target).await?;
-        // A gateway serves the new rows once it knows of the switch, which no staleness promises.
+        // No staleness promises the new rows before the switch.
         *self.writes.last_mut().expect("the write was recorded") = u64::MAX;
         self.check_all_gateways(&old_rows).await?;
 
@@ -164,7 +165,10 @@ impl Operator {
             };
             retry("the gateway switches", has_switched).await?
         };
-        let switch = async { anyhow::Ok(admin.complete_replacement(complete).await?) };
+        let switch = async {
+            admin.complete_replacement(complete).await?;
+            operator.check_all_gateways(&operator.newest_rows()).await
+        };
         futures::try_join!(switch, try_join_all(self.gateways.clone().map(follow_switch)))?;
         Ok(())
     }

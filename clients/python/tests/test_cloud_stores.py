@@ -14,7 +14,7 @@ from cloud_stores import azure_key, create_sas_token, run_azure, run_google
 from deltalake import DeltaTable
 from secure_server import CREDENTIALS, run_object_store
 from server import wait_for, wait_until_ready
-from test_erasure import succeed
+from test_erasure import run_atoll, succeed
 from test_regions import Region, run_regions, succeeds
 
 import atoll
@@ -120,6 +120,9 @@ def test_equal_urls_in_two_azure_accounts(tmp_path: Path, monkeypatch: pytest.Mo
             write_in_both(eu, us, ["europe", "america"])
             with pytest.warns(atoll.HistoryWarning, match="region us .the server cannot sign URLs"):
                 wait_for(ASSUMED_LAG, lambda: train(eu) == [10, 20])
+            # The store's test fails at its end, because Azurite takes no bulk delete with a SAS token.
+            run_atoll(us, "region", "set-object-store", "us", "az://history/other", "--dry-run")
+            assert "this node cannot sign URLs" in (tmp_path / "us.log").read_text()
             set_environment(monkeypatch, variables["eu"])
             assert train(eu, access="direct") == [10, 20]
             moment = check_view_restore(eu)

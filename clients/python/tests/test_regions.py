@@ -463,3 +463,22 @@ def test_region_that_does_not_hold_a_view_cannot_block_its_replacement(tmp_path:
         wait_for("the switch", lambda: us.client.status().revision >= revision)
         found = us.client.lookup(features=["orders:total"], rows={"user_id": [1]}, timeout=30)
         assert found.to_dict() == {"orders:total": [7]}
+
+
+@pytest.mark.slow
+def test_erasure_is_incomplete_while_another_region_may_have_cached_the_row(tmp_path: Path) -> None:
+    entity = {"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}
+    features = [{"name": "total", "type": "int64"}]
+    view = {"name": "orders", "entity": "user", "regions": ["eu"], "remote_reads": "cache"}
+
+    def count_unreadable() -> dict[str, int]:
+        status = eu.client.erasure_status("user", {"user_id": [1]})
+        assert not status.complete
+        return {region.region: region.unreadable for region in status.regions if region.listed}
+
+    with run_regions(tmp_path, stores={"eu": "", "us": ""}) as [eu, _]:
+        eu.client.apply({"entities": [entity], "views": [view | {"features": features}]})
+        eu.client.write("orders", {"user_id": 1, "total": 7})
+        eu.client.erase("user", {"user_id": [1]})
+        wait_for("only the cache to remain", lambda: count_unreadable() == {"eu": 1, "us": 0})
+        wait_for("the cache to expire", lambda: count_unreadable() == {"eu": 1, "us": 1})

@@ -133,3 +133,17 @@ pub async fn find_shared_folder(
 fn locate(root: &ObjectLocation, region: RegionId) -> ObjectLocation {
     root.join("regions").join(&format!("region-{region}.json"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn folder_of_another_region_does_not_count_as_published() {
+        let files = tempfile::tempdir().unwrap();
+        let root = ObjectLocation::in_folder(files.path()).unwrap();
+        locate(&root, RegionId(1)).put("{}".into()).await.unwrap();
+        assert!(has_published(&root, RegionId(1)).await.unwrap());
+        assert!(!has_published(&root, RegionId(2)).await.unwrap());
+    }
+}

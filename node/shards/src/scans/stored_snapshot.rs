@@ -272,6 +272,23 @@ mod tests {
         assert!(error.contains("no longer exists"), "{error}");
     }
 
+    #[tokio::test]
+    async fn oldest_snapshot_of_a_region_may_be_incomplete() {
+        let files = tempfile::tempdir().unwrap();
+        let url = format!("file://{}", files.path().display());
+        let objects = ObjectStoreConfig { url: url.clone(), endpoint: None, scope: None };
+        let region = region_folder(&objects, ClusterId(5), "eu").unwrap();
+        assert_eq!(find_oldest_snapshot(&region).await.unwrap(), None);
+        let folder = snapshot_folder(&url);
+        write_manifest(&folder, 20, &watermarks_at(1), &watermarks_at(2), Vec::new())
+            .await
+            .unwrap();
+        assert_eq!(find_oldest_snapshot(&region).await.unwrap(), Some(20));
+        let part = folder.join(&format!("{}/3-0000", object_prefix(10)));
+        part.put(Bytes::from_static(b"rows")).await.unwrap();
+        assert_eq!(find_oldest_snapshot(&region).await.unwrap(), Some(10));
+    }
+
     #[test]
     fn damaged_manifest_is_refused() {
         let manifest = SnapshotManifest {
