@@ -14,6 +14,7 @@ from deltalake import DeltaTable
 from server import wait_for, wait_until_ready
 from test_erasure import (
     ERASED,
+    ERASURE_LEAD,
     KEPT,
     PUNCTUAL_VIEW,
     VIEWS,
@@ -32,6 +33,7 @@ from test_erasure import (
 from test_regions import run_regions, succeeds
 
 import atoll
+from atoll._monitoring.lookup_log import MARGIN_MICROS
 
 BOTH = {name: VIEWS[name] for name in ["profile", "clicks"]}
 
@@ -419,3 +421,30 @@ def test_writes_that_a_shard_has_lost_stop_counting_after_its_baseline(tmp_path:
         assert train(client, ["profile"], KEPT, now()) == lookups.values[-1]
         client.restore("profile", as_of=now())
         assert look_up(client, ["profile"], KEPT) == lookups.values[-1]
+
+
+@pytest.mark.slow
+def test_lookups_after_a_lift_survive_the_maintenance_and_a_restore(tmp_path: Path) -> None:
+    def search(client: atoll.Client, request_id: str) -> None:
+        shared = {"user_id": ERASED, "query": "gifts"}
+        client.lookup("search", shared=shared, rows={"item_id": [1]}, request_id=request_id, timeout=30)
+
+    def list_requests(client: atoll.Client) -> list[str]:
+        return client.logged_features("search")["request_id"].to_pylist()
+
+    with start_cluster(tmp_path / "original", ["eu"]) as [original]:
+        client = original.client
+        define(client, VIEWS)
+        search(client, "before")
+        client.erase("user", {"user_id": ERASED})
+        client.lift_erasure("user", {"user_id": ERASED})
+        settled = now() + ERASURE_LEAD + timedelta(microseconds=2 * MARGIN_MICROS)
+        wait_for("lookups that cannot have read the erased data", lambda: now() > settled)
+        search(client, "after")
+        wait_until_removed(client)
+        assert list_requests(client) == ["after"]
+        succeed(original, "backup", "--to", tmp_path / "backup")
+    with start_cluster(tmp_path / "drill", ["eu"]) as [drill]:
+        succeed(drill, "restore", "--from", tmp_path / "backup")
+        wait_for("the copy", lambda: "copied" not in succeed(drill, "history", "status"))
+        assert list_requests(drill.client) == ["after"]

@@ -18,6 +18,7 @@ pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
 pub(crate) const LOOKUP_ID: &str = "_lookup_id";
 pub(crate) const LOOKUP_ROW: &str = "_row";
 pub(crate) const LOOKUP_REGION: &str = "_region";
+pub(crate) const STALENESS: &str = "_staleness_us";
 pub(crate) const SERVICE: &str = "_service";
 pub(crate) const REQUEST: &str = "_request";
 pub(crate) const REQUEST_ID: &str = "_request_id";
@@ -232,7 +233,7 @@ impl TableDefinition {
             ("_role", DataType::Utf8),
             (LOOKUP_REGION, DataType::Int32),
             (REVISION, DataType::Int64),
-            ("_staleness_us", DataType::Int64),
+            (STALENESS, DataType::Int64),
             ("_ttl_us", DataType::Int64),
             (REQUEST, DataType::Utf8),
             ("_end_time", time_type()),

@@ -6,17 +6,38 @@ use crate::{
     maintenance::files::{FileOwner, archived_at},
     table::TableDefinition,
 };
+use arrow_schema::Schema;
 use proto::id::RegionId;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// The table of a view with the key `id`, the integer feature `a` and the string feature `b`.
 pub fn view_table() -> TableDefinition {
-    let catalog = registry::testing::catalog_with(&["eu"],
+    let catalog = view_catalog();
+    TableDefinition::for_view(catalog.views().next().unwrap(), &catalog)
+}
+
+/// The table of that view's logged lookups, without the statuses, which have no form in JSON.
+pub fn lookups_table() -> TableDefinition {
+    let catalog = view_catalog();
+    let table = TableDefinition::for_lookups(catalog.views().next().unwrap(), &catalog);
+    let fields = table.schema.fields().iter().filter(|field| field.name() != "_statuses");
+    let schema = Arc::new(Schema::new(fields.cloned().collect::<Vec<_>>()));
+    TableDefinition { schema, ..table }
+}
+
+fn view_catalog() -> registry::Catalog {
+    registry::testing::catalog_with(&["eu"],
             "project: lab
 entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
 views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }, { name: b, type: string }] }]",
-        );
-    TableDefinition::for_view(catalog.views().next().unwrap(), &catalog)
+        )
+}
+
+/// A logged lookup of key `id`, whose time in milliseconds is also its id.
+pub fn lookup(id: i64, time: i64, staleness_millis: Option<i64>) -> Value {
+    let staleness = staleness_millis.map(|millis| millis * 1_000);
+    json!({ "id": id, "_lookup_id": time, "_lookup_time": time * 1_000, "_staleness_us": staleness })
 }
 
 /// A change of key `id` that happened and became known at `time`.

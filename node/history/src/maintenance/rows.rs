@@ -7,8 +7,9 @@ use crate::{
     data_file::times,
     gap::Baselines,
     table::{
-        BACKFILL, BACKFILL_TIME, DELETED, DELETED_THROUGH, ERASED, LOOKUP_ID, LOOKUP_ROW, NULLS,
-        ORIGIN, REPLACES, REQUEST, REQUEST_ID, TableDefinition, VALUE_REGION, WRITE_TIME,
+        BACKFILL, BACKFILL_TIME, DELETED, DELETED_THROUGH, ERASED, LOOKUP_ID, LOOKUP_ROW,
+        LOOKUP_TIME, NULLS, ORIGIN, REPLACES, REQUEST, REQUEST_ID, STALENESS, TableDefinition,
+        VALUE_REGION, WRITE_TIME,
     },
 };
 use arrow_array::{
@@ -19,7 +20,7 @@ use arrow_array::{
 use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use arrow_schema::DataType;
 use proto::{
-    erasure::{Erasure, KeyDigest},
+    erasure::{Erasure, ErasureKind, KeyDigest},
     hlc::Hlc,
     key::{EntityKey, KeyError, KeyHash},
     name::{EVENT_TIME, KNOWN_TIME},
@@ -34,6 +35,10 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 use xxhash_rust::xxh3::xxh3_128;
+
+/// How long after an erasure a fresh lookup can still have read the key, for clocks that differ.
+/// The Python client hides logged lookups with the same margin.
+const LOOKUP_MARGIN_MICROS: i64 = 2_000_000;
 
 /// Event time, write time, origin, and whether it is a deletion, which wins a tie.
 type Version = (i64, i64, i32, bool);
@@ -131,10 +136,8 @@ impl Erasures {
         }
     }
 
-    /// Ignores a block, because another file of the list may lift it. No primary accepts a blocked
-    /// row, and the eraser archives a notice for the rows that came before the block had arrived.
     pub fn add_listed(&mut self, digest: KeyDigest, erasure: Erasure) {
-        self.listed.entry(digest.key_hash()).or_default().push((digest, erasure.without_block()));
+        self.listed.entry(digest.key_hash()).or_default().push((digest, erasure));
     }
 
     /// False for the logged lookup of an anonymous user. Its other keys, such as an item, must not
@@ -143,27 +146,42 @@ impl Erasures {
         self.owner_columns.iter().all(|column| batch.column(*column).is_valid(row))
     }
 
-    /// The latest listed erasure of a row's key or of its owner.
-    fn find_listed(&self, batch: &RecordBatch, row: usize) -> Option<Erasure> {
+    /// The entries of a row's key, and those of its owner.
+    fn list_entries(&self, batch: &RecordBatch, row: usize) -> [SmallVec<Erasure, 1>; 2] {
         if self.listed.is_empty() || !self.has_owner(batch, row) {
-            return None;
+            return Default::default();
         }
-        let find = |key: EntityKey| {
-            let candidates = self.listed.get(&key.hash())?.iter();
-            candidates
-                .filter(|(digest, _)| digest.is_digest_of(key.as_bytes()))
-                .map(|(_, erasure)| *erasure)
-                .max()
-        };
         let owner = read_key(batch, self.owner_columns.iter().copied(), row);
-        find(read_key(batch, 0..self.key_count, row)).max(find(owner))
+        [read_key(batch, 0..self.key_count, row), owner].map(|key| {
+            let candidates = self.listed.get(&key.hash()).into_iter().flatten();
+            let entries = candidates.filter(|(digest, _)| digest.is_digest_of(key.as_bytes()));
+            entries.map(|(_, erasure)| *erasure).collect()
+        })
     }
 
-    /// No logged lookup of an erased key remains: a region may have served it before the erasure arrived.
+    /// The latest listed erasure of a row's key or of its owner. This ignores a block, because another
+    /// file of the list may lift it. No primary accepts a blocked row, and the eraser archives a notice
+    /// for the rows that came before the block had arrived.
+    fn find_listed(&self, batch: &RecordBatch, row: usize) -> Option<Erasure> {
+        self.list_entries(batch, row).into_iter().flatten().map(Erasure::without_block).max()
+    }
+
+    /// Whether a logged lookup has a blocked key, or may have read what a list erases.
+    fn is_lookup_listed(&self, batch: &RecordBatch, row: usize) -> bool {
+        self.list_entries(batch, row).iter().any(|entries| {
+            let last_step = entries.iter().filter(|entry| entry.blocks_writes()).max();
+            last_step.is_some_and(|step| step.kind == ErasureKind::Blocking)
+                || entries.iter().any(|entry| may_have_read(batch, row, entry.through))
+        })
+    }
+
+    /// The logged lookups of a key remain if they have read only its new data, after a lift or a deletion.
     pub fn find_remaining_lookups(&self, batch: &RecordBatch) -> BooleanArray {
         let remains = |(row, key)| {
-            let is_erased = self.versions.contains_key(&key) && self.has_owner(batch, row);
-            !is_erased && self.find_listed(batch, row).is_none()
+            let is_erased = self.versions.get(&key).is_some_and(|(through, ..)| {
+                self.has_owner(batch, row) && may_have_read(batch, row, to_event_time(*through))
+            });
+            !is_erased && !self.is_lookup_listed(batch, row)
         };
         hash_keys(batch, self.key_count).enumerate().map(remains).collect::<BooleanBuffer>().into()
     }
@@ -179,7 +197,7 @@ impl Erasures {
                 || batch[REQUEST].is_valid(row)
                 || batch[REQUEST_ID].is_valid(row)
                 || !self.owner_columns.is_empty();
-            if is_personal && self.find_listed(batch, row).is_some() {
+            if is_personal && self.is_lookup_listed(batch, row) {
                 ids.insert(batch[LOOKUP_ID].as_primitive::<Int64Type>().value(row));
             }
         }
@@ -232,6 +250,16 @@ impl Erasures {
             &find_unsettled(batch, settled_before) & batch[ERASED].as_boolean().values();
         (&is_unsettled | self.find_remaining(batch).values()).into()
     }
+}
+
+/// Whether a logged lookup may have read data that is erased up to a time. A replica serves such data
+/// until the erasure arrives, and reports the delay as its staleness.
+fn may_have_read(lookups: &RecordBatch, row: usize, erased_through: EventTime) -> bool {
+    let began_at = times(lookups, LOOKUP_TIME).expect("the table of lookups has it")[row];
+    let staleness = lookups[STALENESS].as_primitive::<Int64Type>();
+    staleness.is_null(row)
+        || began_at.saturating_sub(staleness.value(row)).saturating_sub(LOOKUP_MARGIN_MICROS)
+            <= erased_through.micros().cast_signed()
 }
 
 /// Which rows became known at `settled_before` or later.

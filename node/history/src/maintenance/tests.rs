@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     delta::{Action, Metadata, json_arrow},
     read_rows,
-    testing::{change, owner, view_table},
+    testing::{change, lookup, lookups_table, owner, view_table},
 };
 use net::object_location::ObjectLocation;
 use object_store::memory::InMemory;
@@ -33,7 +33,11 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let definition = Arc::new(view_table());
+        Self::for_table(view_table()).await
+    }
+
+    async fn for_table(definition: TableDefinition) -> Self {
+        let definition = Arc::new(definition);
         let folder = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://").join("table");
         let metadata = Action::MetaData(Metadata::new(&definition, 1, 0));
         DeltaTable::open(folder.clone())
@@ -90,10 +94,10 @@ impl Fixture {
         let mut rows = Vec::new();
         for name in names.into_iter().filter(|name| name.starts_with("part-")) {
             let file = read_rows(self.folder.join(&name).get().await.unwrap().unwrap()).unwrap();
-            rows.extend(
-                file.iter()
-                    .map(|row| (row["id"].as_i64().unwrap(), row["_write_time"].as_i64().unwrap())),
-            );
+            rows.extend(file.iter().map(|row| {
+                let time = row.get("_write_time").unwrap_or_else(|| &row["_lookup_id"]);
+                (row["id"].as_i64().unwrap(), time.as_i64().unwrap())
+            }));
         }
         rows.sort_unstable();
         rows
@@ -183,7 +187,7 @@ async fn erasure_removes_the_key_from_all_files_of_the_region_but_not_what_was_w
 #[tokio::test]
 async fn recent_erasure_also_reaches_the_lookups_that_a_gateway_had_not_archived_yet() {
     let changes = Fixture::new().await;
-    let lookups = Fixture::new().await;
+    let lookups = Fixture::for_table(lookups_table()).await;
     let erase_on_day = async |day| {
         let mut lookups = lookups.on_day(day).await;
         changes.on_day(day).await.erase(&mut lookups, (day - 1) * DAY).await.unwrap();
@@ -194,7 +198,7 @@ async fn recent_erasure_also_reaches_the_lookups_that_a_gateway_had_not_archived
         changes.add(1, day, &[change(id, (day * DAY).cast_signed(), fields)]).await;
     }
     erase_on_day(3).await;
-    lookups.add(1, 2, &[change(8, 1, json!({ "a": 1 })), change(9, 1, json!({ "a": 1 }))]).await;
+    lookups.add(1, 2, &[lookup(8, 1, Some(0)), lookup(9, 1, Some(0))]).await;
     erase_on_day(5).await;
     assert_eq!(lookups.table_rows().await, [(9, 1)]);
     assert_eq!(changes.table_rows().await, []);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     delta::json_arrow,
-    testing::{change, view_table},
+    testing::{change, lookup, lookups_table, view_table},
 };
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::{Value, json};
@@ -78,11 +78,41 @@ fn ordinary_deletion_erases_nothing() {
     assert_eq!(erase(&rows), rows);
 }
 
+/// Says which logged lookups remain. Each has a key, and its time and staleness in milliseconds.
+fn list_remaining_lookups(erasures: &Erasures, lookups: &[(i64, i64, Option<i64>)]) -> Vec<bool> {
+    let rows: Vec<_> =
+        lookups.iter().map(|&(id, time, staleness)| lookup(id, time, staleness)).collect();
+    let batch = json_arrow::to_batch(&lookups_table().schema, &rows).unwrap();
+    erasures.find_remaining_lookups(&batch).values().iter().collect()
+}
+
 #[test]
-fn logged_lookups_of_an_erased_key_are_removed_even_if_they_came_later() {
-    let lookups = [write(7, 1), write(7, 9), write(8, 1)];
-    let remaining = find_erasures(&[erasure(7, 5)]).find_remaining_lookups(&to_batch(&lookups));
-    assert_eq!(filter(&lookups, &remaining), [write(8, 1)]);
+fn later_lookup_of_an_erased_key_is_removed_only_if_it_may_have_read_the_old_data() {
+    let erasures = find_erasures(&[erasure(7, 10_000)]);
+    let lookups = [
+        (7, 12_000, Some(0)),
+        (7, 60_000, Some(48_000)),
+        (7, 60_000, None),
+        (7, 12_001, Some(0)),
+        (8, 1, None),
+    ];
+    assert_eq!(list_remaining_lookups(&erasures, &lookups), [false, false, false, true, true]);
+}
+
+#[test]
+fn lookups_of_a_blocked_key_are_removed_until_its_lift() {
+    let mut key = EntityKey::new();
+    key.push_number(7).unwrap();
+    let mut erasures = Erasures::new(1);
+    let mut add_step = |kind, seconds: i64| {
+        let erasure = Erasure { through: to_event_time(seconds * 1_000_000), kind };
+        erasures.add_listed(KeyDigest::new(key.as_bytes(), 0), erasure);
+        list_remaining_lookups(&erasures, &[(7, 20_000, Some(0)), (7, 40_000, Some(0))])
+    };
+    assert_eq!(add_step(ErasureKind::Blocking, 10), [false, false]);
+    assert_eq!(add_step(ErasureKind::Lifting, 30), [false, true]);
+    assert_eq!(add_step(ErasureKind::Dated, 31), [false, true]);
+    assert_eq!(add_step(ErasureKind::Blocking, 32), [false, false]);
 }
 
 #[test]
