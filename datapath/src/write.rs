@@ -72,6 +72,8 @@ pub struct CompletedWrite {
     pub slowest: Option<SlowestShard>,
     /// How long the rows were on their way to the replicas. The time before that was spent parsing them.
     pub replication_time: Duration,
+    /// How long a finished deletion waited for the clocks to pass its date. That does not make it slow.
+    pub clock_wait: Duration,
 }
 
 impl WriteExecutor {
@@ -219,7 +221,7 @@ impl WriteExecutor {
         };
         let slowest = outcome.slowest;
         let response = merge::build_response(request, outcome)?;
-        Ok(CompletedWrite { response, slowest, replication_time })
+        Ok(CompletedWrite { response, slowest, replication_time, clock_wait: Duration::ZERO })
     }
 }
 

@@ -177,7 +177,7 @@ impl AccessGuard {
         match &*snapshot {
             TokenSnapshot::Unknown => Err(ApiError::new(
                 ErrorReason::NotReady,
-                "this node has not loaded the access tokens yet; try again",
+                "this node is still starting; try again, or ask its /readyz for the reason",
             )),
             TokenSnapshot::Open => Ok(Caller::unrestricted()),
             TokenSnapshot::Tokens { cluster, tokens } => {

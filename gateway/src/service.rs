@@ -685,8 +685,10 @@ impl Gateway {
     ) -> Result<packed::WriteResponse, ApiError> {
         self.guard.calls().record_call(method, caller, &result);
         let (elapsed, now_millis) = self.elapsed_since(started_micros);
+        let elapsed =
+            elapsed.saturating_sub(result.as_ref().map_or_default(|write| write.clock_wait));
         self.slow_writes.record_write(project, caller.trace(), elapsed, result.as_ref());
-        let CompletedWrite { response, slowest, replication_time } =
+        let CompletedWrite { response, slowest, replication_time, .. } =
             result.inspect_err(|failure| {
                 if let Some(traced) = &mut traced {
                     traced.fail(failure.reason);

@@ -94,7 +94,7 @@ fn format_explanation(response: &ExplainResponse, has_totals: bool) -> String {
             .push("This key was erased, and is blocked until you run `atoll erase --lift`.".into());
     } else if let Some(erased_through) = response.erased_through_us {
         parts.push(format!(
-            "This key was erased, so its data with event times up to {} is ignored.",
+            "This key was erased or deleted, so its data with event times up to {} is ignored.",
             format_micros(erased_through)
         ));
     }

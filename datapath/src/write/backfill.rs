@@ -111,7 +111,7 @@ impl WriteExecutor {
         response.superseded = dropped.superseded.into();
         response.erased = dropped.erased.into();
         let replication_time = sent_at.age(self.clock.now().monotonic_micros());
-        Ok(CompletedWrite { response, slowest: None, replication_time })
+        Ok(CompletedWrite { response, slowest: None, replication_time, clock_wait: Duration::ZERO })
     }
 }
 

@@ -101,7 +101,8 @@ impl WriteExecutor {
             // The deletion is complete, so a short timeout must not make it fail.
             let end = passed_at.min(request.deadline.0.saturating_sub(quarter));
             let now = self.clock.now().monotonic_micros();
-            sleep(Duration::from_micros(end.saturating_sub(now))).await;
+            completed.clock_wait = Duration::from_micros(end.saturating_sub(now));
+            sleep(completed.clock_wait).await;
         }
         Ok(completed)
     }
