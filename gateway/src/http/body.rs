@@ -116,12 +116,8 @@ pub fn for_each_element<'a>(
 
 /// Counts the elements of an array without parsing them.
 pub fn count_elements(array: &RawValue, path: &str) -> Result<usize, ApiError> {
-    let mut count = 0;
-    for_each_element(array, path, |_| {
-        count += 1;
-        Ok(())
-    })?;
-    Ok(count)
+    let list = serde_json::from_str::<ShortList<IgnoredAny, 0>>(array.get());
+    list.map(|list| list.length).map_err(|error| wrong_element(path, &error))
 }
 
 /// Parses a row unless it exceeds the limit of a row. Every element of a list and every character of
@@ -292,18 +288,19 @@ impl<'de, V: Deserialize<'de>> Visitor<'de> for ObjectVisitor<V> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<JsonObject<V>, A::Error> {
-        let mut names = HashSet::new();
-        let mut object = JsonObject::default();
-        while let Some((name, value)) = map.next_entry::<String, V>()? {
-            if names.len() == MAX_NAMES {
+        let mut entries = Vec::new();
+        while let Some(entry) = map.next_entry::<String, V>()? {
+            if entries.len() == MAX_NAMES {
                 return Err(A::Error::custom(format!("an object has more than {MAX_NAMES} names")));
             }
-            if !names.insert(name.clone()) {
-                return Err(A::Error::custom(format!("{name:?} occurs twice in one object")));
-            }
-            object.0.push((name, value));
+            entries.push(entry);
         }
-        Ok(object)
+        let mut names: Vec<&String> = entries.iter().map(|(name, _)| name).collect();
+        names.sort_unstable();
+        if let Some([name, _]) = names.array_windows().find(|[name, next]| name == next) {
+            return Err(A::Error::custom(format!("{name:?} occurs twice in one object")));
+        }
+        Ok(JsonObject(entries))
     }
 }
 
