@@ -167,8 +167,11 @@ fn open_transaction_is_lag_and_one_that_has_ended_is_none() {
     wait_for_lag(0);
     // Each transaction ends with a marker.
     flink.check_at(&node, 7);
-    let output = node.atoll(&["ingest", "peek", &flink.name, "--limit", "2"]).expect_success();
-    assert!(output.contains("u2"), "{output}");
+    // Until the checkpoint is saved, `peek` shows the records that follow the previous one.
+    wait_for("the newest records", || {
+        let output = node.atoll(&["ingest", "peek", &flink.name, "--limit", "2"]).expect_success();
+        output.contains("u2").then_some(())
+    });
 }
 
 #[test]
