@@ -44,9 +44,14 @@ fn ensure_topic(topic: &TopicConfig, brokers: &BrokerConfig) -> Result<(), Topic
     topic.ensure(brokers, runtime.handle())
 }
 
+/// After a freeze, a broker takes records again before its controller answers, so this waits for that.
 fn create_topic(name: &str, brokers: &BrokerConfig) -> String {
     let topic = topic_config(name);
-    ensure_topic(&topic, brokers).unwrap();
+    let started = Instant::now();
+    while let Err(error) = ensure_topic(&topic, brokers) {
+        let is_unanswered = matches!(error, TopicError::Brokers { .. });
+        assert!(is_unanswered && started.elapsed() < TIMEOUT, "{error}");
+    }
     topic.name
 }
 
