@@ -16,6 +16,7 @@ pub mod reason;
 pub mod state_machine;
 pub mod suggestion;
 
+pub mod combine;
 pub mod conversion;
 pub mod lenient_json;
 pub mod types;

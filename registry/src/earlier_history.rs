@@ -12,7 +12,7 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{FeatureId, RegionId, ResidencyId, Revision, RowSetId, SchemaVersion, ShardId, ViewId},
+    id::{FeatureId, RegionId, ResidencyId, RowSetId, SchemaVersion, ShardId, ViewId},
     name::Name,
     shard::Sharding,
 };
@@ -220,12 +220,9 @@ impl Registry {
             for switch in switches.iter().filter(|switch| switch.at_millis < now_millis) {
                 let renamed = view.generations.entry(switch.generation);
                 generations.earlier.push(Switch {
-                    generation: *renamed.or_insert_with(|| self.next_ids.take_row_set()),
                     at_millis: switch.at_millis,
-                    revision: Revision(0),
-                    complete_at_millis: None,
                     copy_of: Some(switch.original_generation()),
-                    built_from: None,
+                    ..Switch::initial(*renamed.or_insert_with(|| self.next_ids.take_row_set()))
                 });
             }
             self.generations.insert(*id, Arc::new(generations));

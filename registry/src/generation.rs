@@ -8,6 +8,7 @@ use super::{
     state::{Registry, View},
     stream::build::{Build, overlay_of},
 };
+use aggregate::Precision;
 use proto::{
     id::{RegionId, Revision, RowSetId, ViewId},
     reason::{ErrorReason, RequestError},
@@ -57,6 +58,9 @@ pub struct Switch {
     /// For a view of a stream: [`Build::revision`], which says which loads the generation had.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub built_from: Option<Revision>,
+    /// For a view of a stream: [`Build::precision`].
+    #[serde(default, skip_serializing_if = "Precision::is_rounded")]
+    pub precision: Precision,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +122,7 @@ impl Switch {
             complete_at_millis: None,
             copy_of: None,
             built_from: None,
+            precision: Precision::Rounded,
         }
     }
 
@@ -367,6 +372,7 @@ impl Registry {
                         complete_at_millis,
                         copy_of: None,
                         built_from: None,
+                        precision: Precision::Rounded,
                     },
                     true,
                 );

@@ -12,9 +12,12 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("net", &[]),
     ("wire", &["proto"]),
+    ("columns", &["proto"]),
     ("aggregate", &["proto"]),
     ("expression", &["proto"]),
     ("statistics", &["proto"]),
+    ("training", &["aggregate", "columns", "expression", "statistics"]),
+    ("python-kernel", &["training"]),
     ("store", &["proto"]),
     ("replication", &["proto"]),
     ("registry", &["aggregate", "expression", "statistics"]),
@@ -29,7 +32,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("metadata", &["datapath"]),
     ("shards", &["kafka", "metadata"]),
     ("ingest", &["kafka", "metadata"]),
-    ("history", &["shards"]),
+    ("history", &["columns", "shards"]),
     ("migrate", &["history"]),
     ("node", &["migrate", "ingest", "web-console"]),
     ("client", &["net", "wire"]),
@@ -42,8 +45,17 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates without an async runtime: production and simulation step through the same synchronous code.
-const SYNCHRONOUS: [&str; 7] =
-    ["proto", "aggregate", "expression", "statistics", "store", "replication", "registry"];
+const SYNCHRONOUS: [&str; 9] = [
+    "proto",
+    "columns",
+    "aggregate",
+    "expression",
+    "statistics",
+    "training",
+    "store",
+    "replication",
+    "registry",
+];
 
 pub fn check(root: &Path) -> Result<()> {
     let mut tree = cargo(

@@ -41,7 +41,7 @@ const SUITES: &[Suite] = &[
         all: Some(&["test-all"]),
         full: Some(&["test-full"]),
         needs_all_cores: true,
-        ..Suite::new(&["clients/python", "examples"], &[PYTHON])
+        ..Suite::new(&["clients/python", "examples", "features"], &[PYTHON])
     },
     Suite {
         full: TEST_FULL,

@@ -62,7 +62,7 @@ impl Decay {
     }
 
     /// How much weights have grown since the last whole half-life: from 1 to 2. The last bits of
-    /// `exp2` differ between platforms and SQL engines, but those of a fixed polynomial do not.
+    /// `exp2` differ between platforms, but those of a fixed polynomial do not.
     fn growth(self, time: EventTime) -> f64 {
         let remainder = time.micros() % self.half_life_micros;
         let exponent = remainder as f64 / self.half_life_micros as f64 * LN_2;

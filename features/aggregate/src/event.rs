@@ -61,6 +61,7 @@ impl EventError {
 
 impl<'a> Event<'a> {
     /// An event from the history, with the stored bytes of each field.
+    #[inline]
     pub fn archived(time: EventTime, fields: impl IntoIterator<Item = Option<&'a [u8]>>) -> Self {
         Self { time, existed_since: time, offset: None, fields: fields.into_iter().collect() }
     }
@@ -125,6 +126,15 @@ impl<'a> Event<'a> {
         schema.lists.iter().find_map(|list| list.find_long_text(self))
     }
 
+    /// Like [`Self::find_long_text`], for one feature.
+    pub fn find_long_text_of(
+        &self,
+        schema: &AggregateSchema,
+        feature: FeatureId,
+    ) -> Option<FeatureId> {
+        schema.list_of(feature)?.find_long_text(self)
+    }
+
     pub(crate) fn field(&self, field: FeatureId) -> Option<&'a [u8]> {
         self.fields[usize::from(field.0)]
     }
@@ -144,7 +154,9 @@ impl<'a> Event<'a> {
         }
     }
 
-    pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
+    /// Whether it passes a `where`.
+    #[inline]
+    pub fn matches(&self, filter: &EventFilter) -> bool {
         filter.iter().all(|(field, condition)| condition.accepts(self.field(*field)))
     }
 }

@@ -7,7 +7,6 @@
 //! too, and a value and its negation always cancel.
 //!
 //! One of the two kept bins is even and the other one is odd, so each is a total of its own in a tile.
-//! The Python client computes the same in SQL, and `conformance/float_sums.yaml` compares both.
 
 use std::cmp::Ordering;
 
@@ -52,10 +51,27 @@ pub(crate) fn combine(one: i128, other: i128) -> i128 {
 }
 
 /// The sum that the totals of both parities stand for.
-pub(crate) fn to_sum([even, odd]: [i128; 2]) -> f64 {
+pub(crate) fn to_sum(totals: [i128; 2]) -> f64 {
+    let ([high, low], unit) = unpack(totals);
+    (high as f64 + low as f64 / BIN_BASE) * unit
+}
+
+/// Floats that add up to the same sum without any rounding.
+pub(crate) fn to_parts(totals: [i128; 2]) -> [[f64; 3]; 2] {
+    let ([high, low], unit) = unpack(totals);
+    [(high, 1.0), (low, BIN_BASE)].map(|(mut digits, divisor)| {
+        std::array::from_fn(|_| {
+            let part = digits as f64;
+            digits -= part as i128;
+            part / divisor * unit
+        })
+    })
+}
+
+/// The digits of the higher and the lower bin, and the unit of the higher one.
+fn unpack([even, odd]: [i128; 2]) -> ([i128; 2], f64) {
     let (high, low) = if tag_of(even) > tag_of(odd) { (even, odd) } else { (odd, even) };
-    let digits = |total: i128| (total >> TAG_BITS) as f64;
-    (digits(high) + digits(low) / BIN_BASE) * unit_of(tag_of(high) - TAG_OFFSET)
+    ([high >> TAG_BITS, low >> TAG_BITS], unit_of(tag_of(high) - TAG_OFFSET))
 }
 
 fn pack(bin: i32, digit: i64) -> i128 {

@@ -2,8 +2,9 @@
 
 use crate::{
     decay::Decay,
+    deviation::Moments,
     float_sum,
-    limits::HUGE_VALUE,
+    function::Operation,
     list::{ListEntry, merge_histograms},
     number::{from_ordered, to_float},
     schema::AggregateSchema,
@@ -13,23 +14,39 @@ use crate::{
 use proto::{time::EventTime, types::ScalarType};
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Smaller values count as 0 in a sum of squares, because their squares could underflow.
-const SMALLEST_SQUARED_VALUE: f64 = 1e-150;
-/// Beside a value of this size, the squares that count as 0 make no difference.
-const SMALLEST_DEVIATING_VALUE: f64 = 1e-130;
-
 /// A [term](crate::Term) that knows where its state is stored. Totals are indexes in
 /// [`AggregateSchema::window_totals`], and lists in [`AggregateSchema::lists`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Formula {
     Total(usize),
     BinnedSum([usize; 2]),
+    /// The bins of the rounded squares, and those of their rounding errors.
+    Squares(Arc<[[usize; 2]; 2]>),
     Decayed(Arc<DecayedSum>),
-    List { list: usize, column: usize },
-    Length { list: usize },
-    Percentile { list: usize, fraction_bits: u64 },
+    List {
+        list: usize,
+        column: usize,
+    },
+    Length {
+        list: usize,
+    },
+    Percentile {
+        list: usize,
+        fraction_bits: u64,
+    },
     Divide(Arc<[Self]>),
     StandardDeviation(Arc<[Self]>),
+}
+
+impl Formula {
+    /// The formula of an operation that reads no events.
+    pub(crate) fn of_operands(operation: Operation, operands: Arc<[Self]>) -> Self {
+        match operation {
+            Operation::Divide => Self::Divide(operands),
+            Operation::StandardDeviation => Self::StandardDeviation(operands),
+            _ => unreachable!("{operation:?} has no operands"),
+        }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -62,6 +79,7 @@ impl Dependencies {
             match formula {
                 Formula::Total(total) => self.window_totals.extend([total]),
                 Formula::BinnedSum(bins) => self.window_totals.extend(bins),
+                Formula::Squares(bins) => self.window_totals.extend(bins.as_flattened()),
                 Formula::Decayed(sum) => {
                     self.window_totals.extend(sum.bins.iter().flatten().chain(&sum.huge_count));
                     self.has_decay = true;
@@ -77,17 +95,52 @@ impl Dependencies {
     }
 }
 
+/// One of a key's lists, reduced to what is in its window.
+pub(crate) trait WindowList {
+    /// The newest first.
+    fn entries(&self) -> impl ExactSizeIterator<Item = &ListEntry> + Clone;
+    fn percentile(&self, fraction: f64) -> Option<f64>;
+}
+
+impl WindowList for Vec<ListEntry> {
+    fn entries(&self) -> impl ExactSizeIterator<Item = &ListEntry> + Clone {
+        self.iter()
+    }
+
+    fn percentile(&self, fraction: f64) -> Option<f64> {
+        merge_histograms(self).percentile(fraction)
+    }
+}
+
 /// What a query has read for one key.
-pub(crate) struct KeyValues<'a> {
+pub(crate) struct KeyValues<'a, L> {
     pub(crate) schema: &'a AggregateSchema,
     pub(crate) now: EventTime,
     /// For each of the schema's totals over a window that was read, its index in `totals`.
     pub(crate) read_indexes: &'a [usize],
     pub(crate) totals: &'a [i128],
-    pub(crate) lists: &'a [Vec<ListEntry>],
+    pub(crate) lists: &'a [L],
 }
 
-impl KeyValues<'_> {
+impl<L: WindowList> KeyValues<'_, L> {
+    /// Passes the index and the stored bytes of each formula's result to `emit`.
+    #[inline]
+    pub(crate) fn emit(&self, formulas: &[Formula], mut emit: impl FnMut(usize, Option<&[u8]>)) {
+        let mut list_bytes = Vec::new();
+        for (index, formula) in formulas.iter().enumerate() {
+            if let Formula::List { list, column } = *formula {
+                list_bytes.clear();
+                let entries = self.lists[list].entries();
+                self.schema.lists[list].write_column(entries, column, &mut list_bytes);
+                emit(index, Some(&list_bytes));
+            } else if let Some((bytes, width)) = self.evaluate(formula) {
+                emit(index, Some(&bytes[..width]));
+            } else {
+                emit(index, None);
+            }
+        }
+    }
+
     /// A total over a window, and its definition.
     #[inline]
     fn get(&self, index: usize) -> (i128, &Total) {
@@ -97,10 +150,10 @@ impl KeyValues<'_> {
 
     /// The stored bytes of a scalar, and how many of them count.
     #[inline]
-    pub(crate) fn evaluate(&self, formula: &Formula) -> Option<([u8; 8], usize)> {
+    fn evaluate(&self, formula: &Formula) -> Option<([u8; 8], usize)> {
         let Formula::Total(index) = formula else {
             if let Formula::Length { list } = formula {
-                return Some(((self.lists[*list].len() as i64).to_le_bytes(), 8));
+                return Some(((self.lists[*list].entries().len() as i64).to_le_bytes(), 8));
             }
             return self.to_float(formula).map(|float| (float.to_le_bytes(), 8));
         };
@@ -120,11 +173,12 @@ impl KeyValues<'_> {
         match formula {
             Formula::Total(index) => self.total_to_float(*index),
             Formula::BinnedSum(bins) => Some(self.add_bins(*bins)),
+            Formula::Squares(bins) => Some(self.add_bins(bins[0])),
             Formula::Decayed(sum) => self.decay(sum),
             Formula::List { .. } => unreachable!("no operation takes a list"),
-            Formula::Length { list } => Some(self.lists[*list].len() as f64),
+            Formula::Length { list } => Some(self.lists[*list].entries().len() as f64),
             Formula::Percentile { list, fraction_bits } => {
-                merge_histograms(&self.lists[*list]).percentile(f64::from_bits(*fraction_bits))
+                self.lists[*list].percentile(f64::from_bits(*fraction_bits))
             }
             Formula::Divide(operands) => {
                 let divisor = self.read_operand(&operands[1]).filter(|divisor| *divisor != 0.0)?;
@@ -157,7 +211,11 @@ impl KeyValues<'_> {
     }
 
     fn add_bins(&self, bins: [usize; 2]) -> f64 {
-        float_sum::to_sum(bins.map(|bin| self.get(bin).0))
+        float_sum::to_sum(self.read_bins(bins))
+    }
+
+    fn read_bins(&self, bins: [usize; 2]) -> [i128; 2] {
+        bins.map(|bin| self.get(bin).0)
     }
 
     fn decay(&self, sum: &DecayedSum) -> Option<f64> {
@@ -167,32 +225,22 @@ impl KeyValues<'_> {
         Some(sum.decay.to_sum(sum.bins.map(|bins| self.add_bins(bins)), sum.window, self.now))
     }
 
-    /// The standard deviation of a sample. SQL repeats these operations in the same order.
     fn standard_deviation(&self, operands: &[Formula]) -> Option<f64> {
         let operand = |index: usize| self.to_float(&operands[index]);
-        let count = operand(0).filter(|count| *count >= 2.0)?;
-        let sum = operand(1)?;
-        let squares = operand(2)?;
-        let min = operand(3)?;
-        let max = operand(4)?;
-        if min == max {
-            return Some(0.0);
-        }
-        if !(SMALLEST_DEVIATING_VALUE..HUGE_VALUE).contains(&min.abs().max(max.abs())) {
-            return None;
-        }
-        // Rounding dominates this difference if the values are nearly equal. Their range still
-        // limits the true result from both sides.
-        let deviations = squares - sum * (sum / count);
-        let squared_range = (max - min) * (max - min);
-        let deviations = deviations.max(squared_range / 2.0).min(squared_range * count / 4.0);
-        Some((deviations / (count - 1.0)).sqrt())
+        let moments = Moments {
+            count: operand(0)?,
+            sum: operand(1)?,
+            squares: operand(2)?,
+            min: operand(3)?,
+            max: operand(4)?,
+        };
+        moments.standard_deviation(|| match (&operands[1], &operands[2]) {
+            (Formula::BinnedSum(values), Formula::Squares(squares)) => {
+                Some([*values, squares[0], squares[1]].map(|bins| self.read_bins(bins)))
+            }
+            _ => None,
+        })
     }
-}
-
-/// What a value adds to a sum of squares.
-pub(crate) fn square(value: f64) -> f64 {
-    if (SMALLEST_SQUARED_VALUE..HUGE_VALUE).contains(&value.abs()) { value * value } else { 0.0 }
 }
 
 fn saturate(total: i128) -> i64 {

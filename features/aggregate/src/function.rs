@@ -187,9 +187,9 @@ impl AggregateFunction {
     }
 }
 
-/// The building blocks of functions. Each has a twin in SQL, and is a `PlanOperation` in a
-/// training plan.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The building blocks of functions. Each is a `PlanOperation` in a training plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Operation {
     Count,
     IntegerSum,
@@ -218,6 +218,14 @@ impl Operation {
         self.of([])
     }
 
+    pub(crate) const fn operand_count(self) -> usize {
+        match self {
+            Self::Divide => 2,
+            Self::StandardDeviation => 5,
+            _ => 0,
+        }
+    }
+
     /// The type of the result, for a field of the type `ty`.
     pub(crate) const fn result_type(self, ty: ScalarType) -> FeatureType {
         match self {
@@ -242,6 +250,12 @@ impl Operation {
 pub struct Term {
     pub operation: Operation,
     pub operands: Vec<Self>,
+}
+
+impl Term {
+    pub(crate) fn contains(&self, operation: Operation) -> bool {
+        self.operation == operation || self.operands.iter().any(|term| term.contains(operation))
+    }
 }
 
 /// A value of an event.

@@ -5,9 +5,12 @@
 //! [lookup](AggregateReader) combines the partial aggregates of all writers.
 //!
 //! A key has up to two rows. Its *base* has the complete partial aggregates. Its *overlay* has what
-//! was added since, so that most writes are small. `docs/internals/streams.md` has the design.
+//! was added since, so that most writes are small. A training set needs no rows: it [sweeps](Sweep)
+//! through the events of each key with the same totals, lists and formulas.
+//! `docs/internals/streams.md` has the design.
 
 mod decay;
+mod deviation;
 mod event;
 mod filter;
 mod float_sum;
@@ -18,8 +21,10 @@ mod list;
 mod number;
 mod offsets;
 mod partial;
+mod plan;
 mod read;
 mod schema;
+mod sweep;
 mod tiles;
 mod update;
 mod window;
@@ -31,8 +36,10 @@ pub use filter::{Comparison, Condition, EventFilter};
 pub use function::{
     Aggregate, AggregateError, AggregateFunction, Operand, Operation, Term, WindowAggregate,
 };
+pub use plan::{InvalidStepError, PlannedEvents, PlannedStep};
 pub use read::{AggregateQuery, AggregateReader, ReadError};
-pub use schema::{AggregateSchema, FloatSums, WindowBuildError};
+pub use schema::{AggregateSchema, FloatSums, Precision, WindowBuildError};
+pub use sweep::Sweep;
 pub use update::{EventCounts, KeyRows, Layer, Update, UpdateContext, add_events};
 pub use window::{InvalidWindowError, Window};
 pub use window_build::{BuiltKey, WindowBuild};

@@ -6,6 +6,8 @@
 //! each field: a zigzag varint, or a length and bytes
 //! ```
 
+pub(crate) mod swept;
+
 use crate::{
     event::Event,
     filter::EventFilter,
@@ -13,6 +15,7 @@ use crate::{
     histogram::{self, Histogram},
     limits::{CLOCK_MARGIN, LIST_LENGTH, LIST_STRING_BYTES},
     number::{from_ordered, is_float, to_float},
+    schema::Precision,
     window::Window,
 };
 use proto::{
@@ -60,6 +63,7 @@ pub(crate) struct List {
     pub(crate) window: Window,
     pub(crate) n: usize,
     pub(crate) columns: Vec<(Operand, ScalarType)>,
+    pub(crate) precision: Precision,
     /// The version of the view that has added it.
     pub(crate) since: SchemaVersion,
 }
@@ -68,8 +72,10 @@ pub(crate) struct List {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ListEntry {
     time: EventTime,
-    values: SmallVec<ListValue, 2>,
+    values: ListValues,
 }
+
+type ListValues = SmallVec<ListValue, 2>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum ListValue {
@@ -104,14 +110,15 @@ impl ListEntry {
 
 impl List {
     /// The size of a full list, if events may be `max_future` ahead.
-    pub(crate) fn max_bytes(&self, max_future: Duration) -> usize {
+    pub(crate) fn max_bytes(&self, max_future: Duration, precision: Precision) -> usize {
         let string_bytes = match self.kind {
             ListKind::Events | ListKind::DistinctValues => LIST_STRING_BYTES,
             ListKind::DistinctHashes => HASH_BYTES,
             ListKind::Histograms => {
                 let reach = self.window.length() + max_future + CLOCK_MARGIN;
                 let hop_count = reach.div_duration_f64(self.window.hop()) as usize + 2;
-                return 2 + hop_count * (NUMBER_BYTES + histogram::FULL_BYTES);
+                let bounds = usize::from(precision == Precision::Full) * histogram::BOUNDS_BYTES;
+                return 2 + hop_count * (NUMBER_BYTES + histogram::FULL_BYTES + bounds);
             }
         };
         let value_bytes = |(operand, ty): &(Operand, ScalarType)| match (operand, ty.width()) {
@@ -145,14 +152,20 @@ impl List {
 
     /// The entry of an event, if the list takes it.
     pub(crate) fn entry_of(&self, event: &Event<'_>) -> Option<ListEntry> {
-        event.matches(&self.filter).then_some(())?;
         if self.kind == ListKind::Histograms {
-            let (operand, ty) = self.columns[0];
-            let histogram = Histogram::of(to_float(ty, event.number(operand, ty)?));
+            let histogram = Histogram::of(self.sample_of(event)?, self.precision);
             return Some(ListEntry::from_histogram(self.window.round(event.time), &histogram));
         }
+        event.matches(&self.filter).then_some(())?;
         let values = self.columns.iter().map(|(operand, ty)| self.value_of(event, *operand, *ty));
         Some(ListEntry { time: event.time, values: values.collect::<Option<_>>()? })
+    }
+
+    /// The value that an event adds to a list of histograms, if any.
+    fn sample_of(&self, event: &Event<'_>) -> Option<f64> {
+        let (operand, ty) = self.columns[0];
+        let number = event.number(operand, ty).filter(|_| event.matches(&self.filter))?;
+        Some(to_float(ty, number))
     }
 
     fn value_of(&self, event: &Event<'_>, operand: Operand, ty: ScalarType) -> Option<ListValue> {
@@ -281,9 +294,14 @@ impl List {
     }
 
     /// Appends one column of the entries as the [stored bytes](proto::value::list_items) of a list.
-    pub(crate) fn write_column(&self, entries: &[ListEntry], column: usize, out: &mut Vec<u8>) {
+    pub(crate) fn write_column<'a>(
+        &self,
+        entries: impl ExactSizeIterator<Item = &'a ListEntry> + Clone,
+        column: usize,
+        out: &mut Vec<u8>,
+    ) {
         let (_, ty) = self.columns[column];
-        let values = || entries.iter().map(|entry| &entry.values[column]);
+        let values = || entries.clone().map(|entry| &entry.values[column]);
         if ty.width().is_none() {
             out.extend((entries.len() as u32).to_le_bytes());
             let mut end = 0;

@@ -18,18 +18,18 @@ use std::{ops::Range, sync::Arc};
 /// Some features of an aggregate view, and what must be read for them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AggregateQuery {
-    schema: Arc<AggregateSchema>,
-    formulas: Vec<Formula>,
+    pub(crate) schema: Arc<AggregateSchema>,
+    pub(crate) formulas: Vec<Formula>,
     /// The windows that are read, each with its range in `reads`.
-    windows: Vec<(Window, Range<usize>)>,
+    pub(crate) windows: Vec<(Window, Range<usize>)>,
     /// The totals that are read, with their indexes in a tile.
-    reads: Vec<(usize, TotalKind)>,
+    pub(crate) reads: Vec<(usize, TotalKind)>,
     /// For each of the schema's totals over a window that is read, its index in `reads`.
-    read_indexes: Vec<usize>,
+    pub(crate) read_indexes: Vec<usize>,
     /// The number of the schema's lists, or 0 if none is read.
     list_count: usize,
     /// The indexes of the lists that are read.
-    read_lists: Vec<usize>,
+    pub(crate) read_lists: Vec<usize>,
     has_decay: bool,
 }
 
@@ -262,7 +262,7 @@ impl<'a> AggregateReader<'a> {
     pub fn finish_key(
         &mut self,
         key: usize,
-        mut emit: impl FnMut(usize, Option<&[u8]>),
+        emit: impl FnMut(usize, Option<&[u8]>),
     ) -> Result<(), ReadError> {
         if let Some(start) = self.keys[key].overlay {
             let overlays = std::mem::take(&mut self.overlays);
@@ -282,18 +282,7 @@ impl<'a> AggregateReader<'a> {
             totals: &self.totals[key * query.reads.len()..],
             lists,
         };
-        let mut list_bytes = Vec::new();
-        for (index, formula) in query.formulas.iter().enumerate() {
-            if let Formula::List { list, column } = *formula {
-                list_bytes.clear();
-                query.schema.lists[list].write_column(&lists[list], column, &mut list_bytes);
-                emit(index, Some(&list_bytes));
-            } else if let Some((bytes, width)) = values.evaluate(formula) {
-                emit(index, Some(&bytes[..width]));
-            } else {
-                emit(index, None);
-            }
-        }
+        values.emit(&query.formulas, emit);
         Ok(())
     }
 }

@@ -50,6 +50,23 @@ impl FloatSums {
     }
 }
 
+/// What a view stores for standard deviations and percentiles. Only a build can change this.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Precision {
+    /// The layout before cluster format 7: rounded squares, and only the buckets of a histogram.
+    #[default]
+    Rounded,
+    /// Also the rounding errors of the squares, and the smallest and the largest value of each histogram.
+    Full,
+}
+
+impl Precision {
+    pub fn is_rounded(&self) -> bool {
+        *self == Self::Rounded
+    }
+}
+
 /// Why the history of a view cannot fill a new feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WindowBuildError {
@@ -75,6 +92,7 @@ pub(crate) struct WindowTotal {
 pub struct AggregateSchema {
     pub(crate) fields: Vec<ScalarType>,
     float_sums: FloatSums,
+    precision: Precision,
     pub(crate) totals: Vec<Total>,
     /// The windows that have totals, each with the version from which the tiles serve it.
     pub(crate) windows: BTreeMap<Window, SchemaVersion>,
@@ -94,6 +112,7 @@ impl AggregateSchema {
         Self {
             fields,
             float_sums: FloatSums::Reproducible,
+            precision: Precision::Full,
             totals: Vec::new(),
             windows: BTreeMap::new(),
             lists: Vec::new(),
@@ -108,6 +127,18 @@ impl AggregateSchema {
     #[must_use]
     pub fn with_float_sums(self, float_sums: FloatSums) -> Self {
         Self { float_sums, ..self }
+    }
+
+    /// Chooses the precision of the features that are added next.
+    #[must_use]
+    pub fn with_precision(self, precision: Precision) -> Self {
+        Self { precision, ..self }
+    }
+
+    /// Whether any feature's results depend on the [`Precision`].
+    pub fn depends_on_precision(&self) -> bool {
+        self.totals.iter().any(|total| total.summand == Summand::Square)
+            || self.lists.iter().any(|list| list.kind == ListKind::Histograms)
     }
 
     /// The next features were added to the view by this version of its schema.
@@ -154,7 +185,7 @@ impl AggregateSchema {
     }
 
     /// Adds the state that a term reads. The order of the additions decides the stored layout.
-    fn add_term(&mut self, term: &Term, aggregate: &WindowAggregate) -> Formula {
+    pub(crate) fn add_term(&mut self, term: &Term, aggregate: &WindowAggregate) -> Formula {
         let operands = term.operands.iter().map(|term| self.add_term(term, aggregate)).collect();
         let is_plain = self.float_sums.is_plain() && aggregate.function.is_known_to_old_release();
         let mut total = |kind| Formula::Total(self.add_total(kind, Summand::Value, aggregate));
@@ -166,7 +197,11 @@ impl AggregateSchema {
             Operation::FloatSum if is_plain => total(TotalKind::FloatSum),
             Operation::FloatSum => Formula::BinnedSum(self.add_bins(Summand::Value, aggregate)),
             Operation::SumOfSquares => {
-                Formula::BinnedSum(self.add_bins(Summand::Square, aggregate))
+                let squares = self.add_bins(Summand::Square, aggregate);
+                if self.precision.is_rounded() {
+                    return Formula::BinnedSum(squares);
+                }
+                Formula::Squares([squares, self.add_bins(Summand::SquareError, aggregate)].into())
             }
             Operation::DecayedCount => self.add_decayed_sum(Summand::Weight, None, aggregate),
             Operation::DecayedSum => {
@@ -190,8 +225,9 @@ impl AggregateSchema {
                 let fraction = aggregate.p.expect("the function requires `p`");
                 Formula::Percentile { list, fraction_bits: fraction.to_bits() }
             }
-            Operation::Divide => Formula::Divide(operands),
-            Operation::StandardDeviation => Formula::StandardDeviation(operands),
+            Operation::Divide | Operation::StandardDeviation => {
+                Formula::of_operands(term.operation, operands)
+            }
         }
     }
 
@@ -241,6 +277,7 @@ impl AggregateSchema {
             window: aggregate.window,
             n: aggregate.n.unwrap_or(MAX_BUCKETS),
             columns: vec![column],
+            precision: self.precision,
             since: self.version,
         };
         let has_same_entries = |old: &List, new: &List| {
@@ -252,7 +289,7 @@ impl AggregateSchema {
     }
 
     /// The value that an aggregate reads, and its type.
-    fn column_of(&self, aggregate: &WindowAggregate) -> (Operand, ScalarType) {
+    pub(crate) fn column_of(&self, aggregate: &WindowAggregate) -> (Operand, ScalarType) {
         match aggregate.operand {
             None | Some(Operand::EventTime) => (Operand::EventTime, ScalarType::Timestamp),
             Some(operand @ Operand::Field(field)) => (operand, self.fields[usize::from(field.0)]),
@@ -373,25 +410,30 @@ impl AggregateSchema {
 
     /// The size of a full partial aggregate, if events may be `max_future` ahead.
     pub fn max_partial_bytes(&self, max_future: Duration) -> usize {
-        self.bytes_without_sketches(max_future, TotalKind::max_width)
-            + self.max_sketch_bytes(max_future)
+        self.bytes_without_sketches(max_future, |total| total.kind.max_width())
+            + self.sketch_bytes(max_future, self.precision)
     }
 
     /// What counts toward [`SKETCH_BYTES`](crate::limits::SKETCH_BYTES).
     pub fn max_sketch_bytes(&self, max_future: Duration) -> usize {
+        self.sketch_bytes(max_future, Precision::Rounded)
+    }
+
+    fn sketch_bytes(&self, max_future: Duration, precision: Precision) -> usize {
         let sketches = self.lists.iter().filter(|list| list.kind.is_sketch());
-        sketches.map(|list| list.max_bytes(max_future)).sum()
+        sketches.map(|list| list.max_bytes(max_future, precision)).sum()
     }
 
     /// What counts toward [`PARTIAL_BYTES`](crate::limits::PARTIAL_BYTES).
     pub fn nominal_partial_bytes(&self, max_future: Duration) -> usize {
-        self.bytes_without_sketches(max_future, |kind| {
-            let is_bin = matches!(kind, TotalKind::FloatBin(_));
-            if is_bin { TotalKind::FloatSum.max_width() / 2 } else { kind.max_width() }
+        self.bytes_without_sketches(max_future, |total| match total.kind {
+            _ if total.summand == Summand::SquareError => 0,
+            TotalKind::FloatBin(_) => TotalKind::FloatSum.max_width() / 2,
+            kind => kind.max_width(),
         })
     }
 
-    fn bytes_without_sketches(&self, max_future: Duration, width: fn(TotalKind) -> usize) -> usize {
+    fn bytes_without_sketches(&self, max_future: Duration, width: fn(&Total) -> usize) -> usize {
         const HEADER_BYTES: usize = 40;
         const START_BYTES: usize = 4;
         let mut tile_count = 0;
@@ -401,11 +443,12 @@ impl AggregateSchema {
             tile_count += (reach - covered).div_duration_f64(window.hop()) as usize + 2;
             covered = reach;
         }
-        let totals: usize = self.totals.iter().map(|total| width(total.kind)).sum();
+        let widths = self.totals.iter().map(width).filter(|width| *width > 0);
+        let totals: usize = widths.clone().sum();
         let lists = self.lists.iter().filter(|list| !list.kind.is_sketch());
-        let lists: usize = lists.map(|list| list.max_bytes(max_future)).sum();
+        let lists: usize = lists.map(|list| list.max_bytes(max_future, self.precision)).sum();
         HEADER_BYTES
-            + self.totals.len()
+            + widths.count()
             + tile_count * (START_BYTES + totals)
             + offsets::MAX_BYTES
             + lists

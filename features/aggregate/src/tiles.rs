@@ -12,10 +12,10 @@
 
 use crate::{
     decay::Decay,
+    deviation::square,
     event::Event,
     filter::EventFilter,
     float_sum::{self, BinParity},
-    formula::square,
     function::Operand,
     limits::HUGE_VALUE,
     number::{read_signed, signed_width, to_float},
@@ -91,6 +91,8 @@ pub(crate) fn to_extreme(total: i128) -> Option<i64> {
 pub(crate) enum Summand {
     Value,
     Square,
+    /// What rounding has taken from the square.
+    SquareError,
     /// The event's [weight](Decay::weight) in the epochs of this parity.
     Weight(Decay, u64),
     /// The product of that weight and the value.
@@ -112,7 +114,8 @@ pub(crate) struct Total {
 
 impl Total {
     /// The total of one event.
-    fn of(&self, event: &Event<'_>) -> i128 {
+    #[inline]
+    pub(crate) fn of(&self, event: &Event<'_>) -> i128 {
         if !event.matches(&self.filter) {
             return 0;
         }
@@ -141,7 +144,8 @@ impl Total {
         let value = || event.number(self.operand, self.ty).map(|number| to_float(self.ty, number));
         match self.summand {
             Summand::Value => value(),
-            Summand::Square => value().map(square),
+            Summand::Square => value().map(|value| square(value)[0]),
+            Summand::SquareError => value().map(|value| square(value)[1]),
             Summand::Weight(decay, parity) => {
                 event.has_value(self.operand).then(|| decay.weight(event.time, parity))
             }

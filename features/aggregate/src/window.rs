@@ -11,6 +11,8 @@ const DAY: u64 = 86_400;
 const TICK_MICROS: u64 = HOP_SECONDS[0] * 1_000_000;
 /// A window has at least this many hops, so it is at most a tenth too long.
 const MIN_HOPS: u64 = 10;
+/// The days of [`MAX_DAILY_WINDOW`].
+const MAX_HOPS: u32 = 366;
 
 /// A span of time that ends now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +43,13 @@ impl Window {
         Ok(Self { length, hop_micros: hop.ok_or(InvalidWindowError)? * 1_000_000 })
     }
 
+    /// A window of a training plan, which names its hop. The skew report also uses windows of half the least length.
+    pub fn with_hop(length: Duration, hop: Duration) -> Option<Self> {
+        let is_valid = HOP_SECONDS.map(Duration::from_secs).contains(&hop)
+            && (hop..=MAX_WINDOW.min(hop * MAX_HOPS)).contains(&length);
+        is_valid.then_some(Self { length, hop_micros: hop.as_micros() as u64 })
+    }
+
     pub const fn length(self) -> Duration {
         self.length
     }
@@ -55,7 +64,13 @@ impl Window {
         self.round(now.minus(self.length))
     }
 
+    /// The first time at which the window begins later than `start`.
+    pub(crate) fn next_move(self, start: EventTime) -> EventTime {
+        start.plus(self.length + self.hop())
+    }
+
     /// The start of the hop that contains `time`.
+    #[inline]
     pub(crate) fn round(self, time: EventTime) -> EventTime {
         EventTime::saturating(time.micros() - time.micros() % self.hop_micros)
     }

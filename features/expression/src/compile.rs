@@ -5,6 +5,7 @@ mod check;
 mod error;
 mod functions;
 mod parse;
+mod plan;
 mod steps;
 mod tokens;
 
@@ -15,6 +16,7 @@ use crate::{
 pub use error::CompileError;
 use error::{Problem, Span};
 use parse::{Node, NodeKind};
+pub use plan::{InvalidPlanError, PlannedStep};
 use proto::{
     suggestion::find_similar_name,
     types::{FeatureType, ScalarType},

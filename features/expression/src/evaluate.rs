@@ -316,7 +316,7 @@ fn power(base: f64, exponent: f64) -> f64 {
     round_to_float32(libm::pow(base, exponent))
 }
 
-/// The haversine formula. Training sets repeat these operations in the same order.
+/// The haversine formula.
 fn distance_km([from_latitude, from_longitude, to_latitude, to_longitude]: [f64; 4]) -> f64 {
     let is_place =
         |latitude: f64, longitude: f64| latitude.abs() <= 90.0 && longitude.abs() <= 180.0;

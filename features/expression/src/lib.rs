@@ -2,18 +2,16 @@
 //!
 //! The registry's [`Compiler`] turns all expressions of a service into one [`Program`], which is a
 //! flat list of typed steps. A lookup evaluates the steps one [`Column`] at a time. A training set
-//! translates the same steps to SQL, so a change to an [`Operator`] needs the same change in the
-//! Python client. `docs/reference/definitions.md` describes the language.
+//! gets the steps in its plan, and evaluates them with this crate too.
+//! `docs/reference/definitions.md` describes the language.
 //!
 //! Only compilation can fail. An operator that has no result for its operands returns null.
 //!
 //! Nodes compile the stored expressions again when they load the definitions. A later release must
-//! therefore never change an operator's meaning, or lower a limit of the language. String functions
-//! and time zones are left out, because each is another way for three engines to differ.
+//! therefore never change an operator's meaning, or lower a limit of the language.
 //!
-//! DataFusion would add a third SQL dialect, CEL evaluates one row at a time, Arrow's kernels lack
-//! our rules for nulls, and Python or WebAssembly cannot be turned into SQL. Calling this crate
-//! from Python would need an extension on every Spark executor, in the server's version.
+//! We have a language of our own because CEL evaluates one row at a time, and DataFusion and
+//! Arrow's kernels lack our rules for nulls.
 
 mod column;
 mod compile;
@@ -22,6 +20,6 @@ pub mod limits;
 mod program;
 
 pub use column::Column;
-pub use compile::{CompileError, Compiler};
+pub use compile::{CompileError, Compiler, InvalidPlanError, PlannedStep};
 pub use evaluate::Context;
 pub use program::{Input, Operator, Output, Program, Step};

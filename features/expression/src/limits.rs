@@ -8,7 +8,7 @@ pub const STEPS: usize = 1_024;
 /// Nested parentheses, calls and prefix operators. This bounds the recursion of the parser.
 pub const NESTING: usize = 32;
 /// Operators that each need the result of the previous one, also through earlier computed
-/// features. The query of a training set needs a nested `SELECT` for each of them.
+/// features.
 pub const CHAIN: usize = 128;
 /// Bytes of one expression: enough for a weighted sum of 100 features with long names.
 pub const TEXT_BYTES: usize = 8_192;

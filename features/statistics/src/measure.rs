@@ -1,6 +1,4 @@
 //! Turns a stored value of any type into the one number that stands for it in a histogram.
-//!
-//! The Python client measures training sets in the same way (`_training/summary.py`).
 
 use half::f16;
 use proto::{

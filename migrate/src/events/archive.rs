@@ -4,8 +4,9 @@
 use super::log::decode_events;
 use aggregate::TopicOffset;
 use anyhow::Context as _;
+use columns::ColumnBuilder;
 use history::{
-    changes::{Change, KeyColumns, column::ColumnBuilder},
+    changes::{Change, KeyColumns},
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
     table::{EVENT_COLUMNS, TableDefinition, old_event_fields},
 };

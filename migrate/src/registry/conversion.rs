@@ -3,6 +3,7 @@
 //!
 //! Release 0.3.0 did that in several steps, while writes continued. Those steps remain for its logs.
 
+use aggregate::Precision;
 use proto::{
     event_stream::KafkaOffsets,
     id::{RegionId, Revision, SourceId, ViewId},
@@ -244,7 +245,11 @@ fn convert(
         stream.recoveries.insert(region, recovery);
     }
 
-    let build = Build { has_old_layout: true, ..registry.new_build(view, now_millis) };
+    let build = Build {
+        has_old_layout: true,
+        precision: Precision::Rounded,
+        ..registry.new_build(view, now_millis)
+    };
     let generations = Generations::with_build(view.id.first_generation(), build);
     registry.generations.insert(view.id, Arc::new(generations));
     Ok(stream_id)

@@ -1,6 +1,5 @@
 //! Turns stored records into the rows of a view's table: one row for each version that a record has.
 
-pub mod column;
 mod stream;
 
 use crate::{
@@ -12,7 +11,7 @@ use crate::{
 use anyhow::Context as _;
 use arrow_array::RecordBatch;
 use bytes::Bytes;
-use column::ColumnBuilder;
+use columns::ColumnBuilder;
 use datapath::write::backfill::BackfillRun;
 use proto::{
     codec::DecodeError,

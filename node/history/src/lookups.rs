@@ -7,7 +7,7 @@
 use crate::{
     History,
     batch::{BatchWriter, PendingRows},
-    changes::{KeyColumns, column::ColumnBuilder},
+    changes::KeyColumns,
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
     gap::{Gap, LOGGED_LOOKUPS},
     lookup_marks,
@@ -16,6 +16,7 @@ use crate::{
     table::TableDefinition,
 };
 use anyhow::Context as _;
+use columns::ColumnBuilder;
 use datapath::lookup::{
     FeatureSelection,
     assemble::{GroupRows, ValueStatus, has_value},

@@ -1,9 +1,10 @@
 //! The tables of the history: their folders and their columns. `docs/reference/history.md` describes them.
 
-use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use columns::{data_type, list_type, scalar_type, time_type};
 use proto::{
     name::{EVENT_TIME, KNOWN_TIME, Name},
-    types::{ElementType, FeatureType, ScalarType},
+    types::ScalarType,
 };
 pub use raft::placement::archive::TableId;
 use registry::{
@@ -337,39 +338,6 @@ pub fn owner_columns(view: &CatalogView) -> Vec<usize> {
 /// The column of a feature keeps its first name: not all readers of Delta tables support renaming.
 pub fn column_name(feature: &Feature) -> &Name {
     feature.names.first().unwrap_or(&feature.name)
-}
-
-/// Vectors are plain lists, and float16 is float32, because Spark and Polars refuse the exact types.
-fn data_type(ty: FeatureType) -> DataType {
-    match ty {
-        FeatureType::Scalar(scalar) => scalar_type(scalar),
-        FeatureType::List(scalar) => list_type(scalar_type(scalar)),
-        FeatureType::Vector(ElementType::Int8, _) => list_type(DataType::Int8),
-        FeatureType::Vector(ElementType::Float16 | ElementType::Float32, _) => {
-            list_type(DataType::Float32)
-        }
-    }
-}
-
-fn scalar_type(scalar: ScalarType) -> DataType {
-    match scalar {
-        ScalarType::Bool => DataType::Boolean,
-        ScalarType::Int32 => DataType::Int32,
-        ScalarType::Int64 => DataType::Int64,
-        ScalarType::Float32 => DataType::Float32,
-        ScalarType::Float64 => DataType::Float64,
-        ScalarType::String => DataType::Utf8,
-        ScalarType::Bytes => DataType::Binary,
-        ScalarType::Timestamp => time_type(),
-    }
-}
-
-pub(crate) fn list_type(element: DataType) -> DataType {
-    DataType::List(Arc::new(Field::new("element", element, true)))
-}
-
-fn time_type() -> DataType {
-    DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
 }
 
 /// The paths of the tables that say what a view had at some time.

@@ -269,6 +269,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
                 .and_then(|load| load.known_after_micros)
                 .unwrap_or(0),
             has_plain_float_sums: aggregation.float_sums.is_plain(),
+            has_full_precision: stream::serves_full_precision(view, catalog),
         }),
     }
 }

@@ -10,9 +10,10 @@ use crate::{
     generation::{Generations, Replacement, Switch},
     state::{NextIds, Registry, View, feature_id},
 };
-use aggregate::AggregateSchema;
+use aggregate::{AggregateSchema, Precision};
 use proto::{
     event_stream::{KafkaOffset, KafkaOffsets},
+    format::ClusterFormat,
     id::{
         FeatureId, NodeId, RegionId, Revision, RowSetId, SchemaVersion, SourceId, SourcePartition,
         ViewId,
@@ -104,6 +105,8 @@ pub struct Build {
     /// The node that had no room for the last attempt. Nobody computes slices while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_by: Option<NodeId>,
+    #[serde(default, skip_serializing_if = "Precision::is_rounded")]
+    pub precision: Precision,
 }
 
 /// A step of a build.
@@ -205,6 +208,7 @@ impl Generations {
     pub fn with_build(generation: RowSetId, build: Build) -> Self {
         let mut generations = Self::new(generation);
         generations.current.built_from = Some(build.revision);
+        generations.current.precision = build.precision;
         generations.builds.insert(generation, build);
         generations
     }
@@ -260,7 +264,7 @@ impl View {
         &self,
         computations: &[Computation],
     ) -> Result<AggregateSchema, ComputationError> {
-        self.schema_with_versions(computations, |_| SchemaVersion(1))
+        self.schema_with_versions(computations, Precision::Full, |_| SchemaVersion(1))
     }
 
     /// What the generation of a build stores.
@@ -277,7 +281,7 @@ impl View {
         if build.has_old_layout {
             return self.schema_with_old_layout(computations);
         }
-        self.schema_with_versions(computations, |index| {
+        self.schema_with_versions(computations, build.precision, |index| {
             SchemaVersion(if index < build.computations.len() { 1 } else { 2 })
         })
     }
@@ -288,7 +292,7 @@ impl View {
         computations: &[Computation],
     ) -> Result<AggregateSchema, ComputationError> {
         let aggregation = self.aggregation.as_ref().ok_or(ComputationError::WithoutEvents)?;
-        let mut schema = self.schema_with_versions(computations, |index| {
+        let mut schema = self.schema_with_versions(computations, Precision::Rounded, |index| {
             let first_type = self.features.get(index).and_then(|feature| feature.types.first());
             first_type.map_or(self.schema, |(version, _)| *version)
         })?;
@@ -300,11 +304,13 @@ impl View {
     fn schema_with_versions(
         &self,
         computations: &[Computation],
+        precision: Precision,
         version_of: impl Fn(usize) -> SchemaVersion,
     ) -> Result<AggregateSchema, ComputationError> {
         let Aggregation { events, float_sums, .. } =
             self.aggregation.as_ref().ok_or(ComputationError::WithoutEvents)?;
-        let mut schema = events.empty_schema().with_float_sums(*float_sums);
+        let mut schema =
+            events.empty_schema().with_float_sums(*float_sums).with_precision(precision);
         for (index, computation) in computations.iter().enumerate() {
             schema.begin_version(version_of(index));
             let aggregate = events.resolve(computation, |name| {
@@ -330,7 +336,13 @@ impl View {
             })
     }
 
-    /// Whether a generation contains what a new build would compute.
+    /// Whether a generation has standard deviations or percentiles that a build in format 7 would improve.
+    pub fn has_rounded_statistics(&self, build: &Build) -> bool {
+        build.precision.is_rounded()
+            && self.stored_schema(build).is_ok_and(|schema| schema.depends_on_precision())
+    }
+
+    /// Whether a generation contains the events and the features that a new build would have.
     fn is_up_to_date(&self, build: &Build, stream: &Stream, now_millis: u64) -> bool {
         let Some(aggregation) = &self.aggregation else { return true };
         let Some(input) = &aggregation.input else { return true };
@@ -425,12 +437,23 @@ impl Registry {
             view.is_up_to_date(&generations.builds[&switch.generation], stream, now_millis)
         });
         if let Some(switch) = up_to_date {
-            generations.replacement = None;
+            // The rounded totals keep serving all features meanwhile, because without a history this takes long.
+            let needs_precision = self.precision() == Precision::Full
+                && view.has_rounded_statistics(&generations.builds[&switch.generation]);
+            let adds_precision = generations.running_build().is_some_and(|(_, build)| {
+                build.precision == Precision::Full && view.is_up_to_date(build, stream, now_millis)
+            });
+            if !(needs_precision && adds_precision) {
+                generations.replacement = None;
+            }
             if switch != generations.current {
                 generations.switch_to_build(Switch { at_millis: now_millis, revision, ..switch });
             }
             let served = generations.builds.get_mut(&switch.generation);
             served.expect("each generation has a build").computations = view.computations();
+            if needs_precision && generations.replacement.is_none() {
+                self.begin_build(view, &mut generations, now_millis);
+            }
         } else if generations.replacement.is_none() {
             self.begin_build(view, &mut generations, now_millis);
         }
@@ -446,6 +469,15 @@ impl Registry {
             build.computations.clear();
         }
         Generations::with_build(view.id.first_generation(), build)
+    }
+
+    /// The precision of new builds, which all nodes must be able to read.
+    pub fn precision(&self) -> Precision {
+        if self.format >= ClusterFormat::SAFE_DEFAULTS {
+            Precision::Full
+        } else {
+            Precision::Rounded
+        }
     }
 
     pub fn new_build(&self, view: &View, now_millis: u64) -> Build {
@@ -465,6 +497,7 @@ impl Registry {
             has_old_layout: false,
             lists_with_long_texts: BTreeSet::new(),
             suspended_by: None,
+            precision: self.precision(),
         }
     }
 
@@ -606,6 +639,7 @@ impl Registry {
                     revision,
                     complete_at_millis: Some(complete_at_millis),
                     built_from: Some(build.revision),
+                    precision: build.precision,
                     ..Switch::initial(generation)
                 };
                 generations.switch_to_build(switch);

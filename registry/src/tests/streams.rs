@@ -1,6 +1,9 @@
 //! Streams, their loads, and when the registry builds their views.
 
-use super::{apply, apply_with, check_refused, command, empty_registry, rollback};
+use super::{
+    apply, apply_with, check_refused, command, empty_registry, raise_format, registry_in_format,
+    rollback,
+};
 use crate::{
     Catalog, OmittedObjects, Registry, RegistryOutcome, RegistryRequest,
     generation::GenerationChange,
@@ -518,4 +521,40 @@ fn suspended_build_frees_its_rows_and_older_generations_and_can_be_resumed() {
     assert_eq!((build.suspended_by, &build.problem), (None, &None));
     finish_build(&mut registry);
     assert_eq!(running(&registry), None);
+}
+
+const MEDIAN: &str =
+    "      - { name: median, aggregate: percentile, of: user_id, p: 0.5, window: 7d }\n";
+
+fn upgraded_registry(yaml: &str) -> Registry {
+    let mut registry = registry_in_format(ClusterFormat::EVENT_STREAMS);
+    apply(&mut registry, yaml).unwrap();
+    assert_eq!(running(&registry), None);
+    raise_format(&mut registry, ClusterFormat::SAFE_DEFAULTS);
+    registry
+}
+
+#[test]
+fn upgrade_builds_only_the_views_whose_results_depend_on_the_precision() {
+    assert_eq!(running(&upgraded_registry(&news())), None);
+    let spread = "      - { name: spread, aggregate: stddev, of: user_id, window: 7d }\n";
+    for feature in [MEDIAN, spread] {
+        let mut registry = upgraded_registry(&(news() + feature));
+        assert_eq!(count_built_features(&registry), 3);
+        finish_build(&mut registry);
+        assert_eq!(running(&registry), None);
+        let switches = registry.generations[&VIEW].switches();
+        assert!(switches.map(|switch| switch.precision.is_rounded()).eq([true, false]));
+    }
+}
+
+#[test]
+fn rounded_totals_serve_a_new_percentile_while_the_precise_ones_are_built() {
+    let mut registry = upgraded_registry(&(news() + MEDIAN));
+    let building = running(&registry).unwrap();
+    let tail = MEDIAN.replace("median", "tail").replace("0.5", "0.9");
+    apply(&mut registry, &(news() + MEDIAN + &tail)).unwrap();
+    assert_eq!((running(&registry), count_built_features(&registry)), (Some(building), 4));
+    finish_build(&mut registry);
+    assert_eq!((running(&registry), count_built_features(&registry)), (None, 4));
 }

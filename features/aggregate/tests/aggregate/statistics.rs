@@ -1,11 +1,12 @@
 //! Distinct values, standard deviations, percentiles, decay and comparisons: against plain
 //! references, and in every order of merging.
 
-use crate::support::{TestEvent, TestKey, TestView, aggregate, at, version};
+use crate::support::{TestEvent, TestKey, TestView, aggregate, at, last_n, version};
 use aggregate::{
     Aggregate,
     AggregateFunction::{self, Avg, Count, CountDistinct, LastDistinct, Percentile, Stddev, Sum},
-    AggregateQuery, Comparison, Condition, Event, Layer, WindowAggregate, WindowBuild,
+    AggregateQuery, AggregateSchema, Comparison, Condition, Event, Layer, Precision, Sweep,
+    WindowAggregate, WindowBuild,
     limits::SKETCH_BYTES,
 };
 use proptest::{collection::vec, prelude::*};
@@ -101,7 +102,7 @@ fn reference(feature: &WindowAggregate, events: &[TestEvent], now: EventTime) ->
             let mean = values.iter().sum::<f64>() / count;
             let squares: f64 = values.iter().map(|value| (value - mean).powi(2)).sum();
             let deviation = (squares / (count - 1.0)).sqrt();
-            (Float64(deviation), 1e-12 * deviation + 1e-7 * mean.abs())
+            (Float64(deviation), 1e-11 * deviation)
         }
         Percentile if count >= 1.0 => {
             values.sort_by(f64::total_cmp);
@@ -191,6 +192,92 @@ proptest! {
     }
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn sweep_gives_the_bits_of_a_lookup_at_each_time(
+        keys in vec((aged_values(), vec(spans(), 6)), 2),
+        is_rounded: bool,
+    ) {
+        let mut features = all_features();
+        features.extend([last_n(0, 4, 10), aggregate(Avg, Some(0), DAY)]);
+        let precision = if is_rounded { Precision::Rounded } else { Precision::Full };
+        let view = view_with_precision(precision, features);
+        let mut sweep = Sweep::new(view.query.clone());
+        for (values, pauses) in keys {
+            sweep.reset();
+            let mut key = TestKey::default();
+            let mut now = 0;
+            for (index, pause) in pauses.iter().enumerate() {
+                now += pause;
+                sweep.advance(at(now));
+                let own = values.iter().skip(index).step_by(pauses.len());
+                let events: Vec<_> =
+                    own.map(|(age, value)| event(now + 300 - age, value.clone())).collect();
+                view.add(&mut key, &events, &view.context(WRITER, at(now)));
+                for event in &events {
+                    let cells = view.encode_fields(&event.fields);
+                    sweep.add(&Event::from_stream(&view.schema, event.time, &cells, None));
+                }
+                let mut swept = Vec::new();
+                sweep.read(|_, value| swept.push(value.map(<[u8]>::to_vec)));
+                let records = [Layer::Base, Layer::Overlay].map(|layer| key.record(layer));
+                let [base, overlay] =
+                    records.each_ref().map(|it| it.as_ref().map(|it| RecordView::parse(it).unwrap()));
+                let served = view.query.evaluate(base.as_ref(), overlay.as_ref(), at(now));
+                prop_assert_eq!(swept, served.unwrap());
+            }
+        }
+    }
+
+    #[test]
+    fn standard_deviation_ignores_any_offset_that_leaves_the_values_exact(
+        steps in vec(0..1_000_u32, 2..200),
+        offset in 0..1_u64 << 52,
+        exponent in -300..300,
+    ) {
+        let stddev = |offset: u64| {
+            let scale = |step: &u32| (offset + u64::from(*step)) as f64 * 2_f64.powi(exponent);
+            let values: Vec<_> = steps.iter().map(scale).collect();
+            let Float64(result) = compute(aggregate(Stddev, Some(0), 10), &values) else { panic!() };
+            result
+        };
+        prop_assert!((stddev(offset) - stddev(0)).abs() <= 1e-11 * stddev(0));
+    }
+
+    #[test]
+    fn percentile_lies_between_the_smallest_and_the_largest_value(
+        values in vec(prop_oneof![-20.0..-19.9, 19.9..20.0], 1..5),
+        p in 0.0..=1.0,
+    ) {
+        let Float64(result) = compute(percentile(p, 10), &values) else { panic!() };
+        prop_assert!(values.iter().any(|value| *value <= result));
+        prop_assert!(values.iter().any(|value| *value >= result));
+    }
+}
+
+fn view_with_precision(precision: Precision, features: Vec<WindowAggregate>) -> TestView {
+    let fields = [ScalarType::Float64];
+    let schema = AggregateSchema::new(fields.to_vec()).with_precision(precision);
+    let features = features.into_iter().map(Aggregate::Window).collect();
+    TestView::from_empty_schema(schema, &fields, &[features])
+}
+
+#[test]
+fn only_full_precision_keeps_equal_payments_and_the_spread_of_large_readings() {
+    let read = |precision, feature, values: &[f64]| {
+        let view = view_with_precision(precision, vec![feature]);
+        view.read(&key_with(&view, values.iter().copied().map(Float64)), at(0)).unwrap().remove(0)
+    };
+    let median = |precision| read(precision, percentile(0.5, 10), &[19.99; 12]);
+    assert_eq!([Precision::Full, Precision::Rounded].map(median), [19.99, 19.75].map(Float64));
+    let readings = [1.0, 1.0, 3.0, 5.0, 5.0].map(|reading| 1e12 + reading);
+    let spread = |precision| read(precision, aggregate(Stddev, Some(0), 10), &readings);
+    assert_eq!(spread(Precision::Full), Float64(2.0));
+    assert_ne!(spread(Precision::Rounded), Float64(2.0));
+}
+
 #[test]
 fn feature_is_the_same_if_it_is_read_alone() {
     let view = view_of(ScalarType::Float64, &all_features());
@@ -232,8 +319,12 @@ fn scattered_values_in_every_hop_stay_below_the_bound() {
     let mut key = TestKey::default();
     view.add(&mut key, &events, &view.context(WRITER, at(0)));
     let bytes = key.0[0].partials()[0].bytes.len();
-    let bound = view.schema.max_sketch_bytes(MAX_FUTURE);
-    assert!(bound / 2 < bytes && bytes < bound && bound < SKETCH_BYTES, "{bytes} of {bound}");
+    let bound = view.schema.max_partial_bytes(MAX_FUTURE);
+    let sketch_bytes = view.schema.max_sketch_bytes(MAX_FUTURE);
+    assert!(
+        sketch_bytes / 2 < bytes && bytes < bound && bound < SKETCH_BYTES,
+        "{bytes} of {bound}"
+    );
 }
 
 #[test]

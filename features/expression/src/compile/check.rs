@@ -1,5 +1,5 @@
 //! The type checker. It converts each operand to exactly the type that its operator needs, so
-//! neither the evaluator nor an SQL engine ever chooses a conversion.
+//! the evaluator never chooses a conversion.
 
 use super::{
     error::{Problem, Span},
@@ -174,7 +174,7 @@ impl Steps {
     }
 
     /// Makes a float of an operand of arithmetic.
-    fn convert_to_number(&mut self, term: &mut Term) -> Result<(), Problem> {
+    pub fn convert_to_number(&mut self, term: &mut Term) -> Result<(), Problem> {
         term.ty.get_or_insert(Scalar(Float64));
         *term = match (scalar_type(term)?, &term.source) {
             (Float64, _) => return Ok(()),

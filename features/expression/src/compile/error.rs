@@ -27,7 +27,7 @@ impl Span {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     span: Span,
-    message: String,
+    pub(super) message: String,
 }
 
 /// Why an expression is refused. It is displayed in three lines: the message with the position,

@@ -100,11 +100,41 @@ static FUNCTIONS: &[NamedFunction] = &[
     named("weekday", &["time"], Operator::Weekday, Signature::Time(ScalarType::Int64)),
 ];
 
+/// The operators that no function is named after, with the number of their operands.
+static OPERATORS: &[(Function, usize)] = &[
+    (Function::new(Operator::Add, Signature::Arithmetic), 2),
+    (Function::new(Operator::Subtract, Signature::Arithmetic), 2),
+    (Function::new(Operator::Multiply, Signature::Arithmetic), 2),
+    (Function::new(Operator::Divide, Signature::Arithmetic), 2),
+    (Function::new(Operator::Negate, Signature::Arithmetic), 1),
+    (Function::new(Operator::Equal, Signature::Equality), 2),
+    (Function::new(Operator::NotEqual, Signature::Equality), 2),
+    (Function::new(Operator::Less, Signature::Order), 2),
+    (Function::new(Operator::LessOrEqual, Signature::Order), 2),
+    (Function::new(Operator::Greater, Signature::Order), 2),
+    (Function::new(Operator::GreaterOrEqual, Signature::Order), 2),
+    (Function::new(Operator::In, Signature::InLiterals), 2),
+    (Function::new(Operator::And, Signature::Logic), 2),
+    (Function::new(Operator::Or, Signature::Logic), 2),
+    (Function::NOT, 1),
+    (Function::new(Operator::IsNull, Signature::NullTest), 1),
+    (Function::new(Operator::WithDefault, Signature::Alternatives), 2),
+];
+
 impl Function {
     pub const NOT: Self = Self::new(Operator::Not, Signature::Logic);
 
     pub const fn new(operator: Operator, signature: Signature) -> Self {
         Self { operator, signature }
+    }
+
+    /// Finds the function of a step in a training plan.
+    pub fn for_step(name: &str, operand_count: usize) -> Option<Self> {
+        let named = FUNCTIONS.iter().map(|named| (&named.function, named.parameters.len()));
+        let mut all = OPERATORS.iter().map(|(function, count)| (function, *count)).chain(named);
+        let (function, count) = all.find(|(function, _)| function.operator.name() == name)?;
+        let takes_more = matches!(function.signature, Signature::InLiterals);
+        (operand_count == count || takes_more && operand_count > count).then(|| function.clone())
     }
 
     /// Finds a function by its name in any case.

@@ -3,13 +3,14 @@
 //! Each file contains one [class](FileClass) of rows, so readers choose among originals, copies
 //! and loads without opening a file.
 
-use super::{Change, ChangeSource, column::ColumnBuilder};
+use super::{Change, ChangeSource};
 use crate::{
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName, FileTag},
     stream_erasure::StreamErasures,
     table::{STREAM_COLUMNS, TableDefinition, stream_fields},
 };
 use anyhow::{Context as _, ensure};
+use columns::ColumnBuilder;
 use proto::{
     event_stream::{
         Chunk, ChunkOrigin, LoadId, LogId, StreamEvent, StreamRowKey, StreamRowKind, read_cell,

@@ -1,7 +1,8 @@
 //! The actions of a Delta log, as lines of a commit and as rows of a checkpoint.
 
-use crate::table::{TableDefinition, list_type};
+use crate::table::TableDefinition;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use columns::list_type;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc};

@@ -269,14 +269,7 @@ views: [{{ name: state, entity: thing, {fields} }}]"
 
     #[test]
     fn generation_is_kept_if_the_registry_lists_it_or_does_not_know_it_yet() {
-        let switch = |id| Switch {
-            generation: RowSetId(id),
-            at_millis: 0,
-            revision: Revision(1),
-            complete_at_millis: None,
-            copy_of: None,
-            built_from: None,
-        };
+        let switch = |id| Switch { revision: Revision(1), ..Switch::initial(RowSetId(id)) };
         let generations = Generations {
             retired: vec![RetiredGeneration {
                 switch: switch(2),

@@ -1,9 +1,10 @@
 //! Counts the events of a period before and after a load, both in all and for each view.
 
 use super::{StreamReader, VisibleEvents, summaries::EventCounts};
-use crate::{History, stream_erasure::StreamErasures, window_build::totals::FieldEncoder};
+use crate::{History, stream_erasure::StreamErasures};
 use aggregate::Event;
 use arrow_array::RecordBatch;
+use columns::ColumnReader;
 use proto::{
     id::{FeatureId, Revision, ViewId},
     key::EntityKey,
@@ -76,8 +77,7 @@ impl ViewCounter {
         if let Some(erasures) = &self.erasures {
             batch = erasures.blank(batch)?;
         }
-        let encoder_of =
-            |field: &EventField| FieldEncoder::new(&batch[field.name.as_str()], field.ty);
+        let encoder_of = |field: &EventField| ColumnReader::new(&batch[field.name.as_str()]);
         let columns: Vec<_> =
             self.fields.iter().map(|field| field.as_ref().map(encoder_of)).collect();
         let mut key = EntityKey::new();

@@ -3,10 +3,7 @@
 #[cfg(test)]
 pub(super) mod tests;
 
-use super::{
-    EarlierEvents, EventSink, Selection,
-    totals::{EventHeader, FieldEncoder},
-};
+use super::{EarlierEvents, EventSink, Selection, totals::EventHeader};
 use crate::{
     History,
     reading::read_gaps,
@@ -19,6 +16,7 @@ use crate::{
 use aggregate::{AggregateSchema, WindowBuild};
 use anyhow::{Context as _, ensure};
 use arrow_array::{Array as _, RecordBatch};
+use columns::{ColumnReader, put_value};
 use proto::{
     event_stream::LoadId,
     id::{FeatureId, RegionId, Revision, SchemaVersion},
@@ -242,8 +240,7 @@ impl StreamSelection {
         if let Some(erasures) = &self.erasures {
             batch = erasures.blank(batch)?;
         }
-        let encoder_of =
-            |field: &EventField| FieldEncoder::new(&batch[field.name.as_str()], field.ty);
+        let encoder_of = |field: &EventField| ColumnReader::new(&batch[field.name.as_str()]);
         let keys: Vec<_> =
             self.key_fields.iter().map(|field| (field.ty, encoder_of(field))).collect();
         let values: Vec<_> = self.value_fields.iter().map(encoder_of).collect();
@@ -270,7 +267,7 @@ impl StreamSelection {
             let start = records.len();
             EventHeader { key: key.as_bytes(), time }.encode(&mut records);
             for column in &values {
-                column.encode(row, &mut records);
+                put_value(column.value(row), &mut records);
             }
             places.push((hash, start..records.len()));
         }

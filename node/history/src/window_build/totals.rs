@@ -2,19 +2,17 @@
 //!
 //! ```text
 //! an event in the shuffle: length of the key, a varint | key | event time 8 |
-//! each field, a varint: 0 for null, or its length + 1, and then its bytes
+//! each field, as `columns::put_value` writes it
 //! ```
 
 use aggregate::{BuiltKey, Event, WindowBuild};
-use arrow_array::{Array as _, ArrayRef, BinaryArray, cast::AsArray as _};
-use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer};
+use columns::read_value;
 use hashbrown::{HashTable, hash_table::Entry};
 use proto::{
     codec::{ByteReader, DecodeError, put_varint},
     id::FeatureId,
     key::EntityKey,
     time::EventTime,
-    types::ScalarType,
 };
 use std::{collections::BTreeSet, ops::RangeInclusive};
 use xxhash_rust::xxh3::xxh3_128;
@@ -36,74 +34,6 @@ impl<'a> EventHeader<'a> {
         let key_length = reader.varint_as()?;
         Ok(Self { key: reader.take(key_length)?, time: EventTime::saturating(reader.u64()?) })
     }
-}
-
-/// Encodes the values of one field. Arrow's bytes of a value are also its stored bytes, except for booleans.
-pub(crate) struct FieldEncoder {
-    nulls: Option<NullBuffer>,
-    values: FieldValues,
-}
-
-enum FieldValues {
-    Bits(BooleanBuffer),
-    FixedWidth { bytes: Buffer, width: usize },
-    VariableWidth(BinaryArray),
-}
-
-impl FieldEncoder {
-    pub fn new(column: &ArrayRef, ty: ScalarType) -> Self {
-        let values = match ty {
-            ScalarType::Bool => FieldValues::Bits(column.as_boolean().values().clone()),
-            ScalarType::String => {
-                FieldValues::VariableWidth(column.as_string::<i32>().clone().into())
-            }
-            ScalarType::Bytes => FieldValues::VariableWidth(column.as_binary::<i32>().clone()),
-            ScalarType::Int32
-            | ScalarType::Int64
-            | ScalarType::Float32
-            | ScalarType::Float64
-            | ScalarType::Timestamp => {
-                let width = ty.width().expect("numbers have a fixed width");
-                let data = column.to_data();
-                FieldValues::FixedWidth {
-                    bytes: data.buffers()[0].slice(data.offset() * width),
-                    width,
-                }
-            }
-        };
-        Self { nulls: column.nulls().cloned(), values }
-    }
-
-    /// The stored bytes of a value, or `None` for null.
-    #[inline]
-    pub fn value(&self, row: usize) -> Option<&[u8]> {
-        if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-            return None;
-        }
-        let value: &[u8] = match &self.values {
-            FieldValues::Bits(bits) if bits.value(row) => &[1],
-            FieldValues::Bits(_) => &[0],
-            FieldValues::FixedWidth { bytes, width } => &bytes[row * width..][..*width],
-            FieldValues::VariableWidth(values) => values.value(row),
-        };
-        Some(value)
-    }
-
-    pub fn encode(&self, row: usize, out: &mut Vec<u8>) {
-        let Some(value) = self.value(row) else { return put_varint(0, out) };
-        put_varint(value.len() as u64 + 1, out);
-        // With a constant length, the copy is one instruction instead of a call.
-        match value.len() {
-            1 => out.push(value[0]),
-            8 => out.extend_from_slice(&value[..8]),
-            _ => out.extend_from_slice(value),
-        }
-    }
-}
-
-fn decode_field<'a>(reader: &mut ByteReader<'a>) -> Result<Option<&'a [u8]>, DecodeError> {
-    let length = reader.varint_as::<usize>()?.checked_sub(1);
-    length.map(|length| reader.take(length)).transpose()
 }
 
 pub(super) struct KeyTotals {
@@ -147,7 +77,7 @@ impl Pass {
         while !reader.rest().is_empty() {
             let header = EventHeader::decode(&mut reader)?;
             for index in &self.fields {
-                fields[*index] = decode_field(&mut reader)?;
+                fields[*index] = read_value(&mut reader)?;
             }
             self.add(&header, &fields, build);
         }
@@ -209,10 +139,11 @@ mod tests {
     use super::*;
     use crate::reading::read_scalar;
     use arrow_array::{
-        BooleanArray, Float32Array, Float64Array, Int32Array, Int64Array, StringArray,
-        TimestampMicrosecondArray,
+        ArrayRef, BinaryArray, BooleanArray, Float32Array, Float64Array, Int32Array, Int64Array,
+        StringArray, TimestampMicrosecondArray,
     };
-    use proto::types::FeatureType;
+    use columns::{ColumnReader, put_value};
+    use proto::types::{FeatureType, ScalarType};
     use std::sync::Arc;
 
     #[test]
@@ -238,13 +169,13 @@ mod tests {
             read_scalar(&column, 2, ty)
                 .encode_into(FeatureType::Scalar(ty), &mut expected)
                 .unwrap();
-            let encoder = FieldEncoder::new(&column.slice(1, 2), ty);
+            let values = ColumnReader::new(&column.slice(1, 2));
             let mut encoded = Vec::new();
-            encoder.encode(0, &mut encoded);
-            encoder.encode(1, &mut encoded);
+            put_value(values.value(0), &mut encoded);
+            put_value(values.value(1), &mut encoded);
             let mut reader = ByteReader::new(&encoded, "fields");
-            assert_eq!(decode_field(&mut reader).unwrap(), None, "{ty:?}");
-            assert_eq!(decode_field(&mut reader).unwrap(), Some(&expected[..]), "{ty:?}");
+            assert_eq!(read_value(&mut reader).unwrap(), None, "{ty:?}");
+            assert_eq!(read_value(&mut reader).unwrap(), Some(&expected[..]), "{ty:?}");
         }
     }
 }

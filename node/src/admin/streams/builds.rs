@@ -187,6 +187,12 @@ impl BuildHandler {
             status.problem = describe_absent_builder(build, feed, catalog)
                 .or_else(|| build.problem.clone())
                 .unwrap_or_default();
+            let adds_precision = !build.precision.is_rounded()
+                && view.definition.has_rounded_statistics(&feed.build);
+            if adds_precision && !status.problem.is_empty() {
+                status.problem += ". Until the build ends, the view's `stddev` and `percentile` \
+                    features keep the lower precision of release 0.3.0";
+            }
         }
         Some(status)
     }

@@ -1,6 +1,7 @@
 //! What a training set needs to know about a stream: its loads, its erasure rules, and what each
 //! generation of a view has contained.
 
+use aggregate::Precision;
 use datapath::error::ApiError;
 use history::table::lookups_path;
 use proto::{id::FeatureId, reason::ErrorReason};
@@ -97,6 +98,19 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
     })
 }
 
+/// A feature that the served build lacks will get the precision of a new build.
+pub(super) fn serves_full_precision(view: &CatalogView, catalog: &Catalog) -> bool {
+    let served = view.generations.as_ref().and_then(|generations| generations.served_build());
+    is_more_precise(view, catalog.registry().precision())
+        && !served.is_some_and(|build| view.definition.has_rounded_statistics(build))
+}
+
+/// Older clients refuse a plan with a field that they do not know, so it is set only where it matters.
+fn is_more_precise(view: &CatalogView, precision: Precision) -> bool {
+    precision == Precision::Full
+        && view.as_aggregate().is_some_and(|view| view.defined_schema.depends_on_precision())
+}
+
 fn describe_load(load: &Load) -> v1::TrainingLoad {
     let request = &load.request;
     v1::TrainingLoad {
@@ -143,6 +157,7 @@ fn describe_builds(view: &CatalogView, stream: &Stream) -> Vec<v1::TrainingBuild
         corrected_features: list_corrected_features(switch),
         may_have_erased_values: input.is_some_and(|input| built_from(switch) < input.erased_at),
         may_lack_events: damaged == Some(switch),
+        has_full_precision: is_more_precise(view, switch.precision),
         began_at_us: generations
             .builds
             .get(&switch.generation)

@@ -158,7 +158,8 @@ impl ColumnBuilder {
         RecordBatch::try_new(Arc::clone(schema), arrays.collect::<Result<_, _>>()?)
     }
 
-    fn take(&mut self, ty: &DataType) -> Result<ArrayRef, ArrowError> {
+    /// Returns the rows that were added since the last call.
+    pub fn take(&mut self, ty: &DataType) -> Result<ArrayRef, ArrowError> {
         let nulls = self.validity.finish();
         let DataType::List(element) = ty else {
             return self.take_values(ty, nulls);

@@ -1,0 +1,111 @@
+//! The steps for a view of a stream.
+
+mod erasures;
+mod features;
+mod select;
+mod sweep;
+
+use crate::{
+    error::{Error, Result},
+    spec::{EventsEpoch, EventsSpec},
+    survey::Survey,
+    table::Table,
+    view::{Common, check_column_count},
+};
+use aggregate::Event;
+use arrow_array::{ArrayRef, BooleanArray};
+use columns::ColumnReader;
+use erasures::ErasureRule;
+use features::Features;
+use proto::{time::EventTime, types::ScalarType};
+use std::sync::Arc;
+pub(crate) use sweep::EventSweep;
+
+/// The kind of a change that adds an event: its epoch | its age | each field that a feature reads.
+const EVENT: u8 = 1;
+/// The kind of a change that has no payload, and says that an event has happened before any write arrived.
+const WRITTEN: u8 = 2;
+
+#[derive(Debug)]
+pub(crate) struct EventHistory {
+    fields: Fields,
+    /// The index of the field with each join key.
+    key_fields: Vec<usize>,
+    features: Features,
+    reach: i64,
+    pub epochs: Vec<EventsEpoch>,
+    erasure_rules: Vec<ErasureRule>,
+    pub copied: Option<(i64, i64)>,
+    inherited_load: u64,
+}
+
+/// The names and the types of the fields that are read.
+#[derive(Debug)]
+struct Fields(Vec<(String, ScalarType)>);
+
+impl Fields {
+    fn position(&self, name: &str) -> Option<usize> {
+        self.0.iter().position(|(own, _)| own == name)
+    }
+
+    fn find(&self, name: &str) -> Result<usize> {
+        self.position(name).ok_or_else(|| Error::plan(format!("the events have no field {name}")))
+    }
+
+    fn type_of(&self, index: usize) -> ScalarType {
+        self.0[index].1
+    }
+
+    fn read(&self, table: Table<'_>) -> Result<Vec<ColumnReader>> {
+        self.0.iter().map(|(name, ty)| table.scalars(name, *ty)).collect()
+    }
+}
+
+impl EventHistory {
+    pub fn new(common: &Common, spec: EventsSpec, notices: Option<Table<'_>>) -> Result<Self> {
+        check_column_count(common, spec.features.len())?;
+        let fields = Fields(spec.fields);
+        let key_fields = common.keys.iter().map(|key| fields.find(&key.column));
+        let mut erasure_rules = Vec::new();
+        for rule in &spec.erasure_rules {
+            if let Some(notices) = notices {
+                erasure_rules.extend(ErasureRule::new(rule, &fields, notices)?);
+            }
+        }
+        Ok(Self {
+            key_fields: key_fields.collect::<Result<_>>()?,
+            features: Features::new(&spec.features, &fields, &common.columns)?,
+            reach: spec.reach,
+            epochs: spec.epochs,
+            erasure_rules,
+            copied: spec.copied,
+            inherited_load: spec.inherited_load,
+            fields,
+        })
+    }
+
+    pub fn new_survey(&self) -> Survey {
+        Survey::new(self.fields.0.len(), self.features.list_filtered_steps())
+    }
+
+    pub fn find_read_events(
+        &self,
+        column: usize,
+        step: usize,
+        table: Table<'_>,
+    ) -> Result<ArrayRef> {
+        let schema = self.features.schema_of_step(column, step)?;
+        let columns = self.fields.read(table)?;
+        let flags = (0..table.row_count()).map(|row| {
+            let fields = columns.iter().map(|column| column.value(row));
+            Some(Event::archived(EventTime::default(), fields).is_counted(&schema))
+        });
+        Ok(Arc::new(flags.collect::<BooleanArray>()))
+    }
+}
+
+/// Examples can be older or newer than any event.
+#[inline]
+fn to_event_time(micros: i64) -> EventTime {
+    EventTime::saturating(micros.max(0).cast_unsigned())
+}
