@@ -6,12 +6,13 @@ venv="${ATOLL_DEV_DIR:-$PWD/target/dev}/benches"
 wanted="$(git hash-object benches/python-environment.sh clients/python/pyproject.toml)"
 if [[ "$(cat "$venv/installed" 2>/dev/null)" != "$wanted" ]]; then
     python3 -m venv --clear "$venv"
-    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile \
+    CARGO_TARGET_DIR="$(dirname "$venv")/kernel" "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile \
         "./clients/python[history]" pandas "feast[duckdb,redis]==0.68.0" matplotlib msgpack pytest hopsworks==5.2.1
     echo "$wanted" >"$venv/installed"
 fi
 
-# The sources precede the installed client, which may be older. Nothing is written to the tree.
+clients/python/build-kernel.sh release
+# The sources precede the installed client, which may be older. No cache is written to the tree.
 export PYTHONPATH="$PWD/clients/python/src:$PWD/clients/feast-atoll/src" PYTHONPYCACHEPREFIX="$venv/bytecode"
 unset PYTHONDONTWRITEBYTECODE
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds what Atoll is installed from: a stripped binary, a Debian package, a Python wheel and a container image.
+# Builds what Atoll is installed from: a stripped binary, a Debian package, two Python wheels and a container image.
 #
 #   deploy/package.sh [binary] [deb] [wheel] [image]     default: all four
 #
 # The files go to target/package. The binary includes TLS to Kafka brokers, so the build needs pkg-config and the
-# headers of OpenSSL. The package needs dpkg-dev, the wheel needs pip, and the image needs Docker.
+# headers of OpenSSL. The package needs dpkg-dev, the wheels need pip, and the image needs Docker.
 # ATOLL_BINARY names a binary that is already built.
 set -euo pipefail
 
@@ -58,14 +58,15 @@ END
     echo "package: $out/atoll_${version}_$architecture.deb"
 }
 
-build_wheel() {
+build_wheels() {
     local work="$out/wheel"
     rm -rf "$work"
     cp -r deploy/wheel "$work"
     cp "$out/atoll" Cargo.toml LICENSE "$work"
     python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$out" "$work"
     rm -rf "$work"
-    echo "wheel:" "$out/atoll_server-$version"-*.whl
+    python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$out" ./clients/python
+    echo "wheels:" "$out/atoll_server-$version"-*.whl "$out/atoll-$version"-*.whl
 }
 
 build_image() {
@@ -86,5 +87,5 @@ for kind in "$@"; do
 done
 if [[ "$*" =~ binary|deb|wheel ]]; then build_binary; fi
 if [[ " $* " == *" deb "* ]]; then build_deb; fi
-if [[ " $* " == *" wheel "* ]]; then build_wheel; fi
+if [[ " $* " == *" wheel "* ]]; then build_wheels; fi
 if [[ " $* " == *" image "* ]]; then build_image; fi

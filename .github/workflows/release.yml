@@ -37,12 +37,15 @@ jobs:
       ARCHITECTURE: ${{ matrix.architecture }}
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: rustup toolchain install
       - run: deploy/package.sh
       - name: Collect the files
         run: |
           mkdir release
-          cp target/package/*.deb target/package/*.whl release/
+          cp target/package/*.deb target/package/atoll_server-*.whl release/
           tar -czf "release/atoll-$GITHUB_REF_NAME-linux-$ARCHITECTURE.tar.gz" LICENSE -C target/package atoll
           docker save "atoll:${GITHUB_REF_NAME#v}" | gzip >"release/atoll-$GITHUB_REF_NAME-image-$ARCHITECTURE.tar.gz"
       - uses: actions/upload-artifact@v4
@@ -50,7 +53,28 @@ jobs:
           name: server-${{ matrix.architecture }}
           path: release/
 
-  wheels:
+  client:
+    strategy:
+      matrix:
+        runner: [ubuntu-22.04, ubuntu-22.04-arm, macos-15, windows-2025]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - run: rustup toolchain install
+      - run: python -m pip install "maturin>=1.17,<2"
+      # On Linux, maturin gives the wheel the oldest manylinux tag that the kernel satisfies.
+      - run: maturin build --release --out ../../release
+        working-directory: clients/python
+      - uses: actions/upload-artifact@v4
+        with:
+          name: client-${{ matrix.runner }}
+          path: release/
+
+  feast:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
@@ -58,14 +82,14 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version
-      - run: python3 -m pip wheel --no-deps --wheel-dir release ./clients/python ./clients/feast-atoll
+      - run: python3 -m pip wheel --no-deps --wheel-dir release ./clients/feast-atoll
       - uses: actions/upload-artifact@v4
         with:
-          name: wheels
+          name: feast
           path: release/
 
   draft:
-    needs: [checks, server, wheels]
+    needs: [checks, server, client, feast]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

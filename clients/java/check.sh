@@ -25,9 +25,9 @@ venv="$(cd "$folder" && pwd)/client-java"
 wanted="$(git hash-object "$python_client/pyproject.toml")"
 if [[ "$(cat "$venv/installed" 2>/dev/null)" != "$wanted" ]]; then
     python3 -m venv --clear "$venv"
-    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile "$python_client"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --only-deps "$python_client"
     echo "$wanted" >"$venv/installed"
 fi
-# The sources precede the installed package, which may be older.
+# Lookups need no kernel, so the client runs from its sources.
 export ATOLL_PYTHON="$venv/bin/python" PYTHONPATH="$python_client/src" PYTHONPYCACHEPREFIX="$venv/bytecode"
 "${maven[@]}" test "${@:2}"

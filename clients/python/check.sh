@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the Python client: formatting, types, and tests against a real server. Needs Python 3.14 or later with
+# Checks the Python client: formatting, types, and tests against a real server. Needs Rust, Python 3.14 with
 # venv, and a package index. ATOLL_BINARY names the server; default: atoll on the PATH. ATOLL_DEV_DIR overrides the
 # folder of the virtual environment, target/dev. ATOLL_PACKAGE is the path from clients/ to another package that uses it.
 # ATOLL_FOLDER is a folder of other tests, which are checked in the environment of the client.
@@ -19,7 +19,8 @@ package="${ATOLL_PACKAGE:-python}"
 here="$(dirname "$client")/$package"
 folder="${ATOLL_DEV_DIR:-$client/../../target/dev}"
 mkdir -p "$folder"
-venv="$(cd "$folder" && pwd)/client-$(basename "$package")"
+folder="$(cd "$folder" && pwd)"
+venv="$folder/client-$(basename "$package")"
 
 # Several suites share this environment, and they can start at the same time.
 exec {lock}>"$venv.lock"
@@ -36,13 +37,16 @@ if [[ ! -e "$venv/installed-$extras" ]]; then
     requirements=("$here[$extras]")
     [[ "$here" == "$client" ]] || requirements+=("$client")
     # Most modules are never imported, so Python compiles each one only when it is first used.
-    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile "${requirements[@]}"
+    # The installed kernel is never used, so it needs no optimization.
+    CARGO_TARGET_DIR="$folder/kernel" MATURIN_PEP517_ARGS="--profile dev" \
+        "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile "${requirements[@]}"
     touch "$venv/installed-$extras"
 fi
 exec {lock}>&-
+[[ "$command" == lint ]] || ATOLL_DEV_DIR="$folder" "$client/build-kernel.sh"
 
 cd "${ATOLL_FOLDER:-$here}"
-# The sources precede the installed packages, which may be older. Nothing is written to the tree.
+# The sources precede the installed packages, which may be older. No cache is written to the tree.
 export PYTHONPATH="$here/src:$client/src" PYTHONPYCACHEPREFIX="$venv/bytecode" RUFF_NO_CACHE=true
 unset PYTHONDONTWRITEBYTECODE
 if [[ "$command" =~ ^(both|lint)$ ]]; then

@@ -192,6 +192,9 @@ class Program:
         self._texts: list[str] = []
         self._earlier: dict[str, list[int]] = {}
         self.plan = messages.DescribeTrainingSetResponse()
+        self.plan.columns.extend(
+            messages.TrainingColumn(name=f"edge:{name}", type=kind) for name, kind in FEATURES.items()
+        )
         self.definitions: list[dict[str, Any]] = []
         self.add_feature(self.add_step("now", "timestamp", "now()"))
 
@@ -276,11 +279,11 @@ def new_programs(seed: int, depth: int) -> list[Program]:
 
 
 def new_largest_program() -> Program:
-    """Returns about 1,000 steps in chains of 128, each of which reads the two steps before it."""
+    """Returns about 1,000 steps in chains of up to 128, each of which reads the two steps before it."""
     program = Program(0)
     for chain in range(8):
         steps = [program.add_input("float64"), program.add_literal("float64", chain + 0.1)]
-        for number in range(128 if chain else 96):
+        for number in range(127 if chain else 96):
             name = ("add", "greatest", "subtract", "coalesce")[number % 4]
             steps.append(program.add_step(name, "float64", "", operands=steps[-2:]))
         program.add_feature(steps[-1])

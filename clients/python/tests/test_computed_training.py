@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 import pytest
 from shop import DAY, PAST, TICK, Shop, now
 from test_conformance import Train
-from test_expressions import train_on_duckdb
+from test_expressions import train_locally
 
 import atoll
 
@@ -135,15 +135,15 @@ services:
 
 
 def test_examples_use_the_keys_of_their_own_time(store: Shop) -> None:
-    check_keys_of_the_past(store, train_on_duckdb)
+    check_keys_of_the_past(store, train_locally)
 
 
 def test_unavailable_values_never_become_defaults(store: Shop) -> None:
-    check_unavailable_values(store, train_on_duckdb)
+    check_unavailable_values(store, train_locally)
 
 
 def test_vectors_of_a_request_are_rounded_as_in_lookups(store: Shop) -> None:
-    check_request_vectors(store, train_on_duckdb)
+    check_request_vectors(store, train_locally)
 
 
 def test_model_gets_the_columns_of_a_lookup(store: Shop, tmp_path: Path) -> None:
@@ -172,9 +172,9 @@ def test_manifest_rebuilds_the_keys_except_for_erased_ones(store: Shop) -> None:
     examples = new_examples(2)
     manifest = json.loads(json.dumps(store.training_set(examples, "model").manifest))
     store.write("account", {"id": 2, "advisor": 1})
-    assert to_rows(train_on_duckdb(store, examples, manifest=manifest)) == [[10.0, 2, 20.0]]
+    assert to_rows(train_locally(store, examples, manifest=manifest)) == [[10.0, 2, 20.0]]
     store.erase("agent", {"agent_id": [2]})
-    assert to_rows(train_on_duckdb(store, examples, manifest=manifest)) == [[-1.0, 2, -2.0]]
+    assert to_rows(train_locally(store, examples, manifest=manifest)) == [[-1.0, 2, -2.0]]
 
 
 def test_expression_is_tried_without_being_applied(store: Shop) -> None:

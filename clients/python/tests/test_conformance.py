@@ -1,27 +1,19 @@
-"""Runs the cases of `conformance/` against a real server and DuckDB, and shows the SQL that they need."""
+"""Runs the cases of `conformance/` against the lookups and the training sets of a real server."""
 
 from __future__ import annotations
 
-import os
 import re
 import uuid
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 import pytest
-import test_aggregate_sql
-import test_stream_sql
-import test_training_sql
 import yaml
 
 import atoll
-from atoll._plan.sql import DUCKDB, SPARK
-from atoll._queries import aggregate_sql, stored_sql
-from atoll._queries.stream_history import plan_scan
 
 CASES = sorted((Path(__file__).parents[3] / "conformance").glob("*.yaml"))
 assert CASES
@@ -85,37 +77,5 @@ def run_case(path: Path, address: str, train: Train) -> None:
 
 @pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 @pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)
-def test_lookups_and_duckdb_conform(path: Path, address: str) -> None:
+def test_lookups_and_training_sets_conform(path: Path, address: str) -> None:
     run_case(path, address, lambda client, rows, **options: client.training_set(rows, **options).to_arrow())
-
-
-@pytest.mark.parametrize("engine", ["duckdb", "spark"])
-def test_sql_matches_the_golden_files(engine: str) -> None:
-    dialect = DUCKDB if engine == "duckdb" else SPARK
-    rows = replace(test_training_sql.new_read("available", 60_000_000), dialect=dialect)
-    rows = replace(rows, columns={position: rows.columns[position] for position in (0, 1, 2)})
-    numbers = dict.fromkeys(rows.columns, 1_000)
-    change_survey = stored_sql.ChangeSurvey(1_000, 1_000, numbers, numbers, [[0, 1], [2]], numbers)
-    events = replace(test_aggregate_sql.new_read("available"), dialect=dialect)
-    ranked = replace(events, columns={position: events.columns[position] for position in range(11, 15)})
-    events = replace(events, columns={position: events.columns[position] for position in (0, 3, 5, 7, 8)})
-    event_survey = aggregate_sql.EventSurvey(3_000, 2_000, {}, {"price": (0.25, 3.0)}, set(), set())
-    stream = replace(test_stream_sql.new_read("served"), dialect=dialect)
-    stream = replace(stream, columns={1: stream.columns[1]})
-    scan = replace(plan_scan(stream, [], 0, test_stream_sql.at(900)), copied=(4_000, 5_000))
-    plain_scan = plan_scan(events, [], 0, test_stream_sql.at(900))
-    queries = {
-        "functions": [aggregate_sql.write_query(ranked, event_survey, plain_scan).sql],
-        "stream": [aggregate_sql.write_query(stream, event_survey, scan).sql],
-        "rows": [stored_sql.write_survey(rows), stored_sql.write_queries(rows, change_survey)[0].sql],
-        "events": [
-            aggregate_sql.write_survey(events),
-            aggregate_sql.write_query(events, event_survey, plain_scan).sql,
-        ],
-    }
-    for name, texts in queries.items():
-        path = Path(__file__).parent / "golden" / f"{name}.{engine}.sql"
-        text = ";\n\n".join(texts) + "\n"
-        if os.environ.get("ATOLL_REWRITE_GOLDEN_SQL"):
-            path.write_text(text)
-        assert path.read_text() == text, "if the change is intended, run this with ATOLL_REWRITE_GOLDEN_SQL=1"

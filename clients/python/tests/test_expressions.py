@@ -1,7 +1,9 @@
-"""Random expressions over edge values give the same results in lookups, DuckDB and plain Python."""
+"""Random expressions over edge values give the same results in lookups, training sets and plain Python."""
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
@@ -19,20 +21,17 @@ from shop import PAST, Shop
 from test_conformance import Train
 
 import atoll
-from atoll._plan.expression_sql import OPERATORS, check_expressions, write_query
-from atoll._plan.sql import DUCKDB, SPARK
-from atoll._training.duckdb_engine import evaluate_expressions, open_database
+from atoll._training.computed import evaluate_expressions
 
 
-def train_on_duckdb(client: atoll.Client, examples: pa.Table, **options: Any) -> pa.Table:
+def train_locally(client: atoll.Client, examples: pa.Table, **options: Any) -> pa.Table:
     return client.training_set(examples, **options).to_arrow()
 
 
-def check_on_duckdb(program: Program, rows: pa.Table) -> None:
+def check_locally(program: Program, rows: pa.Table) -> None:
     inputs = {f"edge:{name}": rows[name] for name in FEATURES}
     times = [row * 10**10 for row in range(len(rows))]
-    with open_database() as database:
-        program.check(evaluate_expressions(database, program.plan, inputs, times), rows, times)
+    program.check(evaluate_expressions(program.plan, inputs, times), rows, times)
 
 
 def check_random_services(store: Shop, train: Train, programs: list[Program]) -> None:
@@ -53,39 +52,39 @@ def check_random_services(store: Shop, train: Train, programs: list[Program]) ->
 
 def test_random_expressions_cover_every_operator() -> None:
     used = {step.operator for program in new_programs(0, 1) for step in program.plan.expression_steps}
-    assert used - {"input", "literal"} == {*RULES, "now"} == set(OPERATORS)
+    source = (Path(__file__).parents[3] / "features/expression/src/program.rs").read_text()
+    assert used == {*RULES, "now", "input", "literal"} == set(re.findall(r'=> "(\w+)",', source))
 
 
 @pytest.mark.parametrize("depth", [1, 2, 4])
-def test_duckdb_equals_plain_python(depth: int) -> None:
+def test_kernel_equals_plain_python(depth: int) -> None:
     rows = new_rows(500)
     for program in new_programs(depth, depth):
-        check_on_duckdb(program, rows)
+        check_locally(program, rows)
 
 
 def test_lookups_and_training_sets_equal_plain_python(store: Shop) -> None:
-    check_random_services(store, train_on_duckdb, [*new_programs(0, 1), *new_programs(1, 3)])
+    check_random_services(store, train_locally, [*new_programs(0, 1), *new_programs(1, 3)])
 
 
 def test_longest_chains_are_not_expanded() -> None:
-    check_on_duckdb(new_largest_program(), new_rows(50))
+    check_locally(new_largest_program(), new_rows(50))
 
 
-def test_rows_keep_their_order_across_passes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("atoll._training.duckdb_engine.RESULT_BATCH_BYTES", 50_000)
-    check_on_duckdb(new_programs(0, 1)[0], new_rows(100))
-
-
-def test_no_text_of_a_user_reaches_an_engine() -> None:
+def test_rows_keep_their_order_across_passes() -> None:
     program = Program(0)
-    program.add_feature(program.add_literal("string", "secret"))
-    program.add_feature(program.add_step("input", "string", "", input="secret:secret"))
-    program.plan.computed[-1].default_json = '"secret"'
-    assert all("secret" not in write_query(program.plan, dialect, {}).sql for dialect in (DUCKDB, SPARK))
+    program.add_feature(program.add_call("add", ["float64"] * 3, 1))
+    check_locally(program, new_rows(9_000))
 
 
-def test_unknown_operator_says_to_upgrade() -> None:
+@pytest.mark.parametrize(
+    ("operator", "kind", "operands"),
+    [("month", "int64", [0]), ("dot", "float64", [0, 0]), ("hour", "int64", []), ("hour", "string", [0])],
+)
+def test_step_that_no_expression_can_have_says_to_upgrade(
+    operator: str, kind: str, operands: list[int]
+) -> None:
     program = Program(0)
-    program.add_step("month", "int64", "", operands=[0])
-    with pytest.raises(atoll.Error, match=r"'month'.*upgrade the client"):
-        check_expressions(program.plan)
+    program.add_feature(program.add_step(operator, kind, "", operands=operands))
+    with pytest.raises(atoll.Error, match=r"cannot compute the plan.*upgrade the client"):
+        evaluate_expressions(program.plan, {}, [0])

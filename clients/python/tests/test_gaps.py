@@ -11,17 +11,24 @@ from typing import Any
 import pyarrow as pa
 import pytest
 from deltalake import CommitProperties, DeltaTable, Transaction, write_deltalake
-from test_training_sql import REGION, SECOND, START, new_read, run_on_duckdb, to_plan
+from test_kernel_rows import (
+    REGION,
+    SECOND,
+    START,
+    compute_columns,
+    new_local_engine,
+    new_read,
+    run_locally,
+    to_plan,
+)
 
 from atoll import _messages as messages
 from atoll._history.access import HistoryTable, _lacks_commits
 from atoll._history.tables import FOLD_REASON, read_gaps
 from atoll._plan.coverage import Reason
-from atoll._queries.sources import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
-from atoll._queries.training_sql import Known
-from atoll._training.duckdb_engine import DuckDbEngine, open_database
-from atoll._training.examples import Examples
-from atoll._training.job import Engine, note_gaps, prepare_queries
+from atoll._scans.view_history import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
+from atoll._scans.view_read import Known
+from atoll._training.job import Engine, note_gaps
 
 WINNER_KNOWN = START + 10 * SECOND
 BASELINE = "the log was gone before it was archived"
@@ -69,7 +76,7 @@ def test_gap_lasts_until_the_winner_has_arrived(
 
     # The history lacks the older value, so an example that does not see the winner gets the default.
     examples = pa.table({"user_id": [7], "at": [gap.end + 1]})
-    assert run_on_duckdb(examples, read, history)["text"].to_pylist() == ["new"]
+    assert run_locally(examples, read, history)["text"].to_pylist() == ["new"]
     assert gap.end == WINNER_KNOWN + extra_seconds * SECOND
 
 
@@ -112,24 +119,18 @@ def check_corrections_of_folded_rows(folder: Path, new_engine: Callable[[pa.Tabl
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
 
     gaps = read_gaps([HistoryTable(DeltaTable(folder / "gaps"))], read.view, [])
-    read = note_gaps(replace(read, dialect=engine.dialect), gaps)
-    result: Any = engine.compute(
-        prepare_queries(engine, read, ViewHistory([HistoryTable(DeltaTable(folder / "changes"))]))
-    )
+    history = ViewHistory([HistoryTable(DeltaTable(folder / "changes"))])
+    rows = compute_columns(engine, note_gaps(read, gaps), history).to_pylist()
 
-    rows = (result if isinstance(result, pa.Table) else result.toArrow()).to_pylist()
-    assert [(row["_value0"], Reason(row["_reason0"])) for row in rows] == [case[2:] for case in cases]
+    assert [(row["_value0"], Reason(row["_reasons0"][0])) for row in rows] == [case[2:] for case in cases]
 
 
 @pytest.mark.parametrize("is_local", [True, False], ids=["files", "streams"])
 def test_coverage_reports_corrections_that_need_folded_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
-    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
-    with open_database() as database:
-        check_corrections_of_folded_rows(
-            tmp_path, lambda examples, plan: DuckDbEngine(database, Examples(examples, plan, "at:us"))
-        )
+    monkeypatch.setattr("atoll._scans.source.is_local", lambda uri: is_local)
+    check_corrections_of_folded_rows(tmp_path, new_local_engine)
 
 
 def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) -> None:
@@ -164,9 +165,8 @@ def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) 
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
 
     history = ViewHistory([HistoryTable(DeltaTable(folder / "changes"))], gaps=gaps)
-    result: Any = engine.compute(prepare_queries(engine, replace(read, dialect=engine.dialect), history))
+    values = compute_columns(engine, read, history)["_value0"].to_pylist()
 
-    values = (result if isinstance(result, pa.Table) else result.toArrow())["_value0"].to_pylist()
     assert values == ["old"] * 5 + ["none"] + ["old"] * 4
 
 
@@ -174,11 +174,8 @@ def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) 
 def test_baseline_ends_the_lost_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
-    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
-    with open_database() as database:
-        check_baseline(
-            tmp_path, lambda examples, plan: DuckDbEngine(database, Examples(examples, plan, "at:us"))
-        )
+    monkeypatch.setattr("atoll._scans.source.is_local", lambda uri: is_local)
+    check_baseline(tmp_path, new_local_engine)
 
 
 def test_server_gives_folds_the_reason_that_the_client_looks_for() -> None:

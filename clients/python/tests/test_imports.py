@@ -15,7 +15,17 @@ MODULES = {
     for path in PACKAGE.rglob("*.py")
     if path.name != "__init__.py"
 }
-OPTIONAL = {"deltalake", "duckdb", "pandas", "polars", "pyarrow", "pyspark", "pytest", "tqdm"}
+OPTIONAL = {
+    "atoll._kernel",
+    "deltalake",
+    "duckdb",
+    "pandas",
+    "polars",
+    "pyarrow",
+    "pyspark",
+    "pytest",
+    "tqdm",
+}
 
 
 def list_imports(module):

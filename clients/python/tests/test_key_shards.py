@@ -5,11 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 
 import pyarrow as pa
-from deltalake import DeltaTable
+from deltalake import DeltaTable, write_deltalake
+from test_kernel_rows import SECOND, START, run_locally
+from test_kernel_windows import step, write_stream_table
 from test_regions import run_regions
 
+from atoll import _messages as messages
+from atoll._history.access import HistoryTable
 from atoll._history.status import flush_history, read_history_status
-from atoll._queries.shards import find_shards
+from atoll._scans.stream_history import list_stream_files
+from atoll._scans.view_history import ViewHistory, new_stalls_schema
+from atoll._scans.view_read import ViewRead, Visibility
 
 NUMBERS = range(-20, 20)
 KEYS = pa.table(
@@ -39,6 +45,33 @@ def define(name, keys, settings):
     return entity, [stored, {"name": f"{name}_counts", "entity": name, "events": {}, "features": [count]}]
 
 
+def find_shards(folder: Path, sharding: messages.ViewSharding, rows: pa.Table) -> list[int]:
+    """Each key has one event from another region, and shard N delivers it after 10 + N seconds."""
+    names = rows.column_names
+    view = messages.TrainingView(
+        keys=[messages.TrainingKey(name=name, table_column=name, type=TYPES[name]) for name in names],
+        events=messages.TrainingEvents(fields={name: TYPES[name] for name in names}),
+        stream=messages.TrainingStream(name="stream"),
+        id=1,
+    )
+    column = messages.TrainingColumn(
+        name="n", type="int64", stored_type="int64", steps=[step("COUNT", "event_time", 600)]
+    )
+    read = ViewRead(view, {0: column}, Visibility("available", 1, [1, 2]), sharding=sharding)
+    event = {"event_time": START, "_known_time": START, "_origin": 2, "_archived_by": 2, "_load": None}
+    event |= {"_is_copy": False, "_erased": False}
+    write_stream_table(folder / "stream", read, [key | event for key in rows.to_pylist()])
+    shards = range(sharding.first_shard + sharding.shard_count)
+    delays = [(1, 2, 0, shard, START, START, START + (10 + shard) * SECOND, None) for shard in shards]
+    write_deltalake(folder / "delays", pa.table(list(zip(*delays)), schema=new_stalls_schema()))
+    tables, late = ([HistoryTable(DeltaTable(folder / name))] for name in ("stream", "delays"))
+    history = ViewHistory(tables, late, stream_files=list_stream_files(tables, view, {1, 2}))
+    times = [START + (10 + shard) * SECOND for shard in shards]
+    examples = pa.concat_tables(rows.append_column("at", [[time] * len(rows)]) for time in times)
+    counts = run_locally(examples, read, history)["n"].to_numpy().reshape(len(times), len(rows))
+    return (counts == 0).sum(axis=0).tolist()
+
+
 def test_client_finds_the_shards_in_which_the_server_stores_keys(tmp_path: Path) -> None:
     defined = [define(name, *entity) for name, entity in ENTITIES.items()]
     with run_regions(tmp_path, stores={"eu": "own"}, cluster_settings="shards = 7\n") as [eu]:
@@ -51,6 +84,6 @@ def test_client_finds_the_shards_in_which_the_server_stores_keys(tmp_path: Path)
         for name, (keys, _) in ENTITIES.items():
             [table] = [table for table in status.tables if table.view == f"{name}_rows"]
             rows = pa.table(DeltaTable(table.url).scan())
-            shards = find_shards(status.shardings[f"{name}_counts@1"], [rows[key] for key in keys], len(rows))
+            shards = find_shards(tmp_path / name, status.shardings[f"{name}_counts@1"], rows.select(keys))
             assert len(rows) >= 2
-            assert shards.to_pylist() == rows["_shard"].to_pylist(), name
+            assert shards == rows["_shard"].to_pylist(), name

@@ -52,6 +52,8 @@ def test_server_has_no_warnings_and_ignores_the_settings_of_another_cluster(
 
 def test_open_writer_is_flushed_when_python_exits(tmp_path: Path) -> None:
     script = f"""
+import importlib.metadata
+
 import atoll
 client = atoll.local(data_dir={str(tmp_path)!r})
 client.apply({DEFINITIONS})
@@ -117,10 +119,11 @@ def test_installed_wheel_gives_local_and_the_fixture_a_server(tmp_path: Path) ->
         subprocess.run([str(word) for word in command], cwd=tmp_path, env=inherited | variables, check=True)
 
     run(REPOSITORY / "deploy/package.sh", "wheel", ATOLL_BINARY=find_binary(), CARGO_TARGET_DIR=str(tmp_path))
-    (wheel,) = tmp_path.glob("package/atoll_server-*-py3-none-linux_*.whl")
+    (server,) = tmp_path.glob("package/atoll_server-*-py3-none-linux_*.whl")
+    (client,) = tmp_path.glob("package/atoll-*-abi3-*.whl")
     programs = tmp_path / "venv/bin"
     run(sys.executable, "-m", "venv", programs.parent)
-    run(programs / "pip", "install", "--quiet", wheel, REPOSITORY / "clients/python", "pytest")
+    run(programs / "pip", "install", "--quiet", server, f"{client}[history]", "pytest")
     (tmp_path / "test_wheel.py").write_text(f"""
 import atoll
 
@@ -129,6 +132,11 @@ def test_both_servers_accept_rows(atoll_client):
         for client in atoll_client, local_client:
             client.apply({DEFINITIONS})
             assert client.write("profile", dict(id=1, age=37)).accepted == 1
+
+def test_client_has_its_kernel():
+    from atoll import _kernel
+
+    assert _kernel.VERSION == importlib.metadata.version("atoll")
 """)
     # As in a notebook, the environment's programs are not on the PATH.
     run(programs / "pytest", "test_wheel.py", PATH=os.defpath)

@@ -289,12 +289,10 @@ def test_erased_person_stays_hidden_if_maintenance_runs_between_the_views_of_a_c
         def is_removed() -> bool:
             return 77703 not in pa.table(client.history("profile").scan())["user_id"].to_pylist()
 
-        def load_after_maintenance(
-            log: LookupLog, database: Any, read: Any, *rest: Any, **options: Any
-        ) -> None:
+        def load_after_maintenance(log: LookupLog, read: Any, *rest: Any, **options: Any) -> pa.Table:
             if read.view.name.startswith("profile"):
                 wait_for("the maintenance", is_removed, pause_seconds=0.5)
-            load(log, database, read, *rest, **options)
+            return load(log, read, *rest, **options)
 
         monkeypatch.setattr(LookupLog, "load", load_after_maintenance)
         if reader == "logged_features":

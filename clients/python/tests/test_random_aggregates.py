@@ -14,14 +14,14 @@ from typing import Any
 import aggregate_reference as reference
 import pyarrow as pa
 import pytest
-from test_aggregate_sql import DECAY, compute, step, with_settings
 from test_conformance import Train
+from test_kernel_windows import DECAY, compute, step, with_settings
 
 import atoll
 from atoll import _messages as messages
+from atoll._monitoring.bounds import WINDOW_FUNCTIONS
+from atoll._monitoring.evidence import StepEvidence
 from atoll._monitoring.in_flight import can_explain_window
-from atoll._plan.aggregate_functions import WINDOW_FUNCTIONS
-from atoll._plan.evidence import StepEvidence
 
 HOUR = 3_600_000_000
 DAY = 24 * HOUR
@@ -151,7 +151,7 @@ def check_random_events(address: str, train: Train, seed: int, *, has_edges: boo
 
 @pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))])
-def test_lookups_and_duckdb_equal_the_reference(address: str, seed: int) -> None:
+def test_lookups_and_training_sets_equal_the_reference(address: str, seed: int) -> None:
     def train(client: atoll.Client, examples: pa.Table, **options: Any) -> pa.Table:
         return client.training_set(examples, **options).to_arrow()
 

@@ -25,7 +25,7 @@ from test_training_set import DAY, PROFILE, define
 import atoll
 from atoll._history.tables import COMPLETE_THROUGH
 from atoll._monitoring.lookup_log import MARGIN_MICROS
-from atoll._queries.training_sql import ViewRead
+from atoll._scans.view_history import ViewHistory, new_stalls_schema
 
 # Two regions share their tables.
 STORES = {"eu": "shared", "us": "shared", "ap": "own"}
@@ -401,12 +401,9 @@ def test_write_that_arrived_before_its_recorded_time_is_in_flight(
 
     wait_for("a fresh lookup", lambda: succeeds(look_up))
 
-    def arrive_after_an_hour(read: ViewRead) -> str:
-        return f"({read.known_time} + 3600000000)" if read.visibility.needs_delays else read.known_time
-
     # The recorded time is seldom late enough by itself, so the report is told that all writes took an hour.
-    monkeypatch.setattr(ViewRead, "_arrival_time", arrive_after_an_hour)
-    monkeypatch.setattr("atoll._queries.stream_sql.EXPECTED_DELAY_MICROS", 3_600_000_000)
+    monkeypatch.setattr("atoll._scans.view_read.EXPECTED_DELAY_MICROS", 3_600_000_000)
+    monkeypatch.setattr(ViewHistory, "read_delays", lambda *_: new_stalls_schema().empty_table())
     differences = eu.client.skew_report("model").differences.to_pylist()
     assert {(row["feature"], row["served"], row["cause"]) for row in differences} == {
         ("profile:cleared", None, "in_flight"),

@@ -16,8 +16,8 @@ from test_training_set import JANUARY, PROFILE, define, write_randomly
 import atoll
 from atoll import _messages as messages
 from atoll.__main__ import main
+from atoll._monitoring.evidence import StepEvidence
 from atoll._monitoring.in_flight import can_explain_window
-from atoll._plan.evidence import StepEvidence
 
 
 def log_all(client: atoll.Client) -> None:

@@ -17,13 +17,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pyspark
 import pytest
-import test_aggregate_sql
 import test_computed_training as computed
 import test_history_sharing as sharing
+import test_kernel_streams
+import test_kernel_windows
 import test_random_aggregates
 import test_requests
 import test_skipped_events as skipped
-import test_stream_sql
 import test_streams as streams
 import test_time_zones as zones
 from pyspark.sql import SparkSession
@@ -33,12 +33,11 @@ from shop import HOUR, PAST, TICK, Shop, now
 from test_conformance import CASES, run_case
 from test_expressions import check_random_services
 from test_gaps import check_baseline, check_corrections_of_folded_rows
+from test_kernel_rows import SECOND, Histories, compute_features, new_read, to_plan
 from test_training_set import JANUARY, define, write_randomly
-from test_training_sql import SECOND, Histories, new_read, run_queries, to_plan
 
 import atoll
 import atoll.spark
-from atoll._plan.expression_sql import write_query
 from atoll._training.spark_engine import SparkEngine
 
 # Spark leaves its sockets to the garbage collector, and warns of pandas 3.
@@ -102,11 +101,11 @@ def test_executors_present_the_client_certificate(spark: SparkSession, tmp_path:
     assert result.to_dict() == {"sales:units": [7]}
 
 
-def test_query_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:
+def test_training_set_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:
     histories = Histories(tmp_path / "tables", 200)
     read = new_read("served", 10 * SECOND)
     engine = SparkEngine(spark.createDataFrame(histories.examples), to_plan(read), "at:us")
-    histories.check(run_queries(engine, read, histories.history), "served", 10 * SECOND)
+    histories.check(compute_features(engine, read, histories.history), "served", 10 * SECOND)
 
 
 def test_baseline_ends_the_lost_changes(spark: SparkSession, tmp_path: Path) -> None:
@@ -122,21 +121,21 @@ def test_coverage_reports_corrections_that_need_folded_rows(spark: SparkSession,
 
 
 def test_windows_equal_the_plain_count(spark: SparkSession, tmp_path: Path) -> None:
-    histories = test_aggregate_sql.EventHistories(tmp_path, 60)
-    read = test_aggregate_sql.new_read("available")
+    histories = test_kernel_windows.EventHistories(tmp_path, 60)
+    read = test_kernel_windows.new_read("available")
     engine = SparkEngine(spark.createDataFrame(histories.examples), to_plan(read), "at:us")
-    histories.check(run_queries(engine, read, histories.history), "available")
+    histories.check(compute_features(engine, read, histories.history), "available")
 
 
 def test_windows_of_a_stream_equal_the_plain_count(spark: SparkSession, tmp_path: Path) -> None:
-    histories = test_stream_sql.StreamHistories(tmp_path)
-    read = test_stream_sql.new_read("served")
+    histories = test_kernel_streams.StreamHistories(tmp_path)
+    read = test_kernel_streams.new_read("served")
     read = replace(read, columns={position: read.columns[position] for position in (1, 2)})
     engine = SparkEngine(spark.createDataFrame(histories.examples), to_plan(read), "at:us")
-    histories.check(run_queries(engine, read, histories.history), "served")
+    histories.check(compute_features(engine, read, histories.history), "served")
 
 
-def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -> None:
+def test_training_set_equals_the_local_result(spark: SparkSession, address: str) -> None:
     with atoll.Client(address, project="on_spark") as client:
         define(client)
         examples = pa.Table.from_pandas(write_randomly(client, seed=3, steps=40)[0], preserve_index=False)
@@ -156,7 +155,7 @@ def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -
                 client.training_set(frame.withColumn(column, frame[column].cast(kind)), "ranking", time="at")
 
 
-def test_request_features_and_functions_equal_those_of_duckdb(spark: SparkSession, address: str) -> None:
+def test_request_features_and_functions_equals_the_local_result(spark: SparkSession, address: str) -> None:
     with atoll.Client(address, project="spark_requests") as client:
         test_requests.define(client)
         examples = test_requests.new_examples(item=["a", "b", "c"], score=[0.1, float("nan"), None])
@@ -305,7 +304,7 @@ def test_spark_conforms(spark: SparkSession, path: Path, address: str) -> None:
 
 
 def check_on_spark(spark: SparkSession, program: Program, rows: pa.Table) -> None:
-    """Evaluates the program as if earlier queries had returned these rows."""
+    """Evaluates the program as if earlier rounds had returned these rows."""
     times = list(range(len(rows)))
     columns = {
         name: rows[name].cast(pa.list_(pa.float32())) if kind.startswith("vector") else rows[name]
@@ -313,9 +312,9 @@ def check_on_spark(spark: SparkSession, program: Program, rows: pa.Table) -> Non
     }
     engine = SparkEngine(spark.createDataFrame(pa.table(columns | {"at": times})), program.plan, "at:us")
     engine.columns.values.update(zip((f"edge:{name}" for name in FEATURES), engine.own_columns))
-    frame = engine.evaluate(program.plan, write_query(program.plan, engine.dialect, {}))
+    engine.evaluate(program.plan)
     names = (f"_result{number} AS `{column.name}`" for number, column in enumerate(program.plan.computed))
-    program.check(frame.selectExpr(*names).toArrow(), rows, times)
+    program.check(engine.result.selectExpr(*names).toArrow(), rows, times)
 
 
 def test_random_expressions_equal_lookups(spark: SparkSession, store: Shop) -> None:

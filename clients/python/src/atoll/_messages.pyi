@@ -2040,7 +2040,7 @@ class TrainingLoad(_message.Message):
     def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ...) -> None: ...
 
 class TrainingBuild(_message.Message):
-    __slots__ = ("at_us", "revision", "built_from", "corrected_features", "may_have_erased_values", "may_lack_events", "began_at_us")
+    __slots__ = ("at_us", "revision", "built_from", "corrected_features", "may_have_erased_values", "may_lack_events", "began_at_us", "has_full_precision")
     AT_US_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     BUILT_FROM_FIELD_NUMBER: _ClassVar[int]
@@ -2048,6 +2048,7 @@ class TrainingBuild(_message.Message):
     MAY_HAVE_ERASED_VALUES_FIELD_NUMBER: _ClassVar[int]
     MAY_LACK_EVENTS_FIELD_NUMBER: _ClassVar[int]
     BEGAN_AT_US_FIELD_NUMBER: _ClassVar[int]
+    HAS_FULL_PRECISION_FIELD_NUMBER: _ClassVar[int]
     at_us: int
     revision: int
     built_from: int
@@ -2055,7 +2056,8 @@ class TrainingBuild(_message.Message):
     may_have_erased_values: bool
     may_lack_events: bool
     began_at_us: int
-    def __init__(self, at_us: _Optional[int] = ..., revision: _Optional[int] = ..., built_from: _Optional[int] = ..., corrected_features: _Optional[_Iterable[str]] = ..., may_have_erased_values: _Optional[bool] = ..., may_lack_events: _Optional[bool] = ..., began_at_us: _Optional[int] = ...) -> None: ...
+    has_full_precision: bool
+    def __init__(self, at_us: _Optional[int] = ..., revision: _Optional[int] = ..., built_from: _Optional[int] = ..., corrected_features: _Optional[_Iterable[str]] = ..., may_have_erased_values: _Optional[bool] = ..., may_lack_events: _Optional[bool] = ..., began_at_us: _Optional[int] = ..., has_full_precision: _Optional[bool] = ...) -> None: ...
 
 class TrainingErasureRule(_message.Message):
     __slots__ = ("entity", "key_fields", "blanked_fields")
@@ -2092,7 +2094,7 @@ class TrainingPeriod(_message.Message):
     def __init__(self, since_us: _Optional[int] = ..., until_us: _Optional[int] = ...) -> None: ...
 
 class TrainingEvents(_message.Message):
-    __slots__ = ("fields", "max_future_us", "known_after_us", "has_plain_float_sums")
+    __slots__ = ("fields", "max_future_us", "known_after_us", "has_plain_float_sums", "has_full_precision")
     class FieldsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -2104,11 +2106,13 @@ class TrainingEvents(_message.Message):
     MAX_FUTURE_US_FIELD_NUMBER: _ClassVar[int]
     KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
     HAS_PLAIN_FLOAT_SUMS_FIELD_NUMBER: _ClassVar[int]
+    HAS_FULL_PRECISION_FIELD_NUMBER: _ClassVar[int]
     fields: _containers.ScalarMap[str, str]
     max_future_us: int
     known_after_us: int
     has_plain_float_sums: bool
-    def __init__(self, fields: _Optional[_Mapping[str, str]] = ..., max_future_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., has_plain_float_sums: _Optional[bool] = ...) -> None: ...
+    has_full_precision: bool
+    def __init__(self, fields: _Optional[_Mapping[str, str]] = ..., max_future_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., has_plain_float_sums: _Optional[bool] = ..., has_full_precision: _Optional[bool] = ...) -> None: ...
 
 class PlanStep(_message.Message):
     __slots__ = ("operation", "operands", "events")

@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 from server import wait_for
 
 import atoll
-from atoll._queries.training_sql import EXPECTED_DELAY_MICROS, Known
+from atoll._scans.view_read import EXPECTED_DELAY_MICROS, Known
 
 from .cluster import TIMEOUT_SECONDS, wait_for_success, wait_until
 from .experiment import Experiment, Rule, Violation, operation, to_datetime

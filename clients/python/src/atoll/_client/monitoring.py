@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, overload
 from zoneinfo import ZoneInfo
 
 from .. import _messages as messages
@@ -19,6 +19,7 @@ from .._monitoring import models
 from .._monitoring.models import RegisteredModel
 from .._monitoring.skew_report import SkewReport
 from .._training.planning import describe_training_set
+from .._training.training_set import TrainingSet
 from ..errors import Error
 from .base import ClientBase
 
@@ -97,15 +98,40 @@ class MonitoringMethods(ClientBase):
             logging.getLogger("atoll").info("the console will not show this skew report: %s", error)
         return report
 
+    @overload
+    def logged_features(
+        self,
+        service: str,
+        *,
+        since: str | float | timedelta | datetime = ...,
+        as_training_set: Literal[False] = ...,
+        access: Access | None = ...,
+        storage_options: StorageOptions = ...,
+        timeout: float = ...,
+    ) -> pyarrow.Table: ...
+
+    @overload
+    def logged_features(
+        self,
+        service: str,
+        *,
+        since: str | float | timedelta | datetime = ...,
+        as_training_set: Literal[True],
+        access: Access | None = ...,
+        storage_options: StorageOptions = ...,
+        timeout: float = ...,
+    ) -> TrainingSet: ...
+
     def logged_features(
         self,
         service: str,
         *,
         since: str | float | timedelta | datetime = "1d",
+        as_training_set: bool = False,
         access: Access | None = None,
         storage_options: StorageOptions = None,
         timeout: float = 300.0,
-    ) -> pyarrow.Table:
+    ) -> pyarrow.Table | TrainingSet:
         """Returns the features that a service has really served, so that you can train on them.
 
         The service must log lookups, for example with `log: 100%` in its definition. The result covers all
@@ -116,6 +142,8 @@ class MonitoringMethods(ClientBase):
             service: The name of the feature service.
             since: The period to read, which ends now. See `Client.skew_report`. Its lookups must fit into
                 memory.
+            as_training_set: Whether to return the same rows as a `TrainingSet`. That gives you the model's
+                matrix, and a manifest for `Client.register_model`.
             access, storage_options, timeout: See `Client.training_set`.
 
         Returns:
@@ -144,7 +172,10 @@ class MonitoringMethods(ClientBase):
         with self._access_history(access, storage_options, timeout) as tables:
             # The clock of another gateway may be ahead.
             log = LookupLog(service, start, status.now_us + MARGIN_MICROS, tables)
-            return read_logged_features(log, plan, status, service_revision, flush)
+            logged = read_logged_features(
+                log, plan, status, service_revision, flush, needs_coverage=as_training_set
+            )
+        return logged.to_training_set(self._core.project, service) if as_training_set else logged.to_arrow()
 
     def register_model(
         self,

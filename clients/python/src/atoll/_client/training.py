@@ -10,7 +10,7 @@ from .._admin.registry import Paths
 from .._history.access import Access, StorageOptions
 from .._history.status import flush_history, read_history_status, wait_for_arrivals
 from .._history.tables import list_paths, select_store
-from .._queries.training_sql import Known
+from .._scans.view_read import Known
 from .._training.manifest import Manifest
 from .._training.planning import describe_training_set, describe_trial
 from .._training.training_set import TrainingSet
@@ -46,9 +46,9 @@ class TrainingMethods(ClientBase):
         your model will also get in production. To use the TTLs and defaults of an earlier training set
         instead, pass that training set's `manifest`.
 
-        The client computes the training set with DuckDB, which comes with the package extra `history`. If the
-        examples are a Spark DataFrame, the client uses their Spark session and needs the extra `spark`. On a
-        secure cluster, the reader role is sufficient.
+        The client computes the training set on all cores of this machine, and needs the package extra
+        `history`. If the examples are a Spark DataFrame, the client uses their Spark session and needs the
+        extra `spark`. On a secure cluster, the reader role is sufficient.
 
         Args:
             examples: A table with the join keys, a timestamp and the service's request features. Other
@@ -75,9 +75,9 @@ class TrainingMethods(ClientBase):
                 `storage_options`.
             storage_options: The object store settings that `deltalake` uses for direct access. By default,
                 the settings come from the environment.
-            progress: Whether to show the progress of a long query.
-            memory_limit: How much memory DuckDB may use, such as "4GB". Defaults to 80 % of the machine's
-                memory.
+            progress: Whether to show the progress of a long computation.
+            memory_limit: How much memory the computation may use besides the examples, such as "4GB". By
+                default, it takes up to 200 MB for each core, and 130 bytes for each example and view.
             timeout: How many seconds to wait for the history to contain all writes up to the latest example's
                 timestamp.
 

@@ -9,7 +9,6 @@ import tempfile
 from collections.abc import Collection, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
-from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -19,6 +18,7 @@ from ..errors import Error, InvalidArgument, NotFound, warn
 from .shared_files import SHARE_TABLE, Gateway, SharedFiles
 
 if TYPE_CHECKING:
+    import pyarrow
     from deltalake import DeltaTable
 
 StorageOptions = Mapping[str, str] | None
@@ -38,6 +38,7 @@ class HistoryTable:
     delta: DeltaTable
     shared: SharedFiles | None = None
     _files_by_period: dict[str | None, list[str]] = field(default_factory=dict)
+    _files: list[pyarrow.Table] = field(default_factory=list)
     needed_files: frozenset[str] | None = None
 
     def with_files(self, names: frozenset[str]) -> HistoryTable:
@@ -59,15 +60,21 @@ class HistoryTable:
 
     def list_sizes(self, period: str | None) -> dict[str, int]:
         """Returns the size in bytes of each file that may have rows of a period, by its name."""
-        names = map(os.path.basename, self.list_files(period))
-        return {name: self._sizes[name] for name in names}
+        names = list(map(os.path.basename, self.list_files(period)))
+        if not names:
+            return {}
+        sizes = dict(zip(self.files["path"].to_pylist(), self.files["size_bytes"].to_pylist()))
+        return {name: sizes[name] for name in names}
 
-    @cached_property
-    def _sizes(self) -> dict[str, int]:
+    @property
+    def files(self) -> pyarrow.Table:
+        """What the log says about each file, with columns such as "num_records" and "min.event_time"."""
         import pyarrow as pa
 
-        files = pa.table(self.delta.get_add_actions())
-        return dict(zip(files["path"].to_pylist(), files["size_bytes"].to_pylist()))
+        # The results of `with_files` share this list.
+        if not self._files:
+            self._files.append(pa.table(self.delta.get_add_actions(flatten=True)))
+        return self._files[0]
 
 
 class HistoryAccess:

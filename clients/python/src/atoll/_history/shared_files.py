@@ -68,7 +68,7 @@ class SharedFiles:
 
     Args:
         url_problems: Why signed URLs were given up, by region. All bytes of such a region come through the
-            gateway. The tables of a query share this, so only the first one waits for a store in vain.
+            gateway. The tables of a call share this, so only the first one waits for a store in vain.
     """
 
     def __init__(

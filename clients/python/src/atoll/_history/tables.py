@@ -229,6 +229,6 @@ def read_statistics(tables: list[HistoryTable], name: str) -> list[int]:
 
     numbers: list[Any] = []
     for table in tables:
-        if table.delta.file_uris():
-            numbers += pa.table(table.delta.get_add_actions(flatten=True))[name].cast(pa.int64()).to_pylist()
+        if table.list_files(None):
+            numbers += table.files[name].cast(pa.int64()).to_pylist()
     return numbers

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from .. import _messages as messages
-from .._plan.aggregate_functions import FORMULAS, WINDOW_FUNCTIONS
-from .._plan.evidence import ANY_VALUE, Range, StepEvidence
 from .._plan.primitives import Primitive
+from .bounds import FORMULAS, WINDOW_FUNCTIONS
+from .evidence import ANY_VALUE, Range, StepEvidence
 
 
 def can_explain_window(

@@ -3,31 +3,41 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from .. import _kernel
 from .. import _messages as messages
 from .._data.features import FeatureType
 from .._data.frames import new_arrow_field, require_package, to_arrow_type, with_categories
 from .._display import format_count
 from .._history.tables import read_lookup_gaps, select_regions
 from .._lookups.result import Status
-from .._plan.expression_sql import list_dependencies, list_inputs
+from .._plan.coverage import Coverage, Reason, Shortfall
+from .._plan.expressions import list_dependencies, list_inputs
 from .._plan.primitives import check_plan, type_of
-from .._plan.sql import DUCKDB
-from .._queries.sources import to_stored_type
-from .._queries.training_sql import ViewRead, Visibility, narrow
-from .._training.duckdb_engine import evaluate_expressions, open_database
-from .._training.examples import list_keys, list_returned_columns
+from .._scans.view_read import ViewRead, Visibility
+from .._training.computed import evaluate_expressions
+from .._training.examples import Examples, list_keys, list_returned_columns
 from .._training.job import Flush
+from .._training.kernel import narrow
+from .._training.manifest import Manifest
+from .._training.results import Results
+from .._training.training_set import TrainingSet
 from ..errors import InvalidArgument, warn
 from .lookup_log import LookupLog, to_logged_form
-from .skew_rows import Flags, JoinedLookups, choose, to_flags
+from .skew_rows import Flags, JoinedLookups, choose, keep_rows, to_flags
 
 if TYPE_CHECKING:
     import pyarrow
-    from duckdb import DuckDBPyConnection
+
+REASONS = {
+    Status.NULL_VALUE: Reason.NULL_VALUE,
+    Status.NOT_FOUND: Reason.NOT_FOUND,
+    Status.OUTSIDE_MAX_AGE: Reason.NOT_FOUND_OR_EXPIRED,
+    Status.UNAVAILABLE: Reason.UNAVAILABLE,
+}
 
 
 @dataclass(frozen=True)
@@ -50,10 +60,11 @@ def read_logged_features(
     status: messages.HistoryStatusResponse,
     service_revision: int,
     flush: Flush,
-) -> pyarrow.Table:
+    *,
+    needs_coverage: bool,
+) -> LoggedFeatures:
     """Carries out `Client.logged_features`. `service_revision` is the one that created the service."""
-    for package in ("duckdb", "pyarrow"):
-        require_package(package, extra="history")
+    require_package("pyarrow", extra="history")
     check_plan(plan)
     if not plan.views:
         raise InvalidArgument(f"service {log.service} reads no view, so its lookups are not logged")
@@ -64,33 +75,27 @@ def read_logged_features(
     reads = []
     for number in range(len(plan.views)):
         view, columns = to_logged_form(plan, number)
-        reads.append(ViewRead(view, dict(enumerate(columns)), Visibility("served", 0, []), DUCKDB))
-    with open_database() as database:
-        database.execute("SET TimeZone = 'UTC'")
-        views = []
-        has_old_lookups = False
-        for read, regions in zip(reads, holders):
-            log.load(database, read, regions, is_joined=True, keeps_null_keys=True)
-            # An earlier service may have had the same name.
-            rows = database.sql(f"FROM logged WHERE _revision >= {service_revision}").to_arrow_table()
-            views.append(rows.filter(rows["_row_count"].is_valid()))
-            has_old_lookups |= len(views[-1]) < len(rows)
-        if has_old_lookups:
-            warn(
-                "the logged lookups without a `_row_count` are left out, because their rows cannot be joined"
-            )
-        if len(views) > 1:
-            views = [
-                log.mark_removed(rows, read.view, regions)
-                for rows, read, regions in zip(views, reads, holders)
-            ]
-        erased_ids = np.concatenate(
-            [rows.filter(rows["_is_erased"])["_lookup_id"].to_numpy() for rows in views]
-        )
-        views = [rows.filter(~np.isin(rows["_lookup_id"].to_numpy(), erased_ids)) for rows in views]
-        views = [_drop_blanked_values(rows, read) for rows, read in zip(views, reads)]
-        builder = _TableBuilder(database, plan, JoinedLookups(plan, views))
-        return builder.build({region.id: region.name for region in status.regions})
+        reads.append(ViewRead(view, dict(enumerate(columns)), Visibility("served", 0, [])))
+    # The statuses take longer to read than the values, and only these need them.
+    has_statuses = needs_coverage or bool(plan.computed)
+    views = []
+    has_old_lookups = False
+    for read, regions in zip(reads, holders):
+        rows = log.load(read, regions, is_joined=True, has_statuses=has_statuses, keeps_null_keys=True)
+        # An earlier service may have had the same name.
+        rows = keep_rows(rows, rows["_revision"].fill_null(0).to_numpy() >= service_revision)
+        views.append(keep_rows(rows, to_flags(rows["_row_count"].is_valid())))
+        has_old_lookups |= len(views[-1]) < len(rows)
+    if has_old_lookups:
+        warn("the logged lookups without a `_row_count` are left out, because their rows cannot be joined")
+    if len(views) > 1:
+        views = [log.mark_removed(rows, read.view, it) for rows, read, it in zip(views, reads, holders)]
+    erased_ids = np.concatenate(
+        [rows["_lookup_id"].to_numpy()[to_flags(rows["_is_erased"])] for rows in views]
+    )
+    views = [keep_rows(rows, ~np.isin(rows["_lookup_id"].to_numpy(), erased_ids)) for rows in views]
+    views = [_drop_blanked_values(rows, read) for rows, read in zip(views, reads)]
+    return LoggedFeatures(plan, status, JoinedLookups(plan, views), has_statuses=has_statuses)
 
 
 def _warn_of_gaps(log: LookupLog, regions: list[messages.HistoryRegion]) -> None:
@@ -110,62 +115,126 @@ def _drop_blanked_values(rows: pyarrow.Table, read: ViewRead) -> pyarrow.Table:
             f"the values of view {read.view.name} are left out of {format_count(count, 'logged row')},"
             " because they may contain the data of an erased key"
         )
-    return rows.filter(~is_blanked)
+    return keep_rows(rows, ~is_blanked)
 
 
-class _TableBuilder:
+class LoggedFeatures:
+    """The rows that logged lookups have returned, the oldest lookup first."""
+
     def __init__(
         self,
-        database: DuckDBPyConnection,
         plan: messages.DescribeTrainingSetResponse,
+        status: messages.HistoryStatusResponse,
         lookups: JoinedLookups,
+        *,
+        has_statuses: bool,
     ) -> None:
-        self._database = database
         self._plan = plan
+        self._status = status
         self._lookups = lookups
+        self._has_statuses = has_statuses
         self._nowhere = np.zeros(len(lookups), bool)
         self._columns: dict[str, _Column] = {}
-
-    def build(self, region_names: dict[int, str]) -> pyarrow.Table:
-        import pyarrow as pa
-
-        lookups = self._lookups
         # A lookup without `rows` returns one row, which is its shared slot.
         slots = np.flatnonzero((lookups.row_numbers >= 0) | (lookups.row_counts == 0))
-        slots = slots[np.argsort(lookups.times[slots], kind="stable")]
+        self._slots = slots[np.argsort(lookups.times[slots], kind="stable")]
+
+    def to_arrow(self) -> pyarrow.Table:
+        import pyarrow as pa
+
+        own = self._read_own_columns()
+        columns = list_returned_columns(self._plan)
+        fields = [new_arrow_field(column.name, type_of(column)) for column in columns]
+        features = (
+            with_categories(it, type_of(column)) for it, column in zip(self._read_features(), columns)
+        )
+        return pa.Table.from_arrays([*own.columns, *features], schema=pa.schema([*own.schema, *fields]))
+
+    def to_training_set(self, project: str, service: str) -> TrainingSet:
+        plan, status = self._plan, self._status
+        examples = Examples(self._read_own_columns(), messages.DescribeTrainingSetResponse(), "lookup_time")
+        features = dict(zip((it.name for it in list_returned_columns(plan)), self._read_features()))
+        examples.inputs = {(name, kind): self._read_key(name, kind) for name, kind in list_keys(plan)}
+        examples.inputs |= {
+            (it.table_column, it.type): features[it.name].combine_chunks()
+            for it in plan.request
+            if not it.is_hidden
+        }
+        values = {f"_value{number}": it for number, it in enumerate(plan.columns) if not it.is_hidden}
+        values |= {f"_result{number}": it for number, it in enumerate(plan.computed)}
+        times = examples.times.tolist()
+        manifest = Manifest(
+            project=project,
+            service=service,
+            region=status.region,
+            known="served",
+            time="lookup_time",
+            built_at=status.now_us,
+            period=(min(times, default=0), max(times, default=0)),
+            plan=plan,
+            tables=[[] for _ in plan.views],
+            backfilled_rows=[0] * len(plan.views),
+            definitions=[],
+            cluster=status.cluster_id,
+            client_version=_kernel.VERSION,
+        )
+        results = Results({name: features[column.name] for name, column in values.items()})
+        return TrainingSet(examples, results, manifest, self._measure_coverage())
+
+    def _read_own_columns(self) -> pyarrow.Table:
+        import pyarrow as pa
+
+        lookups, slots = self._lookups, self._slots
+        names = {region.id: region.name for region in self._status.regions}
+        regions, indexes = np.unique(lookups.regions[slots], return_inverse=True)
         own = {
             "request_id": lookups.request_ids.take(slots),
             "lookup_time": pa.array(lookups.times[slots], pa.timestamp("us", tz="UTC")),
-            "lookup_region": pa.array(
-                [region_names[region] for region in lookups.regions[slots]], pa.string()
-            ),
+            "lookup_region": pa.array([names[region] for region in regions], pa.string()).take(indexes),
             "lookup_row": pa.array(np.maximum(lookups.row_numbers[slots], 0), pa.int32()),
         }
         table = pa.table(own)
         for name, kind in list_keys(self._plan):
-            keys = self._read(name).values.take(slots).cast(to_arrow_type(FeatureType(kind)))
-            table = table.append_column(f"key:{name}" if name in own else name, keys)
+            table = table.append_column(f"key:{name}" if name in own else name, self._read_key(name, kind))
+        return table
+
+    def _read_key(self, name: str, kind: str) -> pyarrow.Array:
+        return self._read(name).values.take(self._slots).cast(to_arrow_type(FeatureType(kind)))
+
+    def _read_features(self) -> list[pyarrow.ChunkedArray]:
+        """Returns the values of each column that a lookup returns."""
+        import pyarrow as pa
 
         self._compute_features()
+        features = []
         unknown = {}
         for position, column in enumerate(list_returned_columns(self._plan)):
             # A service with `add_columns` may have got this column after a lookup.
-            was_returned = lookups.column_counts > position
+            was_returned = self._lookups.column_counts > position
             found = self._read(column.name)
-            kind = type_of(column)
-            field = new_arrow_field(column.name, kind)
-            returned = choose(~was_returned, None, found.values).take(slots)
-            values = with_categories(pa.table([returned], [column.name])[0], kind)
-            table = table.append_column(field, values.cast(field.type))
-            if count := int((found.is_unknown & was_returned)[slots].sum()):
-                unknown[column.name] = count
+            returned = choose(~was_returned, None, found.values).take(self._slots)
+            features.append(pa.table([returned], [column.name])[0].cast(to_arrow_type(type_of(column))))
+            if count := np.count_nonzero((found.is_unknown & was_returned)[self._slots]):
+                unknown[column.name] = int(count)
         if unknown:
             listed = ", ".join(f"{name} ({format_count(count, 'row')})" for name, count in unknown.items())
             warn(
                 f"the log does not say what some lookups returned for {listed}, so these values are null."
                 " That happens after an erasure, and in a region that does not hold a view"
             )
-        return table
+        return features
+
+    def _measure_coverage(self) -> Coverage:
+        shortfalls = []
+        for column in self._plan.columns:
+            # The higher bits of a status say whether the default was served.
+            counts = np.bincount(self._read_statuses(column)[self._slots] % 16, minlength=16)
+            shortfalls += [
+                Shortfall(column.name, self._plan.views[column.view], reason, int(counts[status]))
+                for status, reason in REASONS.items()
+                if counts[status]
+            ]
+        return Coverage(shortfalls, len(self._slots))
 
     def _read(self, name: str) -> _Column:
         """Reads a stored feature, a request feature or a join key."""
@@ -180,21 +249,22 @@ class _TableBuilder:
         return self._columns[name]
 
     def _read_stored(self, column: messages.TrainingColumn) -> _Column:
-        import pyarrow as pa
-
-        lookups = self._lookups
-        view = column.view
-        number = [other.name for other in self._plan.columns if other.view == view].index(column.name)
-        values = lookups.read(view, f"_served{number}").cast(to_stored_type(column))
-        statuses = lookups.read(view, f"_status{number}").fill_null(0).to_numpy()
-        is_unavailable = statuses == Status.UNAVAILABLE
-
+        values = self._lookups.read(column.view, f"_served{self._find_number(column)}")
+        is_unavailable = self._nowhere
+        if self._has_statuses:
+            is_unavailable = self._read_statuses(column) == Status.UNAVAILABLE
         if column.type != column.stored_type:
-            stored = self._database.from_arrow(pa.table({"stored": values}))
-            narrowed = stored.project(narrow("stored", column)).to_arrow_table().column(0)
-            is_unavailable |= to_flags(narrowed.is_null()) & to_flags(values.is_valid())
+            narrowed = narrow(values, column)
+            is_unavailable = is_unavailable | to_flags(narrowed.is_null()) & to_flags(values.is_valid())
             values = narrowed
-        return _Column(values, is_unavailable, is_unknown=~lookups.has_row(view))
+        return _Column(values, is_unavailable, is_unknown=~self._lookups.has_row(column.view))
+
+    def _read_statuses(self, column: messages.TrainingColumn) -> Any:
+        return self._lookups.read(column.view, f"_status{self._find_number(column)}").fill_null(0).to_numpy()
+
+    def _find_number(self, column: messages.TrainingColumn) -> int:
+        """Returns the index of a column among those of its view."""
+        return [other.name for other in self._plan.columns if other.view == column.view].index(column.name)
 
     def _compute_features(self) -> None:
         """Computed features are not logged. Their inputs are, and training computes them to the same bits."""
@@ -202,12 +272,10 @@ class _TableBuilder:
             return
         lookups = self._lookups
         inputs = {name: self._read(name).values for name in list_inputs(self._plan)}
-        with_defaults = evaluate_expressions(self._database, self._plan, inputs, lookups.times)
+        with_defaults = evaluate_expressions(self._plan, inputs, lookups.times)
         without_defaults = with_defaults
         if not lookups.has_defaults.all():
-            without_defaults = evaluate_expressions(
-                self._database, self._plan, inputs, lookups.times, include_defaults=False
-            )
+            without_defaults = evaluate_expressions(self._plan, inputs, lookups.times, include_defaults=False)
         for column in self._plan.computed:
             sources = [self._read(name) for name in list_dependencies(self._plan, column)]
             is_unavailable = self._any([source.is_unavailable for source in sources])

@@ -16,18 +16,17 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from .. import _messages as messages
-from .._data.features import format_micros
 from .._history.tables import to_lookups_path
-from .._queries.sources import Source, ViewHistory, new_changes_schema, to_stored_type
-from .._queries.stream_timeline import list_build_periods, list_erasure_rules, merge_periods
-from .._queries.training_sql import ViewRead
-from .._training.duckdb_engine import select_source
+from .._scans.database import open_database
+from .._scans.source import Source
+from .._scans.stream_timeline import Period, list_build_periods, list_erasure_rules, merge_periods
+from .._scans.view_history import ViewHistory, new_changes_schema, to_stored_type
+from .._scans.view_read import ViewRead
 from .._training.job import note_stream_files
-from .skew_rows import to_flags
+from .skew_rows import Flags, keep_rows, to_flags
 
 if TYPE_CHECKING:
     import pyarrow
-    from duckdb import DuckDBPyConnection
 
     from .._history.access import HistoryAccess, HistoryTable
 
@@ -47,14 +46,14 @@ class LookupLog:
 
     def load(
         self,
-        database: DuckDBPyConnection,
         read: ViewRead,
         regions: list[messages.HistoryRegion],
         *,
         is_joined: bool,
+        has_statuses: bool = True,
         keeps_null_keys: bool = False,
-    ) -> None:
-        """Fills the table `logged`, with `_servedN` and `_statusN` for the Nth column.
+    ) -> pyarrow.Table:
+        """Returns the logged rows, with `_servedN` and `_statusN` for the Nth column.
 
         With `is_joined`, the table also has the columns by which `JoinedLookups` combines several views.
         Rows with a null join key have read nothing, and are left out unless `keeps_null_keys` is set.
@@ -64,47 +63,43 @@ class LookupLog:
         """
         import pyarrow as pa
 
-        has_erasures = self._load_erasures(database, read, regions)
+        erasures = self._read_erasures(read, regions)
         tables = self._open(read.view, regions)
-        schemas = ([column.name for column in table.delta.schema().fields] for table in tables)
-        features = max((names[names.index("_statuses") + 1 :] for names in schemas), key=len, default=[])
-
         stored = new_changes_schema(read)
-        own = dict.fromkeys(["_region", "_revision", "_staleness_us", "_ttl_us"], pa.int64())
-        own |= {"_lookup_time": pa.timestamp("us", tz="UTC"), "_statuses": pa.list_(pa.int8())}
-        own |= {"_role": pa.string(), "_end_time": own["_lookup_time"]}
-        joined = {}
-        if is_joined:
-            joined = dict.fromkeys(["_lookup_id", "_row", "_row_count", "_column_count"], pa.int64())
-            joined |= {"_has_defaults": pa.bool_(), "_request": pa.string(), "_request_id": pa.string()}
-        own |= joined
         keys = {key.name: stored.field(key.name).type for key in read.view.keys}
-        values = {column.table_column: to_stored_type(column) for column in read.columns.values()}
-        database.register("log", self._select(tables, pa.schema(keys | values | own)).to_stream())
-        served = []
-        for number, column in read.columns.items():
-            name = column.table_column
-            status = f"coalesce(_statuses[{features.index(name) + 1}], 0)" if name in features else "0"
-            served.append(f'"{name}" AS _served{number}, {status} AS _status{number}')
-            served.append(f"{_may_be_blanked(read, number)} AS _is_blanked{number}")
-        copied = "".join(f'"{name}", ' for name in [*keys, *joined])
-        has_key = "" if keeps_null_keys else "".join(f' AND "{name}" IS NOT NULL' for name in keys)
+        copied = keys | dict.fromkeys(["_region", "_revision", "_ttl_us"], pa.int64())
+        if is_joined:
+            copied |= dict.fromkeys(["_lookup_id", "_row", "_row_count", "_column_count"], pa.int64())
+            copied |= {"_has_defaults": pa.bool_(), "_request": pa.string(), "_request_id": pa.string()}
+        others = {column.table_column: to_stored_type(column) for column in read.columns.values()}
+        others |= {
+            "_role": pa.string(),
+            "_end_time": pa.timestamp("us", tz="UTC"),
+            "_staleness_us": pa.int64(),
+        }
+        others |= {"_statuses": pa.list_(pa.int8())} if has_statuses else {}
+        log = self._select(tables, copied | others).read()
+
         # In files without `_end_time`, the lookup's time was taken after all reads.
-        end = "epoch_us(coalesce(_end_time, _lookup_time))"
-        database.execute(f"""
-            CREATE OR REPLACE TABLE logged AS
-            SELECT {copied} row_number() OVER () AS _entry,
-              {end} + {MARGIN_MICROS} AS _until,
-              epoch_us(_lookup_time) AS _t, _region, _revision, _ttl_us,
-              coalesce(epoch_us(_lookup_time) - _staleness_us - {MARGIN_MICROS}, 0) AS _settled,
-              FALSE AS _is_erased, {", ".join(served)}
-            FROM log
-            WHERE {end} <= {self.end}{has_key}
-              AND coalesce(_role, '') = '{read.view.role}'""")
-        for condition in _list_erasure_conditions(read) if has_erasures else []:
-            database.execute(
-                f"UPDATE logged SET _is_erased = TRUE WHERE EXISTS (FROM erasures AS e WHERE {condition})"
-            )
+        ends = _to_micros(log["_end_time"].fill_null(log["_lookup_time"]))
+        is_kept = (ends <= self.end) & _has_role(log["_role"], read.view.role)
+        for name in [] if keeps_null_keys else keys:
+            is_kept &= to_flags(log[name].is_valid())
+        log, ends = keep_rows(log, is_kept), ends[is_kept]
+        times = _to_micros(log["_lookup_time"])
+        # A lookup of unknown staleness may have read any earlier state.
+        staleness = log["_staleness_us"].fill_null(0).to_numpy() + MARGIN_MICROS
+        settled = np.where(to_flags(log["_staleness_us"].is_valid()), times - staleness, 0)
+        columns: dict[str, Any] = {name: log[name] for name in copied}
+        columns |= {"_entry": np.arange(len(log)), "_t": times, "_until": ends + MARGIN_MICROS}
+        columns["_settled"] = settled
+        columns["_is_erased"] = _find_erased(pa.table(columns), read, erasures)
+        for number, column in read.columns.items():
+            columns[f"_served{number}"] = log[column.table_column]
+            columns[f"_is_blanked{number}"] = _may_be_blanked(read, number, times)
+        if has_statuses:
+            columns |= _split_statuses(log["_statuses"], read, tables)
+        return pa.table(columns)
 
     def mark_removed(
         self, rows: pyarrow.Table, view: messages.TrainingView, regions: list[messages.HistoryRegion]
@@ -116,8 +111,7 @@ class LookupLog:
         """
         import pyarrow as pa
 
-        schema = pa.schema({"_lookup_id": pa.int64()})
-        remaining = self._select(self._open(view, regions), schema).to_stream().read_all()
+        remaining = self._select(self._open(view, regions), {"_lookup_id": pa.int64()}).read()
         is_removed = ~np.isin(rows["_lookup_id"].to_numpy(), remaining["_lookup_id"].drop_null().to_numpy())
         is_erased = pa.array(to_flags(rows["_is_erased"]) | is_removed)
         return rows.drop_columns("_is_erased").append_column("_is_erased", is_erased)
@@ -126,25 +120,68 @@ class LookupLog:
         # A table begins with its first lookup.
         return self.access.open_tables(regions, to_lookups_path(view), may_be_missing=True)
 
-    def _select(self, tables: list[HistoryTable], schema: pyarrow.Schema) -> Source:
-        predicate = f"_service = '{self.service}' AND _lookup_time >= '{format_micros(self.start)}'"
-        return Source(tables, schema, predicate)
+    def _select(self, tables: list[HistoryTable], columns: dict[str, Any]) -> Source:
+        import pyarrow as pa
 
-    def _load_erasures(
-        self, database: DuckDBPyConnection, read: ViewRead, regions: list[messages.HistoryRegion]
-    ) -> bool:
-        """Fills the table `erasures`, and returns False instead if no erasure can affect the view.
+        schema = pa.schema(columns | {"_service": pa.string(), "_lookup_time": pa.timestamp("us", tz="UTC")})
+        return (
+            Source(tables, schema)
+            .where(("_service", "=", self.service))
+            .where(("_lookup_time", ">=", self.start))
+        )
+
+    def _read_erasures(self, read: ViewRead, regions: list[messages.HistoryRegion]) -> pyarrow.Table | None:
+        """Returns None if no erasure can affect the view.
 
         This also marks the builds of `read.view` that may have served erased values.
         """
         history = ViewHistory(self.access.open_tables(regions, read.view.path))
-        sources = note_stream_files(history, read.view, regions).list_sources(read, self.start, self.end)
-        if "erasures" not in sources:
-            return False
-        query = select_source(database, "erasures", sources["erasures"])
-        database.execute(f"CREATE OR REPLACE TABLE erasures AS {query}")
-        _mark_builds_with_erased_values(database, read, history.tables, regions)
-        return True
+        source = note_stream_files(history, read.view, regions).select_erasures(read, self.start)
+        if source is None:
+            return None
+        erasures = source.read()
+        _mark_builds_with_erased_values(erasures, read, history.tables, regions)
+        return erasures
+
+
+def _to_micros(times: pyarrow.ChunkedArray) -> Any:
+    return times.cast("int64").to_numpy()
+
+
+def _has_role(roles: pyarrow.ChunkedArray, role: str) -> Flags:
+    import pyarrow.compute as pc
+
+    return to_flags(pc.call_function("equal", [roles.fill_null(""), role]))
+
+
+def _split_statuses(
+    lists: pyarrow.ChunkedArray, read: ViewRead, tables: list[HistoryTable]
+) -> dict[str, Any]:
+    """A row has a status for each feature that its table had then. It is 0 if the lookup has not read it."""
+    schemas = ([column.name for column in table.delta.schema().fields] for table in tables)
+    features = max((names[names.index("_statuses") + 1 :] for names in schemas), key=len, default=[])
+    joined: Any = lists.combine_chunks()
+    lengths = joined.value_lengths().fill_null(0).to_numpy()
+    statuses = np.zeros((len(joined), len(features) + 1), np.int8)
+    statuses[np.arange(len(features) + 1) < lengths[:, None]] = joined.flatten().fill_null(0).to_numpy()
+    positions = {name: position for position, name in enumerate(features)}
+    return {
+        f"_status{number}": np.ascontiguousarray(statuses[:, positions.get(column.table_column, -1)])
+        for number, column in read.columns.items()
+    }
+
+
+def _find_erased(logged: pyarrow.Table, read: ViewRead, erasures: pyarrow.Table | None) -> Flags:
+    is_erased = np.zeros(len(logged), bool)
+    if erasures is None or not len(erasures):
+        return is_erased
+    with open_database() as database:
+        database.register("logged", logged)
+        database.register("erasures", erasures)
+        for condition in _list_erasure_conditions(read):
+            query = f"SELECT _entry FROM logged WHERE EXISTS (FROM erasures AS e WHERE {condition})"
+            is_erased[database.sql(query).to_arrow_table()["_entry"].to_numpy()] = True
+    return is_erased
 
 
 def _list_erasure_conditions(read: ViewRead) -> list[str]:
@@ -167,22 +204,24 @@ def _list_erasure_conditions(read: ViewRead) -> list[str]:
     return [" AND ".join([*match, is_later]) for match in matches]
 
 
-def _may_be_blanked(read: ViewRead, number: int) -> str:
+def _may_be_blanked(read: ViewRead, number: int, times: Any) -> Flags:
     """Lookups keep returning the values of another erased key until the view's next build."""
-    if not _list_rules_of_other_keys(replace(read, columns={number: read.columns[number]})):
-        return "FALSE"
-    return is_served_by(read.view, lambda build: build.may_have_erased_values)
+    may_be_blanked = np.zeros(len(times), bool)
+    if read.has_events and _list_rules_of_other_keys(replace(read, columns={number: read.columns[number]})):
+        for since, until in list_periods_of(read.view, lambda build: build.may_have_erased_values):
+            may_be_blanked |= (times >= since) & (times < until)
+    return may_be_blanked
 
 
-def is_served_by(view: messages.TrainingView, is_wanted: Callable[[messages.TrainingBuild], bool]) -> str:
-    """The condition under which a lookup has read one of some builds of a stream's view."""
-    wanted = merge_periods(period for build, period in list_build_periods(view.stream) if is_wanted(build))
-    periods = " OR ".join(f"_t >= {since} AND _t < {until}" for since, until in wanted)
-    return f"({periods or 'FALSE'})"
+def list_periods_of(
+    view: messages.TrainingView, is_wanted: Callable[[messages.TrainingBuild], bool]
+) -> list[Period]:
+    """Returns when lookups have read one of some builds of a stream's view."""
+    return merge_periods(period for build, period in list_build_periods(view.stream) if is_wanted(build))
 
 
 def _mark_builds_with_erased_values(
-    database: DuckDBPyConnection,
+    erasures: pyarrow.Table,
     read: ViewRead,
     tables: list[HistoryTable],
     regions: list[messages.HistoryRegion],
@@ -190,17 +229,16 @@ def _mark_builds_with_erased_values(
     """Sets `may_have_erased_values` in the view's builds that began before a relevant erasure.
 
     The server sets it only when it schedules the next build, which can be days after the erasure. The notices
-    of recent erasures must be in the table `erasures`. The stream's `tables` record the time of earlier ones.
+    of recent erasures are in `erasures`. The stream's `tables` record the time of earlier ones.
     """
     for rule in _list_rules_of_other_keys(read):
         names = [f"atoll/region-{region.id}/last-erasure/{rule.entity}" for region in regions]
         recorded = (table.delta.transaction_version(name) for table in tables for name in names)
         times = [1_000 * millis for millis in recorded if millis is not None]
-        notices = database.sql(
-            "SELECT max(epoch_us(greatest(_known_time, event_time))) FROM erasures"
-            f" WHERE _erased_entity = '{rule.entity}'"
-        )
-        times += [time for (time,) in notices.fetchall() if time is not None]
+        notices = erasures.filter(erasures["_erased_entity"].to_numpy() == rule.entity)
+        times += [
+            time for name in ("_known_time", "event_time") for time in _to_micros(notices[name]).tolist()
+        ]
         for build in read.view.stream.builds:
             if times and build.began_at_us <= max(times):
                 build.may_have_erased_values = True

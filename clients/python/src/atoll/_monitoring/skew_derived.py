@@ -18,13 +18,15 @@ from .. import _messages as messages
 from .._data.features import FeatureType
 from .._data.frames import to_arrow_type
 from .._lookups.result import Status
-from .._plan.expression_sql import list_dependencies, list_inputs
-from .._queries.sources import to_stored_type
-from .._queries.training_sql import narrow
-from .._training.duckdb_engine import evaluate_expressions, open_database
+from .._plan.expressions import list_dependencies, list_inputs
+from .._scans.database import open_database
+from .._scans.view_history import to_stored_type
+from .._training.computed import evaluate_expressions
 from .._training.examples import list_keys
-from .skew_report import CAUSES, FeatureSkew, new_histogram, select_measure
-from .skew_rows import Flags, JoinedLookups, LoggedView, choose, find_indexes, to_flags
+from .._training.kernel import narrow
+from .histograms import new_histogram
+from .skew_report import CAUSES, FeatureSkew
+from .skew_rows import Flags, JoinedLookups, LoggedView, choose, find_distinct, find_indexes, to_flags
 
 if TYPE_CHECKING:
     import pyarrow
@@ -103,7 +105,6 @@ class DerivedCheck:
 
     def run(self) -> tuple[list[FeatureSkew], list[pyarrow.Table]]:
         with open_database() as self._database:
-            self._database.execute("SET TimeZone = 'UTC'")
             for column in self._plan.columns:
                 if self._list_suppliers(column.view):
                     self._compare(column.name)
@@ -150,7 +151,7 @@ class DerivedCheck:
         """Converts values to the service's type. A value that does not fit is unavailable."""
         if column.type == column.stored_type:
             return _Side(stored.cast(to_stored_type(column)), self._nowhere)
-        values = self._evaluate(narrow("stored", column), stored=stored)
+        values = narrow(stored.cast(to_stored_type(column)), column)
         return _Side(values, to_flags(values.is_null()) & to_flags(stored.is_valid()))
 
     def _compare_dependent_view(self, view: int) -> None:
@@ -192,7 +193,9 @@ class DerivedCheck:
             expected = source.served.values.cast(kind)
             served[key.table_column] = choose(self._lookups.has_row(view), logged, expected)
             trained[key.table_column] = source.trained.values.cast(kind)
-        return _Keys(served, trained, self._any(self._differ(served[name], trained[name]) for name in served))
+        return _Keys(
+            served, trained, self._any(find_distinct(served[name], trained[name]) for name in served)
+        )
 
     def _can_train(self, view: int) -> Flags:
         """Whether the training set's key is known. If one part is null, the caller's parts do not matter."""
@@ -221,12 +224,12 @@ class DerivedCheck:
         inputs = {name: self._compare(name) for name in list_inputs(self._plan)}
         served_inputs = {name: comparison.served.values for name, comparison in inputs.items()}
         trained_inputs = {name: comparison.trained.values for name, comparison in inputs.items()}
-        in_training = evaluate_expressions(self._database, self._plan, trained_inputs, lookups.times)
-        with_defaults = evaluate_expressions(self._database, self._plan, served_inputs, lookups.times)
+        in_training = evaluate_expressions(self._plan, trained_inputs, lookups.times)
+        with_defaults = evaluate_expressions(self._plan, served_inputs, lookups.times)
         without_defaults = with_defaults
         if not lookups.has_defaults.all():
             without_defaults = evaluate_expressions(
-                self._database, self._plan, served_inputs, lookups.times, include_defaults=False
+                self._plan, served_inputs, lookups.times, include_defaults=False
             )
         given = {name: self._compare(name).served.values for name, _ in sorted(list_keys(self._plan))}
         for column in self._plan.computed:
@@ -249,7 +252,7 @@ class DerivedCheck:
         of_equal_inputs = np.where(self._lookups.has_defaults, UNEXPLAINED, DEFINITIONS)
         causes = np.where(causes == NO_CAUSE, of_equal_inputs, causes)
         has_other_status = served.is_unavailable != trained.is_unavailable
-        return np.where(self._differ(served.values, trained.values) | has_other_status, causes, NO_CAUSE)
+        return np.where(find_distinct(served.values, trained.values) | has_other_status, causes, NO_CAUSE)
 
     def _had_other_default(self, column: messages.TrainingColumn) -> Flags:
         times = self._lookups.times
@@ -270,7 +273,7 @@ class DerivedCheck:
         was_served &= lookups.select_once(comparison.is_known)
         is_known = was_served & comparison.is_known
         is_compared = is_known & self._is_recent
-        slots = np.flatnonzero(is_compared & self._differ(served, trained))
+        slots = np.flatnonzero(is_compared & find_distinct(served, trained))
         slots = slots[np.argsort(lookups.times[slots], kind="stable")]
         causes = [RANKED_CAUSES[cause] for cause in comparison.causes[slots]]
         differing = {name: self._compare(name).causes != NO_CAUSE for name in inputs}
@@ -292,16 +295,15 @@ class DerivedCheck:
         table = pa.table(texts, pa.schema(dict.fromkeys(texts, pa.string())))
         self._differences.append(table.append_column("time", times))
 
-        measure, quantity = select_measure(FeatureType.parse(column.type), "served")
         # The labels of a histogram are served values.
         is_shown = is_known & ~may_be_erased
-        measured = self._evaluate(measure, served=served.filter(is_shown), _t=lookups.times[is_shown])
+        shown = (served.filter(is_shown), lookups.times[is_shown], self._is_recent[is_shown])
         self._features.append(
             FeatureSkew(
                 column.name,
                 int(is_compared.sum()),
                 Counter(causes),
-                new_histogram(quantity, measured, self._is_recent[is_shown]),
+                new_histogram(FeatureType.parse(column.type), *shown),
                 other_keys=int((is_compared & keys.differ).sum()),
                 not_compared=int((was_served & self._is_recent & ~is_known).sum()),
             )
@@ -333,15 +335,10 @@ class DerivedCheck:
         ]
 
     def _format(self, values: pyarrow.Array) -> list[str | None]:
-        return list(self._evaluate("shown::VARCHAR", shown=values).to_pylist())
-
-    def _differ(self, served: pyarrow.Array, trained: pyarrow.Array) -> Flags:
-        return to_flags(self._evaluate("served IS DISTINCT FROM trained", served=served, trained=trained))
-
-    def _evaluate(self, sql: str, **columns: Any) -> pyarrow.ChunkedArray:
         import pyarrow as pa
 
-        return self._database.from_arrow(pa.table(columns)).project(sql).to_arrow_table().column(0)
+        texts = self._database.from_arrow(pa.table({"shown": values})).project("shown::VARCHAR")
+        return [text for (text,) in texts.fetchall()]
 
     def _are_known(self, comparisons: list[_Comparison]) -> Flags:
         return ~self._any(~comparison.is_known for comparison in comparisons)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from .. import _messages as messages
-from .._data.features import FeatureType, format_micros
+from .._data.features import format_micros
 from .._data.frames import require_package
 from .._display import format_count, to_html_table, to_text_table
 
@@ -26,8 +26,6 @@ LISTED_DIFFERENCES = 100
 
 # The server keeps the counts of this many features for the console.
 RECORDED_FEATURES = 50
-
-HISTOGRAM_BINS = 10
 
 # From this index on, a feature counts as drifted.
 DRIFT_LIMIT = 0.25
@@ -259,39 +257,3 @@ class SkewReport:
 
 def _to_shares(counts: list[int]) -> list[float]:
     return [count / max(sum(counts), 1) for count in counts]
-
-
-def select_measure(feature: FeatureType, value: str) -> tuple[str, str]:
-    """Returns the number or the text whose distribution stands for a feature, and what it is."""
-    if feature.dimension:
-        return f"sqrt(list_dot_product({value}::DOUBLE[], {value}::DOUBLE[]))", "norm"
-    if feature.is_list:
-        return f"len({value})::DOUBLE", "length"
-    if feature.element == "timestamp":
-        return f"(_t - epoch_us({value})) / 1e6", "age in seconds"
-    return f"{value}::{'VARCHAR' if feature.element in ('bool', 'string', 'bytes') else 'DOUBLE'}", "value"
-
-
-def new_histogram(quantity: str, values: pyarrow.ChunkedArray, is_recent: Any) -> Histogram:
-    """The bins are the deciles or the most frequent texts of both periods, and the missing values."""
-    import pyarrow as pa
-
-    if pa.types.is_floating(values.type):
-        numbers = values.to_numpy()
-        finite = numbers[np.isfinite(numbers)]
-        shares = np.arange(1, HISTOGRAM_BINS) / HISTOGRAM_BINS
-        edges = np.unique(np.quantile(finite, shares, method="lower")) if len(finite) else np.zeros(1)
-        labels = [*(f"≤ {edge:.6g}" for edge in edges), f"> {edges[-1]:.6g}", "missing"]
-        bins = np.where(np.isnan(numbers), len(edges) + 1, np.searchsorted(edges, numbers))
-    else:
-        coded = values.combine_chunks().dictionary_encode()
-        codes = coded.indices.fill_null(len(coded.dictionary)).to_numpy()
-        frequent = np.argsort(-np.bincount(codes, minlength=len(coded.dictionary) + 1)[:-1])[:HISTOGRAM_BINS]
-        labels = [*coded.dictionary.take(frequent).to_pylist(), "other", "missing"]
-        bin_of_code = np.full(len(coded.dictionary) + 1, len(frequent))
-        bin_of_code[frequent], bin_of_code[-1] = np.arange(len(frequent)), len(frequent) + 1
-        bins = bin_of_code[codes]
-    baseline, recent = (
-        np.bincount(bins[mask], minlength=len(labels)).tolist() for mask in (~is_recent, is_recent)
-    )
-    return Histogram(quantity, labels, baseline, recent)

@@ -170,6 +170,32 @@ def to_flags(values: pyarrow.Array | pyarrow.ChunkedArray) -> Flags:
     return np.array(values.to_numpy(zero_copy_only=False), bool)
 
 
+def find_distinct(one: Any, other: Any) -> Flags:
+    """Compares two arrays of one type, as SQL's IS DISTINCT FROM does. NaN equals NaN."""
+    import pyarrow as pa
+    import pyarrow.compute as pc
+
+    one, other = (pa.table([it], ["values"])[0].combine_chunks() for it in (one, other))
+    are_valid = to_flags(one.is_valid()) & to_flags(other.is_valid())
+    is_distinct = to_flags(one.is_null()) != to_flags(other.is_null())
+    if not pa.types.is_list(one.type):
+        differ = to_flags(pc.call_function("not_equal", [one, other]).fill_null(False))
+        if pa.types.is_floating(one.type) and differ.any():
+            differ &= ~(to_flags(one.is_null(nan_is_null=True)) & to_flags(other.is_null(nan_is_null=True)))
+        return is_distinct | differ
+    lengths, other_lengths = (it.value_lengths().fill_null(0).to_numpy() for it in (one, other))
+    is_distinct |= lengths != other_lengths
+    rows = np.flatnonzero(are_valid & ~is_distinct)
+    differ = find_distinct(one.take(rows).flatten(), other.take(rows).flatten())
+    is_distinct[np.repeat(rows, lengths[rows])[differ]] = True
+    return is_distinct
+
+
+def keep_rows(rows: pyarrow.Table, is_kept: Flags) -> pyarrow.Table:
+    """Filters a table, and copies nothing if all rows stay."""
+    return rows if is_kept.all() else rows.filter(is_kept)
+
+
 def _parse(value: Any, element: str) -> object:
     if isinstance(value, list):
         return [_parse(item, element) for item in value]

@@ -1,1 +1,1 @@
-"""The plan of a training set, and the SQL that computes each of its functions and operators."""
+"""The plan of a training set, which the server builds from the definitions."""

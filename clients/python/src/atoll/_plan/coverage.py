@@ -21,7 +21,10 @@ WARNED_HOLES = 3
 
 
 class Reason(Enum):
-    """Why an example lacks a value. `docs/how-to/train-a-model.md` explains the warnings."""
+    """Why an example lacks a value. `docs/how-to/train-a-model.md` explains the warnings.
+
+    The kernel has the same numbers (`features/training/src/coverage.rs`).
+    """
 
     COMPLETE = 0
     NO_KEY = 1

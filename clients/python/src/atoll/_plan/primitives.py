@@ -8,18 +8,30 @@ from __future__ import annotations
 from collections.abc import Iterable
 from copy import deepcopy
 from enum import IntEnum
+from typing import TYPE_CHECKING, Any
 
 from .. import _messages as messages
 from .._data.features import FeatureType
+from .._data.frames import to_arrow_type
 from ..errors import Error, InvalidArgument
-from .aggregate_functions import FORMULAS, WINDOW_FUNCTIONS
-from .expression_sql import check_expressions, list_inputs
+from .expressions import list_inputs
+
+if TYPE_CHECKING:
+    import pyarrow
 
 PLAN_VERSION = 1
 
+# The name of each value of `PlanOperation`, without its prefix and in lowercase.
+_OPERATION_FIELD: Any = messages.PlanStep.DESCRIPTOR.fields_by_name["operation"]
+OPERATIONS = {
+    value.number: value.name.removeprefix("PLAN_OPERATION_").lower()
+    for value in _OPERATION_FIELD.enum_type.values
+    if value.number
+}
+
 
 class Primitive(IntEnum):
-    """The values of `PlanOperation` that have a meaning outside of `aggregate_functions`."""
+    """The values of `PlanOperation` that matter to the client itself."""
 
     LATEST = 1
     SUM_OF_REGIONS = 2
@@ -27,6 +39,7 @@ class Primitive(IntEnum):
     MAX_OF_REGIONS = 4
     FLOAT_SUM = 7
     DIVIDE = 11
+    PERCENTILE = 14
 
 
 STORED_PRIMITIVES = {
@@ -36,14 +49,9 @@ STORED_PRIMITIVES = {
     Primitive.MAX_OF_REGIONS,
 }
 
-# The SQL of each `EventComparison`. It follows the field, and is given the values.
-COMPARISONS = dict(
-    enumerate(["IN ({})", "NOT IN ({})", "< {}", "<= {}", "> {}", ">= {}", "IS NULL", "IS NOT NULL"])
-)
-
 
 def check_plan(plan: messages.DescribeTrainingSetResponse) -> None:
-    """Refuses a plan of which this client might compute any part differently than a lookup does."""
+    """Refuses a plan with any part that this client does not know. The kernel checks the steps' types."""
     known_parts = deepcopy(plan)
     known_parts.DiscardUnknownFields()
     if plan.plan_version != PLAN_VERSION or known_parts.ByteSize() != plan.ByteSize():
@@ -59,7 +67,10 @@ def check_plan(plan: messages.DescribeTrainingSetResponse) -> None:
             message = f"`features` lists {column.name} twice, perhaps once through `*`; remove the duplicate"
             raise InvalidArgument(message, argument="features")
         names.add(column.name)
-    check_expressions(plan)
+    steps = plan.expression_steps
+    uses_later_step = any(operand >= index for index, step in enumerate(steps) for operand in step.operands)
+    if uses_later_step or any(column.expression_step >= len(steps) for column in plan.computed):
+        raise Error("this client does not know how the computed features are computed; upgrade the client")
 
 
 def list_rounds(plan: messages.DescribeTrainingSetResponse) -> list[list[int]]:
@@ -90,21 +101,22 @@ def list_used_columns(plan: messages.DescribeTrainingSetResponse) -> dict[int, m
 def _can_compute(column: messages.TrainingColumn, view: messages.TrainingView) -> bool:
     if not view.HasField("events"):
         return len(column.steps) == 1 and column.steps[0].operation in STORED_PRIMITIVES
-    for index, step in enumerate(column.steps):
-        if formula := FORMULAS.get(step.operation):
-            if len(step.operands) != formula.operand_count or max(step.operands) >= index:
-                return False
-        elif step.operation not in WINDOW_FUNCTIONS or not step.events.hop_us:
-            return False
-        if any(condition.comparison not in COMPARISONS for condition in step.events.conditions):
-            return False
-    return bool(column.steps)
+    return bool(column.steps) and all(
+        step.operation in OPERATIONS and all(operand < index for operand in step.operands)
+        for index, step in enumerate(column.steps)
+    )
 
 
 def type_of(column: messages.TrainingColumn) -> FeatureType:
     """Returns the type that a lookup gives this column."""
     max_length = column.steps[-1].events.n if column.steps else 0
     return FeatureType.parse(column.type, column.categories, max_length)
+
+
+def to_history_type(kind: FeatureType) -> pyarrow.DataType:
+    """The history and the kernel have vectors as plain lists, and float16 as float32."""
+    element = "float32" if kind.element == "float16" else kind.element
+    return to_arrow_type(FeatureType(element, kind.is_list or kind.dimension > 0))
 
 
 def list_window_steps(columns: Iterable[messages.TrainingColumn]) -> list[messages.PlanStep]:

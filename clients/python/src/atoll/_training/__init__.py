@@ -1,1 +1,1 @@
-"""Builds training sets with DuckDB or Spark. `job` is the place to start."""
+"""Builds training sets with the Rust kernel, in this process or on Spark. `job` is the place to start."""

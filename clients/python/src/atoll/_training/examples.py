@@ -79,6 +79,10 @@ def check_names(
             )
 
 
+def is_spark_frame(examples: object) -> bool:
+    return type(examples).__module__.startswith("pyspark.sql")
+
+
 def refuse_dates(name: str) -> InvalidArgument:
     return InvalidArgument(
         f"column {name!r} has dates, which are days without a time zone or a time of day, and guessing the"

@@ -1,4 +1,4 @@
-"""Builds a training set: waits for the history, runs the queries, and checks what the examples lack.
+"""Builds a training set: waits for the history, computes the features, and checks what the examples lack.
 
 A training set that is known to differ from what was served fails. One that only lacks what lookups lacked
 too, such as the start of a young window, causes a warning.
@@ -10,52 +10,43 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
 from zoneinfo import ZoneInfo
 
+from .. import _kernel
 from .. import _messages as messages
 from .._data.features import NEVER, format_micros
+from .._data.frames import require_package
 from .._display import format_count
 from .._history.access import HistoryAccess
-from .._history.tables import (
-    CLOCK_MARGIN_MICROS,
-    Gap,
-    read_gaps,
-    read_recorded_gaps,
-    read_statistics,
-    select_regions,
-)
-from .._plan import expression_sql
+from .._history.tables import CLOCK_MARGIN_MICROS, Gap, read_gaps, read_recorded_gaps, select_regions
 from .._plan.coverage import Coverage, Reason, Shortfall
-from .._plan.primitives import Primitive, check_plan, list_rounds, list_used_columns
-from .._queries import aggregate_sql, stored_sql
-from .._queries.sources import Source, ViewHistory, find_oldest_needed_time
-from .._queries.stream_history import find_stream_gaps, list_stream_files, plan_scan
-from .._queries.stream_sql import add_archived_events
-from .._queries.stream_timeline import INHERITED_LOAD, list_build_periods, list_erasure_rules
-from .._queries.training_sql import Known, Query, ViewRead, Visibility
+from .._plan.primitives import check_plan, list_rounds, list_used_columns
+from .._scans.stream_history import find_stream_gaps, list_stream_files, plan_scan
+from .._scans.stream_timeline import INHERITED_LOAD, list_build_periods
+from .._scans.view_history import ViewHistory
+from .._scans.view_read import Known, ViewRead, Visibility
 from ..errors import IncompleteHistory, InvalidArgument, NotFound, warn
-from .duckdb_engine import DuckDbEngine, open_database
-from .examples import Examples
+from .examples import Examples, is_spark_frame
+from .kernel_plan import name_added_rows, name_reasons
+from .local_engine import LocalEngine
 from .manifest import Manifest
 from .outages import find_outages, warn_of_outages
-from .skipped_events import warn_of_long_texts, warn_of_unmatched_filters
-from .spark_engine import SparkEngine, is_spark_frame
+from .rounds import Round, RoundView
+from .skipped_events import warn_of_canceling_divisors, warn_of_long_texts, warn_of_unmatched_filters
+from .spark_engine import SparkEngine
+from .survey import list_holes
 from .training_set import TrainingSet
-
-# The time to plan a query grows faster than the number of its columns.
-COLUMNS_PER_QUERY = 128
 
 # Waits until these regions have archived all writes to the needed tables before a time, or before now.
 Flush = Callable[[list[messages.HistoryRegion], int | None], None]
 
-Engine = DuckDbEngine | SparkEngine
+Engine = LocalEngine | SparkEngine
 
 
 def note_stream_files(
     history: ViewHistory, view: messages.TrainingView, regions: list[messages.HistoryRegion]
 ) -> ViewHistory:
-    """Tells the queries of a stream's view about the files in the tables of these regions."""
+    """Tells a stream's view about the files in the tables of these regions."""
     if not view.HasField("events"):
         return history
     origins = {region.id for region in regions if region.is_writing and not region.is_removed}
@@ -74,70 +65,10 @@ def find_gaps(
 
 
 def note_gaps(read: ViewRead, gaps: list[Gap]) -> ViewRead:
-    """Tells the queries of a view how much of its history has been folded, and when changes were lost."""
+    """Tells a view how much of its history has been folded, and when changes were lost."""
     baseline_ends = {gap.baseline_end for gap in gaps}
     folded_through = max((gap.folded_through for gap in gaps), default=0)
     return replace(read, folded_through=folded_through, baseline_ends=tuple(sorted(baseline_ends - {0})))
-
-
-def note_sharding(
-    read: ViewRead, history: ViewHistory, status: messages.HistoryStatusResponse, period: tuple[int, int]
-) -> ViewRead:
-    """Lets the queries tell the shards of keys apart. That takes time, so it is done only if one was late."""
-    if not (read.has_events and read.visibility.needs_delays):
-        return read
-    was_shard_late = history.read_delays(read, *period)["stream_id"].null_count > 0
-    return replace(read, sharding=status.shardings.get(read.view.name)) if was_shard_late else read
-
-
-def prepare_queries(
-    engine: Engine, read: ViewRead, history: ViewHistory
-) -> list[tuple[Query, dict[str, Source]]]:
-    """Surveys the history of a view, and returns the queries for its columns, each with its inputs."""
-    columns = list(read.columns.items())
-    queries = []
-    for start in range(0, len(columns), COLUMNS_PER_QUERY):
-        part = replace(read, columns=dict(columns[start : start + COLUMNS_PER_QUERY]))
-        queries += (_prepare_events if read.has_events else _prepare_rows)(engine, part, history)
-    return [(query, history.list_sources(query.read, *engine.period)) for query in queries]
-
-
-def _prepare_rows(engine: Engine, read: ViewRead, history: ViewHistory) -> list[Query]:
-    sources = history.list_sources(read, *engine.period)
-    changes = sources["changes"]
-    surveyed = {"changes": changes, "replacements": sources["replacements"]}
-    row = engine.select_row(stored_sql.write_survey(read), read, surveyed)
-    first_known = min(read_statistics(changes.tables, "min._known_time"), default=NEVER)
-    has_older_changes = first_known < find_oldest_needed_time(read, engine.period[0])
-    return stored_sql.write_queries(
-        read, stored_sql.read_survey(read, row, has_older_changes=has_older_changes)
-    )
-
-
-def _prepare_events(engine: Engine, read: ViewRead, history: ViewHistory) -> list[Query]:
-    changes = history.list_sources(read, *engine.period)["changes"]
-    surveyed = aggregate_sql.list_surveyed_columns(read)
-    row = engine.select_row(aggregate_sql.write_survey(read), read, {"changes": changes.select(surveyed)})
-    survey = aggregate_sql.read_survey(read, row, engine.period[0])
-    first_event = min(read_statistics(changes.tables, "min.event_time"), default=NEVER)
-    if survey.new_fields and first_event < survey.first_read:
-        files = plan_scan(read, history.stream_files, 0, engine.period[1]).event_files
-        tables = [table.with_files(files) for table in history.tables]
-        older = replace(changes, tables=tables, period=f"event_time < '{format_micros(survey.first_read)}'")
-        survey = replace(survey, new_fields=_confirm_new_fields(engine, read, older, survey.new_fields))
-    if read.view.events.has_plain_float_sums:
-        _warn_of_canceling_divisors(read, survey.signed_fields)
-    return [aggregate_sql.write_query(read, survey, plan_scan(read, history.stream_files, *engine.period))]
-
-
-def _confirm_new_fields(
-    engine: Engine, read: ViewRead, older: Source, fields: dict[str, int]
-) -> dict[str, int]:
-    """Leaves out the fields that `older` events have. Those are rare, or have only paused, as at night."""
-    counts = ", ".join(f"count({read.column(name)}) AS values{number}" for number, name in enumerate(fields))
-    sql = f"SELECT {counts} FROM {read.table('changes')} AS c"
-    row = engine.select_row(sql, read, {"changes": older.select(["event_time", *fields])})
-    return {name: fields[name] for number, name in enumerate(fields) if not row[f"values{number}"]}
 
 
 def _list_changed_settings(
@@ -161,23 +92,6 @@ def _list_changed_settings(
     for (setting, _), count in zip(changes, counts):
         examples[setting] += count
     return [f"{setting} ({format_count(count, 'example')})" for setting, count in examples.items() if count]
-
-
-def _warn_of_canceling_divisors(read: ViewRead, signed_fields: set[str]) -> None:
-    for column in read.columns.values():
-        if column.steps[-1].operation != Primitive.DIVIDE:
-            continue
-        divisor = column.steps[column.steps[-1].operands[1]]
-        parts = [divisor, *(column.steps[index] for index in divisor.operands)]
-        if any(
-            step.operation == Primitive.FLOAT_SUM and step.events.field in signed_fields for step in parts
-        ):
-            warn(
-                f"{column.name} divides by a sum whose positive and negative values can cancel out, and"
-                f" view {read.view.name} stores plain sums of floats, which have rounding errors. Where a"
-                " training set divides by 0, a lookup may return a huge number. Define the next version of"
-                " the view"
-            )
 
 
 @dataclass(frozen=True)
@@ -213,12 +127,11 @@ class TrainingJob:
             if self.known == "served" and view.HasField("events") and not view.stream.builds:
                 message = f'view {view.name} was never applied, so nothing was served; use known="available"'
                 raise InvalidArgument(message, argument="known")
+        require_package("pyarrow", extra="history")
         if is_spark_frame(examples):
             return self._build(SparkEngine(examples, self.plan, self.time, self.zone))
-        with open_database(memory_limit) as database:
-            return self._build(
-                DuckDbEngine(database, Examples(examples, self.plan, self.time, self.zone), progress=progress)
-            )
+        local = Examples(examples, self.plan, self.time, self.zone)
+        return self._build(LocalEngine(local, memory_limit=memory_limit, progress=progress))
 
     def _build(self, engine: Engine) -> TrainingSet:
         _, latest = engine.period
@@ -231,7 +144,10 @@ class TrainingJob:
             )
         own = self._find_region()
         visibility = Visibility(self.known, own.id, sorted(region.id for region in self.status.regions))
-        reads = [ViewRead(view, {}, visibility, engine.dialect) for view in self.plan.views]
+        shardings = self.status.shardings
+        reads = [
+            ViewRead(view, {}, visibility, sharding=shardings.get(view.name)) for view in self.plan.views
+        ]
         for position, column in enumerate(self.plan.columns):
             reads[column.view].columns[position] = column
         holders = [
@@ -251,22 +167,38 @@ class TrainingJob:
         if self.pinned is None:
             self._check_settings(engine)
         reads = [note_gaps(read, of_view) for read, of_view in zip(reads, gaps)]
-        reads = [note_sharding(*of_view, self.status, engine.period) for of_view in zip(reads, histories)]
 
-        result, queries = _read_views(engine, self.plan, reads, histories)
-        # This needs the keys that features supply.
-        manifest = self._write_manifest(engine, reads, histories)
-        coverage = _measure_coverage(engine, result, queries)
+        views = self._compute_views(engine, reads, histories)
+        manifest = self._write_manifest(
+            engine, reads, histories, _count_added_rows(engine, views, self.pinned)
+        )
+        coverage = _measure_coverage(engine, list(views.values()))
         self._check_coverage(coverage)
-        self._warn_of_skipped_events(engine, reads, histories)
-        texts = [query.sql for query in queries]
+        for view in views.values():
+            if view.read.has_events:
+                self._warn_of_events(engine, view)
         if self.plan.computed:
-            expressions = expression_sql.write_query(self.plan, engine.dialect, engine.columns.reasons)
-            result = engine.evaluate(self.plan, expressions)
-            texts.append(expressions.sql)
-        sql = ";\n\n".join(texts)
-        examples = engine.examples if isinstance(engine, DuckDbEngine) else engine
-        return TrainingSet(examples, result, manifest, coverage, sql)
+            engine.evaluate(self.plan)
+        examples = engine.examples if isinstance(engine, LocalEngine) else engine
+        return TrainingSet(examples, engine.result, manifest, coverage)
+
+    def _compute_views(
+        self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory]
+    ) -> dict[int, RoundView]:
+        """Computes the stored features in rounds, so that each example uses the keys of its own time."""
+        used = list_used_columns(self.plan)
+        pinned_at = self.pinned.built_at if self.pinned and self.known != "served" else None
+        finished = {}
+        for numbers in list_rounds(self.plan):
+            needed = {}
+            for number in numbers:
+                if columns := {position: it for position, it in used.items() if it.view == number}:
+                    needed[number] = (replace(reads[number], columns=columns), histories[number])
+            if needed:
+                views = Round(engine, list(needed.values()), pinned_at)
+                engine.compute(views)
+                finished |= zip(needed, views.views)
+        return finished
 
     def _find_region(self) -> messages.HistoryRegion:
         """Returns the region whose lookups the training set repeats."""
@@ -349,22 +281,16 @@ class TrainingJob:
         if warning := coverage.to_warning():
             warn(warning)
 
-    def _warn_of_skipped_events(
-        self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory]
-    ) -> None:
-        for read, history in zip(reads, histories):
-            if not read.has_events:
-                continue
-            sources = history.list_sources(read, *engine.period)
-            select_row = partial(_select_from_events, engine, read, sources["changes"])
-            pending = [rule for rule in list_erasure_rules(read) if sources["erasures"].list_files()]
-            erased_fields = {field for rule in pending for field in rule.blanked_fields}
-            warn_of_unmatched_filters(read, select_row, erased_fields)
-            outages = find_outages(read, history, engine.period)
-            warn_of_outages(read.view.name, outages, engine.count_examples)
-            # For a list that is applied, the plan and the build have said so.
-            if self.definitions:
-                warn_of_long_texts(read, select_row)
+    def _warn_of_events(self, engine: Engine, view: RoundView) -> None:
+        read = view.read
+        if read.view.events.has_plain_float_sums:
+            warn_of_canceling_divisors(view)
+        warn_of_unmatched_filters(view, view.history.select_changes([read], engine.period), engine.read)
+        outages = find_outages(read, view.delays, engine.period[0])
+        warn_of_outages(read.view.name, outages, engine.count_examples)
+        # For a list that is applied, the plan and the build have said so.
+        if self.definitions:
+            warn_of_long_texts(view)
 
     def _check_gaps(self, engine: Engine, gaps_by_view: list[list[Gap]]) -> None:
         gaps = [(view, gap) for view, of_view in zip(self.plan.views, gaps_by_view) for gap in of_view]
@@ -382,7 +308,7 @@ class TrainingJob:
             self._refuse_unless_allowed(message, "drop the affected examples")
 
     def _write_manifest(
-        self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory]
+        self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory], added_rows: dict[int, int]
     ) -> Manifest:
         """Returns the manifest of this training set. A rebuild keeps its manifest unless the past differs."""
         tables = [sorted(str(table.delta.metadata().id) for table in history.tables) for history in histories]
@@ -399,6 +325,7 @@ class TrainingJob:
             backfilled_rows=[],
             definitions=self.definitions,
             cluster=self.status.cluster_id,
+            client_version=_kernel.VERSION,
         )
         for read, history in zip(reads, histories):
             manifest.backfilled_rows.append(_count_backfilled_rows(engine, read, history, manifest))
@@ -413,7 +340,7 @@ class TrainingJob:
                 changes[read.view.name] = "its history tables were recreated"
             elif was_converted and pinned_view.events.known_after_us != _find_inherited_delay(read.view):
                 changes[read.view.name] = "a load has set a different --known-after"
-            elif count := _count_added_rows(engine, read, history, self.pinned.built_at):
+            elif count := added_rows.get(number):
                 cause = "a load" if read.has_events else "a backfill"
                 if self.known == "event":
                     has_pinned_loads = read.has_events and not was_converted
@@ -439,96 +366,39 @@ def _find_inherited_delay(view: messages.TrainingView) -> int:
     return next((load.known_after_us for load in view.stream.loads if load.id == INHERITED_LOAD), 0)
 
 
-def _read_views(
-    engine: Engine,
-    plan: messages.DescribeTrainingSetResponse,
-    reads: list[ViewRead],
-    histories: list[ViewHistory],
-) -> tuple[Any, list[Query]]:
-    """Computes the stored features in rounds, so that each example uses the keys of its own time."""
-    used = list_used_columns(plan)
-    result = None
-    finished = []
-    for numbers in list_rounds(plan) or [[]]:
-        queries = []
-        for number in numbers:
-            columns = {position: column for position, column in used.items() if column.view == number}
-            queries += prepare_queries(engine, replace(reads[number], columns=columns), histories[number])
-        result = engine.compute(queries)
-        finished += [query for query, _ in queries]
-    return result, finished
-
-
-def _select_from_events(
-    engine: Engine, read: ViewRead, events: Source, sql: str, fields: list[str]
-) -> dict[str, Any]:
-    columns = dict.fromkeys([*aggregate_sql.list_surveyed_columns(replace(read, columns={})), *fields])
-    return engine.select_row(sql, read, {"changes": events.select(columns)})
-
-
 def _count_backfilled_rows(engine: Engine, read: ViewRead, history: ViewHistory, manifest: Manifest) -> int:
     """Counts the rows for the period of a manifest whose backfills had begun when it was written."""
     if read.has_events or read.visibility.known == "served":
         return 0
-    rows = history.list_sources(read, *manifest.period)["changes"]
-    rows = replace(rows, flag="_backfill").select(
-        ["_backfill", "_backfill_time", "event_time", "_known_time"]
-    )
-    had_begun = f"{read.dialect.micros}(_backfill_time) <= {manifest.built_at}"
-    sql = f"SELECT count(*) AS backfilled FROM {read.table('changes')} WHERE {had_begun}"
-    return engine.select_row(sql, read, {"changes": rows})["backfilled"]
+    rows = replace(history.select_changes([read], manifest.period), flag="_backfill")
+    return engine.count(rows.where(("_backfill_time", "<=", manifest.built_at)))
 
 
-def _count_added_rows(engine: Engine, read: ViewRead, history: ViewHistory, since: int) -> int:
-    """Counts the rows that were added after a time, although they belong to the examples' past."""
-    if read.visibility.known == "served":
-        return 0
-    if read.has_events:
-        return _count_added_events(engine, read, history, since)
-    added_at = f"coalesce({read.dialect.micros}(c._backfill_time), {read.known_time})"
-    is_seen = f"{read.visible_time()} <= _latest OR c._replaces AND {read.event_time} < _latest"
-    is_past = f"{read.event_time} < {since}" if read.visibility.known == "event" else "c._backfill"
-    sql = read.begin_query().finish(
-        "SELECT count(*) AS added",
-        read.from_changes_of_examples(),
-        f"WHERE {added_at} > {since} AND {is_past} AND ({is_seen})",
-    )
-    without_values = replace(read, columns={})
-    return engine.select_row(sql, read, history.list_sources(without_values, *engine.period))["added"]
+def _count_added_rows(engine: Engine, views: dict[int, RoundView], pinned: Manifest | None) -> dict[int, int]:
+    """Counts for each view the rows that were added after a manifest, although they belong to its past."""
+    if pinned is None or pinned.known == "served":
+        return {}
+    names = {number: name_added_rows(view.read) for number, view in views.items()}
+    counts = engine.count_values(list(names.values()))
+    return {number: sum(rows * it for rows, it in counts[name].items()) for number, name in names.items()}
 
 
-def _count_added_events(engine: Engine, read: ViewRead, history: ViewHistory, since: int) -> int:
-    """A manifest pins all loads except an inherited one, which may have run after it was written."""
-    is_unpinned = f"_load = {INHERITED_LOAD}"
-    if read.visibility.known == "event":
-        is_unpinned += " OR _load IS NULL"
-    elif all(load.id != INHERITED_LOAD for load in read.view.stream.loads):
-        return 0
-    steps = read.begin_query()
-    add_archived_events(steps, read, plan_scan(read, history.stream_files, *engine.period))
-    sql = steps.finish(
-        f"SELECT count(*) AS added FROM archived_events AS c WHERE ({is_unpinned}) AND _visible <= _latest",
-        f"AND {read.known_time} > {since} AND {read.event_time} < {since}",
-    )
-    return engine.select_row(sql, read, history.list_sources(read, *engine.period))["added"]
-
-
-def _measure_coverage(engine: Engine, result: Any, queries: list[Query]) -> Coverage:
-    names = sorted({name for query in queries for name in query.reason_columns.values()})
-    counts = engine.count_values(result, names) if names else {}
-    shortfalls = [
-        Shortfall(
-            query.read.columns[position].name,
-            query.read.view,
-            reason,
-            counts[name][reason.value],
-            query.holes[position],
-        )
-        for query in queries
-        for position, name in query.reason_columns.items()
-        for reason in Reason
-        if reason != Reason.COMPLETE and reason.value in counts[name]
-    ]
+def _measure_coverage(engine: Engine, views: list[RoundView]) -> Coverage:
+    counts = engine.count_values([name_reasons(view.read) for view in views])
+    shortfalls = []
+    for view in views:
+        read = view.read
+        scan = plan_scan(read, view.history.stream_files, *engine.period) if read.has_events else None
+        for index, column in enumerate(read.columns.values()):
+            reasons: Counter[int] = Counter()
+            for of_columns, count in counts[name_reasons(read)].items():
+                reasons[of_columns[index]] += count
+            del reasons[Reason.COMPLETE.value]
+            holes = list_holes(read, scan, column) if scan and reasons else []
+            shortfalls += [
+                Shortfall(column.name, read.view, Reason(reason), count, holes)
+                for reason, count in sorted(reasons.items())
+            ]
     return Coverage(shortfalls, engine.example_count)
 
 

@@ -13,8 +13,8 @@ from google.protobuf import json_format
 from .. import _messages as messages
 from .._data.features import format_micros, parse_micros
 from .._plan.primitives import check_plan, list_field_names
-from .._queries.stream_timeline import INHERITED_LOAD, list_supplies
-from .._queries.training_sql import Known
+from .._scans.stream_timeline import INHERITED_LOAD, list_supplies
+from .._scans.view_read import Known
 from ..errors import InvalidArgument, require_type
 
 MANIFEST_VERSION = 1
@@ -33,6 +33,7 @@ class Manifest:
             running has more by the time of a rebuild.
         definitions: The files with definitions that were tried without being applied.
         cluster: The id of the cluster whose history was read. Empty if the manifest does not record it.
+        client_version: The version of the client that computed the values. It can be empty too.
     """
 
     project: str
@@ -47,6 +48,7 @@ class Manifest:
     backfilled_rows: list[int]
     definitions: list[messages.DefinitionFile]
     cluster: str = ""
+    client_version: str = ""
 
     def to_dict(self) -> dict[str, Any]:
         plan = deepcopy(self.plan)
@@ -66,6 +68,7 @@ class Manifest:
             "project": self.project,
             "service": self.service,
             **({"cluster": self.cluster} if self.cluster else {}),
+            **({"client_version": self.client_version} if self.client_version else {}),
             "region": self.region,
             "known": self.known,
             "time": self.time,
@@ -103,6 +106,7 @@ class Manifest:
                     for name, text in document.get("definitions", {}).items()
                 ],
                 cluster=document.get("cluster", ""),
+                client_version=document.get("client_version", ""),
             )
         except (LookupError, TypeError, ValueError, AttributeError, json_format.ParseError) as error:
             raise InvalidArgument(
@@ -137,6 +141,8 @@ class Manifest:
             view.id = present_view.id if is_same_stream else 0
             if is_same_stream:
                 view.stream.CopyFrom(present_view.stream)
+            if view.HasField("events"):
+                view.events.has_full_precision = present_view.events.has_full_precision
             column.ClearField("other_defaults")
             column.lacks_inherited_events = present_column.lacks_inherited_events
         return replace(self, plan=plan).pin(present)
@@ -147,7 +153,7 @@ class Manifest:
         present_views = {}
         for column, present_column in zip(plan.columns, present.columns, strict=True):
             view, present_view = plan.views[column.view], present.views[present_column.view]
-            # Only what the server has just confirmed may reach the SQL, since a manifest is a file.
+            # Only what the server has just confirmed may reach the kernel, since a manifest is a file.
             has_same_keys = _list_table_keys(view) == _list_table_keys(present_view)
             is_widened = re.sub("32$", "64", column.type) == present_column.type
             has_same_type = column.type == present_column.type or is_widened
@@ -175,6 +181,8 @@ class Manifest:
             view.ClearField("ttl_us")
             ttl = pinned.ttl_us if pinned.HasField("ttl_us") else None
             view.MergeFrom(messages.TrainingView(keys=pinned.keys, ttl_us=ttl, role=pinned.role))
+            if view.HasField("events"):
+                view.events.has_full_precision = pinned.events.has_full_precision
             # No later load changes what was served.
             if view.HasField("stream") and self.known != "served":
                 view.stream.ClearField("loads")

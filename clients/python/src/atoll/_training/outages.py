@@ -8,23 +8,27 @@ counted.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from .._data.features import NEVER, format_micros
 from .._display import format_count
-from .._queries.sources import ViewHistory
-from .._queries.stream_timeline import Period
-from .._queries.training_sql import ViewRead
+from .._scans.stream_timeline import Period
+from .._scans.view_read import ViewRead
 from ..errors import warn
+
+if TYPE_CHECKING:
+    import pyarrow
 
 # Shorter delays are normal during a failover or a restart.
 MIN_OUTAGE_MICROS = 60_000_000
 
 
-def find_outages(read: ViewRead, history: ViewHistory, examples: Period) -> list[Period]:
+def find_outages(read: ViewRead, delays: pyarrow.Table, earliest: int) -> list[Period]:
     """Returns the periods in which some events were not counted yet, without overlaps and in their order."""
-    delays = history.read_delays(read, *examples)
+    if not len(delays):
+        return []
     starts, ends, streams = (
         delays[name].cast("int64").fill_null(-1).to_numpy()
         for name in ("first_known_time", "arrival_time", "stream_id")
@@ -32,7 +36,7 @@ def find_outages(read: ViewRead, history: ViewHistory, examples: Period) -> list
     has_unknown_keys = (streams == read.view.id) | (
         starts < (read.sharding.since_us if read.sharding else NEVER)
     )
-    rows = np.flatnonzero(has_unknown_keys & (ends - starts >= MIN_OUTAGE_MICROS))
+    rows = np.flatnonzero(has_unknown_keys & (ends >= earliest) & (ends - starts >= MIN_OUTAGE_MICROS))
     outages: list[Period] = []
     for start, end in sorted(zip(starts[rows].tolist(), ends[rows].tolist())):
         if outages and start <= outages[-1][1]:

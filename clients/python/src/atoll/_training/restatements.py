@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from .. import _messages as messages
-from .._data.features import format_micros
-from .._plan.sql import DUCKDB, listed
-from .._queries.sources import Source, new_changes_schema
-from .._queries.training_sql import ViewRead, Visibility
-from .duckdb_engine import open_database, select_source
+from .._scans.database import open_database
+from .._scans.source import Source
+from .._scans.view_history import new_changes_schema
+from .._scans.view_read import ViewRead, Visibility
 
 if TYPE_CHECKING:
     from .._history.access import HistoryTable
@@ -26,13 +24,12 @@ def count_restated_rows(
         event_times: Its first and its last event time.
     """
     identity = [*(key.table_column for key in view.keys), "event_time"]
-    schema = new_changes_schema(ViewRead(view, {}, Visibility("available", 0, []), DUCKDB))
-    source = Source(tables, schema).select(
-        [*identity, "_known_time", "_backfill", "_backfill_time", "_replaces"]
-    )
-    first, last = map(format_micros, event_times)
-    source = replace(source, flag="_backfill", period=f"event_time >= '{first}' AND event_time <= '{last}'")
-    columns = listed(map(DUCKDB.name.format, identity))
+    schema = new_changes_schema(ViewRead(view, {}, Visibility("available", 0, [])))
+    first, last = event_times
+    source = Source(tables, schema, flag="_backfill")
+    source = source.where(("event_time", ">=", first)).where(("event_time", "<=", last))
+    source = source.select([*identity, "_known_time", "_backfill_time", "_replaces"])
+    columns = ", ".join(f'"{name}"' for name in identity)
     query = f"""
         WITH versions AS MATERIALIZED (
           SELECT {columns}, coalesce(epoch_us(max(_backfill_time)), 0) AS _made,
@@ -44,5 +41,5 @@ def count_restated_rows(
         SELECT count(*) FROM versions JOIN touched USING ({columns})
         WHERE _made >= _replaced_before AND _made < {backfill_time}"""
     with open_database() as database:
-        backfills = select_source(database, "backfills", source)
-        return database.execute(f"WITH backfills AS ({backfills}) FROM ({query})").fetchall()[0][0]
+        database.register("backfills", source.to_stream())
+        return database.execute(query).fetchall()[0][0]

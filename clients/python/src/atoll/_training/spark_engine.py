@@ -1,14 +1,9 @@
-"""Runs the queries of a training set in the session of a Spark DataFrame."""
+"""Computes a training set in the session of a Spark DataFrame. Spark sorts, and its tasks call the kernel."""
 
 from __future__ import annotations
 
-import re
-import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing
-from dataclasses import dataclass
-from functools import partial
-from pathlib import Path
+from collections import Counter
+from functools import partial, reduce
 from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
 
@@ -16,26 +11,23 @@ import numpy as np
 
 from .. import _messages as messages
 from .._data.features import MICROS_PER_UNIT, FeatureType, split_time_unit, wrong_type
+from .._data.frames import to_arrow_type
 from .._data.zones import find_offsets, missing_zone, to_utc
 from .._display import format_count
-from .._history.shared_files import MIN_SKIPPED_BYTES, Gateway, SharedFiles
-from .._plan.expression_sql import ExpressionQuery, list_inputs
-from .._plan.sql import INFINITY, SPARK, exceeds_float32, listed
-from .._queries.shards import find_shards
-from .._queries.sources import Source, conform, new_defaults
-from .._queries.training_sql import Query, ResultColumns, ViewRead
+from .._scans.source import Source
 from ..errors import InvalidArgument
+from . import spark_tasks
+from .computed import NOW, ComputedFeatures
 from .examples import Input, check_names, list_keys, list_request_features, name_inputs, refuse_dates
+from .kernel_plan import ResultColumns
+from .rounds import Round
+from .spark_sources import map_source, read_source
+from .spark_tasks import MERGE, RECORDS, SURVEY, SWEEP
 
 if TYPE_CHECKING:
     import pyarrow
 
-# How much of the history one task downloads through the gateway, and how many rows it hands over at once.
-TASK_BYTES = 32 << 20
-BATCH_ROWS = 10_000
-
-# Spark's optimizer is recursive, and its time grows faster than the depth of a plan.
-LAYERS_PER_CHECKPOINT = 16
+INFINITY = "CAST('Infinity' AS DOUBLE)"
 
 INTEGERS = ("tinyint", "smallint", "int", "bigint")
 
@@ -55,22 +47,15 @@ INPUT_TYPES = {
 }
 
 
-def is_spark_frame(examples: object) -> bool:
-    return type(examples).__module__.startswith("pyspark.sql")
-
-
 class SparkEngine:
-    """The executors read the files of the tables, and the driver reads only their logs.
-
-    Spark ignores the case of names and splits them at dots. So the columns of the examples are named by their
-    positions, as `_own0`, `_own1` …, until the training set is complete.
+    """Spark ignores the case of names and splits them at dots. So the columns of the examples are named by
+    their positions, as `_own0`, `_own1` …, until the training set is complete.
 
     Attributes:
         names: The real names of these columns.
-        columns: Where the features that `compute` has added so far are in its result.
+        result: The examples beside the features that have been computed. The executors keep this frame.
+        columns: Where those features are in the result.
     """
-
-    dialect = SPARK
 
     def __init__(
         self,
@@ -100,13 +85,13 @@ class SparkEngine:
                 raise missing_zone(name)
             frame = frame.withColumn(self._value_column(name), _convert_to_utc(self._own_column(name), zone))
         added = ["monotonically_increasing_id() AS _row", f"{self._to_micros(time_column, unit)} AS _time"]
-        # The queries read the examples several times. A sample, also with a seed, can differ each time.
-        self._examples = frame.selectExpr("*", *added).localCheckpoint()
+        # The examples are read several times. A sample, also with a seed, can differ each time.
+        self.result = frame.selectExpr("*", *added).localCheckpoint()
         for name in local:
             self._refuse_unclear_times(name, zone)
 
         checks = [f"count_if({_does_not_fit(self._own_column(name), kind)})" for name, kind in inputs]
-        summary = self._examples.selectExpr("count(*)", "count(_time)", "min(_time)", "max(_time)", *checks)
+        summary = self.result.selectExpr("count(*)", "count(_time)", "min(_time)", "max(_time)", *checks)
         self.example_count, time_count, earliest, latest, *misfit_counts = summary.first()
         self.period = (earliest or 0, latest or 0)
         if missing := self.example_count - time_count:
@@ -125,41 +110,91 @@ class SparkEngine:
     def count_examples(self, periods: list[tuple[int, int]]) -> list[int]:
         """Returns how many examples are in each period, including its ends."""
         counts = [f"count_if(_time BETWEEN {start} AND {end})" for start, end in periods]
-        return list(self._examples.selectExpr(*counts).first()) if counts else []
+        return list(self.result.selectExpr(*counts).first()) if counts else []
 
-    def select_row(self, sql: str, read: ViewRead, sources: Mapping[str, Source]) -> dict[str, Any]:
-        """Runs a query that returns one row."""
-        return self._run(sql, read, sources).first().asDict()
+    def read(self, source: Source, limit: int | None = None) -> pyarrow.Table:
+        if not source.list_files():
+            return source.schema.empty_table()
+        frame = read_source(self._session, source)
+        return (frame if limit is None else frame.limit(limit)).toArrow().cast(source.schema)
 
-    def compute(self, queries: list[tuple[Query, dict[str, Source]]]) -> Any:
-        """Returns the examples beside the results of all queries so far. The executors keep that frame."""
-        frame = self._examples
-        for query, sources in queries:
-            frame = frame.join(self._run(query.sql, query.read, sources), "_row")
-            self.columns.add(query)
-        self._examples = frame.orderBy("_row").localCheckpoint()
-        return self._examples
+    def count(self, source: Source) -> int:
+        return read_source(self._session, source.select([])).count() if source.list_files() else 0
 
-    def evaluate(self, plan: messages.DescribeTrainingSetResponse, query: ExpressionQuery) -> Any:
-        """Returns the result of `compute` together with the computed features."""
+    def compute(self, views: Round) -> None:
+        """Adds the features of a round to the result."""
+        import pyarrow as pa
+        from pyspark.sql.pandas.types import from_arrow_schema
+
+        plan = views.plan
+        surveys = self._select(views, only_surveys=True).where(f"stage = {SURVEY}").select("payload")
+        coverage = views.conclude(plan.open().merge_surveys([it.decode() for (it,) in surveys.collect()]))
+        examples, schema = self._select_examples(views)
+        records = examples.mapInArrow(partial(spark_tasks.add_examples, plan, schema), RECORDS)
+        records = records.union(self._select(views, only_surveys=False).where(f"stage = {SWEEP}"))
+        results = _sort(records).mapInArrow(partial(spark_tasks.sweep, plan, coverage), RECORDS)
+        columns = from_arrow_schema(views.new_result_schema().insert(0, pa.field("_row", pa.int64())))
+        features = _sort(results).mapInArrow(partial(spark_tasks.assemble, plan), columns)
+        self.result = self.result.join(features, "_row").orderBy("_row").localCheckpoint()
+        for view in views.views:
+            self.columns.add(view.read)
+
+    def _select(self, views: Round, *, only_surveys: bool) -> Any:
+        """Returns the records of all changes, and the surveys. Reading twice costs less than keeping them."""
+        frames = []
+        for numbers, source in views.list_scans():
+            select = partial(spark_tasks.select, views.plan, numbers, only_surveys)
+            frames.append(map_source(self._session, source, select, RECORDS))
+        records = reduce(lambda one, other: one.union(other), frames)
+        if not views.plan.open().needs_merge():
+            return records
+        records = records.localCheckpoint()
+        merge = partial(spark_tasks.merge, views.plan, only_surveys)
+        return records.union(_sort(records.where(f"stage = {MERGE}")).mapInArrow(merge, RECORDS))
+
+    def _select_examples(self, views: Round) -> tuple[Any, pyarrow.Schema]:
+        import pyarrow as pa
+
+        types = {"_row": pa.int64(), "_time": pa.int64()}
+        types |= dict.fromkeys(views.list_supplier_reasons(), pa.binary())
+        values = list(types)
+        for name, key in views.list_keys():
+            types[name] = to_arrow_type(FeatureType(key.type))
+            if key.feature:
+                values.append(
+                    f"CAST({self.columns.values[key.feature]} AS {INPUT_TYPES[key.type][0]}) AS {name}"
+                )
+            else:
+                values.append(f"{self.select_input((key.name, key.type))} AS {name}")
+        return self.result.selectExpr(*values), pa.schema(types)
+
+    def evaluate(self, plan: messages.DescribeTrainingSetResponse) -> None:
+        """Adds the computed features to the result."""
+        from pyspark.sql import functions
+        from pyspark.sql.pandas.types import from_arrow_schema
+
+        features = ComputedFeatures(plan, self.columns.reasons)
         values = {name: self.select_input(item) for name, item in name_inputs(plan).items()}
-        values |= self.columns.values
-        inputs = (f"{values[name]} AS _input{number}" for number, name in enumerate(list_inputs(plan)))
-        kept = self._examples.columns
-        frame = self._examples.selectExpr(*kept, *inputs)
-        for count, layer in enumerate(query.layers, start=1):
-            frame = frame.selectExpr(*dict.fromkeys([*kept, *layer]))
-            # Without the last checkpoint, a filter of the caller would expand all steps into one expression.
-            if count % LAYERS_PER_CHECKPOINT == 0 or count == len(query.layers):
-                frame = frame.localCheckpoint()
-        return frame
+        values |= self.columns.values | {NOW: "_time"}
 
-    def count_values(self, result: Any, names: list[str]) -> dict[str, dict[int, int]]:
-        """Returns how often each value occurs in these columns of the result of `compute`."""
-        counts: dict[str, dict[int, int]] = {name: {} for name in names}
-        values = result.selectExpr(f"posexplode(array({listed(names)}))")
-        for index, value, count in values.groupBy("pos", "col").count().collect():
-            counts[names[index]][value] = count
+        def evaluate(*inputs: Any) -> Any:
+            return spark_tasks.evaluate(features, inputs)
+
+        kind = from_arrow_schema(features.results)
+        udf: Any = functions.arrow_udf(evaluate, kind, functions.ArrowUDFType.SCALAR)
+        results = udf.asNondeterministic()(
+            *(functions.expr(values.get(it, it)) for it in features.inputs.names)
+        )
+        frame = self.result.withColumn("_results", results)
+        self.result = frame.select(*self.result.columns, "_results.*").localCheckpoint()
+
+    def count_values(self, names: list[str]) -> dict[str, Counter[Any]]:
+        """Returns how often each value occurs in these columns of the result, which have one type."""
+        counts: dict[str, Counter[Any]] = {name: Counter() for name in names}
+        if names:
+            values = self.result.selectExpr(f"posexplode(array({', '.join(names)}))")
+            for index, value, count in values.groupBy("pos", "col").count().collect():
+                counts[names[index]][bytes(value) if isinstance(value, bytearray) else value] = count
         return counts
 
     def select_input(self, item: Input) -> str:
@@ -185,7 +220,7 @@ class SparkEngine:
     def _refuse_unclear_times(self, name: str, zone: ZoneInfo | None) -> None:
         """An executor's error would not reach the caller as such, so the driver converts that time again."""
         own = self._own_column(name)
-        unclear = self._examples.where(f"{own} IS NOT NULL AND {self._value_column(name)} IS NULL")
+        unclear = self.result.where(f"{own} IS NOT NULL AND {self._value_column(name)} IS NULL")
         if (row := unclear.select(own).first()) is not None:
             to_utc(name, np.array([row[0]], "datetime64[us]").astype(np.int64), zone, None)
 
@@ -202,55 +237,9 @@ class SparkEngine:
         advice = f'give timestamps, or integers with their unit: time="{name}:ms"'
         raise wrong_type(name, "timestamp", f"the examples have {kind}", advice)
 
-    def _run(self, sql: str, read: ViewRead, sources: Mapping[str, Source]) -> Any:
-        keys = []
-        for index, key in enumerate(read.view.keys):
-            if key.feature:
-                value = f"CAST({self.columns.values[key.feature]} AS {INPUT_TYPES[key.type][0]})"
-                keys.append(f"{self.columns.reasons[key.feature]} AS _key_reason{index}")
-            else:
-                value = self.select_input((key.name, key.type))
-            keys.append(f"{value} AS _k{index}")
-        tables = {name: self._read(source) for name, source in sources.items()}
-        tables["examples"] = self._examples.selectExpr("_row", "_time", *keys)
-        if read.sharding:
-            shard = _select_shard(read.sharding.SerializeToString(), len(read.view.keys))
-            tables["examples"] = tables["examples"].withColumn("_shard", shard)
-        if defaults := new_defaults(read):
-            tables["defaults"] = self._session.createDataFrame(defaults)
-        return self._session.sql(sql, **tables)
 
-    def _read(self, source: Source) -> Any:
-        from pyspark.sql.pandas.types import from_arrow_schema
-
-        schema = from_arrow_schema(source.schema)
-        if any(table.shared for table in source.tables):
-            return self._read_through_gateway(source, schema).where(source.condition or "TRUE")
-        # The tables have no deletion vectors, so Spark needs no JAR for Delta. Hadoop calls S3 s3a.
-        files = [uri.replace("s3://", "s3a://", 1) for uri in source.list_files()]
-        if not files:
-            return self._session.createDataFrame([], schema).limit(0)
-        # Spark takes each path for a pattern.
-        patterns = (re.sub(r"[][{}*?\\]", r"\\\g<0>", file) for file in files)
-        return self._session.read.schema(schema).parquet(*patterns).where(source.condition or "TRUE")
-
-    def _read_through_gateway(self, source: Source, schema: Any) -> Any:
-        """Each task asks the gateway for its own files when it runs, so no URL expires while tasks wait."""
-        files = []
-        connect = None
-        for table in source.tables:
-            assert table.shared is not None, "all tables of a training set are read in the same way"
-            connect = table.shared.gateway.for_executors()
-            encoded = table.shared.table.SerializeToString()
-            files += [
-                _File(encoded, table.shared.has_urls, name, size)
-                for name, size in table.list_sizes(source.period).items()
-            ]
-        if connect is None or not files:
-            return self._session.createDataFrame([], schema).limit(0)
-        tasks = _divide(files)
-        read = partial(_read_tasks, connect, tasks, source.schema, source.flag)
-        return self._session.range(len(tasks), numPartitions=len(tasks)).mapInArrow(read, schema)
+def _sort(records: Any) -> Any:
+    return records.drop("stage").repartition("key_low").sortWithinPartitions("key_low", "key_high", "place")
 
 
 def _convert_to_utc(column: str, zone: ZoneInfo) -> Any:
@@ -267,17 +256,6 @@ def _convert_to_utc(column: str, zone: ZoneInfo) -> Any:
     return functions.timestamp_micros(udf(column))
 
 
-def _select_shard(sharding: bytes, key_count: int) -> Any:
-    """Returns the shards of the examples' keys. `sharding` is an encoded `ViewSharding`."""
-    from pyspark.sql import functions
-
-    def find(rows: Any, *keys: Any) -> Any:
-        return find_shards(messages.ViewSharding.FromString(sharding), keys, len(rows))
-
-    udf: Any = functions.arrow_udf(find, "int", functions.ArrowUDFType.SCALAR)
-    return udf("_row", *(f"_k{index}" for index in range(key_count)))
-
-
 def _does_not_fit(value: str, kind: str) -> str:
     """Without ANSI mode, Spark casts a number that does not fit to another number."""
     if (feature := FeatureType.parse(kind)).dimension:
@@ -288,7 +266,7 @@ def _does_not_fit(value: str, kind: str) -> str:
         "int8": f"{value} NOT BETWEEN -128 AND 127",
         "int32": f"{value} NOT BETWEEN {-(2**31)} AND {2**31 - 1}",
         "float16": f"abs({number}) >= 65520 AND abs({number}) < {INFINITY}",
-        "float32": exceeds_float32(number),
+        "float32": f"abs({number}) >= 3.4028235677973366e38 AND abs({number}) < {INFINITY}",
     }
     return conditions.get(kind, "FALSE")
 
@@ -297,57 +275,3 @@ def _round_to_float16(number: str) -> str:
     """Spark has no such type. It has ten bits after the point, and exponents from -14 to 15."""
     spacing = f"pow(2, floor(least(greatest(log2(abs({number})), -14), 15)) - 10)"
     return f"rint({number} / {spacing}) * {spacing}"
-
-
-@dataclass(frozen=True)
-class _File:
-    """A data file for an executor. `table` is an encoded `SharedTable`."""
-
-    table: bytes
-    has_urls: bool
-    name: str
-    size: int
-
-
-def _divide(files: list[_File]) -> list[list[_File]]:
-    """Returns the files of each task. They are from one table."""
-    tasks: list[list[_File]] = []
-    task_bytes = 0
-    for file in files:
-        if not tasks or tasks[-1][0].table != file.table or task_bytes + file.size > TASK_BYTES:
-            tasks.append([])
-            task_bytes = 0
-        tasks[-1].append(file)
-        task_bytes += max(file.size, MIN_SKIPPED_BYTES)
-    return tasks
-
-
-def _read_tasks(
-    connect: Callable[[], Gateway],
-    tasks: list[list[_File]],
-    schema: pyarrow.Schema,
-    flag: str | None,
-    numbers: Iterable[pyarrow.RecordBatch],
-) -> Iterator[pyarrow.RecordBatch]:
-    """Runs on an executor, and yields the rows of the tasks with these numbers."""
-    with closing(connect()) as gateway:
-        for batch in numbers:
-            for number in batch["id"].to_pylist():
-                yield from _read_files(gateway, tasks[number], schema, flag)
-
-
-def _read_files(
-    gateway: Gateway, files: list[_File], schema: pyarrow.Schema, flag: str | None
-) -> Iterator[pyarrow.RecordBatch]:
-    import pyarrow.parquet as pq
-
-    table = messages.SharedTable.FromString(files[0].table)
-    with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
-        shared = SharedFiles(gateway, table, Path(folder), {}, has_urls=files[0].has_urls)
-        shared.download({file.name: file.size for file in files}, set(schema.names))
-        for file in files:
-            with pq.ParquetFile(shared.folder / file.name) as reader:
-                present = [name for name in reader.schema_arrow.names if name in schema.names]
-                for batch in reader.iter_batches(BATCH_ROWS, columns=present):
-                    rows = conform(batch, schema)
-                    yield rows.filter(rows[flag]) if flag else rows

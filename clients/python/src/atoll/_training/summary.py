@@ -1,11 +1,10 @@
 """Summarizes the columns of a training set, as the baseline that drift is measured against.
 
-Each value is measured as the server measures what it serves (`features/statistics/src/measure.rs`).
+The kernel measures each value as the server measures what it serves (`features/statistics/src/measure.rs`).
 """
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache, partial
@@ -17,7 +16,7 @@ import numpy.typing as npt
 
 from .. import _messages as messages
 from .._data.features import FeatureType
-from .._plan.expression_sql import list_dependencies
+from .._plan.expressions import list_dependencies
 from .._plan.primitives import type_of
 from ..errors import InvalidArgument
 from .examples import list_returned_columns
@@ -32,17 +31,6 @@ BINS = 10
 
 # Up to this many different strings each get a bin of their own.
 SEPARATE_CATEGORIES = 32
-
-# A string without categories is counted in one of this many groups, so that no text is kept.
-TEXT_GROUPS = 16
-
-UNKNOWN_CATEGORY = -1
-
-# The significant bits that norms and ages keep, so that rounding errors and passing seconds are no drift.
-NORM_BITS = 8
-AGE_BITS = 4
-
-Numbers = npt.NDArray[np.float64]
 
 
 @dataclass(frozen=True)
@@ -102,10 +90,12 @@ def _count_independent_samples(sample: Sample, keys: frozenset[str] | None) -> i
 def _summarize_column(
     kind: FeatureType, column: pyarrow.ChunkedArray, times: npt.NDArray[Any]
 ) -> dict[str, Any]:
-    is_valid = np.asarray(column.is_valid().to_numpy(), bool)
-    measure, numbers = _measure(kind, column.drop_null().combine_chunks(), times[is_valid])
-    limit = np.finfo(np.float32).max
-    finite = np.clip(numbers[np.isfinite(numbers)], -limit, limit).astype(np.float32)
+    # `import atoll` loads this module, but not the kernel.
+    from .kernel import measure as measure_values
+
+    measure, observations = measure_values(kind, column, times)
+    numbers = observations.drop_null().to_numpy()
+    finite = numbers[np.isfinite(numbers)]
     is_separate = measure in ("category", "hash") and len(np.unique(finite)) <= SEPARATE_CATEGORIES
     summary = {
         "measure": measure,
@@ -142,43 +132,6 @@ def to_baseline(manifest: Mapping[str, Any]) -> list[messages.BaselineColumn]:
             " unchanged",
             argument="manifest",
         ) from error
-
-
-def _measure(kind: FeatureType, values: Any, times: npt.NDArray[Any]) -> tuple[str, Numbers]:
-    """Returns the name of the measure, and one number for each value. NaN marks a non-finite value."""
-    import pyarrow as pa
-
-    if kind.dimension:
-        elements = _to_floats(values.flatten()).reshape(-1, kind.dimension)
-        return "norm", _round_to_bits(np.sqrt((elements * elements).sum(axis=1)), NORM_BITS)
-    if kind.is_list:
-        lengths = _to_floats(values.value_lengths())
-        if kind.element in ("float32", "float64"):
-            owners = np.repeat(np.arange(len(lengths)), lengths.astype(np.int64))
-            lengths[owners[~np.isfinite(_to_floats(values.flatten()))]] = np.nan
-        return "length", lengths
-    if kind.element == "timestamp":
-        ages = (times.astype(np.float64) - _to_floats(values.cast(pa.int64()))) / 1e6
-        return "age", _round_to_bits(ages, AGE_BITS)
-    if kind.element == "bytes":
-        return "length", np.array([len(value) for value in values.to_pylist()], np.float64)
-    if kind.categories:
-        codes = {category: code for code, category in enumerate(kind.categories)}
-        found = [codes.get(text, UNKNOWN_CATEGORY) for text in values.to_pylist()]
-        return "category", np.array(found, np.float64)
-    if kind.element == "string":
-        hashes = [zlib.crc32(text.encode()) % TEXT_GROUPS for text in values.to_pylist()]
-        return "hash", np.array(hashes, np.float64)
-    return "value", _to_floats(values)
-
-
-def _round_to_bits(numbers: Numbers, bits: int) -> Numbers:
-    fractions, exponents = np.frexp(np.abs(numbers))
-    return np.copysign(np.ldexp(np.floor(fractions * 2**bits + 0.5), exponents - bits), numbers)
-
-
-def _to_floats(values: pyarrow.Array) -> Numbers:
-    return np.array(values.to_numpy(zero_copy_only=False), np.float64)
 
 
 def _count_in_bins(numbers: npt.NDArray[np.float32], max_bins: int) -> list[list[float]]:

@@ -38,7 +38,6 @@ from .._plan.primitives import type_of
 from ..errors import InvalidArgument, NotFound
 from .examples import Examples, Input, list_keys, list_returned_columns
 from .manifest import Manifest
-from .spark_engine import SparkEngine
 from .summary import SUMMARIZED_EXAMPLES, Sample, summarize
 
 if TYPE_CHECKING:
@@ -46,8 +45,10 @@ if TYPE_CHECKING:
     import polars
     import pyarrow
 
-# On-demand functions and Parquet files get the rows in pieces of about this size.
-PIECE_BYTES = 32 << 20
+    from .spark_engine import SparkEngine
+
+# Matrices, on-demand functions and Parquet files get the rows in pieces of about this size.
+PIECE_BYTES = 16 << 20
 
 
 class TrainingSet:
@@ -62,7 +63,6 @@ class TrainingSet:
 
     Attributes:
         columns: The feature names, as "view:feature".
-        sql: The DuckDB or Spark SQL queries that computed the features.
 
     Examples:
         training = client.training_set(clicks, features=["item_sales:*"], time="shown_at")
@@ -70,7 +70,7 @@ class TrainingSet:
     """
 
     def __init__(
-        self, examples: Examples | SparkEngine, result: Any, manifest: Manifest, coverage: Coverage, sql: str
+        self, examples: Examples | SparkEngine, result: Any, manifest: Manifest, coverage: Coverage
     ) -> None:
         self._examples = examples
         self._result = result
@@ -79,7 +79,6 @@ class TrainingSet:
         self._plan = plan = manifest.plan
         self._types = [type_of(column) for column in list_returned_columns(plan)]
         self.columns = [column.name for column in list_returned_columns(plan)]
-        self.sql = sql
         keys = [(name, FeatureType(kind)) for name, kind in list_keys(plan)]
         self._functions = _Functions(list(zip(self.columns, self._types)), keys, [])
 
@@ -115,9 +114,11 @@ class TrainingSet:
         return summarize(self._plan, self._take_sample())
 
     def _take_sample(self) -> Sample:
+        import pyarrow as pa
+
         engine = self._examples
         keys = list_keys(self._plan)
-        if isinstance(engine, SparkEngine):
+        if not isinstance(engine, Examples):
             places = [*keys, *self._locate_columns()]
             values = (place if isinstance(place, str) else engine.select_input(place) for place in places)
             named = (f"{value} AS _sampled{number}" for number, value in enumerate(values))
@@ -126,12 +127,24 @@ class TrainingSet:
             key_arrays = {name: array for (name, _), array in zip(keys, arrays)}
             return Sample(arrays[len(keys) :], key_arrays, times.to_numpy())
         count = min(len(engine), SUMMARIZED_EXAMPLES)
-        rows = np.random.default_rng(0).choice(len(engine), count, replace=False)
-        return Sample(
-            [array.take(rows) for array in self._read_service_arrays()],
-            {name: engine.inputs[name, kind].take(rows) for name, kind in keys},
-            np.asarray(engine.times)[rows],
-        )
+        rows = np.sort(np.random.default_rng(0).choice(len(engine), count, replace=False))
+        arrays = [*self._read_service_arrays(), *(engine.inputs[key] for key in keys)]
+        table = _to_table(arrays)
+        pieces = [table.slice(0, 0)]
+        for start, piece in self._list_pieces(table):
+            first, end = np.searchsorted(rows, [start, start + len(piece)])
+            pieces.append(piece.take(rows[first:end] - start))
+        sampled = pa.concat_tables(pieces).combine_chunks().columns
+        key_arrays = {name: array for (name, _), array in zip(keys, sampled[len(arrays) - len(keys) :])}
+        return Sample(sampled[: len(arrays) - len(keys)], key_arrays, np.asarray(engine.times)[rows])
+
+    def _list_pieces(self, table: pyarrow.Table) -> Iterator[tuple[int, pyarrow.Table]]:
+        """Yields the pieces of a table with their first rows. Only one at a time takes memory."""
+        start = 0
+        for piece in _split(table):
+            yield start, piece
+            start += len(piece)
+            self._result.release_pages()
 
     @property
     def matrix_columns(self) -> list[str]:
@@ -245,14 +258,18 @@ class TrainingSet:
         target = parse_matrix_type(dtype if dtype is not None else "float64" if is_wide else "float32")
         arrays = self._read_arrays()
         matrix = np.empty((len(self._local_examples()), sum(kind.width for _, kind in selected)), target)
-        start = 0
-        for name, kind in selected:
-            column = _to_feature_column(name, kind, arrays[positions[name]]).to_numbers()
-            part = matrix[:, start : start + kind.width]
-            part[...] = column.values.reshape(-1, kind.width)
-            if column.missing is not None:
-                part[column.missing] = missing
-            start += kind.width
+        for first_row, piece in self._list_pieces(_to_table([arrays[positions[it]] for it, _ in selected])):
+            # Filling one column at a time is faster if each column is contiguous.
+            block = np.empty((len(piece), matrix.shape[1]), target, order="F")
+            start = 0
+            for (name, kind), array in zip(selected, piece.columns):
+                column = _to_feature_column(name, kind, array).to_numbers()
+                part = block[:, start : start + kind.width]
+                part[...] = column.values.reshape(-1, kind.width)
+                if column.missing is not None:
+                    part[column.missing] = missing
+                start += kind.width
+            matrix[first_row : first_row + len(piece)] = block
         return matrix
 
     def to_parquet(self, path: str | os.PathLike[str]) -> None:
@@ -274,7 +291,7 @@ class TrainingSet:
         unfinished = Path(f"{os.fspath(path)}.unfinished")
         try:
             with pq.ParquetWriter(unfinished, schema, compression="zstd") as writer:
-                for piece in _split(table):
+                for _, piece in self._list_pieces(table):
                     writer.write_table(piece.cast(schema))
             unfinished.replace(path)
         except pa.ArrowNotImplementedError as error:
@@ -293,7 +310,7 @@ class TrainingSet:
             InvalidArgument: The examples were not a Spark DataFrame.
         """
         engine = self._examples
-        if not isinstance(engine, SparkEngine):
+        if isinstance(engine, Examples):
             raise InvalidArgument("the examples are not a Spark DataFrame; use to_pandas() or to_parquet()")
         from pyspark.sql.functions import col, when
 
@@ -333,7 +350,7 @@ class TrainingSet:
 
         inputs = self._local_examples().inputs
         return [
-            self._result[place] if isinstance(place, str) else pa.chunked_array([inputs[place]])
+            self._result.columns[place] if isinstance(place, str) else pa.chunked_array([inputs[place]])
             for place in self._locate_columns()
         ]
 
@@ -347,8 +364,7 @@ class TrainingSet:
         if not computed_count:
             return arrays
         arguments = [*arrays, *(inputs[key] for key in list_keys(self._plan))]
-        table = pa.table(arguments, names=list(map(str, range(len(arguments)))))
-        pieces = [self._functions.compute(piece.columns) for piece in _split(table)]
+        pieces = [self._functions.compute(it.columns) for _, it in self._list_pieces(_to_table(arguments))]
         return arrays + [
             pa.chunked_array([piece[index] for piece in pieces], pa.float64())
             for index in range(computed_count)
@@ -405,13 +421,20 @@ class _Functions:
         return frame.mapInArrow(add_columns, StructType(fields))
 
 
+def _to_table(arrays: list[Any]) -> pyarrow.Table:
+    import pyarrow as pa
+
+    return pa.table(arrays, names=list(map(str, range(len(arrays)))))
+
+
 def _split(table: pyarrow.Table) -> Iterator[pyarrow.Table]:
     piece_rows = max(PIECE_BYTES * len(table) // max(table.nbytes, 1), 1)
     return (table.slice(start, piece_rows) for start in range(0, len(table), piece_rows))
 
 
 def _to_feature_column(name: str, feature: FeatureType, array: pyarrow.ChunkedArray) -> FeatureColumn:
-    array = array.cast(to_arrow_type(feature))
+    if array.type != (kind := to_arrow_type(feature)):
+        array = array.cast(kind)
     if not feature.dimension:
         column = read_column(array, name)
         return FeatureColumn(name, feature, column.values, column.nulls, False)

@@ -1,4 +1,4 @@
-"""The tables of a stream: which of their files a query needs, and which events they lack.
+"""The tables of a stream: which of their files a view needs, and which events they lack.
 
 Each file contains one class of rows: erasure notices, or the originals or copies of one region's live events
 or of one load. So the statistics in a table's log tell which files need no download.
@@ -26,7 +26,7 @@ from .stream_timeline import (
     list_build_periods,
     list_timelines,
 )
-from .training_sql import ViewRead
+from .view_read import ViewRead
 
 if TYPE_CHECKING:
     from .._history.access import HistoryTable
@@ -52,10 +52,10 @@ class StreamFile:
 
 @dataclass(frozen=True)
 class StreamScan:
-    """What a query reads of a stream.
+    """What a view reads of a stream.
 
     Attributes:
-        event_files, notice_files: The names of the files.
+        event_files: The names of the files.
         copied: The known times in which copies are read, so that events may repeat.
         first_live_event: The time of the oldest live event, as far as the statistics tell. Where they
             would mislead, it is the time at which the first event arrived.
@@ -63,7 +63,6 @@ class StreamScan:
 
     timelines: list[Timeline]
     event_files: frozenset[str]
-    notice_files: frozenset[str]
     copied: Period | None
     first_live_event: int
 
@@ -87,9 +86,9 @@ def list_stream_files(
 def _read_files(table: HistoryTable) -> Iterator[StreamFile]:
     import pyarrow as pa
 
-    if not table.delta.file_uris():
+    if not table.list_files(None):
         return
-    actions = pa.table(table.delta.get_add_actions(flatten=True))
+    actions = table.files
     names = ["num_records", "min._origin", "min._archived_by", "min._load", "max._is_copy"]
     names += [f"{end}.{time}" for end in ("min", "max") for time in ("event_time", "_known_time")]
     numbers = pa.table({name: actions[name].cast(pa.int64()) for name in names})
@@ -125,7 +124,6 @@ def plan_scan(read: ViewRead, files: list[StreamFile], earliest: int, latest: in
     return StreamScan(
         timelines=timelines,
         event_files=frozenset(file.name for file in needed),
-        notice_files=frozenset(file.name for file in files if file.has_notices),
         copied=(min(copied), max(copied)) if copied else None,
         first_live_event=_find_first_live_event(read.view.stream, with_events),
     )

@@ -1,4 +1,4 @@
-"""The query for a view of a stream equals a plain count, with loads, copies, erasures and delays."""
+"""The training set of a stream's view equals a plain count, with loads, copies, erasures and delays."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-import test_aggregate_sql
+import test_kernel_windows
 from deltalake import DeltaTable, write_deltalake
-from test_aggregate_sql import VALUES, look_up, write_stream_table
-from test_training_sql import REGION, REGIONS, SECOND, START, run_on_duckdb, to_plan
+from test_kernel_rows import REGION, REGIONS, SECOND, START, run_locally, to_plan, use_tiny_budget
+from test_kernel_windows import VALUES, look_up, write_stream_table
 
 from atoll import HistoryWarning
 from atoll import _messages as messages
@@ -21,18 +21,16 @@ from atoll._data.features import NEVER
 from atoll._history.access import HistoryTable
 from atoll._history.tables import Gap
 from atoll._plan.coverage import Coverage, Reason, Shortfall
-from atoll._queries.shards import find_shards
-from atoll._queries.sources import ViewHistory, new_stalls_schema
-from atoll._queries.stream_history import StreamFile, find_stream_gaps, list_stream_files, plan_scan
-from atoll._queries.stream_timeline import (
+from atoll._scans.stream_history import StreamFile, find_stream_gaps, list_stream_files, plan_scan
+from atoll._scans.stream_timeline import (
     INHERITED_LOAD,
     LIVE,
     find_incomplete_examples,
     list_supplies,
     list_timelines,
 )
-from atoll._queries.training_sql import Known, ViewRead
-from atoll._training.job import note_sharding
+from atoll._scans.view_history import ViewHistory, new_stalls_schema
+from atoll._scans.view_read import Known, ViewRead
 from atoll._training.manifest import Manifest
 from atoll._training.outages import find_outages, warn_of_outages
 from atoll.errors import InvalidArgument
@@ -74,7 +72,7 @@ DELAYS = [
 ]
 # The last of these delays is from a time with other shards, so it concerns all keys.
 SHARDING = messages.ViewSharding(seed=7, project_id=1, shard_by=[0], shard_count=4, since_us=at(900))
-SHARDS = dict(enumerate(find_shards(SHARDING, [pa.array(range(KEY_COUNT))], KEY_COUNT).to_pylist()))
+SHARDS = dict(enumerate([1, 3, 2, 3, 1, 1, 3, 3, 1, 3, 0, 2]))
 # The origin of events that followers have counted late, their first and last known time, and that moment.
 STALLS = [
     (1, at(1220), at(1300), at(1350)),
@@ -86,7 +84,7 @@ ERASURES = [("user", 1, at(300)), ("user", 1, at(900)), ("user", 2, at(220)), ("
 
 
 def new_read(known: Known) -> ViewRead:
-    read = test_aggregate_sql.new_read(known)
+    read = test_kernel_windows.new_read(known)
     read.view.events.fields["shop_id"] = "int64"
     read.view.events.max_future_us = 60 * SECOND
     stream = read.view.stream
@@ -94,7 +92,7 @@ def new_read(known: Known) -> ViewRead:
     stream.fields_added_at_us.update(dict.fromkeys(read.view.events.fields, START))
     stream.loads.extend(LOADS)
     for time, revision in BUILDS:
-        stream.builds.add(at_us=time, built_from=revision)
+        stream.builds.add(at_us=time, built_from=revision, has_full_precision=True)
     for entity, (key, blanked) in RULES.items():
         stream.erasure_rules.add(entity=entity, key_fields=[key], blanked_fields=blanked)
     return replace(read, sharding=SHARDING)
@@ -204,30 +202,44 @@ def histories(tmp_path_factory: pytest.TempPathFactory) -> StreamHistories:
 
 
 @pytest.mark.parametrize(("known", "is_local"), [("available", True), ("served", True), ("event", False)])
-def test_duckdb_equals_the_plain_count(
+def test_kernel_equals_the_plain_count(
     histories: StreamHistories, known: Known, is_local: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: is_local)
-    histories.check(run_on_duckdb(histories.examples, new_read(known), histories.history), known)
+    monkeypatch.setattr("atoll._scans.source.is_local", lambda uri: is_local)
+    histories.check(run_locally(histories.examples, new_read(known), histories.history), known)
 
 
-def test_shards_are_told_apart_only_if_one_was_late(histories: StreamHistories) -> None:
-    read = replace(new_read("available"), sharding=None)
-    status = messages.HistoryStatusResponse(shardings={read.view.name: SHARDING})
-    assert len(set(SHARDS.values())) > 2
-    assert note_sharding(read, histories.history, status, (at(1100), at(1700))).sharding == SHARDING
-    assert note_sharding(read, histories.history, status, (at(1202), at(1700))).sharding is None
+def test_result_is_the_same_with_hardly_any_memory(
+    histories: StreamHistories, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_tiny_budget(monkeypatch)
+    histories.check(run_locally(histories.examples, new_read("served"), histories.history), "served")
+
+
+def test_served_percentiles_have_the_precision_of_their_build(histories: StreamHistories) -> None:
+    read = new_read("served")
+    median = next(column for column in read.columns.values() if column.name == "median")
+    read = replace(read, columns={0: median})
+    full = run_locally(histories.examples, read, histories.history)["median"].to_pylist()
+    read.view.stream.builds[1].has_full_precision = False
+    mixed = run_locally(histories.examples, read, histories.history)["median"].to_pylist()
+    times = [
+        time for time, *both in zip(histories.examples["at"].to_pylist(), full, mixed) if len(set(both)) > 1
+    ]
+    assert times and all(BUILDS[1][0] <= time < BUILDS[2][0] for time in times)
 
 
 def test_examples_during_a_long_delay_cause_a_warning(histories: StreamHistories) -> None:
+    def list_outages(read: ViewRead, earliest: int) -> list[tuple[int, int]]:
+        return find_outages(read, histories.history.read_delays(read, (earliest, at(1700))), earliest)
+
     read = new_read("available")
-    outages = find_outages(read, histories.history, (at(850), at(1700)))
+    outages = list_outages(read, at(850))
     assert outages == [(at(810), at(910)), (at(1220), at(1400))]
-    without_shards = find_outages(replace(read, sharding=None), histories.history, (at(1100), at(1700)))
-    assert without_shards == [(at(950), at(1201)), (at(1220), at(1400))]
+    assert list_outages(replace(read, sharding=None), at(1100)) == [(at(950), at(1201)), (at(1220), at(1400))]
     with pytest.warns(HistoryWarning, match="and in 1 later period.* 5 examples may lack"):
         warn_of_outages("clicks", outages, lambda periods: [2, 3])
-    assert find_outages(read, histories.history, (at(1500), at(1700))) == []
+    assert list_outages(read, at(1500)) == []
 
 
 def test_hidden_loads_and_needless_copies_are_not_read(histories: StreamHistories) -> None:
@@ -236,7 +248,7 @@ def test_hidden_loads_and_needless_copies_are_not_read(histories: StreamHistorie
     needed = [file for file in files if file.name in scan.event_files]
     assert {file.load for file in needed} == {LIVE, LOADS[1].id, LOADS[2].id}
     assert {(file.origin, file.archived_by) for file in needed if file.has_copies} == {(1, 1), (3, 1), (3, 2)}
-    assert len(scan.notice_files) == 1
+    assert len(histories.history.select_erasures(new_read("available"), at(0)).list_files()) == 1
 
 
 def test_a_load_repairs_a_gap_and_a_deleted_load_is_one(histories: StreamHistories) -> None:
@@ -348,7 +360,7 @@ def test_converted_view_is_incomplete_for_a_new_filter_except_in_later_loads() -
 
 
 def test_manifest_from_before_a_conversion_gets_only_the_inherited_load() -> None:
-    plan = to_plan(test_aggregate_sql.new_read("available"))
+    plan = to_plan(test_kernel_windows.new_read("available"))
     plan.views[0].ClearField("stream")
     manifest = Manifest("lab", None, "eu", "available", "at", 0, (0, 0), plan, [[]], [0], [])
     [view] = manifest.pin(to_plan(new_converted_read())).views

@@ -1,4 +1,4 @@
-"""The query of an aggregate view equals a plain count of the events that each example can see."""
+"""The windows of a training set equal a plain count of the events that each example can see."""
 
 from __future__ import annotations
 
@@ -12,15 +12,14 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
-from test_training_sql import REGION, REGIONS, SECOND, START, is_visible, run_on_duckdb
+from test_kernel_rows import REGION, REGIONS, SECOND, START, is_visible, run_locally, use_tiny_budget
 
 from atoll import _messages as messages
 from atoll._data.features import format_micros
 from atoll._history.access import HistoryTable
-from atoll._plan.sql import DUCKDB
-from atoll._queries.sources import ViewHistory, new_changes_schema
-from atoll._queries.stream_history import list_stream_files
-from atoll._queries.training_sql import Known, ViewRead, Visibility
+from atoll._scans.stream_history import list_stream_files
+from atoll._scans.view_history import ViewHistory, new_changes_schema
+from atoll._scans.view_read import Known, ViewRead, Visibility
 
 FIELDS = {"action": "string", "amount": "int64", "price": "float64", "item": "string", "is_new": "bool"}
 ODD_ACTION = "it's {é}\\"
@@ -89,9 +88,10 @@ LOAD = messages.TrainingLoad(
 def new_read(known: Known) -> ViewRead:
     key = messages.TrainingKey(name="user_id", type="int64", table_column="user_id")
     events = messages.TrainingEvents(fields=FIELDS | {"user_id": "int64"}, max_future_us=250 * SECOND)
+    events.has_full_precision = True
     stream = messages.TrainingStream(name="stream", fields_added_at_us=dict.fromkeys(events.fields, START))
     stream.loads.append(LOAD)
-    stream.builds.add(built_from=LOAD.completed_at)
+    stream.builds.add(built_from=LOAD.completed_at, has_full_precision=True)
     stream.erasure_rules.add(entity="user", key_fields=["user_id"], blanked_fields=["user_id"])
     view = messages.TrainingView(name="view@1", keys=[key], events=events, stream=stream)
     columns = [
@@ -100,7 +100,7 @@ def new_read(known: Known) -> ViewRead:
         )
         for name, (kind, steps) in FEATURES.items()
     ]
-    return ViewRead(view, dict(enumerate(columns)), Visibility(known, REGION, REGIONS), DUCKDB)
+    return ViewRead(view, dict(enumerate(columns)), Visibility(known, REGION, REGIONS))
 
 
 def new_history(key: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
@@ -223,11 +223,16 @@ class EventHistories:
 
 
 @pytest.mark.parametrize("known", ["available", "event"])
-def test_duckdb_equals_the_plain_count(tmp_path: Path, known: Known) -> None:
+def test_kernel_equals_the_plain_count(tmp_path: Path, known: Known) -> None:
     histories = EventHistories(tmp_path, 150)
-    histories.check(run_on_duckdb(histories.examples, new_read(known), histories.history), known)
+    histories.check(run_locally(histories.examples, new_read(known), histories.history), known)
 
 
 def test_tables_are_streamed_as_from_an_object_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: False)
-    test_duckdb_equals_the_plain_count(tmp_path, "available")
+    monkeypatch.setattr("atoll._scans.source.is_local", lambda uri: False)
+    test_kernel_equals_the_plain_count(tmp_path, "available")
+
+
+def test_result_is_the_same_with_hardly_any_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_tiny_budget(monkeypatch)
+    test_kernel_equals_the_plain_count(tmp_path, "available")

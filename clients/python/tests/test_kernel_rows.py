@@ -1,11 +1,10 @@
-"""The query of a training set equals a replay of the merge rule, on random histories of three regions."""
+"""A training set equals a replay of the merge rule, on random histories of three regions."""
 
 from __future__ import annotations
 
 import json
 import math
 import random
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +15,12 @@ from deltalake import DeltaTable, write_deltalake
 
 from atoll import _messages as messages
 from atoll._history.access import HistoryTable
-from atoll._plan.sql import DUCKDB
-from atoll._queries.sources import ViewHistory, new_changes_schema, new_delays_schema
-from atoll._queries.training_sql import Known, ViewRead, Visibility
-from atoll._training.duckdb_engine import DuckDbEngine, open_database
+from atoll._scans.view_history import ViewHistory, new_changes_schema, new_delays_schema
+from atoll._scans.view_read import Known, ViewRead, Visibility
 from atoll._training.examples import Examples
-from atoll._training.job import Engine, prepare_queries
+from atoll._training.job import Engine
+from atoll._training.local_engine import Budget, LocalEngine
+from atoll._training.rounds import Round
 
 SECOND = 1_000_000
 START = 1_700_000_000 * SECOND
@@ -57,23 +56,30 @@ def new_read(known: Known, ttl: int | None) -> ViewRead:
         for name, (kind, combine, default, _) in FEATURES.items()
     ]
     view = messages.TrainingView(name="view@1", keys=[key], ttl_us=ttl)
-    return ViewRead(view, dict(enumerate(columns)), Visibility(known, REGION, REGIONS), DUCKDB)
+    return ViewRead(view, dict(enumerate(columns)), Visibility(known, REGION, REGIONS))
 
 
 def to_plan(read: ViewRead) -> messages.DescribeTrainingSetResponse:
     return messages.DescribeTrainingSetResponse(views=[read.view], columns=read.columns.values())
 
 
-def run_queries(engine: Engine, read: ViewRead, history: ViewHistory) -> pa.Table:
+def compute_columns(engine: Engine, read: ViewRead, history: ViewHistory) -> pa.Table:
+    engine.compute(Round(engine, [(read, history)]))
+    return pa.table(engine.result.columns) if isinstance(engine, LocalEngine) else engine.result.toArrow()
+
+
+def compute_features(engine: Engine, read: ViewRead, history: ViewHistory) -> pa.Table:
     """Returns the features by their names."""
-    result: Any = engine.compute(prepare_queries(engine, replace(read, dialect=engine.dialect), history))
-    table = result if isinstance(result, pa.Table) else result.toArrow()
+    table = compute_columns(engine, read, history)
     return pa.table({column.name: table[f"_value{position}"] for position, column in read.columns.items()})
 
 
-def run_on_duckdb(examples: pa.Table, read: ViewRead, history: ViewHistory) -> pa.Table:
-    with open_database() as database:
-        return run_queries(DuckDbEngine(database, Examples(examples, to_plan(read), "at:us")), read, history)
+def new_local_engine(examples: pa.Table, plan: Any, **options: Any) -> LocalEngine:
+    return LocalEngine(Examples(examples, plan, "at:us"), **options)
+
+
+def run_locally(examples: pa.Table, read: ViewRead, history: ViewHistory) -> pa.Table:
+    return compute_features(new_local_engine(examples, to_plan(read)), read, history)
 
 
 def new_history(key: int) -> tuple[list[dict[str, Any]], dict[str, int]]:
@@ -186,11 +192,21 @@ class Histories:
 @pytest.mark.parametrize(
     ("known", "ttl"), [("served", 10 * SECOND), ("served", None), ("available", None), ("event", 10 * SECOND)]
 )
-def test_duckdb_equals_the_replay(tmp_path: Path, known: Known, ttl: int | None) -> None:
+def test_kernel_equals_the_replay(tmp_path: Path, known: Known, ttl: int | None) -> None:
     histories = Histories(tmp_path / "tables", 500)
-    histories.check(run_on_duckdb(histories.examples, new_read(known, ttl), histories.history), known, ttl)
+    histories.check(run_locally(histories.examples, new_read(known, ttl), histories.history), known, ttl)
 
 
 def test_tables_are_streamed_as_from_an_object_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("atoll._training.duckdb_engine.is_local", lambda uri: False)
-    test_duckdb_equals_the_replay(tmp_path, "available", 10 * SECOND)
+    monkeypatch.setattr("atoll._scans.source.is_local", lambda uri: False)
+    test_kernel_equals_the_replay(tmp_path, "available", 10 * SECOND)
+
+
+def use_tiny_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes each step spill and divide its buckets, and reads the history once for every 1,100 examples."""
+    monkeypatch.setattr(Budget, "from_limit", lambda _: Budget(3, 30_000, 1_100 * 128))
+
+
+def test_result_is_the_same_with_hardly_any_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_tiny_budget(monkeypatch)
+    test_kernel_equals_the_replay(tmp_path, "available", None)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from .. import _messages as messages
 from .._data.features import NEVER
 from .._plan.primitives import list_fields, list_window_steps, reach_micros
-from .training_sql import ViewRead
+from .view_read import ViewRead
 
 # Stands for the live events where the id of a load is expected.
 LIVE = -1
@@ -42,8 +42,8 @@ class Timeline(NamedTuple):
     """The supplies that the examples of a period see. They are those of one revision of the registry."""
 
     examples: Period
-    revision: int
     supplies: list[Supply]
+    has_full_precision: bool
 
     def find_examples(self, events: Period, reach: int) -> list[Period]:
         """Returns the period of the examples whose windows can contain these events, unless it is empty."""
@@ -76,18 +76,19 @@ def list_build_periods(stream: messages.TrainingStream) -> list[tuple[messages.T
 def list_timelines(read: ViewRead, earliest: int, latest: int) -> list[Timeline]:
     """Returns the timelines of the examples between two times, with the supplies that their windows reach."""
     stream = read.view.stream
-    revisions = [(NEVER, (0, NEVER))]
+    current = messages.TrainingBuild(built_from=NEVER, has_full_precision=read.view.events.has_full_precision)
+    builds = [(current, (0, NEVER))]
     if read.visibility.known == "served":
-        revisions = [(build.built_from, period) for build, period in list_build_periods(stream)]
+        builds = list_build_periods(stream)
     reach = reach_micros(read.columns.values())
     timelines = []
-    for revision, (since, until) in revisions:
+    for build, (since, until) in builds:
         if since <= latest and earliest < until:
             oldest = max(since, earliest) - reach
             newest = min(until, latest) + read.view.events.max_future_us
-            supplies = list_supplies(stream.loads, revision, stream.since_us)
+            supplies = list_supplies(stream.loads, build.built_from, stream.since_us)
             reached = [supply for supply in supplies if supply.end > oldest and supply.start <= newest]
-            timelines.append(Timeline((since, until), revision, reached))
+            timelines.append(Timeline((since, until), reached, build.has_full_precision))
     return timelines
 
 
@@ -101,6 +102,12 @@ def list_erasure_rules(read: ViewRead) -> list[messages.TrainingErasureRule]:
     used = list_used_fields(read.view, read.columns.values())
     rules = read.view.stream.erasure_rules
     return [rule for rule in rules if not rule.key_fields or used.intersection(rule.blanked_fields)]
+
+
+def list_stream_fields(read: ViewRead) -> list[str]:
+    """Returns the fields that are read, including the join keys by which erasures find events."""
+    erased_keys = {name for rule in list_erasure_rules(read) for name in rule.key_fields}
+    return sorted(list_used_fields(read.view, read.columns.values()) | erased_keys)
 
 
 def find_creation_time(stream: messages.TrainingStream) -> int:
