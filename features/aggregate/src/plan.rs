@@ -74,8 +74,10 @@ impl AggregateSchema {
     ) -> Option<(Formula, FeatureType)> {
         let term = Term { operation, operands: Vec::new() };
         // The first column of a list decides the order of events with equal times.
-        for column in events.list_columns.iter().filter(|_| operation == Operation::LastN) {
-            self.add_term(&term, &self.find_aggregate(operation, events, *column)?);
+        if operation == Operation::LastN {
+            for column in &events.list_columns {
+                self.add_term(&term, &self.find_aggregate(operation, events, *column)?);
+            }
         }
         let aggregate = self.find_aggregate(operation, events, events.operand)?;
         let (_, ty) = self.column_of(&aggregate);
@@ -89,9 +91,11 @@ impl AggregateSchema {
         events: &PlannedEvents,
         operand: Operand,
     ) -> Option<WindowAggregate> {
+        if operation.operand_count() != 0 {
+            return None;
+        }
         let PlannedEvents { ref filter, window, n, p, half_life, .. } = *events;
-        let functions = AggregateFunction::all().filter(|_| operation.operand_count() == 0);
-        let mut aggregates = functions.map(|function| {
+        let mut aggregates = AggregateFunction::all().map(|function| {
             let filter = filter.clone();
             WindowAggregate { function, operand: Some(operand), filter, window, n, p, half_life }
         });

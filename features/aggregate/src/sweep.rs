@@ -54,7 +54,9 @@ impl Sweep {
             hops.totals.clear();
         }
         self.totals.fill(0);
-        self.lists.iter_mut().for_each(SweptList::clear);
+        for list in &mut self.lists {
+            list.clear();
+        }
     }
 
     /// Moves the end of the windows. For one key, `now` must never decrease.

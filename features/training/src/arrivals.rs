@@ -71,7 +71,8 @@ impl Arrivals {
             stalls: BTreeMap::new(),
             sharding: spec.sharding,
         };
-        let shards_since = arrivals.sharding.as_ref().map_or(i64::MAX, |it| it.since_us);
+        let shards_since =
+            arrivals.sharding.as_ref().map_or(i64::MAX, |sharding| sharding.since_us);
         spec.delays.sort_unstable_by_key(|delay| delay.first);
         for delay in spec.delays {
             if has_events && delay.first < shards_since {
@@ -94,7 +95,8 @@ impl Arrivals {
             return known;
         }
         let delays = self.shard_delays.get(&(origin, shard));
-        let recorded = delays.and_then(|it| it.find_arrival(known - known % DELAY_PRECISION));
+        let recorded =
+            delays.and_then(|delays| delays.find_arrival(known - known % DELAY_PRECISION));
         recorded.unwrap_or_else(|| known.saturating_add(self.expected_delay))
     }
 
@@ -117,17 +119,23 @@ impl Arrivals {
     #[inline]
     pub fn of_event(&self, known: i64, origin: i64, key: &EntityKey) -> i64 {
         let stall = self.stalls.get(&origin).and_then(|stalls| stalls.latest_at(known));
-        let counted = stall.filter(|it| it.last >= known).map_or(known, |it| it.arrival.max(known));
+        let counted = stall
+            .filter(|stall| stall.last >= known)
+            .map_or(known, |stall| stall.arrival.max(known));
         if origin == self.region {
             return counted;
         }
         let delays = [self.common_delays.get(&origin), self.find_shard_delays(origin, key)];
         let recorded = delays.into_iter().flatten().filter_map(|delays| delays.latest_at(counted));
-        recorded.map(|it| it.arrival).fold(counted.saturating_add(self.expected_delay), i64::max)
+        let expected = counted.saturating_add(self.expected_delay);
+        recorded.map(|delay| delay.arrival).fold(expected, i64::max)
     }
 
     fn find_shard_delays(&self, origin: i64, key: &EntityKey) -> Option<&Delays> {
-        let spec = self.sharding.as_ref().filter(|_| !self.shard_delays.is_empty())?;
+        if self.shard_delays.is_empty() {
+            return None;
+        }
+        let spec = self.sharding.as_ref()?;
         let algorithm = ShardHashAlgorithm::Xxh3Multiply;
         let sharding = Sharding { shards: spec.shard_count, seed: spec.seed, algorithm };
         let shard_by = EntityKey::from_values_at(key.as_bytes(), &spec.shard_by);

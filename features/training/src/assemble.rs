@@ -50,8 +50,10 @@ impl Assembler {
 
     /// Adds the result of one view for one example. Returns a batch if that is full.
     pub fn push(&mut self, row: u64, view: i64, payload: &[u8]) -> Result<Option<RecordBatch>> {
-        let columns = self.views.get_mut(self.next_view).filter(|_| view == self.next_view as i64);
-        let columns = columns.ok_or_else(lacks_result)?;
+        if view != self.next_view as i64 {
+            return Err(lacks_result());
+        }
+        let columns = self.views.get_mut(self.next_view).ok_or_else(lacks_result)?;
         let mut reader = read_payload(payload);
         let added_rows = reader.varint()?;
         if let Some(column) = &mut columns.added_rows {

@@ -72,7 +72,8 @@ impl Expressions {
     pub fn new(json: &str) -> Result<Self> {
         let Spec { steps, outputs, reasons, include_defaults } = spec::parse(json)?;
         let steps = steps.into_iter().map(plan_step).collect::<Result<_>>()?;
-        let results: Vec<_> = outputs.iter().map(|it| (it.name.as_str(), it.step)).collect();
+        let results: Vec<_> =
+            outputs.iter().map(|output| (output.name.as_str(), output.step)).collect();
         let program = Program::from_plan(steps, &results).map_err(|error| Error::Plan(error.0))?;
         let mut fields = Vec::new();
         let mut defaults = Vec::new();
@@ -82,7 +83,8 @@ impl Expressions {
                 return Err(Error::plan(format!("{ty} is read as {}", spec.ty.as_str())));
             }
             fields.push(Field::new(spec.name, data_type(ty), true));
-            defaults.push(parse_default(spec.default_json, ty)?.filter(|_| include_defaults));
+            let default = parse_default(spec.default_json, ty)?;
+            defaults.push(if include_defaults { default } else { None });
         }
         let reasons = program.outputs().iter().map(|output| {
             let names = output.inputs.iter().map(|input| &program.inputs()[*input].name);
@@ -139,13 +141,14 @@ fn push_value(
     let mut push = |value: Option<&[u8]>| builder.push_optional(value.or(default));
     Ok(match column {
         Column::Bools(values) => {
-            push(values[index].map(|it| [it.into()]).as_ref().map(|it| &it[..]))
+            push(values[index].map(|value| [value.into()]).as_ref().map(|bytes| &bytes[..]))
         }
         Column::Integers(values) => {
-            push(values[index].map(i64::to_le_bytes).as_ref().map(|it| &it[..]))
+            push(values[index].map(i64::to_le_bytes).as_ref().map(|bytes| &bytes[..]))
         }
         Column::Floats(values) => {
-            push((!values[index].is_nan()).then_some(&values[index].to_le_bytes()))
+            let value = values[index];
+            if value.is_nan() { push(None) } else { push(Some(&value.to_le_bytes())) }
         }
         Column::Bytes(values) => push(values[index]),
     }?)

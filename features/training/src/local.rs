@@ -221,7 +221,9 @@ impl LocalJob {
         for worker in &mut *self.workers.lock() {
             let own = worker.outputs[stage as usize].finish()?;
             buckets.resize_with(own.len(), Bucket::default);
-            buckets.iter_mut().zip(own).for_each(|(bucket, own)| bucket.append(own));
+            for (bucket, own) in buckets.iter_mut().zip(own) {
+                bucket.append(own);
+            }
         }
         buckets.retain(|bucket| bucket.count > 0);
         if stage != Stage::Assemble {

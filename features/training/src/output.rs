@@ -50,13 +50,16 @@ impl OutputColumn {
     #[inline]
     pub fn write(&self, found: Found<'_>, out: &mut Vec<u8>) {
         let value = if found.takes_default { self.default.as_deref() } else { found.value };
-        let Some(wide) = value.filter(|_| self.ty != self.stored_type) else {
+        if let Some(wide) = value
+            && self.ty != self.stored_type
+        {
+            let narrowed = narrow_value(self.ty, wide);
+            out.push(narrowed.map_or(Reason::Unavailable, |_| found.reason) as u8);
+            put_value(narrowed.as_ref().map(|bytes| &bytes[..]), out);
+        } else {
             out.push(found.reason as u8);
-            return put_value(value, out);
-        };
-        let narrowed = narrow_value(self.ty, wide);
-        out.push(narrowed.map_or(Reason::Unavailable, |_| found.reason) as u8);
-        put_value(narrowed.as_ref().map(|bytes| &bytes[..]), out);
+            put_value(value, out);
+        }
     }
 }
 

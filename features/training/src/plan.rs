@@ -65,7 +65,9 @@ impl Plan {
     pub(crate) fn describe_surveys<'a>(&self, parts: impl Iterator<Item = &'a [Survey]>) -> String {
         let mut surveys = self.new_surveys();
         for part in parts {
-            surveys.iter_mut().zip(part).for_each(|(survey, part)| survey.merge(part));
+            for (survey, part) in surveys.iter_mut().zip(part) {
+                survey.merge(part);
+            }
         }
         serde_json::to_string(&surveys).expect("a survey has only numbers")
     }

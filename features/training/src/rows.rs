@@ -59,7 +59,9 @@ impl RowHistory {
             types: common.columns.iter().map(|column| column.stored_type).collect(),
             slots: slots.collect(),
             epochs_by_generation: group(spec.epochs.iter().map(|epoch| epoch.generation)),
-            baselines_by_shard: group(spec.baselines.iter().map(|it| (it.origin, it.shard))),
+            baselines_by_shard: group(
+                spec.baselines.iter().map(|baseline| (baseline.origin, baseline.shard)),
+            ),
             // After an undo, a generation is listed again, and its first switch counts.
             generation_starts: spec.switches.iter().rev().map(|(at, id)| (*id, *at)).collect(),
             erased_keys: Erasures::new(),
@@ -120,6 +122,8 @@ fn read_keys(common: &Common, table: Table<'_>) -> Result<Vec<ColumnReader>> {
 
 fn group<K: Ord>(keys: impl Iterator<Item = K>) -> BTreeMap<K, Vec<usize>> {
     let mut groups = BTreeMap::<K, Vec<usize>>::new();
-    keys.enumerate().for_each(|(index, key)| groups.entry(key).or_default().push(index));
+    for (index, key) in keys.enumerate() {
+        groups.entry(key).or_default().push(index);
+    }
     groups
 }

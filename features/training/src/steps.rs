@@ -130,7 +130,9 @@ impl Sweeper {
             let mut emit = |column: usize, found: Found<'_>| columns[column].write(found, out);
             match (example.reason, &view.history, sweep) {
                 (Some(reason), ..) => {
-                    (0..columns.len()).for_each(|it| emit(it, Found::nothing(reason)));
+                    for column in 0..columns.len() {
+                        emit(column, Found::nothing(reason));
+                    }
                 }
                 (None, History::Rows(rows), ViewSweep::Rows(sweep)) => {
                     sweep.read(rows, coverage, time, emit);

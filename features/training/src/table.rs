@@ -67,7 +67,7 @@ impl<'a> Table<'a> {
                 .as_primitive::<Int32Type>()
                 .values()
                 .iter()
-                .map(|it| i64::from(*it))
+                .map(|value| i64::from(*value))
                 .collect(),
             DataType::Int64 => column.as_primitive::<Int64Type>().values().clone(),
             DataType::Timestamp(TimeUnit::Microsecond, _) => {

@@ -132,7 +132,8 @@ impl View {
             examples.find_unavailable(keys.iter().flat_map(|key| &key.supplier))?;
         let mut key = EntityKey::new();
         for index in 0..examples.row_count() {
-            let values = || keys.iter().zip(&columns).map(|(key, it)| (key, it.value(index)));
+            let values =
+                || keys.iter().zip(&columns).map(|(key, column)| (key, column.value(index)));
             let nulls = || values().filter(|(_, value)| value.is_none()).map(|(key, _)| key);
             let has_key = fill_key(&mut key, values().map(|(key, value)| (key.ty, value)));
             let reason = if has_key {
@@ -145,11 +146,10 @@ impl View {
                 nulls().next().map(|_| Reason::NoKey)
             };
             let epoch = self.find_epoch(epoch_times[index]);
-            let key = match epoch.filter(|_| has_key) {
-                Some(epoch) => self.common.hash(epoch, &key),
-                None => {
-                    hash_key(*number, u32::MAX as usize, &(index % KEYLESS_GROUPS).to_le_bytes())
-                }
+            let key = if has_key && let Some(epoch) = epoch {
+                self.common.hash(epoch, &key)
+            } else {
+                hash_key(*number, u32::MAX as usize, &(index % KEYLESS_GROUPS).to_le_bytes())
             };
             let place = place_of_example(times[index]);
             let example = Example { row: rows[index].cast_unsigned(), epoch, reason };
@@ -163,8 +163,8 @@ impl View {
 
     fn find_epoch(&self, time: i64) -> Option<usize> {
         let begun = match &self.history {
-            History::Rows(rows) => rows.spec.epochs.partition_point(|it| it.since <= time),
-            History::Events(events) => events.epochs.partition_point(|it| it.since <= time),
+            History::Rows(rows) => rows.spec.epochs.partition_point(|epoch| epoch.since <= time),
+            History::Events(events) => events.epochs.partition_point(|epoch| epoch.since <= time),
         };
         begun.checked_sub(1)
     }

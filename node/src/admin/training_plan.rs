@@ -1,5 +1,5 @@
 //! The plan of a training set: the tables of its views, and the steps that compute each column. Clients
-//! translate the steps to SQL, so they need to know nothing about definitions.
+//! pass the steps to the crate `training`, so they need to know nothing about definitions.
 
 mod computed;
 mod steps;

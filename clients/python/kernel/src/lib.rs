@@ -33,7 +33,8 @@ struct Plan(Arc<training::Plan>);
 impl Plan {
     #[new]
     fn new(py: Python<'_>, views: &str, erasures: Vec<Option<Batch>>) -> PyResult<Self> {
-        let erasures: Vec<_> = erasures.into_iter().map(|batch| batch.map(|it| it.0)).collect();
+        let erasures: Vec<_> =
+            erasures.into_iter().map(|batch| batch.map(|batch| batch.0)).collect();
         run(py, || training::Plan::new(views, &erasures)).map(|plan| Self(Arc::new(plan)))
     }
 

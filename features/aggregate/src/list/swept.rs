@@ -35,7 +35,9 @@ impl SweptList {
         if self.hops.first_key_value().is_some_and(|(oldest, _)| *oldest < start) {
             self.hops = self.hops.split_off(&start);
             self.histogram = Histogram::default();
-            self.hops.values().for_each(|hop| self.histogram.add_histogram(hop));
+            for hop in self.hops.values() {
+                self.histogram.add_histogram(hop);
+            }
         }
     }
 
@@ -44,7 +46,9 @@ impl SweptList {
             return;
         }
         if list.kind != ListKind::Histograms {
-            list.entry_of(event).into_iter().for_each(|entry| self.add_entry(list, entry));
+            if let Some(entry) = list.entry_of(event) {
+                self.add_entry(list, entry);
+            }
         } else if let Some(value) = list.sample_of(event) {
             let hop = self.hops.entry(list.window.round(event.time)).or_default();
             hop.add_value(value, list.precision);

@@ -223,8 +223,9 @@ proptest! {
                 let mut swept = Vec::new();
                 sweep.read(|_, value| swept.push(value.map(<[u8]>::to_vec)));
                 let records = [Layer::Base, Layer::Overlay].map(|layer| key.record(layer));
-                let [base, overlay] =
-                    records.each_ref().map(|it| it.as_ref().map(|it| RecordView::parse(it).unwrap()));
+                let [base, overlay] = records
+                    .each_ref()
+                    .map(|record| record.as_ref().map(|bytes| RecordView::parse(bytes).unwrap()));
                 let served = view.query.evaluate(base.as_ref(), overlay.as_ref(), at(now));
                 prop_assert_eq!(swept, served.unwrap());
             }

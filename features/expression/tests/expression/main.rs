@@ -1,5 +1,5 @@
-//! Tests expressions from their text to their values. The Python client's tests compare the same
-//! operators with DuckDB and Spark.
+//! Tests expressions from their text to their values. The Python client's tests check that the same
+//! operators give equal results in lookups, training sets and plain Python.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

@@ -38,9 +38,12 @@ impl ErasureRule {
                 *through = *time.max(through);
             }
         }
+        if erased.is_empty() {
+            return Ok(None);
+        }
         let blanked_fields =
-            spec.blanked_fields.iter().filter_map(|it| fields.position(it)).collect();
-        Ok((!erased.is_empty()).then_some(Self { key_fields, blanked_fields, erased }))
+            spec.blanked_fields.iter().filter_map(|name| fields.position(name)).collect();
+        Ok(Some(Self { key_fields, blanked_fields, erased }))
     }
 
     /// Whether the rule removes whole events, as in a view without join keys.

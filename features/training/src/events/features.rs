@@ -36,7 +36,8 @@ pub(super) struct Features {
 
 impl Features {
     pub fn new(specs: &[Vec<StepSpec>], fields: &Fields, columns: &[OutputColumn]) -> Result<Self> {
-        let plan = |steps: &Vec<StepSpec>| steps.iter().map(|it| plan_step(it, fields)).collect();
+        let plan =
+            |steps: &Vec<StepSpec>| steps.iter().map(|step| plan_step(step, fields)).collect();
         let steps: Vec<Vec<_>> = specs.iter().map(plan).collect::<Result<_>>()?;
         let types: Vec<_> = fields.0.iter().map(|(_, ty)| *ty).collect();
         let create_schema = |precision| {
@@ -74,8 +75,10 @@ impl Features {
     pub fn list_filtered_steps(&self) -> Vec<(usize, usize)> {
         let columns = self.steps.iter().enumerate();
         let places =
-            columns.flat_map(|(column, steps)| (0..steps.len()).map(move |it| (column, it)));
-        places.filter(|place| self.filter_of(*place).is_some_and(|it| !it.is_empty())).collect()
+            columns.flat_map(|(column, steps)| (0..steps.len()).map(move |step| (column, step)));
+        places
+            .filter(|place| self.filter_of(*place).is_some_and(|filter| !filter.is_empty()))
+            .collect()
     }
 
     pub fn filter_of(&self, (column, step): (usize, usize)) -> Option<&EventFilter> {

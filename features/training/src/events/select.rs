@@ -34,7 +34,7 @@ struct Provenance {
 
 impl Provenance {
     fn load(self) -> Option<u64> {
-        (self.load != NONE).then_some(self.load.cast_unsigned())
+        if self.load == NONE { None } else { Some(self.load.cast_unsigned()) }
     }
 
     fn encode(self, out: &mut Vec<u8>) {
@@ -84,17 +84,22 @@ impl EventHistory {
                 load: loads.get(row).unwrap_or(NONE),
                 load_part: load_parts.get(row).unwrap_or(NONE),
             };
-            fields.iter_mut().zip(&columns).for_each(|(field, column)| *field = column.value(row));
-            let Some([logs, offsets]) = log_places.as_ref().filter(|_| may_repeat) else {
+            for (field, column) in fields.iter_mut().zip(&columns) {
+                *field = column.value(row);
+            }
+            if may_repeat && let Some([logs, offsets]) = &log_places {
+                let identity =
+                    [logs, offsets].map(|column| column.get(row).unwrap_or(NONE).to_le_bytes());
+                sink.push(Header::merge(view.number, identity.as_flattened()), |out| {
+                    put_varint(view.number as u64, out);
+                    event.encode(out);
+                    for field in &fields {
+                        put_value(*field, out);
+                    }
+                })?;
+            } else {
                 self.add_event(view, event, &mut fields, &mut key, survey, sink)?;
-                continue;
-            };
-            let identity = [logs, offsets].map(|it| it.get(row).unwrap_or(NONE).to_le_bytes());
-            sink.push(Header::merge(view.number, identity.as_flattened()), |out| {
-                put_varint(view.number as u64, out);
-                event.encode(out);
-                fields.iter().for_each(|field| put_value(*field, out));
-            })?;
+            }
         }
         Ok(())
     }
@@ -148,8 +153,9 @@ impl EventHistory {
         if !self.erasure_rules.is_empty() && !self.apply_erasures(event, fields) {
             return Ok(());
         }
-        if !fill_key(key, self.key_fields.iter().map(|it| (self.fields.type_of(*it), fields[*it])))
-        {
+        let key_values =
+            self.key_fields.iter().map(|&field| (self.fields.type_of(field), fields[field]));
+        if !fill_key(key, key_values) {
             return Ok(());
         }
         let time = event.time;
@@ -167,7 +173,9 @@ impl EventHistory {
                     view.begin(EVENT, out);
                     put_varint(number as u64, out);
                     put_number(time, visible, out);
-                    self.features.used_fields.iter().for_each(|it| put_value(fields[*it], out));
+                    for &field in &self.features.used_fields {
+                        put_value(fields[field], out);
+                    }
                 })?;
             }
             // The first arrival so far is no earlier than that of the whole history.
@@ -213,7 +221,7 @@ impl EventHistory {
         let event = Event::archived(to_event_time(event.time), fields.iter().copied());
         survey
             .unmatched
-            .retain(|step| features.filter_of(*step).is_some_and(|it| !event.matches(it)));
+            .retain(|step| features.filter_of(*step).is_some_and(|filter| !event.matches(filter)));
         for &list in &features.text_lists {
             if let Some(field) = event.find_long_text_of(&features.full, list) {
                 survey.long_texts.insert((list.0.into(), field.0.into()));
@@ -249,12 +257,13 @@ impl EventHistory {
 /// Returns the supply of the event's time, if the event belongs to it.
 #[inline]
 fn find_supply(epoch: &EventsEpoch, event: Provenance) -> Option<&Supply> {
-    let supply = epoch.supplies.get(epoch.supplies.partition_point(|it| it.end <= event.time))?;
+    let ended = epoch.supplies.partition_point(|supply| supply.end <= event.time);
+    let supply = epoch.supplies.get(ended)?;
     let is_own = supply.start <= event.time
         && supply.load == event.load()
         && event.known < supply.written_before
         && !supply.abandoned_parts.contains(&event.load_part.cast_unsigned());
-    is_own.then_some(supply)
+    if is_own { Some(supply) } else { None }
 }
 
 /// The time of the first example that can see an event. An example never sees its own event, unless a lookup did.

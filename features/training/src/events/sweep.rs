@@ -103,7 +103,7 @@ impl EventSweep {
         mut emit: impl FnMut(usize, Found<'_>),
     ) {
         let lacks_write =
-            self.newest_write.is_some_and(|it| it >= time.saturating_sub(history.reach));
+            self.newest_write.is_some_and(|newest| newest >= time.saturating_sub(history.reach));
         let sweep = if self.precision.is_rounded() { &mut self.rounded } else { &mut self.full };
         sweep.read(|column, value| {
             let coverage = &coverage[column];

@@ -57,6 +57,6 @@ impl ExampleKeys {
     #[inline]
     pub fn find(&self, Header { view, key, place, obsolete_at, .. }: Header) -> Option<u32> {
         let own = self.views[view].find(key as u64, |own| own.is(key))?;
-        (place < own.last && own.first < obsolete_at).then_some(own.number)
+        if place < own.last && own.first < obsolete_at { Some(own.number) } else { None }
     }
 }

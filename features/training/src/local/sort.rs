@@ -121,13 +121,15 @@ impl Sorter {
         let mut samples = Vec::new();
         let mut seen = 0;
         self.scan(bucket, |key, _| {
-            samples.extend((seen % stride == 0).then_some(key));
+            if seen % stride == 0 {
+                samples.push(key);
+            }
             seen += 1;
             Ok(())
         })?;
         samples.sort_unstable();
         let mut pivots: Vec<_> =
-            (1..=count).map(|it| samples[it * samples.len() / (count + 1)]).collect();
+            (1..=count).map(|pivot| samples[pivot * samples.len() / (count + 1)]).collect();
         pivots.dedup();
         Ok(pivots)
     }
@@ -170,8 +172,12 @@ fn sort(entries: &mut Vec<Entry>, spare: &mut Vec<Entry>) {
         return entries.sort_unstable_by_key(|entry| (entry.group, entry.place));
     }
     let mut starts = vec![0_u32; rank(last) + 2];
-    groups().for_each(|group| starts[rank(group) + 1] += 1);
-    (1..starts.len()).for_each(|index| starts[index] += starts[index - 1]);
+    for group in groups() {
+        starts[rank(group) + 1] += 1;
+    }
+    for index in 1..starts.len() {
+        starts[index] += starts[index - 1];
+    }
     spare.clear();
     spare.reserve_exact(entries.len());
     spare.resize(entries.len(), Entry::default());

@@ -142,7 +142,7 @@ impl Spiller {
         };
         let fair_share = self.max_bytes / self.buffers.len();
         let filled =
-            self.buffers.iter_mut().zip(&mut self.buckets).filter(|(it, _)| !it.is_empty());
+            self.buffers.iter_mut().zip(&mut self.buckets).filter(|(buffer, _)| !buffer.is_empty());
         for (buffer, bucket) in filled {
             file.lock().write_all(buffer)?;
             let length = buffer.len();

@@ -109,7 +109,9 @@ impl Change {
         let times =
             [self.event_time, self.known, self.write_time, self.backfill_time, self.repeated_at];
         let places = [self.origin, self.shard, self.value_region, self.generation];
-        times.into_iter().chain(places).for_each(|number| put_number(number, 0, out));
+        for number in times.into_iter().chain(places) {
+            put_number(number, 0, out);
+        }
         out.extend([self.is_deletion, self.is_backfill, self.replaces].map(u8::from));
     }
 
@@ -171,12 +173,13 @@ impl ChangeColumns {
     #[inline]
     pub fn get(&self, row: usize) -> Change {
         let known = self.known_times[row];
+        let baseline_time = self.baseline_times.as_ref().and_then(|times| times.get(row));
         Change {
             event_time: self.event_times[row],
             known,
             write_time: self.write_times.get(row).unwrap_or(0),
             backfill_time: self.backfill_times.get(row).unwrap_or(NO_BACKFILL_TIME),
-            repeated_at: self.baseline_times.as_ref().and_then(|it| it.get(row)).unwrap_or(known),
+            repeated_at: baseline_time.unwrap_or(known),
             origin: self.origins.get(row).unwrap_or(-1),
             shard: self.shards.get(row).unwrap_or(-1),
             value_region: self.value_regions.get(row).unwrap_or(-1),

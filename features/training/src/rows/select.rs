@@ -46,7 +46,8 @@ impl RowHistory {
         for row in 0..table.row_count() {
             let change = changes.get(row);
             let times = [change.event_time, change.known];
-            let values = view.keys.iter().zip(&keys).map(|(key, it)| (key.ty, it.value(row)));
+            let values =
+                view.keys.iter().zip(&keys).map(|(key, column)| (key.ty, column.value(row)));
             if times.iter().all(|time| *time < view.oldest)
                 || times.iter().all(|time| *time > view.latest)
                 || change.is_backfill && view.arrivals.known == Known::Served
@@ -58,16 +59,19 @@ impl RowHistory {
             if erasures.value(row) {
                 continue;
             }
-            cells.iter_mut().zip(&columns).for_each(|(cell, it)| *cell = it.value(row).map(Some));
+            for (cell, column) in cells.iter_mut().zip(&columns) {
+                *cell = column.value(row).map(Some);
+            }
             if let Some(names) = null_names.value(row) {
                 is_null.fill(false);
                 let names = list_items(ScalarType::String, names)?;
-                names
-                    .iter()
-                    .filter_map(|name| positions.get(name))
-                    .for_each(|it| is_null[*it] = true);
+                for position in names.iter().filter_map(|name| positions.get(name)) {
+                    is_null[*position] = true;
+                }
                 for (cell, position) in cells.iter_mut().zip(&shared_positions) {
-                    *cell = cell.or(is_null[*position].then_some(None));
+                    if cell.is_none() && is_null[*position] {
+                        *cell = Some(None);
+                    }
                 }
             }
             if !(change.is_backfill && self.spec.has_replacements) {
@@ -80,7 +84,9 @@ impl RowHistory {
                 put_varint(view.number as u64, out);
                 change.encode(out);
                 put_value(Some(key.as_bytes()), out);
-                cells.iter().for_each(|cell| put_cell(*cell, out));
+                for cell in &cells {
+                    put_cell(*cell, out);
+                }
             })?;
         }
         Ok(())
@@ -150,7 +156,9 @@ impl RowHistory {
                     view.begin(WRITE, out);
                     change.version().encode(visible, out);
                     put_varint(region, out);
-                    cells.iter().for_each(|cell| put_cell(*cell, out));
+                    for cell in cells {
+                        put_cell(*cell, out);
+                    }
                 })?;
             }
             if concerns_coverage && !change.is_deletion {
@@ -249,7 +257,9 @@ impl RowHistory {
         let indexes = self.baselines_by_shard.get(&(change.origin, change.shard));
         indexes.into_iter().flatten().map(|index| &self.spec.baselines[*index]).any(|baseline| {
             let was_collected = change.is_deletion
-                && baseline.tombstone_watermark.is_none_or(|it| change.write_time <= it);
+                && baseline
+                    .tombstone_watermark
+                    .is_none_or(|watermark| change.write_time <= watermark);
             baseline.generation == epoch.generation
                 && baseline.end_time <= epoch.last_baseline
                 && change.repeated_at < baseline.baseline_time

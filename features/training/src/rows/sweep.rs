@@ -48,7 +48,7 @@ impl Slot {
 
     #[inline]
     fn value(&self) -> Option<&[u8]> {
-        (!self.is_null).then_some(&self.value)
+        if self.is_null { None } else { Some(&self.value) }
     }
 
     #[inline]
@@ -115,7 +115,9 @@ impl RowSweep {
     ) -> Result {
         let version = Version::decode(&mut payload, time)?;
         if version.is_deletion {
-            self.slots.iter_mut().for_each(|slot| slot.offer(version, None));
+            for slot in &mut self.slots {
+                slot.offer(version, None);
+            }
             return Ok(());
         }
         let region = payload.varint_as()?;
@@ -222,6 +224,8 @@ impl RowSweep {
 /// Puts a number into the low bytes of a word.
 fn to_word(bytes: &[u8]) -> [u8; 8] {
     let mut word = [0; 8];
-    word.iter_mut().zip(bytes).for_each(|(own, byte)| *own = *byte);
+    for (own, byte) in word.iter_mut().zip(bytes) {
+        *own = *byte;
+    }
     word
 }

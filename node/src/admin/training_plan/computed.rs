@@ -1,5 +1,6 @@
 //! The computed features in the plan of a training set. A client gets the typed steps that lookups
-//! evaluate, and never the text of an expression, which each SQL engine would read differently.
+//! evaluate, and never the text of an expression. The client passes the steps to the crate `training`,
+//! which runs them with the same evaluator as lookups.
 
 use expression::{Operator, Program, Step};
 use proto::{conversion::value_json, value::TypedValue};

@@ -89,7 +89,9 @@ def read_logged_features(
     if has_old_lookups:
         warn("the logged lookups without a `_row_count` are left out, because their rows cannot be joined")
     if len(views) > 1:
-        views = [log.mark_removed(rows, read.view, it) for rows, read, it in zip(views, reads, holders)]
+        views = [
+            log.mark_removed(rows, read.view, regions) for rows, read, regions in zip(views, reads, holders)
+        ]
     erased_ids = np.concatenate(
         [rows["_lookup_id"].to_numpy()[to_flags(rows["_is_erased"])] for rows in views]
     )
@@ -145,23 +147,25 @@ class LoggedFeatures:
         own = self._read_own_columns()
         columns = list_returned_columns(self._plan)
         fields = [new_arrow_field(column.name, type_of(column)) for column in columns]
-        features = (
-            with_categories(it, type_of(column)) for it, column in zip(self._read_features(), columns)
-        )
+        arrays = self._read_features()
+        features = (with_categories(array, type_of(column)) for array, column in zip(arrays, columns))
         return pa.Table.from_arrays([*own.columns, *features], schema=pa.schema([*own.schema, *fields]))
 
     def to_training_set(self, project: str, service: str) -> TrainingSet:
         plan, status = self._plan, self._status
         examples = Examples(self._read_own_columns(), messages.DescribeTrainingSetResponse(), "lookup_time")
-        features = dict(zip((it.name for it in list_returned_columns(plan)), self._read_features()))
+        names = [column.name for column in list_returned_columns(plan)]
+        features = dict(zip(names, self._read_features()))
         examples.inputs = {(name, kind): self._read_key(name, kind) for name, kind in list_keys(plan)}
         examples.inputs |= {
-            (it.table_column, it.type): features[it.name].combine_chunks()
-            for it in plan.request
-            if not it.is_hidden
+            (column.table_column, column.type): features[column.name].combine_chunks()
+            for column in plan.request
+            if not column.is_hidden
         }
-        values = {f"_value{number}": it for number, it in enumerate(plan.columns) if not it.is_hidden}
-        values |= {f"_result{number}": it for number, it in enumerate(plan.computed)}
+        values = {
+            f"_value{number}": column for number, column in enumerate(plan.columns) if not column.is_hidden
+        }
+        values |= {f"_result{number}": feature for number, feature in enumerate(plan.computed)}
         times = examples.times.tolist()
         manifest = Manifest(
             project=project,

@@ -173,7 +173,7 @@ class _ViewCheck:
         if not len(indexes):
             return [new_differences_schema().empty_table()] * len(self._columns)
         indexes = indexes[np.argsort(rows["_t"].to_numpy()[indexes], kind="stable")]
-        added = {f"_differs{number}": it[indexes] for number, it in enumerate(differ)}
+        added = {f"_differs{number}": flags[indexes] for number, flags in enumerate(differ)}
         rows = _add_columns(rows.take(indexes), added | {"_id": np.arange(len(indexes))})
 
         # The history records one arrival time for a whole period of another region's writes, such as those in
@@ -218,9 +218,10 @@ class _ViewCheck:
             engine.compute(Round(engine, [(read, self._history)]))
             results = engine.result.columns
             values = [
-                results[f"_value{number}"].cast(to_stored_type(it)) for number, it in enumerate(columns)
+                results[f"_value{number}"].cast(to_stored_type(column))
+                for number, column in enumerate(columns)
             ]
-        return _add_columns(rows, {f"{prefix}{number}": it for number, it in enumerate(values)})
+        return _add_columns(rows, {f"{prefix}{number}": array for number, array in enumerate(values)})
 
     def _add_settled_values(
         self, rows: pyarrow.Table, columns: list[messages.TrainingColumn], accepted: Visibility

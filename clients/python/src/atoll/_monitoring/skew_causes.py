@@ -246,15 +246,18 @@ class CauseFinder:
         is_undelayed = f"_served{number} IS NOT DISTINCT FROM _undelayed{number}"
         has_other_default = f"{status} IN (2, 3, 4) OR {status} > 1 AND _revision < {self._revision}"
         switches = (
-            it
-            for it in [*self._view.switches, *self._view.stream.builds]
-            if it.at_us >= self._period[0] - GRACE_MICROS and it.at_us
+            switch
+            for switch in [*self._view.switches, *self._view.stream.builds]
+            if switch.at_us >= self._period[0] - GRACE_MICROS and switch.at_us
         )
-        is_switching = " OR ".join(f"(_t >= {it.at_us}) <> (_revision >= {it.revision})" for it in switches)
+        is_switching = " OR ".join(
+            f"(_t >= {switch.at_us}) <> (_revision >= {switch.revision})" for switch in switches
+        )
         was_corrected = _is_served_by(self._view, lambda build: column.feature in build.corrected_features)
         ttl = self._view.ttl_us if self._view.HasField("ttl_us") else "NULL"
         may_have_expired = f"{served} IS NULL OR {stored} IS NULL OR {is_combined}"
-        key = " || ', ' || ".join(f"'{it.name}=' || \"{it.name}\"::VARCHAR" for it in self._view.keys)
+        key_names = [key.name for key in self._view.keys]
+        key = " || ', ' || ".join(f"'{name}=' || \"{name}\"::VARCHAR" for name in key_names)
         # The log keeps erased data until its files are rewritten, but the report must not show it.
         return self._select(f"""
             WITH marked AS (

@@ -175,7 +175,7 @@ def find_distinct(one: Any, other: Any) -> Flags:
     import pyarrow as pa
     import pyarrow.compute as pc
 
-    one, other = (pa.table([it], ["values"])[0].combine_chunks() for it in (one, other))
+    one, other = (pa.table([array], ["values"])[0].combine_chunks() for array in (one, other))
     are_valid = to_flags(one.is_valid()) & to_flags(other.is_valid())
     is_distinct = to_flags(one.is_null()) != to_flags(other.is_null())
     if not pa.types.is_list(one.type):
@@ -183,7 +183,7 @@ def find_distinct(one: Any, other: Any) -> Flags:
         if pa.types.is_floating(one.type) and differ.any():
             differ &= ~(to_flags(one.is_null(nan_is_null=True)) & to_flags(other.is_null(nan_is_null=True)))
         return is_distinct | differ
-    lengths, other_lengths = (it.value_lengths().fill_null(0).to_numpy() for it in (one, other))
+    lengths, other_lengths = (array.value_lengths().fill_null(0).to_numpy() for array in (one, other))
     is_distinct |= lengths != other_lengths
     rows = np.flatnonzero(are_valid & ~is_distinct)
     differ = find_distinct(one.take(rows).flatten(), other.take(rows).flatten())

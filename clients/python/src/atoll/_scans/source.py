@@ -56,7 +56,8 @@ class Source:
 
     def where(self, *alternatives: tuple[str, str, int | str]) -> Source:
         """Keeps the rows that pass any of these comparisons."""
-        return replace(self, conditions=(*self.conditions, tuple(Comparison(*it) for it in alternatives)))
+        condition = tuple(Comparison(*alternative) for alternative in alternatives)
+        return replace(self, conditions=(*self.conditions, condition))
 
     def select(self, names: Iterable[str]) -> Source:
         """Keeps these columns, and those by which rows are chosen."""
@@ -193,7 +194,9 @@ def conform(batch: pyarrow.RecordBatch, schema: pyarrow.Schema) -> pyarrow.Recor
     columns = [
         present[field.name] if field.name in present else pa.nulls(len(batch), field.type) for field in schema
     ]
-    columns = [it if it.type == kind else it.cast(kind) for it, kind in zip(columns, schema.types)]
+    columns = [
+        column if column.type == kind else column.cast(kind) for column, kind in zip(columns, schema.types)
+    ]
     return pa.RecordBatch.from_arrays(columns, schema=schema)
 
 

@@ -57,7 +57,8 @@ class ComputedFeatures:
     ) -> None:
         import pyarrow as pa
 
-        declared = dict(list_keys(plan)) | {it.name: it.type for it in [*plan.columns, *plan.request]}
+        declared = dict(list_keys(plan))
+        declared |= {column.name: column.type for column in [*plan.columns, *plan.request]}
         if unknown := [name for name in list_inputs(plan) if name not in declared]:
             raise Error(f"a computed feature reads {unknown[0]}, which the plan lacks; upgrade the client")
         types = {name: FeatureType.parse(declared[name]) for name in list_inputs(plan)}
@@ -79,9 +80,8 @@ class ComputedFeatures:
         self._program = json.dumps(spec)
         self._version = _kernel.VERSION
         self._open()
-        self.results = pa.schema(
-            {f"_result{number}": to_arrow_type(type_of(it)) for number, it in enumerate(plan.computed)}
-        )
+        result_types = [to_arrow_type(type_of(feature)) for feature in plan.computed]
+        self.results = pa.schema({f"_result{number}": kind for number, kind in enumerate(result_types)})
 
     def _open(self) -> _kernel.Expressions:
         check_version(self._version)

@@ -192,7 +192,8 @@ class TrainingJob:
         for numbers in list_rounds(self.plan):
             needed = {}
             for number in numbers:
-                if columns := {position: it for position, it in used.items() if it.view == number}:
+                columns = {position: column for position, column in used.items() if column.view == number}
+                if columns:
                     needed[number] = (replace(reads[number], columns=columns), histories[number])
             if needed:
                 views = Round(engine, list(needed.values()), pinned_at)
@@ -380,7 +381,10 @@ def _count_added_rows(engine: Engine, views: dict[int, RoundView], pinned: Manif
         return {}
     names = {number: name_added_rows(view.read) for number, view in views.items()}
     counts = engine.count_values(list(names.values()))
-    return {number: sum(rows * it for rows, it in counts[name].items()) for number, name in names.items()}
+    return {
+        number: sum(rows * example_count for rows, example_count in counts[name].items())
+        for number, name in names.items()
+    }
 
 
 def _measure_coverage(engine: Engine, views: list[RoundView]) -> Coverage:

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 Json = dict[str, Any]
 
 # For each `EventComparison`: the operator, and whether it has values. The others compare with null.
-COMPARISONS = dict(enumerate([*((it, True) for it in "= != < <= > >=".split()), ("=", False), ("!=", False)]))
+COMPARISONS = dict(
+    enumerate([*((operator, True) for operator in "= != < <= > >=".split()), ("=", False), ("!=", False)])
+)
 
 COMBINATIONS = {
     Primitive.LATEST: "latest",
@@ -154,7 +156,9 @@ def describe_rows(
         "baselines": list(zip(*numbers, _to_numbers(baselines["tombstone_watermark"], NEVER))),
         "ttl": view.ttl_us if view.HasField("ttl_us") else None,
         "purges": [(purge.at_us, purge.purged_before_us) for purge in view.purges],
-        "owner_keys": [it for it, key in enumerate(view.keys) if key.table_column in view.owner_columns],
+        "owner_keys": [
+            index for index, key in enumerate(view.keys) if key.table_column in view.owner_columns
+        ],
         "has_replacements": has_replacements,
         "folded_through": read.folded_through,
     }
@@ -170,7 +174,9 @@ def _list_row_epochs(read: ViewRead, examples: Period) -> list[Json]:
         {
             "since": since,
             "until": until,
-            "generation": next((it for time, it in reversed(switches) if time <= since), switches[0][1]),
+            "generation": next(
+                (generation for time, generation in reversed(switches) if time <= since), switches[0][1]
+            ),
             "last_baseline": max((end for end in read.baseline_ends if end < since), default=0),
         }
         for since, until in zip(starts, [*starts[1:], latest + 1])
@@ -182,7 +188,9 @@ def describe_events(read: ViewRead, scan: StreamScan) -> Json:
     loads = {load.id: load for load in read.view.stream.loads}
     return {
         "fields": [(name, types[name]) for name in list_stream_fields(read)],
-        "features": [[_describe_step(step, types) for step in it.steps] for it in read.columns.values()],
+        "features": [
+            [_describe_step(step, types) for step in column.steps] for column in read.columns.values()
+        ],
         "reach": reach_micros(read.columns.values()),
         "epochs": [
             {
@@ -190,18 +198,20 @@ def describe_events(read: ViewRead, scan: StreamScan) -> Json:
                 "until": timeline.examples[1],
                 "precision": "full" if timeline.has_full_precision else "rounded",
                 "supplies": [
-                    _describe_supply(it, loads) for it in timeline.supplies if it.load != BEFORE_SINCE
+                    _describe_supply(supply, loads)
+                    for supply in timeline.supplies
+                    if supply.load != BEFORE_SINCE
                 ],
             }
             for timeline in scan.timelines
         ],
         "erasure_rules": [
             {
-                "entity": it.entity,
-                "key_fields": list(it.key_fields),
-                "blanked_fields": list(it.blanked_fields),
+                "entity": rule.entity,
+                "key_fields": list(rule.key_fields),
+                "blanked_fields": list(rule.blanked_fields),
             }
-            for it in list_erasure_rules(read)
+            for rule in list_erasure_rules(read)
         ],
         "copied": scan.copied,
         "inherited_load": INHERITED_LOAD,
@@ -226,7 +236,9 @@ def _describe_step(step: messages.PlanStep, types: Any) -> Json:
         "field": events.field,
         "window_us": events.window_us,
         "hop_us": events.hop_us,
-        "conditions": [_describe_condition(it, types.get(it.field)) for it in events.conditions],
+        "conditions": [
+            _describe_condition(condition, types.get(condition.field)) for condition in events.conditions
+        ],
         "n": events.n or None,
         "list_fields": list(events.list_fields),
         "p": events.p if step.operation == Primitive.PERCENTILE else None,

@@ -99,7 +99,8 @@ class LocalEngine:
         self.columns = ResultColumns()
         self.examples = examples
         self.example_count = len(examples)
-        limits = [int(end) for it in self._times.values() if len(it) for end in (it.min(), it.max())]
+        time_columns = [times for times in self._times.values() if len(times)]
+        limits = [int(end) for times in time_columns for end in (times.min(), times.max())]
         self.period = (min(limits, default=0), max(limits, default=0))
 
     def count_examples(self, periods: list[tuple[int, int]]) -> list[int]:
@@ -119,9 +120,10 @@ class LocalEngine:
 
         plan = views.plan.open()
         examples = self._select_examples(views)
-        columns = {position: it for view in views.views for position, it in view.read.columns.items()}
-        types = {f"_value{position}": to_arrow_type(type_of(it)) for position, it in columns.items()}
-        schema = pa.schema({it.name: types.get(it.name, it.type) for it in views.new_result_schema()})
+        columns = {position: column for view in views.views for position, column in view.read.columns.items()}
+        types = {f"_value{position}": to_arrow_type(type_of(column)) for position, column in columns.items()}
+        fields = views.new_result_schema()
+        schema = pa.schema({field.name: types.get(field.name, field.type) for field in fields})
         part_rows = max(self.example_count, 1)
         if self._budget.key_bytes is not None:
             part_rows = self._budget.key_bytes // (_kernel.LocalJob.BYTES_PER_EXAMPLE * len(views.views))
@@ -133,7 +135,7 @@ class LocalEngine:
             for start in range(0, max(self.example_count, 1), part_rows):
                 job = self._run_job(views, plan, examples.slice(start, part_rows))
                 buckets = range(job.begin_assembly())
-                tasks = [partial(job.assemble, it, partial(write, start + it)) for it in buckets]
+                tasks = [partial(job.assemble, bucket, partial(write, start + bucket)) for bucket in buckets]
                 self._workers.run("writing the features", tasks, job.cancel)
             self.result.add_file(file)
         for view in views.views:
@@ -144,7 +146,9 @@ class LocalEngine:
         import pyarrow as pa
 
         scans = views.list_scans()
-        row_count = sum(len(it.views) * sum(read_statistics(it.source.tables, "num_records")) for it in scans)
+        row_count = sum(
+            len(scan.views) * sum(read_statistics(scan.source.tables, "num_records")) for scan in scans
+        )
         job = _kernel.LocalJob(
             plan, len(examples), row_count, self._budget.thread_bytes, tempfile.gettempdir()
         )
@@ -158,7 +162,9 @@ class LocalEngine:
                 job.select(numbers, batch)
 
         threads = self._workers.thread_count
-        tasks = [partial(select, it.views, part) for it in scans for part in it.source.list_parts(threads)]
+        tasks = [
+            partial(select, scan.views, part) for scan in scans for part in scan.source.list_parts(threads)
+        ]
         self._workers.run("reading the history", tasks, job.cancel)
         tasks = [partial(job.merge, bucket) for bucket in range(job.begin_merge())]
         self._workers.run("merging repeated rows", tasks, job.cancel)
@@ -171,7 +177,8 @@ class LocalEngine:
         import pyarrow as pa
 
         results = self.result.columns
-        columns: dict[str, Any] = self._times | {it: results[it] for it in views.list_supplier_reasons()}
+        reasons = {name: results[name] for name in views.list_supplier_reasons()}
+        columns: dict[str, Any] = self._times | reasons
         for name, key in views.list_keys():
             if key.feature:
                 columns[name] = results[self.columns.values[key.feature]].cast(
@@ -196,7 +203,8 @@ class LocalEngine:
                 file.write(number, features.evaluate(batch))
                 self.result.release_pages()
 
-            tasks = [partial(evaluate, *it) for it in enumerate(inputs.to_batches(EXAMPLES_PER_BATCH))]
+            batches = inputs.to_batches(EXAMPLES_PER_BATCH)
+            tasks = [partial(evaluate, number, batch) for number, batch in enumerate(batches)]
             self._workers.run("evaluating expressions", tasks, lambda: None)
             self.result.add_file(file)
 

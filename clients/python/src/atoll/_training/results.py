@@ -66,4 +66,5 @@ class ResultFile:
         content = mmap.mmap(self._file.fileno(), 0, access=mmap.ACCESS_READ)
         buffer = pa.py_buffer(content)
         messages = (buffer.slice(offset, size) for _, offset, size in sorted(self._places))
-        return content, pa.Table.from_batches(pa.ipc.read_record_batch(it, self._schema) for it in messages)
+        batches = (pa.ipc.read_record_batch(message, self._schema) for message in messages)
+        return content, pa.Table.from_batches(batches)

@@ -82,9 +82,8 @@ def warn_of_long_texts(view: RoundView) -> None:
 
 def warn_of_canceling_divisors(view: RoundView) -> None:
     read = view.read
-    signed_fields = {
-        name for name, it in list_field_surveys(read, view.survey).items() if it["has_negatives"]
-    }
+    surveys = list_field_surveys(read, view.survey)
+    signed_fields = {name for name, survey in surveys.items() if survey["has_negatives"]}
     for column in read.columns.values():
         if column.steps[-1].operation != Primitive.DIVIDE:
             continue

@@ -128,7 +128,9 @@ class SparkEngine:
 
         plan = views.plan
         surveys = self._select(views, only_surveys=True).where(f"stage = {SURVEY}").select("payload")
-        coverage = views.conclude(plan.open().merge_surveys([it.decode() for (it,) in surveys.collect()]))
+        coverage = views.conclude(
+            plan.open().merge_surveys([survey.decode() for (survey,) in surveys.collect()])
+        )
         examples, schema = self._select_examples(views)
         records = examples.mapInArrow(partial(spark_tasks.add_examples, plan, schema), RECORDS)
         records = records.union(self._select(views, only_surveys=False).where(f"stage = {SWEEP}"))
@@ -183,7 +185,7 @@ class SparkEngine:
         kind = from_arrow_schema(features.results)
         udf: Any = functions.arrow_udf(evaluate, kind, functions.ArrowUDFType.SCALAR)
         results = udf.asNondeterministic()(
-            *(functions.expr(values.get(it, it)) for it in features.inputs.names)
+            *(functions.expr(values.get(name, name)) for name in features.inputs.names)
         )
         frame = self.result.withColumn("_results", results)
         self.result = frame.select(*self.result.columns, "_results.*").localCheckpoint()

@@ -41,7 +41,8 @@ def describe_row_coverage(survey: Json, *, has_older_changes: bool) -> list[Json
 def list_field_surveys(read: ViewRead, survey: Json) -> dict[str, Json]:
     """Returns what is known of each field that a column aggregates."""
     operands = {step.events.field for step in list_window_steps(read.columns.values())}
-    return {name: it for name, it in zip(list_stream_fields(read), survey["fields"]) if name in operands}
+    fields = zip(list_stream_fields(read), survey["fields"])
+    return {name: field_survey for name, field_survey in fields if name in operands}
 
 
 def find_new_fields(read: ViewRead, survey: Json) -> dict[str, int]:

@@ -258,7 +258,8 @@ class TrainingSet:
         target = parse_matrix_type(dtype if dtype is not None else "float64" if is_wide else "float32")
         arrays = self._read_arrays()
         matrix = np.empty((len(self._local_examples()), sum(kind.width for _, kind in selected)), target)
-        for first_row, piece in self._list_pieces(_to_table([arrays[positions[it]] for it, _ in selected])):
+        table = _to_table([arrays[positions[name]] for name, _ in selected])
+        for first_row, piece in self._list_pieces(table):
             # Filling one column at a time is faster if each column is contiguous.
             block = np.empty((len(piece), matrix.shape[1]), target, order="F")
             start = 0
@@ -364,7 +365,8 @@ class TrainingSet:
         if not computed_count:
             return arrays
         arguments = [*arrays, *(inputs[key] for key in list_keys(self._plan))]
-        pieces = [self._functions.compute(it.columns) for _, it in self._list_pieces(_to_table(arguments))]
+        table = _to_table(arguments)
+        pieces = [self._functions.compute(piece.columns) for _, piece in self._list_pieces(table)]
         return arrays + [
             pa.chunked_array([piece[index] for piece in pieces], pa.float64())
             for index in range(computed_count)
