@@ -16,15 +16,21 @@ input:
   - { id: 2, at: -1d, price: 19.99, cents: -9223372036854775808 }
   - { id: 2, at: -1d, price: 19.99, cents: -9223372036854775808 }
   - { id: 2, at: -1d, price: 19.99 }
-  # The squares of these two lose their difference, but the range of the values restores it.
+  # The rounded squares of such large numbers do not show their spread.
   - { id: 3, at: -1d, cents: 1000000000000 }
   - { id: 3, at: -1d, cents: 1000000000002, price: 7.0 }
+  - { id: 5, at: -3d, cents: 1700000000000, price: 1000000000.5 }
+  - { id: 5, at: -2d, cents: 1700000000000, price: 1000000000.5 }
+  - { id: 5, at: -2d, cents: 1700000000003, price: 1000000001.0 }
+  - { id: 5, at: -1d, cents: 1700000000006, price: 1000000001.5 }
+  - { id: 5, at: -1d, cents: 1700000000006, price: 1000000001.5 }
 served:
   - { id: 1, prices: 0.5, spread: 10.0, variation: 0.5 }
   - { id: 2, prices: 0.0, spread: 0.0 }
   # A deviation needs two values.
   - { id: 3, prices: null, spread: 1.4142135623730951 }
   - { id: 4, prices: null, spread: -1.0, variation: null }
+  - { id: 5, prices: 0.5, spread: 3.0 }
 past:
   - { id: 1, at: -2d, spread: -1.0 }
   - { id: 1, at: -1us, prices: null, spread: 10.0 }

@@ -6,6 +6,7 @@ import math
 import struct
 import sys
 from collections.abc import Sequence
+from fractions import Fraction
 
 
 def sum_floats(values: Sequence[float]) -> float:
@@ -32,7 +33,13 @@ def find_deviation(values: Sequence[float]) -> float | None:
     if not 1e-130 <= max(map(abs, numbers)) < 1e140:
         return None
     total = sum_floats(numbers)
-    deviations = max(sum_squares(numbers) - total * (total / count), spread * spread / 2)
+    mean, squares = total / count, sum_squares(numbers)
+    deviations = squares - total * mean
+    if deviations < squares / 4096:
+        distances = [Fraction(number) - Fraction(mean) for number in numbers]
+        excess = float(sum(distances))
+        deviations = float(sum(distance**2 for distance in distances)) - excess * excess / count
+    deviations = max(deviations, spread * spread / 2)
     return math.sqrt(min(deviations, spread * spread * count / 4) / (count - 1))
 
 
@@ -40,7 +47,8 @@ def find_percentile(values: Sequence[float], p: float) -> float | None:
     for level in range(5):
         rounded = sorted(_round_to_bucket(value, level) for value in values)
         if 0 < len(set(rounded)) <= 256:
-            return rounded[math.floor(p * (len(rounded) - 1))]
+            neighbor = rounded[math.floor(p * (len(rounded) - 1))]
+            return min(max(neighbor, float(min(values))), float(max(values))) + 0.0
     return None
 
 

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -150,6 +151,18 @@ def test_table_has_the_values_of_each_row_that_was_looked_up(client: atoll.Clien
     assert (len(empty), empty.schema) == (0, logged.schema)
     [only] = client.logged_features("user").to_pylist()
     assert (only["request_id"], only["lookup_row"], only["profile:plan"]) == ("u-1", 0, "paid")
+
+
+def test_training_set_has_the_matrix_that_was_served_and_can_register_a_model(client: atoll.Client) -> None:
+    client.apply({"services": [{"name": "numbers", "features": ["profile:taste", "reads:*"], "log": "100%"}]})
+    rows = {"user_id": [1, 2, 3], "author_id": [7, 7, 8]}
+    served = client.lookup("numbers", rows=rows, request_id="r-1", timeout=30)
+
+    training = client.logged_features("numbers", as_training_set=True)
+    np.testing.assert_array_equal(training.to_numpy(), served.to_numpy())
+    assert training.to_arrow().to_pylist() == client.logged_features("numbers").to_pylist()
+    model = client.register_model("ranker", version="1", manifest=training.manifest)
+    assert (model.service, model.examples) == ("numbers", 3)
 
 
 def test_lookups_of_erased_keys_are_left_out_at_once(client: atoll.Client) -> None:

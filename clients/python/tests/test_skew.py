@@ -259,3 +259,32 @@ services: [{ name: model, features: ["sales:*"], log: 100% }]""")
             Path(file), rows.set_column(rows.column_names.index("amount"), "amount", pa.array([5.0, 9.0]))
         )
         assert store.skew_report("model").unexplained == 1
+
+
+def test_lookups_around_the_switch_of_a_build_have_no_unexplained_difference(address: str) -> None:
+    keys = [{"name": "id", "type": "int64"}]
+    feature = {"name": "different", "aggregate": "count_distinct", "of": "device", "n": 1000, "window": "1d"}
+    with atoll.Client(address, project="switch") as client:
+        client.apply(
+            {
+                "entities": [{"name": "user", "keys": keys}],
+                "streams": [{"name": "logins", "fields": [*keys, {"name": "device", "type": "int64"}]}],
+                "views": [{"name": "devices", "entity": "user", "stream": "logins", "features": [feature]}],
+                "services": [{"name": "fraud", "features": ["devices:different"], "log": "100%"}],
+            }
+        )
+        start = datetime.now(UTC)
+        earlier = start - timedelta(hours=1)
+        client.write("logins", {"id": [1] * 600, "device": range(-600, 0)}, event_time=earlier)
+        correct = pa.table({"id": [1], "device": [-1], "at": [earlier]})
+        period = (start - timedelta(hours=2), start - timedelta(minutes=1))
+        client.load("logins", correct, event_time="at", period=period, allow_smaller=True)
+        served = []
+
+        def has_served_the_build() -> bool:
+            client.write("logins", {"id": [1], "device": [len(served) % 300]}, event_time=datetime.now(UTC))
+            served.append(client.lookup("fraud", rows={"id": [1]}, timeout=30).to_numpy().item())
+            return sum(count < 600 for count in served) == 5
+
+        wait_for("five lookups after the switch", has_served_the_build)
+        assert "unexplained" not in client.skew_report("fraud").differences["cause"].to_pylist()
