@@ -28,4 +28,5 @@ run benches/ranker.py latency "$ATOLL_BINARY" --plot docs/images/ranker-latency.
 run benches/events.py write "$ATOLL_BINARY"
 run benches/events.py build "$ATOLL_BINARY" --events 10000000
 run benches/history.py "$ATOLL_BINARY" query
+run benches/training.py "$ATOLL_BINARY"
 run clients/feast-atoll/benchmark.py

@@ -9,7 +9,7 @@ use anyhow::Result;
 use std::path::Path;
 
 /// The name of each linter, its shell command, and what it needs.
-const OTHER_LINTERS: [(&str, &str, &[Tool]); 13] = [
+const OTHER_LINTERS: [(&str, &str, &[Tool]); 14] = [
     ("typos", "deploy/dev/tool.sh typos", &[]),
     // The tests of the console follow the links of its templates.
     (
@@ -22,6 +22,7 @@ const OTHER_LINTERS: [(&str, &str, &[Tool]); 13] = [
     // The advisories change without a commit, so the nightly workflow checks them.
     ("cargo-deny", "deploy/dev/tool.sh cargo-deny --locked check bans licenses sources", &[]),
     ("clients/python", "clients/python/check.sh lint", &[PYTHON]),
+    ("benches", "ATOLL_FOLDER=benches clients/python/check.sh lint", &[PYTHON]),
     ("clients/feast-atoll", "clients/feast-atoll/check.sh lint", &[PYTHON]),
     ("clients/go", "clients/go/check.sh lint", &[GO]),
     ("clients/java", "clients/java/check.sh lint", &[JDK, MAVEN]),
