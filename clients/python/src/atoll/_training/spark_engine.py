@@ -93,7 +93,7 @@ class SparkEngine:
         checks = [f"count_if({_does_not_fit(self._own_column(name), kind)})" for name, kind in inputs]
         summary = self.result.selectExpr("count(*)", "count(_time)", "min(_time)", "max(_time)", *checks)
         self.example_count, time_count, earliest, latest, *misfit_counts = summary.first()
-        self.period = (earliest or 0, latest or 0)
+        self.period: tuple[int, int] = (earliest or 0, latest or 0)
         if missing := self.example_count - time_count:
             message = (
                 f"the time is missing or too large for its unit in {format_count(missing, 'example')}; drop"
@@ -185,7 +185,7 @@ class SparkEngine:
         kind = from_arrow_schema(features.results)
         udf: Any = functions.arrow_udf(evaluate, kind, functions.ArrowUDFType.SCALAR)
         results = udf.asNondeterministic()(
-            *(functions.expr(values.get(name, name)) for name in features.inputs.names)
+            *(functions.expr(values.get(name) or name) for name in features.inputs.names)
         )
         frame = self.result.withColumn("_results", results)
         self.result = frame.select(*self.result.columns, "_results.*").localCheckpoint()
