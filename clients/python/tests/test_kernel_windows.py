@@ -27,7 +27,8 @@ VALUES: dict[str, list[Any]] = {
     "action": ["view", "view", "click", ODD_ACTION],
     "amount": [1, -20, 300, 2**63 - 1],
     # Their sums are exact, except with the largest one. It must leave no trace once it has left a window.
-    "price": [*[0.25, 1.5, -3.0] * 10, 2.0**80],
+    # A percentile rounds the second one.
+    "price": [*[0.25, 1.5 + 2**-8, -3.0] * 10, 2.0**80],
     "item": ["a", "B", "é", "ab"],
     "is_new": [False, True],
 }
