@@ -19,6 +19,9 @@ import atoll
 from atoll._scans.source import Source
 from atoll._training.kernel import check_version
 
+# The stream is younger than the windows.
+pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+
 KEYS = [{"name": "id", "type": "int64"}]
 DEFINITIONS = {
     "entities": [{"name": "user", "keys": KEYS}],
@@ -111,7 +114,7 @@ def test_damaged_file_raises_an_error(address: str) -> None:
     payments = new_payments(50)
     with atoll.Client(address, project="damaged") as client:
         load(client, payments)
-        for file in map(Path, client.history("payments").file_uris()):
+        for file in map(Path, client.history("spend").file_uris()):
             content = file.read_bytes()
             footer = len(content) - 8 - int.from_bytes(content[-8:-4], "little")
             file.write_bytes(content[:4] + bytes(footer - 4) + content[footer:])
@@ -127,7 +130,6 @@ def list_places(document: Any) -> Iterator[tuple[Any, Any]]:
             yield from list_places(value)
 
 
-@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 def test_damaged_plan_of_a_manifest_gives_a_result_or_an_error_of_the_client(client: atoll.Client) -> None:
     payments = new_payments(50)
     text = json.dumps(train(client, payments).manifest)

@@ -77,5 +77,7 @@ def _conform(records: Iterable[RecordBatch]) -> Iterator[RecordBatch]:
 def _to_record(surveys: str) -> RecordBatch:
     import pyarrow as pa
 
-    schema = _new_schema().insert(0, pa.field("stage", pa.int8()))
+    # All batches of a task must have the same schema, and the kernel's columns are not nullable.
+    fields = [pa.field("stage", pa.int8()), *_new_schema()]
+    schema = pa.schema(field.with_nullable(False) for field in fields)
     return pa.record_batch([[SURVEY], [0], [0], [0], [surveys.encode()]], schema=schema)
