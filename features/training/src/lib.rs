@@ -8,7 +8,7 @@
 //! 3. **Sweep** goes through the changes and the examples of each key in the order of time.
 //! 4. **Assemble** turns the results of each example into columns.
 //!
-//! Between two steps, an engine must sort [records](record) by their keys and places. A [`LocalJob`] does that on one
+//! Between two steps, an engine must sort the records by their keys and places. A [`LocalJob`] does that on one
 //! machine, within a memory limit. On a cluster, Spark sorts, and each of its tasks runs one step in a [`Task`].
 //! `docs/internals/history.md` has the rules that decide what an example sees.
 

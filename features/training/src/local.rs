@@ -3,6 +3,7 @@
 //! The job starts no thread. Its caller runs the steps one after the other, and may call the method of one step from as
 //! many threads as the settings name.
 
+mod changes;
 mod keys;
 mod sort;
 mod spill;
@@ -18,6 +19,7 @@ use crate::{
     table::Table,
 };
 use arrow_array::RecordBatch;
+use changes::Changes;
 use keys::ExampleKeys;
 use parking_lot::{Mutex, RwLock};
 use sort::{SortKey, Sorter};
@@ -128,11 +130,11 @@ impl LocalJob {
     pub fn select(&self, views: &[usize], rows: &RecordBatch) -> Result {
         let keys = self.keys.read();
         self.with_worker(|Worker { surveys, outputs, .. }| {
-            let mut sink = Changes { keys: &keys, outputs };
+            let mut sink = Changes::new(&keys, outputs);
             for &number in views {
                 self.plan.view(number)?.select(Table(rows), &mut surveys[number], &mut sink)?;
             }
-            Ok(())
+            sink.flush()
         })
     }
 
@@ -146,11 +148,12 @@ impl LocalJob {
         let keys = self.keys.read();
         let mut merger = Merger::new(Arc::clone(&self.plan));
         self.with_worker(|Worker { surveys, outputs, sorter, .. }| {
-            let mut sink = Changes { keys: &keys, outputs };
+            let mut sink = Changes::new(&keys, outputs);
             sorter.visit(bucket, &mut |_, record: Sorted<'_>| {
                 merger.push(record, surveys, &mut sink)
             })?;
-            merger.finish(surveys, &mut sink)
+            merger.finish(surveys, &mut sink)?;
+            sink.flush()
         })
     }
 
@@ -251,24 +254,6 @@ impl Sink for Examples<'_> {
     fn push(&mut self, header: Header, write: impl FnOnce(&mut Vec<u8>)) -> Result {
         let group = self.keys.add(header)?;
         self.timeline.spread(SortKey { group, place: header.place }, write)
-    }
-}
-
-/// Drops the changes that no example needs.
-struct Changes<'a> {
-    keys: &'a ExampleKeys,
-    outputs: &'a mut [Spiller; 3],
-}
-
-impl Sink for Changes<'_> {
-    #[inline]
-    fn push(&mut self, header: Header, write: impl FnOnce(&mut Vec<u8>)) -> Result {
-        let group = match header.stage {
-            Stage::Merge => Some(header.key as u32),
-            Stage::Sweep | Stage::Assemble => self.keys.find(header),
-        };
-        let Some(group) = group else { return Ok(()) };
-        self.outputs[header.stage as usize].spread(SortKey { group, place: header.place }, write)
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Header {
 
 /// Takes the records of a step.
 pub(crate) trait Sink {
-    /// `write` appends the payload. It is not called for a record that is dropped.
+    /// `write` appends the payload.
     fn push(&mut self, header: Header, write: impl FnOnce(&mut Vec<u8>)) -> Result;
 }
 

@@ -16,6 +16,8 @@ use std::sync::{
 /// The most keys at which a bucket is divided at once.
 const MAX_PIVOTS: usize = 63;
 const SAMPLES_PER_PIVOT: usize = 16;
+/// So many records are fetched at once, so that the waits for memory overlap.
+const FETCHED_RECORDS: usize = 32;
 /// A record's two entries in the sorter.
 const INDEX_BYTES: usize = 2 * size_of::<Entry>();
 
@@ -106,11 +108,16 @@ impl Sorter {
             offset: offset as u32,
         }));
         sort(&mut self.entries, &mut self.spare_entries);
-        for entry in &self.entries {
+        let mut payloads: [&[u8]; FETCHED_RECORDS] = [&[]; FETCHED_RECORDS];
+        for entries in self.entries.chunks(FETCHED_RECORDS) {
             self.check_not_cancelled()?;
-            let begins_key = self.last_group.replace(entry.group) != Some(entry.group);
-            let (_, payload) = read_record(&self.records, entry.offset as usize);
-            visit(entry.group, Sorted { begins_key, place: entry.place, payload })?;
+            for (payload, entry) in payloads.iter_mut().zip(entries) {
+                (_, *payload) = read_record(&self.records, entry.offset as usize);
+            }
+            for (entry, payload) in entries.iter().zip(payloads) {
+                let begins_key = self.last_group.replace(entry.group) != Some(entry.group);
+                visit(entry.group, Sorted { begins_key, place: entry.place, payload })?;
+            }
         }
         Ok(())
     }
