@@ -62,7 +62,9 @@ impl Histogram {
         if self.level >= TOO_WIDE {
             return;
         }
-        other.bounds.into_iter().for_each(|bounds| self.widen_bounds(bounds));
+        if let Some(bounds) = other.bounds {
+            self.widen_bounds(bounds);
+        }
         let mut index = 0;
         for (bucket, count) in &other.buckets {
             index = self.add_to_bucket(index, coarsen(*bucket, self.level - other.level), *count);

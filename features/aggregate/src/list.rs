@@ -156,16 +156,20 @@ impl List {
             let histogram = Histogram::of(self.sample_of(event)?, self.precision);
             return Some(ListEntry::from_histogram(self.window.round(event.time), &histogram));
         }
-        event.matches(&self.filter).then_some(())?;
+        if !event.matches(&self.filter) {
+            return None;
+        }
         let values = self.columns.iter().map(|(operand, ty)| self.value_of(event, *operand, *ty));
         Some(ListEntry { time: event.time, values: values.collect::<Option<_>>()? })
     }
 
     /// The value that an event adds to a list of histograms, if any.
     fn sample_of(&self, event: &Event<'_>) -> Option<f64> {
+        if !event.matches(&self.filter) {
+            return None;
+        }
         let (operand, ty) = self.columns[0];
-        let number = event.number(operand, ty).filter(|_| event.matches(&self.filter))?;
-        Some(to_float(ty, number))
+        Some(to_float(ty, event.number(operand, ty)?))
     }
 
     fn value_of(&self, event: &Event<'_>, operand: Operand, ty: ScalarType) -> Option<ListValue> {
