@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import multiprocessing
 import random
 import signal
 import threading
@@ -149,3 +150,20 @@ def test_damaged_plan_of_a_manifest_gives_a_result_or_an_error_of_the_client(cli
 def test_executor_of_another_version_is_refused() -> None:
     with pytest.raises(atoll.Error, match=r"the driver has version 0\.0\.1"):
         check_version("0.0.1")
+
+
+def test_huge_memory_limit_is_no_limit(client: atoll.Client) -> None:
+    assert len(train(client, new_payments(50), memory_limit=f"{10**20}TB").to_arrow()) == 50
+
+
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_fork_of_a_process_that_has_trained_gets_an_ordinary_error(client: atoll.Client) -> None:
+    def train_again() -> None:
+        with pytest.raises(atoll.Error, match="spawn"):
+            train(client, new_payments(50))
+
+    train(client, new_payments(50))
+    child = multiprocessing.get_context("fork").Process(target=train_again, daemon=True)
+    child.start()
+    child.join(120)
+    assert child.exitcode == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -163,6 +164,23 @@ def test_training_set_has_the_matrix_that_was_served_and_can_register_a_model(cl
     assert training.to_arrow().to_pylist() == client.logged_features("numbers").to_pylist()
     model = client.register_model("ranker", version="1", manifest=training.manifest)
     assert (model.service, model.examples) == ("numbers", 3)
+
+
+def test_training_set_refuses_lookups_from_before_a_feature_changed(client: atoll.Client) -> None:
+    client.apply({"services": [{"name": "reading", "features": ["reads:count"], "log": "100%"}]})
+    client.lookup("reading", rows={"author_id": [7]}, timeout=30)
+    reads = deepcopy(DEFINITIONS["views"][2])
+    reads["features"][0]["where"] = {"dwell": {">": 1.5}}
+    client.apply({"views": [reads]}, break_readers=True)
+    client.wait_for_builds("reads", progress=False)
+    changed_at = datetime.now(UTC)
+    client.lookup("reading", rows={"author_id": [7]}, timeout=30)
+
+    assert client.logged_features("reading")["reads:count"].to_pylist() == [2, 1]
+    with pytest.raises(atoll.InvalidArgument, match=r"the definition of reads:count \(1 example\)"):
+        client.logged_features("reading", as_training_set=True)
+    later = client.logged_features("reading", since=changed_at, as_training_set=True)
+    assert later.to_numpy().tolist() == [[1]]
 
 
 def test_lookups_of_erased_keys_are_left_out_at_once(client: atoll.Client) -> None:

@@ -153,6 +153,8 @@ class MonitoringMethods(ClientBase):
             of the first four gets the prefix "key:". The table is empty if no lookup was logged.
 
         Raises:
+            InvalidArgument: With `as_training_set`, a feature's definition, TTL or default has changed since
+                one of the lookups.
             Error: Any error that `Client.training_set` raises.
 
         Examples:

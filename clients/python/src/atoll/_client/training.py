@@ -76,8 +76,9 @@ class TrainingMethods(ClientBase):
             storage_options: The object store settings that `deltalake` uses for direct access. By default,
                 the settings come from the environment.
             progress: Whether to show the progress of a long computation.
-            memory_limit: How much memory the computation may use besides the examples, such as "4GB". By
-                default, it takes up to 200 MB for each core, and 130 bytes for each example and view.
+            memory_limit: How much memory the computation may use besides the examples, such as "4GB".
+                It may always use 250 MB. By default, it takes up to 200 MB for each core, and 130 bytes for
+                each example and view.
             timeout: How many seconds to wait for the history to contain all writes up to the latest example's
                 timestamp.
 

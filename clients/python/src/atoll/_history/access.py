@@ -259,6 +259,14 @@ def _open_delta_table(url: str, options: dict[str, str], original_url: str) -> D
                 "direct access needs credentials for that store, in the environment or in `storage_options`"
             )
         raise Error(f"cannot read the table at {original_url} ({error}); {advice}") from error
+    except BaseException as error:
+        # deltalake panics in that case, and a panic is no `Exception`.
+        if "Forked process" not in str(error):
+            raise
+        raise Error(
+            "a forked process cannot read the history if its parent has used deltalake, as training sets do;"
+            ' start processes with the method "spawn" or "forkserver"'
+        ) from error
     # Atoll adds nothing after the commit of another program, so such a commit is the last one.
     if last_commit.get("engineInfo") != "Atoll":
         raise Error(

@@ -20,7 +20,7 @@ from .._plan.primitives import check_plan, type_of
 from .._scans.view_read import ViewRead, Visibility
 from .._training.computed import evaluate_expressions
 from .._training.examples import Examples, list_keys, list_returned_columns
-from .._training.job import Flush
+from .._training.job import Flush, list_changed_settings
 from .._training.kernel import narrow
 from .._training.manifest import Manifest
 from .._training.results import Results
@@ -154,6 +154,12 @@ class LoggedFeatures:
     def to_training_set(self, project: str, service: str) -> TrainingSet:
         plan, status = self._plan, self._status
         examples = Examples(self._read_own_columns(), messages.DescribeTrainingSetResponse(), "lookup_time")
+        if changed := list_changed_settings(examples.count, plan, "served"):
+            raise InvalidArgument(
+                f"these settings have changed since some lookups were logged: {', '.join(changed)}. The"
+                " manifest would not describe what those lookups returned, so pass a later `since`",
+                argument="since",
+            )
         names = [column.name for column in list_returned_columns(plan)]
         features = dict(zip(names, self._read_features()))
         examples.inputs = {(name, kind): self._read_key(name, kind) for name, kind in list_keys(plan)}

@@ -131,7 +131,8 @@ class SkewReport:
       during the lookup. A write counts as in transit for the replication lag plus two seconds.
     - `unavailable`: A failure kept the lookup from reading the value.
     - `gap`: The history is missing changes from that time.
-    - `definitions`: The TTL or the default changed after the lookup, or the lookup used `defaults=False`.
+    - `definitions`: The feature, its TTL or its default changed after the lookup, or the lookup used
+      `defaults=False`.
     - `erased`: The key was erased, or the value may contain an erased key's data. `differences` then
       shows neither the key nor the served value.
     - `rounding`: Serving and training added the same floats in a different order, so the sums were rounded

@@ -139,6 +139,10 @@ class Examples:
     def __len__(self) -> int:
         return len(self.times)
 
+    def count(self, periods: list[tuple[int, int]]) -> list[int]:
+        """Returns how many examples are in each period, including its ends."""
+        return [int(np.count_nonzero((self.times >= start) & (self.times <= end))) for start, end in periods]
+
     @property
     def index(self) -> pandas.Index:
         import pandas as pd
@@ -227,7 +231,11 @@ def _read_input(name: str, data: object, kind: FeatureType, zone: ZoneInfo | Non
         mask = None if nulls is None else pa.array(nulls)
         return pa.FixedSizeListArray.from_arrays(pa.array(elements), kind.dimension, mask=mask)
     if kind.element in ("string", "bytes"):
-        return pa.array(to_text(name, column.values, nulls, kind), to_arrow_type(kind), mask=nulls)
+        try:
+            return pa.array(to_text(name, column.values, nulls, kind), to_arrow_type(kind), mask=nulls)
+        except UnicodeEncodeError as error:
+            message = f"column {name!r} has a text that is not valid Unicode ({error}); repair or drop it"
+            raise InvalidArgument(message, argument=name) from error
     values = to_fixed_width(name, column.with_nulls(nulls), kind, zone)
     if kind.element.startswith("float"):
         values = values.astype(np.float64).astype(kind.element)

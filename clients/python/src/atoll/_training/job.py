@@ -71,8 +71,10 @@ def note_gaps(read: ViewRead, gaps: list[Gap]) -> ViewRead:
     return replace(read, folded_through=folded_through, baseline_ends=tuple(sorted(baseline_ends - {0})))
 
 
-def _list_changed_settings(
-    engine: Engine, plan: messages.DescribeTrainingSetResponse, known: Known
+def list_changed_settings(
+    count_examples: Callable[[list[tuple[int, int]]], list[int]],
+    plan: messages.DescribeTrainingSetResponse,
+    known: Known,
 ) -> list[str]:
     """Describes the settings that were different at the time of some examples."""
     settings = {f"the ttl of view {view.name}": view.other_ttls for view in plan.views}
@@ -87,7 +89,7 @@ def _list_changed_settings(
     ]
     if not changes:
         return []
-    counts = engine.count_examples([(period.since_us, period.until_us - 1) for _, period in changes])
+    counts = count_examples([(period.since_us, period.until_us - 1) for _, period in changes])
     examples: Counter[str] = Counter()
     for (setting, _), count in zip(changes, counts):
         examples[setting] += count
@@ -260,7 +262,7 @@ class TrainingJob:
                 )
 
     def _check_settings(self, engine: Engine) -> None:
-        changed = _list_changed_settings(engine, self.plan, self.known)
+        changed = list_changed_settings(engine.count_examples, self.plan, self.known)
         if not changed:
             return
         problem = (

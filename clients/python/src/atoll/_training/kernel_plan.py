@@ -254,6 +254,8 @@ def _describe_step(step: messages.PlanStep, types: Any) -> Json:
 def _describe_condition(condition: messages.EventCondition, kind: str | None) -> Json:
     if condition.comparison not in COMPARISONS:
         raise Error(f"this client does not know a comparison of {condition.field}; upgrade the client")
+    if any(len(number) != 8 for number in condition.floats):
+        raise Error(f"a number in a condition on {condition.field} is damaged; pass a manifest unchanged")
     operator, has_values = COMPARISONS[condition.comparison]
     integers = map(bool, condition.integers) if kind == "bool" else condition.integers
     floats = (number for (number,) in struct.iter_unpack("<d", b"".join(condition.floats)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import tempfile
 from collections import Counter
 from dataclasses import dataclass
@@ -42,7 +43,10 @@ SIZE = re.compile(r"(\d+\.?\d*) *(?:([kmgt])(i)?b?|(kilo|mega|giga|tera)bytes?|b
 
 @dataclass(frozen=True)
 class Budget:
-    """How the memory is divided. The keys of the examples get one half, and the threads share the other.
+    """How the memory is divided.
+
+    The keys of the examples get two fifths, and so do the threads. The rest is for reading files, and for
+    what the allocator keeps.
 
     Attributes:
         key_bytes: If the examples' keys need more, the history is read once for each part of the examples.
@@ -57,9 +61,9 @@ class Budget:
         cores = os.process_cpu_count() or 1
         if memory_limit is None:
             return cls(cores, MAX_THREAD_BYTES, None)
-        half = max(_parse_size(memory_limit) // 2, MIN_THREAD_BYTES)
-        thread_count = min(cores, half // MIN_THREAD_BYTES)
-        return cls(thread_count, min(half // thread_count, MAX_THREAD_BYTES), half)
+        share = max(min(_parse_size(memory_limit), sys.maxsize) * 2 // 5, MIN_THREAD_BYTES)
+        thread_count = min(cores, share // MIN_THREAD_BYTES)
+        return cls(thread_count, min(share // thread_count, MAX_THREAD_BYTES), share)
 
 
 def _parse_size(text: object) -> int:
@@ -104,9 +108,7 @@ class LocalEngine:
         self.period = (min(limits, default=0), max(limits, default=0))
 
     def count_examples(self, periods: list[tuple[int, int]]) -> list[int]:
-        """Returns how many examples are in each period, including its ends."""
-        times = self.examples.times
-        return [int(np.count_nonzero((times >= start) & (times <= end))) for start, end in periods]
+        return self.examples.count(periods)
 
     def read(self, source: Source, limit: int | None = None) -> pyarrow.Table:
         return source.read(limit)
@@ -132,11 +134,15 @@ class LocalEngine:
             def write(number: int, batch: pyarrow.RecordBatch) -> None:
                 file.write(number, conform(batch, schema))
 
-            for start in range(0, max(self.example_count, 1), part_rows):
+            def compute_part(start: int) -> None:
+                """Frees the job's memory before the next part begins."""
                 job = self._run_job(views, plan, examples.slice(start, part_rows))
                 buckets = range(job.begin_assembly())
                 tasks = [partial(job.assemble, bucket, partial(write, start + bucket)) for bucket in buckets]
                 self._workers.run("writing the features", tasks, job.cancel)
+
+            for start in range(0, max(self.example_count, 1), part_rows):
+                compute_part(start)
             self.result.add_file(file)
         for view in views.views:
             self.columns.add(view.read)
