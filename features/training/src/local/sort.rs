@@ -110,11 +110,11 @@ impl Sorter {
         sort(&mut self.entries, &mut self.spare_entries);
         let mut payloads: [&[u8]; FETCHED_RECORDS] = [&[]; FETCHED_RECORDS];
         for entries in self.entries.chunks(FETCHED_RECORDS) {
-            self.check_not_cancelled()?;
             for (payload, entry) in payloads.iter_mut().zip(entries) {
                 (_, *payload) = read_record(&self.records, entry.offset as usize);
             }
             for (entry, payload) in entries.iter().zip(payloads) {
+                self.check_not_cancelled()?;
                 let begins_key = self.last_group.replace(entry.group) != Some(entry.group);
                 visit(entry.group, Sorted { begins_key, place: entry.place, payload })?;
             }
