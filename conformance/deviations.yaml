@@ -24,6 +24,10 @@ input:
   - { id: 5, at: -2d, cents: 1700000000003, price: 1000000001.0 }
   - { id: 5, at: -1d, cents: 1700000000006, price: 1000000001.5 }
   - { id: 5, at: -1d, cents: 1700000000006, price: 1000000001.5 }
+  # No float can tell these times in nanoseconds apart.
+  - { id: 6, at: -1d, cents: 1800000000000000001 }
+  - { id: 6, at: -1d, cents: 1800000000000000005 }
+  - { id: 6, at: -1d, cents: 1800000000000000009 }
 served:
   - { id: 1, prices: 0.5, spread: 10.0, variation: 0.5 }
   - { id: 2, prices: 0.0, spread: 0.0 }
@@ -31,6 +35,7 @@ served:
   - { id: 3, prices: null, spread: 1.4142135623730951 }
   - { id: 4, prices: null, spread: -1.0, variation: null }
   - { id: 5, prices: 0.5, spread: 3.0 }
+  - { id: 6, spread: 4.0 }
 past:
   - { id: 1, at: -2d, spread: -1.0 }
   - { id: 1, at: -1us, prices: null, spread: 10.0 }

@@ -27,6 +27,11 @@ def find_deviation(values: Sequence[float]) -> float | None:
     count = len(numbers)
     if count < 2:
         return None
+    if all(isinstance(value, int) for value in values) and _cancels(numbers):
+        center = (sum(values) + count // 2) // count
+        excess = float(sum(values) - center * count)
+        deviations = float(sum((value - center) ** 2 for value in values)) - excess * excess / count
+        return math.sqrt(deviations / (count - 1))
     spread = max(numbers) - min(numbers)
     if spread == 0:
         return 0.0
@@ -35,12 +40,17 @@ def find_deviation(values: Sequence[float]) -> float | None:
     total = sum_floats(numbers)
     mean, squares = total / count, sum_squares(numbers)
     deviations = squares - total * mean
-    if deviations < squares / 4096:
+    if _cancels(numbers):
         distances = [Fraction(number) - Fraction(mean) for number in numbers]
         excess = float(sum(distances))
         deviations = float(sum(distance**2 for distance in distances)) - excess * excess / count
     deviations = max(deviations, spread * spread / 2)
     return math.sqrt(min(deviations, spread * spread * count / 4) / (count - 1))
+
+
+def _cancels(numbers: Sequence[float]) -> bool:
+    total, squares = sum_floats(numbers), sum_squares(numbers)
+    return squares - total * (total / len(numbers)) < squares / 4096
 
 
 def find_percentile(values: Sequence[float], p: float) -> float | None:

@@ -91,19 +91,28 @@ def test_key_with_half_of_all_events_is_right_with_the_smallest_memory_limit(add
 def test_interrupt_ends_all_threads(client: atoll.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     read_file = Source.read_file
     main_thread = threading.main_thread()
+    ended_by_itself = threading.Event()
 
-    def read_forever(source: Source, *arguments: Any) -> Iterator[pa.RecordBatch]:
+    def interrupt_and_go_on(source: Source, *arguments: Any) -> Iterator[pa.RecordBatch]:
         batches = list(read_file(source, *arguments))
-        if threading.current_thread() is main_thread or not batches:
-            yield from batches
-            return
-        signal.pthread_kill(main_thread.ident, signal.SIGINT)
-        while True:
-            yield batches[0]
+        yield from batches
+        if threading.current_thread() is not main_thread and batches:
+            signal.pthread_kill(main_thread.ident, signal.SIGINT)
+            while not ended_by_itself.wait(0.01):
+                yield batches[0].slice(0, 0)
 
-    with monkeypatch.context() as patches, pytest.raises(KeyboardInterrupt):
-        patches.setattr(Source, "read_file", read_forever)
-        train(client, new_payments(50), memory_limit="1MB")
+    # A process that was started in the background ignores this signal.
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    give_up = threading.Timer(120, ended_by_itself.set)
+    give_up.start()
+    try:
+        with monkeypatch.context() as patches, pytest.raises(KeyboardInterrupt):
+            patches.setattr(Source, "read_file", interrupt_and_go_on)
+            train(client, new_payments(50), memory_limit="1MB")
+    finally:
+        give_up.cancel()
+        signal.signal(signal.SIGINT, handler)
+    assert not ended_by_itself.is_set()
     for thread in threading.enumerate():
         if thread.name.startswith("atoll-training"):
             thread.join(60)

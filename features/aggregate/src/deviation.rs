@@ -3,6 +3,7 @@
 //! The squared deviations are the sum of the squares minus the square of the sum, divided by the count. For large
 //! numbers with a small spread, both are nearly equal, so that only their rounding errors would remain. A view
 //! therefore also adds up what rounding takes from each square, and such a difference is computed from all digits.
+//! An `int64` may not even fit into a float, so its exact sums are integers.
 
 use crate::{float_sum, limits::HUGE_VALUE};
 
@@ -12,6 +13,8 @@ const SMALLEST_SQUARED_VALUE: f64 = 1e-150;
 const SMALLEST_DEVIATING_VALUE: f64 = 1e-130;
 /// A difference that is this share of its operands still has 40 correct bits.
 const LARGEST_CANCELED_SHARE: f64 = 1.0 / 4_096.0;
+/// Below this estimate, the squared deviations of integers fit into 128 bits. Above it, the estimate is good enough.
+const LARGEST_INTEGER_DEVIATIONS: f64 = (1_u128 << 126) as f64;
 
 /// What a window knows of its values.
 pub(crate) struct Moments {
@@ -22,8 +25,12 @@ pub(crate) struct Moments {
     pub(crate) max: f64,
 }
 
-/// The [bins](float_sum) of the values, of their rounded squares, and of those squares' errors.
-pub(crate) type ExactSums = [[i128; 2]; 3];
+pub(crate) enum ExactSums {
+    /// The [bins](float_sum) of the values, of their rounded squares, and of those squares' errors.
+    Floats([[i128; 2]; 3]),
+    /// `squares` has only the lowest 128 bits of its sum.
+    Integers { sum: i128, squares: i128 },
+}
 
 /// What a value adds to the sum of squares, and what rounding has taken from that.
 pub(crate) fn square(value: f64) -> [f64; 2] {
@@ -40,18 +47,25 @@ impl Moments {
         if count < 2.0 {
             return None;
         }
+        let mean = sum / count;
+        let mut deviations = squares - sum * mean;
+        let exact_sums =
+            if deviations < squares * LARGEST_CANCELED_SHARE { read_exact_sums() } else { None };
+        match exact_sums {
+            Some(ExactSums::Floats(sums)) => deviations = add_deviations(count, mean, sums),
+            Some(ExactSums::Integers { sum, squares })
+                if deviations < LARGEST_INTEGER_DEVIATIONS =>
+            {
+                // `min` and `max` may be rounded, so they must not limit this result.
+                return Some((add_integer_deviations(count, sum, squares) / (count - 1.0)).sqrt());
+            }
+            Some(ExactSums::Integers { .. }) | None => {}
+        }
         if min == max {
             return Some(0.0);
         }
         if !(SMALLEST_DEVIATING_VALUE..HUGE_VALUE).contains(&min.abs().max(max.abs())) {
             return None;
-        }
-        let mean = sum / count;
-        let mut deviations = squares - sum * mean;
-        if deviations < squares * LARGEST_CANCELED_SHARE
-            && let Some(sums) = read_exact_sums()
-        {
-            deviations = add_deviations(count, mean, sums);
         }
         // The range of the values limits the true result from both sides.
         let squared_range = (max - min) * (max - min);
@@ -61,13 +75,23 @@ impl Moments {
 }
 
 /// Adds up the squared distances from the rounded `mean`, and then corrects for that rounding.
-fn add_deviations(count: f64, mean: f64, sums: ExactSums) -> f64 {
+fn add_deviations(count: f64, mean: f64, sums: [[i128; 2]; 3]) -> f64 {
     let [values, squares, errors] = sums.map(float_sum::to_parts);
     let [product, product_error] = multiply(count, mean);
     let excess = add_up(values.as_flattened().iter().copied().chain([-product, -product_error]));
     let subtracted = [product, product_error, 2.0 * excess].map(|factor| multiply(-mean, factor));
     let terms = [squares.as_flattened(), errors.as_flattened(), subtracted.as_flattened()];
     add_up(terms.into_iter().flatten().copied()) - excess * excess / count
+}
+
+/// Like [`add_deviations`], with the integer that is nearest to the mean. The overflows of the terms cancel.
+fn add_integer_deviations(count: f64, sum: i128, squares: i128) -> f64 {
+    let whole_count = count as i128;
+    let center = sum.wrapping_add(whole_count / 2).div_euclid(whole_count);
+    let excess = sum.wrapping_sub(center.wrapping_mul(whole_count));
+    let distances = squares.wrapping_sub(center.wrapping_mul(sum.wrapping_add(excess)));
+    let excess = excess as f64;
+    distances.cast_unsigned() as f64 - excess * excess / count
 }
 
 /// A rounded product and its error, whose sum is exact.

@@ -2,7 +2,7 @@
 
 use crate::{
     decay::Decay,
-    deviation::Moments,
+    deviation::{ExactSums, Moments},
     float_sum,
     function::Operation,
     list::{ListEntry, merge_histograms},
@@ -22,6 +22,8 @@ pub(crate) enum Formula {
     BinnedSum([usize; 2]),
     /// The bins of the rounded squares, and those of their rounding errors.
     Squares(Arc<[[usize; 2]; 2]>),
+    /// The bins of the rounded squares, and the exact sums of the integers and of their squares.
+    IntegerSquares(Arc<[[usize; 2]; 2]>),
     Decayed(Arc<DecayedSum>),
     List {
         list: usize,
@@ -79,7 +81,9 @@ impl Dependencies {
             match formula {
                 Formula::Total(total) => self.window_totals.extend([total]),
                 Formula::BinnedSum(bins) => self.window_totals.extend(bins),
-                Formula::Squares(bins) => self.window_totals.extend(bins.as_flattened()),
+                Formula::Squares(totals) | Formula::IntegerSquares(totals) => {
+                    self.window_totals.extend(totals.as_flattened());
+                }
                 Formula::Decayed(sum) => {
                     self.window_totals.extend(sum.bins.iter().flatten().chain(&sum.huge_count));
                     self.has_decay = true;
@@ -173,7 +177,9 @@ impl<L: WindowList> KeyValues<'_, L> {
         match formula {
             Formula::Total(index) => self.total_to_float(*index),
             Formula::BinnedSum(bins) => Some(self.add_bins(*bins)),
-            Formula::Squares(bins) => Some(self.add_bins(bins[0])),
+            Formula::Squares(totals) | Formula::IntegerSquares(totals) => {
+                Some(self.add_bins(totals[0]))
+            }
             Formula::Decayed(sum) => self.decay(sum),
             Formula::List { .. } => unreachable!("no operation takes a list"),
             Formula::Length { list } => Some(self.lists[*list].entries().len() as f64),
@@ -235,8 +241,12 @@ impl<L: WindowList> KeyValues<'_, L> {
             max: operand(4)?,
         };
         moments.standard_deviation(|| match (&operands[1], &operands[2]) {
-            (Formula::BinnedSum(values), Formula::Squares(squares)) => {
-                Some([*values, squares[0], squares[1]].map(|bins| self.read_bins(bins)))
+            (Formula::BinnedSum(values), Formula::Squares(squares)) => Some(ExactSums::Floats(
+                [*values, squares[0], squares[1]].map(|bins| self.read_bins(bins)),
+            )),
+            (_, Formula::IntegerSquares(totals)) => {
+                let [sum, squares] = totals[1].map(|total| self.get(total).0);
+                Some(ExactSums::Integers { sum, squares })
             }
             _ => None,
         })

@@ -57,7 +57,7 @@ pub enum Precision {
     /// The layout before cluster format 7: rounded squares, and only the buckets of a histogram.
     #[default]
     Rounded,
-    /// Also the rounding errors of the squares, and the smallest and the largest value of each histogram.
+    /// Also the exact sums of the squares, and the smallest and the largest value of each histogram.
     Full,
 }
 
@@ -200,6 +200,11 @@ impl AggregateSchema {
                 let squares = self.add_bins(Summand::Square, aggregate);
                 if self.precision.is_rounded() {
                     return Formula::BinnedSum(squares);
+                }
+                if self.column_of(aggregate).1 == ScalarType::Int64 {
+                    let sums = [Summand::Integer, Summand::IntegerSquare]
+                        .map(|summand| self.add_total(TotalKind::IntegerSum, summand, aggregate));
+                    return Formula::IntegerSquares([squares, sums].into());
                 }
                 Formula::Squares([squares, self.add_bins(Summand::SquareError, aggregate)].into())
             }
@@ -427,7 +432,7 @@ impl AggregateSchema {
     /// What counts toward [`PARTIAL_BYTES`](crate::limits::PARTIAL_BYTES).
     pub fn nominal_partial_bytes(&self, max_future: Duration) -> usize {
         self.bytes_without_sketches(max_future, |total| match total.kind {
-            _ if total.summand == Summand::SquareError => 0,
+            _ if total.summand.adds_precision() => 0,
             TotalKind::FloatBin(_) => TotalKind::FloatSum.max_width() / 2,
             kind => kind.max_width(),
         })

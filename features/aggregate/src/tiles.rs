@@ -54,7 +54,7 @@ impl TotalKind {
     #[inline]
     pub(crate) fn combine(self, one: i128, other: i128) -> i128 {
         match self {
-            // It would take 2^64 events to overflow.
+            // Except for squares, it would take 2^64 events to overflow.
             Self::Count | Self::HugeCount | Self::IntegerSum => one.wrapping_add(other),
             Self::FloatSum => from_float_sum(to_float_sum(one) + to_float_sum(other)),
             Self::FloatBin(_) => float_sum::combine(one, other),
@@ -93,10 +93,20 @@ pub(crate) enum Summand {
     Square,
     /// What rounding has taken from the square.
     SquareError,
+    /// An integer and its square, without any rounding. The sum of the squares wraps around.
+    Integer,
+    IntegerSquare,
     /// The event's [weight](Decay::weight) in the epochs of this parity.
     Weight(Decay, u64),
     /// The product of that weight and the value.
     WeightedValue(Decay, u64),
+}
+
+impl Summand {
+    /// Whether only a view with [full precision](crate::Precision::Full) has it.
+    pub(crate) const fn adds_precision(self) -> bool {
+        matches!(self, Self::SquareError | Self::Integer | Self::IntegerSquare)
+    }
 }
 
 /// A number that each tile has.
@@ -126,6 +136,9 @@ impl Total {
             (TotalKind::HugeCount, _) => {
                 number().map(|value| (to_float(self.ty, value).abs() >= HUGE_VALUE).into())
             }
+            (TotalKind::IntegerSum, _) if self.summand == Summand::IntegerSquare => {
+                number().map(|value| i128::from(value) * i128::from(value))
+            }
             (TotalKind::IntegerSum, _) => number().map(i128::from),
             (TotalKind::FloatSum, _) => {
                 number().map(|value| from_float_sum(to_float(self.ty, value)))
@@ -146,6 +159,7 @@ impl Total {
             Summand::Value => value(),
             Summand::Square => value().map(|value| square(value)[0]),
             Summand::SquareError => value().map(|value| square(value)[1]),
+            Summand::Integer | Summand::IntegerSquare => unreachable!("integers have no bins"),
             Summand::Weight(decay, parity) => {
                 event.has_value(self.operand).then(|| decay.weight(event.time, parity))
             }

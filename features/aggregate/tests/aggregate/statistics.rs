@@ -290,6 +290,41 @@ fn feature_is_the_same_if_it_is_read_alone() {
     }
 }
 
+proptest! {
+    #[test]
+    fn standard_deviation_of_integers_ignores_any_offset(
+        steps in vec(any::<i32>(), 2..200),
+        shift in 0..32,
+        offset in prop_oneof![Just(i64::MIN), Just(i64::MAX), any::<i64>()],
+    ) {
+        let steps: Vec<_> = steps.iter().map(|step| i64::from(step >> shift)).collect();
+        let offset = offset.clamp(i64::MIN + (1 << 31), i64::MAX - (1 << 31));
+        let floats: Vec<_> = steps.iter().map(|step| *step as f64).collect();
+        let Float64(expected) = compute(aggregate(Stddev, Some(0), 10), &floats) else { panic!() };
+        let result = deviation_of_integers(steps.iter().map(|step| offset + step));
+        prop_assert!((result - expected).abs() <= 1e-11 * expected);
+    }
+}
+
+fn deviation_of_integers(values: impl IntoIterator<Item = i64>) -> f64 {
+    let view = view_of(ScalarType::Int64, &[aggregate(Stddev, Some(0), 10)]);
+    let key = key_with(&view, values.into_iter().map(Int64));
+    let Float64(result) = view.read(&key, at(0)).unwrap().remove(0) else { panic!() };
+    result
+}
+
+#[test]
+fn standard_deviation_of_integers_needs_no_exact_floats() {
+    let equal = |result: f64, expected: f64| (result - expected).abs() <= 1e-11 * expected;
+    assert!(equal(deviation_of_integers([1 << 53, (1 << 53) + 1]), 0.5_f64.sqrt()));
+    assert!(equal(deviation_of_integers([i64::MAX; 9]), 0.0));
+    assert!(equal(deviation_of_integers([i64::MIN, i64::MAX]), 2_f64.powf(63.5)));
+    // The squared deviations of these values add up to more than 128 bits, although they are a tiny share.
+    let values = (0..100_000).map(|index| i64::MAX - ((index % 2) << 57));
+    let expected = 2_f64.powi(56) * (100_000.0_f64 / 99_999.0).sqrt();
+    assert!(equal(deviation_of_integers(values), expected));
+}
+
 #[test]
 fn standard_deviation_is_zero_exactly_for_equal_values() {
     let stddev = |values: &[f64]| compute(aggregate(Stddev, Some(0), 10), values);
