@@ -128,7 +128,7 @@ def test_damaged_file_raises_an_error(address: str) -> None:
             content = file.read_bytes()
             footer = len(content) - 8 - int.from_bytes(content[-8:-4], "little")
             file.write_bytes(content[:4] + bytes(footer - 4) + content[footer:])
-        with pytest.raises(atoll.Error, match="history"):
+        with pytest.raises(atoll.Error, match=r"the file .*\.parquet"):
             train(client, payments)
 
 
@@ -176,3 +176,17 @@ def test_fork_of_a_process_that_has_trained_gets_an_ordinary_error(client: atoll
     child.start()
     child.join(120)
     assert child.exitcode == 0
+
+
+def test_missing_temporary_folder_is_named_as_the_cause(
+    client: atoll.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "removed"))
+    with pytest.raises(atoll.Error, match="TMPDIR"):
+        train(client, new_payments(50))
+
+
+def test_label_of_another_length_is_named_as_the_cause(client: atoll.Client) -> None:
+    training = client.training_set({"id": [1], "at": [START], "label": [0, 1]}, "fraud", time="at")
+    with pytest.raises(atoll.InvalidArgument, match="different lengths"):
+        training.to_arrow()

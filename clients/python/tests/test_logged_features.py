@@ -156,6 +156,9 @@ def test_table_has_the_values_of_each_row_that_was_looked_up(client: atoll.Clien
 
 def test_training_set_has_the_matrix_that_was_served_and_can_register_a_model(client: atoll.Client) -> None:
     client.apply({"services": [{"name": "numbers", "features": ["profile:taste", "reads:*"], "log": "100%"}]})
+    empty = client.logged_features("numbers", as_training_set=True)
+    with pytest.raises(atoll.InvalidArgument, match="has no examples"):
+        client.register_model("ranker", version="1", manifest=empty.manifest)
     rows = {"user_id": [1, 2, 3], "author_id": [7, 7, 8]}
     served = client.lookup("numbers", rows=rows, request_id="r-1", timeout=30)
 

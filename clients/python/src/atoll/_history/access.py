@@ -157,7 +157,10 @@ class HistoryAccess:
         response = self._gateway.call(SHARE_TABLE, request)
         if not response.log:
             raise NotFound(f"there is no table at {url}; see `atoll history status`")
-        folder = Path(self._folders.enter_context(tempfile.TemporaryDirectory(prefix="atoll-")))
+        try:
+            folder = Path(self._folders.enter_context(tempfile.TemporaryDirectory(prefix="atoll-")))
+        except OSError as error:
+            raise Error(f"cannot create a temporary folder ({error}); set TMPDIR to another one") from error
         if special := re.search(r"[#?\\]|%[0-9a-fA-F]{2}", folder.as_posix()):
             raise Error(
                 f"deltalake cannot read {folder}; set TMPDIR to a folder without {special[0]!r} in its path"

@@ -65,12 +65,16 @@ def register_model(
 ) -> Operation[RegisteredModel]:
     require_type("name", name, str, 'give the name of the model, such as "ranker"')
     parsed = Manifest.from_dict(manifest)
+    columns = to_baseline(manifest)
+    if columns and not any(column.samples for column in columns):
+        message = "the training set has no examples, so there is nothing to compare lookups with"
+        raise InvalidArgument(message, argument="manifest")
     request = messages.RegisterModelRequest(
         project=core.project,
         service=_choose_service(parsed, service),
         name=name,
         version=_to_version(version),
-        columns=to_baseline(manifest),
+        columns=columns,
         plan=parsed.plan,
     )
     return _to_model((yield from core.call(REGISTER_MODEL, request, timeout)))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial, reduce
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .._data.features import format_micros
@@ -126,7 +127,10 @@ class Source:
     def read_file(self, path: str, row_groups: slice = slice(None)) -> Iterator[pyarrow.RecordBatch]:
         import pyarrow.parquet as pq
 
-        with _explain_read_errors(), pq.ParquetFile(path, buffer_size=1 << 16, pre_buffer=False) as file:
+        with (
+            _explain_read_errors(f"the file {Path(path).name}"),
+            pq.ParquetFile(path, buffer_size=1 << 16, pre_buffer=False) as file,
+        ):
             present = set(file.schema_arrow.names)
             names = [name for name in self.schema.names if name in present]
             for group in range(file.num_row_groups)[row_groups]:
@@ -155,7 +159,7 @@ class Source:
             return
         names = [name for name in self.schema.names if name in present]
         predicate = " AND ".join(filter(None, [self.flag, self.predicate])) or None
-        with _explain_read_errors():
+        with _explain_read_errors(table.delta.table_uri):
             for batch in pa.RecordBatchReader.from_stream(table.delta.scan(names, predicate)):
                 yield conform(batch, self.schema)
 
@@ -216,7 +220,7 @@ def _take_turns(
 
 
 @contextmanager
-def _explain_read_errors() -> Iterator[None]:
+def _explain_read_errors(place: str) -> Iterator[None]:
     import pyarrow as pa
     from deltalake.exceptions import DeltaError
 
@@ -224,6 +228,6 @@ def _explain_read_errors() -> Iterator[None]:
         yield
     except (pa.ArrowException, DeltaError, OSError, UnicodeError) as error:
         raise Error(
-            f"cannot read the history ({error}). If a file is missing, the history was compacted meanwhile,"
-            " so try again. If it is damaged, see `atoll history status`"
+            f"cannot read the history in {place} ({' '.join(str(error).split())}). If a file is damaged, see"
+            " `atoll history status`. If it is missing, the history was compacted meanwhile, so try again"
         ) from error

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Sized
 from datetime import date
 from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
@@ -132,9 +132,7 @@ class Examples:
         if _has_date(times):
             raise refuse_dates(time_column)
         self.times = read_times(time_column, times, unit, "time", zone)
-        if any(len(values) != len(self.times) for values in self.inputs.values()):
-            message = "the columns of the examples have different lengths; give one value for each row"
-            raise InvalidArgument(message, reason="UNEQUAL_LENGTHS", argument="examples")
+        _check_lengths(self.inputs.values(), len(self.times))
 
     def __len__(self) -> int:
         return len(self.times)
@@ -152,6 +150,8 @@ class Examples:
     def to_arrow(self) -> pyarrow.Table:
         import pyarrow as pa
 
+        if isinstance(self._data, dict):
+            _check_lengths(self._data.values(), len(self))
         try:
             if isinstance(self._data, dict):
                 columns = {name: _convert_matrix(column) for name, column in self._data.items()}
@@ -183,6 +183,12 @@ class Examples:
         import polars as pl
 
         return self._data if library_of(self._data) == "polars" else pl.DataFrame(self.to_arrow())
+
+
+def _check_lengths(columns: Iterable[object], length: int) -> None:
+    if any(not isinstance(column, Sized) or len(column) != length for column in columns):
+        message = "the columns of the examples have different lengths; give one value for each row"
+        raise InvalidArgument(message, reason="UNEQUAL_LENGTHS", argument="examples")
 
 
 def _copy_examples(examples: Any) -> Any:
