@@ -303,8 +303,11 @@ def test_damaged_old_table_holds_up_only_the_past_of_its_own_view(tmp_path: Path
         define(region.client, VIEWS)
         write_all(region.client, BOTH)
         before = now()
+        # A training set waits until the rows are archived.
+        assert all(train(region.client, ["profile", "clicks"], KEPT, before))
         succeed(region, "backup", "--to", tmp_path / "backup")
     files = {file: file.read_bytes() for file in (tmp_path / "first").rglob("views/shop/profile-*/*.parquet")}
+    assert files
     for file in files:
         file.unlink()
     with start_cluster(tmp_path / "second", ["eu"]) as [region]:
