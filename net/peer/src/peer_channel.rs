@@ -144,7 +144,9 @@ async fn maintain(
         // Created for each connection: the node may have joined its cluster since the last one.
         let hello = shared.local_node.hello(node, class);
         let address = shared_address.lock().clone();
-        match run_connection(&shared, &address, &hello, &mut frames, &pending_calls).await {
+        let was_open = match run_connection(&shared, &address, &hello, &mut frames, &pending_calls)
+            .await
+        {
             Ok(()) => return,
             Err(ConnectionLost { error, was_open }) => {
                 let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
@@ -159,8 +161,9 @@ async fn maintain(
                 } else if let Some(next) = shared.addresses.lock().next_address(node, &address) {
                     next.clone_into(&mut shared_address.lock());
                 }
+                was_open
             }
-        }
+        };
         // Queued messages are outdated by now, and calls should fail rather than arrive late. A
         // frame that is still in the queue was never sent, and its caller learns that. The queue is
         // emptied before the table: a call is in the table before its frame is queued, so no caller
@@ -168,7 +171,11 @@ async fn maintain(
         while let Ok(frame) = frames.try_recv() {
             reject(&frame, &pending_calls);
         }
-        pending_calls.lock().clear();
+        // Without a connection, the table has only calls that are about to be queued. They were not
+        // sent, and a write with an unknown outcome could no longer go to another region.
+        if was_open {
+            pending_calls.lock().clear();
+        }
         let reject_all = async {
             while let Some(frame) = frames.recv().await {
                 reject(&frame, &pending_calls);
@@ -330,5 +337,37 @@ async fn receive_responses(
             // It is no error if the caller has stopped waiting.
             let _ = response.send(result);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{Recorder, TIMEOUT, local_node, start_server};
+    use net::network::TcpNetwork;
+
+    #[tokio::test]
+    async fn call_that_is_queued_just_after_a_failed_connection_was_not_sent() {
+        let (events, _receiver) = mpsc::unbounded_channel();
+        let (address_of_other_cluster, _server) =
+            start_server(local_node(5, 2), events.clone()).await;
+        let shared = Arc::new(MeshContext {
+            local_node: local_node(1, 1),
+            network: Arc::new(TcpNetwork),
+            handler: Arc::new(Recorder(events)),
+            runtime: tokio::runtime::Handle::current(),
+            addresses: Mutex::default(),
+        });
+        let channel =
+            PeerChannel::open(shared, address_of_other_cluster, NodeId(2), TrafficClass::Request);
+
+        // The caller's thread is interrupted between its two steps, while an attempt to connect fails.
+        let (sender, response) = oneshot::channel();
+        channel.pending_calls.lock().insert(1, sender);
+        assert_eq!(channel.call(2, 1, Bytes::new(), TIMEOUT).await, Err(PeerCallError::NotSent));
+        let frame = Frame { kind: FrameKind::Call, method: 1, call: 1, payload: Bytes::new() };
+        assert!(channel.queue.try_send(frame).is_ok());
+
+        assert_eq!(response.await, Ok(Err(PeerCallError::NotSent)));
     }
 }

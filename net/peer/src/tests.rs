@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 mod pauses;
 mod security;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// A method that a node without a cluster may call.
 const JOIN: u8 = 3;
 /// A method that it may call if it has presented a certificate.
@@ -24,7 +24,7 @@ const AUTHENTICATED_JOIN: u8 = 5;
 /// A method that takes longer than a connection may be silent.
 const SLOW: u8 = 4;
 
-struct Recorder(mpsc::UnboundedSender<String>);
+pub(crate) struct Recorder(pub(crate) mpsc::UnboundedSender<String>);
 
 #[async_trait]
 impl FrameHandler for Recorder {
@@ -59,7 +59,7 @@ impl FrameHandler for Recorder {
     }
 }
 
-fn local_node(cluster: u128, node: u64) -> LocalNode {
+pub(crate) fn local_node(cluster: u128, node: u64) -> LocalNode {
     let membership = ClusterMembership::default();
     if cluster != 0 {
         membership.join(ClusterId(cluster));
@@ -72,7 +72,7 @@ fn local_node(cluster: u128, node: u64) -> LocalNode {
     }
 }
 
-async fn start_server(
+pub(crate) async fn start_server(
     local_node: LocalNode,
     events: mpsc::UnboundedSender<String>,
 ) -> (String, tokio::task::JoinHandle<()>) {
