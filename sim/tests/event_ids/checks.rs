@@ -1,11 +1,10 @@
 //! Compares lookups and training sets with the ledger.
 
 use crate::{
-    cluster::{Cluster, JOINER, Writer},
-    events::{Event, EventCopy, KEYS, RegionId, Revision, Totals},
-    ledger::{Situation, Violation},
+    cluster::{Cluster, Writer},
+    events::{Event, EventCopy, KEYS, Load, RegionId, Revision, Totals},
+    ledger::{Limit, Situation, Violation},
     rules::Design,
-    scenario::{Fault, Scenario},
 };
 use std::collections::BTreeSet;
 
@@ -32,7 +31,8 @@ impl Cluster {
         }
     }
 
-    /// A lookup that has reached the token of a recent write must include the write's event.
+    /// A lookup that has reached the token of a recent write must include the write's event. For a
+    /// duplicate in design B, the lookup must have the totals of the original's region instead.
     pub fn check_token(&mut self, region: RegionId) -> Result<(), Violation> {
         let has_lost_writes = self.ledger.situations.keys().any(|situation| {
             matches!(situation, Situation::LostRegion | Situation::DataLoss | Situation::Restore)
@@ -41,47 +41,46 @@ impl Cluster {
             return Ok(());
         }
         let write = self.random.pick_recent(&self.ledger.writes, 16);
-        let is_reached = write.token.is_none_or(|copy| match self.design {
-            Design::CountEverywhere => self.has_followed_past(region, &copy),
-            Design::Retract => self.has_totals_with(region, &copy),
-        });
+        let count = self.count_id(region, 0, write.id);
+        let is_reached = match self.design {
+            Design::CountEverywhere => self.has_followed_past(region, &write.original),
+            Design::Retract => self.has_totals_with(region, &write.original),
+        };
+        let is_foreign = write.original.log.origin != write.region;
         if !is_reached {
+            if self.design == Design::Retract && is_foreign && count == 0 {
+                self.ledger.limits.insert(Limit::DuplicateAwaitsTotals);
+            }
             return Ok(());
         }
         self.ledger.note(Situation::TokenChecked);
-        let count = self.count_id(region, write.id);
-        let copies = self.ledger.records.iter().map(|record| record.copy);
-        let copies: Vec<_> = copies.filter(|copy| copy.event.id == write.id).collect();
-        if count > 1 && !self.scenario.has_differing_copies {
-            self.ledger.note(Situation::CountsTwiceForNow);
+        if self.design == Design::Retract && count > 1 && !self.scenario.has_differing_copies {
+            self.ledger.limits.insert(Limit::CountsTwiceForNow);
         }
-        // Design B promises nothing to a region that may get one region's retraction before the
-        // totals of another.
-        let foreign_count = copies.iter().filter(|copy| copy.log.origin != region).count();
-        if count == 0 && (foreign_count < 2 || self.design == Design::CountEverywhere) {
-            return Err(Violation::TokenBroken);
+        if count == 0 {
+            let limit = self.explain_missing_event(region, write.id);
+            self.ledger.limits.insert(limit.ok_or(Violation::TokenBroken)?);
         }
         Ok(())
     }
 
-    /// How often a region's first generation includes an id.
-    pub fn count_id(&self, region: RegionId, id: usize) -> usize {
-        let partials = self.regions[region].keys.iter().flatten();
-        let first = partials.filter(|((generation, _), _)| *generation == 0);
-        first.flat_map(|(_, partial)| &partial.ids).filter(|counted| **counted == id).count()
+    pub fn count_id(&self, region: RegionId, generation: Revision, id: usize) -> usize {
+        self.list_counted_events(region, generation).filter(|event| event.id == id).count()
     }
 
-    /// A training set for the present must contain the winners among the copies that have arrived.
+    /// A training set for the present must contain the winners among the copies that have arrived,
+    /// except in the gaps of the region's table.
     pub fn check_training_set(&mut self, region: RegionId) -> Result<(), Violation> {
-        let fault = self.scenario.fault;
-        let has_gap = region == JOINER || fault == Some(Fault::DataLoss(region));
-        if !self.scenario.has_store(region) || (has_gap && self.design == Design::Retract) {
+        if !self.scenario.has_store(region) {
             return Ok(());
         }
         self.archive(region);
         self.ledger.note(Situation::TrainingSetChecked);
-        let expected = self.ledger.list_winners(|record| record.has_reached[region]);
-        let actual = self.read_table(region);
+        let expected = self
+            .ledger
+            .list_winners(|record| record.has_reached[region] && !record.is_in_gap[region]);
+        let mut actual = self.read_table(region, &Load::default(), |_| true);
+        actual.sort_by_key(|copy| copy.id);
         if !actual.iter().map(|copy| copy.id).eq(expected.iter().map(|copy| copy.id)) {
             return Err(Violation::WrongTrainingSet);
         }
@@ -95,13 +94,6 @@ impl Cluster {
         for generation in self.first_undamaged..self.generations.len() {
             if self.generations[generation].is_finished {
                 self.check_generation(generation)?;
-            }
-        }
-        let Scenario { fault, has_differing_copies, .. } = self.scenario;
-        if !self.scenario.can_rebuild() && !has_differing_copies && fault != Some(Fault::Restore) {
-            let mut events = self.ledger.produced.iter();
-            if events.any(|event| self.count_id(self.members[0], event.id) > 1) {
-                self.ledger.note(Situation::DuplicateOutlivesFault);
             }
         }
         for region in self.members.clone() {
@@ -118,45 +110,55 @@ impl Cluster {
 
     /// Checks older generations too, because a later build would hide their errors.
     fn check_generation(&mut self, generation: Revision) -> Result<(), Violation> {
-        let expected = Totals::by_key(self.list_expected_events(generation));
-        let is_marked = generation < self.first_unmarked;
-        let stays_served = generation == 0 && !self.scenario.can_rebuild();
-        let has_exact_lists = !is_marked && !self.lacks_winner_of_live_loser(generation);
+        let winners = self.list_expected_events(generation);
         for region in self.members.clone() {
             let is_local = self.design == Design::CountEverywhere;
             if is_local && generation > 0 && !self.scenario.has_store(region) {
                 continue;
             }
             self.ledger.note(Situation::TotalsChecked);
+            let expected = Totals::by_key(self.apply_limits(region, generation, winners.clone()));
             for (actual, expected) in self.look_up(region, generation).iter().zip(&expected) {
                 if (actual.count, actual.sum) != (expected.count, expected.sum) {
-                    if !(is_local && is_marked) {
+                    if !(is_local && generation < self.first_unmarked) {
                         return Err(Violation::WrongCountOrSum);
                     }
-                    if stays_served {
-                        self.ledger.note(Situation::CountOrSumStaysWrong);
-                    }
+                    self.ledger.limits.insert(Limit::CountOrSumAwaitsBuild);
                 } else if actual != expected {
-                    if has_exact_lists {
-                        return Err(Violation::WrongMaxOrList);
-                    }
-                    if stays_served {
-                        self.ledger.note(Situation::MaxOrListStaysWrong);
-                    }
+                    let limit = self.explain_wrong_max_or_list(generation);
+                    self.ledger.limits.insert(limit.ok_or(Violation::WrongMaxOrList)?);
                 }
             }
         }
         Ok(())
     }
 
+    /// The past events that a region's lookups include.
+    fn list_built_events(
+        &self,
+        region: RegionId,
+        generation: Revision,
+    ) -> impl Iterator<Item = Event> {
+        let shares = self.generations[generation].built.iter();
+        let served = shares
+            .filter(move |(builder, _)| **builder == region || self.design == Design::Retract);
+        served.flat_map(|(_, events)| events).copied()
+    }
+
+    pub fn list_counted_events(
+        &self,
+        region: RegionId,
+        generation: Revision,
+    ) -> impl Iterator<Item = Event> {
+        let partials = self.regions[region].keys.iter().flatten();
+        let partials = partials.filter(move |((revision, _), _)| *revision == generation);
+        let live = partials.flat_map(|(_, partial)| &partial.events).copied();
+        live.chain(self.list_built_events(region, generation))
+    }
+
     fn look_up(&self, region: RegionId, generation: Revision) -> [Totals; KEYS] {
-        let mut totals = Totals::by_key(self.generations[generation].load.appended.iter().copied());
+        let mut totals = Totals::by_key(self.list_built_events(region, generation));
         for (key, totals) in totals.iter_mut().enumerate() {
-            for (&builder, built) in &self.generations[generation].built {
-                if builder == region || self.design == Design::Retract {
-                    totals.merge(&built[key]);
-                }
-            }
             for (&(revision, _), partial) in &self.regions[region].keys[key] {
                 if revision == generation {
                     totals.merge(&partial.totals);
@@ -166,22 +168,27 @@ impl Cluster {
         totals
     }
 
-    fn list_expected_events(&mut self, generation: Revision) -> Vec<Event> {
+    fn list_expected_events(&self, generation: Revision) -> Vec<Event> {
         let load = &self.generations[generation].load;
-        let mut events: Vec<_> = self
-            .ledger
-            .list_winners(|_| true)
-            .into_iter()
+        let live = self.ledger.records.iter().filter(|record| {
+            !record.is_destroyed && !load.period.contains(&record.copy.event.time)
+        });
+        let copies: Vec<_> = live.map(|record| &record.copy).chain(&load.copies).collect();
+        let beaten: BTreeSet<_> = copies
+            .iter()
+            .filter(|copy| {
+                copies.iter().any(|rival| {
+                    rival.event.is_rival_of(&copy.event)
+                        && (rival.rank(), rival.id) < (copy.rank(), copy.id)
+                })
+            })
+            .map(|copy| copy.id)
+            .collect();
+        let winners = copies.into_iter().filter(|copy| !beaten.contains(&copy.id));
+        let mut events: Vec<_> = winners
             .filter(|copy| self.can_contain(generation, copy))
             .map(|copy| copy.event)
-            .filter(|event| !load.period.contains(&event.time))
             .collect();
-        let mut loaded_ids = BTreeSet::new();
-        let loaded: Vec<_> = load.sent.iter().filter(|event| loaded_ids.insert(event.id)).collect();
-        if events.iter().any(|event| loaded_ids.contains(&event.id)) {
-            self.ledger.note(Situation::LoadedIdCountsAgain);
-        }
-        events.extend(loaded);
         if generation == 0 {
             events.extend(&self.ledger.old_events);
         }
@@ -189,21 +196,9 @@ impl Cluster {
     }
 
     /// In design B, a generation lacks the past events of a region without an object store.
-    fn can_contain(&self, generation: Revision, copy: &EventCopy) -> bool {
-        let builder = match self.generations[generation].heir {
-            Some((removed, heir)) if removed == copy.log.origin => heir,
-            _ => copy.log.origin,
-        };
+    pub fn can_contain(&self, generation: Revision, copy: &EventCopy) -> bool {
         self.design == Design::CountEverywhere
             || copy.revision >= generation
-            || self.scenario.has_store(builder)
-    }
-
-    /// If a generation lacks the winner, the loser stays in the maximum and shortens the list.
-    fn lacks_winner_of_live_loser(&self, generation: Revision) -> bool {
-        let records = &self.ledger.records;
-        let live = records.iter().filter(|record| record.copy.revision >= generation);
-        let mut winners = live.flat_map(|record| &record.beaten_by);
-        winners.any(|winner| !self.can_contain(generation, &records[*winner].copy))
+            || self.scenario.has_store(self.find_builder(generation, copy))
     }
 }

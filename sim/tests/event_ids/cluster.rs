@@ -1,7 +1,9 @@
 //! The state of the modelled cluster, and the order in which a run takes its steps.
 
 use crate::{
-    events::{CopyId, Event, EventCopy, KEYS, Load, LogId, RegionId, Revision, Time, Totals},
+    events::{
+        CopyId, Event, EventCopy, KEYS, Load, LogId, MAX_LATE, RegionId, Revision, Time, Totals,
+    },
     ledger::{Ledger, Situation, Violation},
     rules::{Design, Rule},
     scenario::{Fault, History, Random, Scenario},
@@ -12,20 +14,20 @@ use std::collections::{BTreeMap, VecDeque};
 pub const REGIONS: usize = 4;
 pub const JOINER: RegionId = REGIONS - 1;
 pub const PARTITIONS: usize = 2;
-pub const MAX_LATE: Time = 40;
+pub const CUTOFF_STEP: Time = MAX_LATE / 16;
 /// The joiner's clock is ahead, which stands for its promise to use only later timestamps.
 const CLOCK_OFFSETS: [Time; REGIONS] = [3, 0, 6, 7];
 const STEPS_UNTIL_DECOMMISSION: usize = 40;
 
 #[derive(Clone, Copy)]
 pub enum Message {
-    /// A chunk with its claim.
+    /// A chunk with the row of its id.
     Chunk(EventCopy),
+    /// An id that a recovery has taken from the table.
+    Id(IdRow),
     DeleteChunk(CopyId),
-    Heartbeat {
-        closed: Time,
-        cutoff: Time,
-    },
+    /// The sender has sent all that it wrote before this time.
+    Heartbeat(Time),
 }
 
 #[derive(Clone, Copy)]
@@ -36,10 +38,23 @@ pub struct LogEntry {
 }
 
 #[derive(Clone, Copy)]
-pub struct LoserRow {
+pub struct IdRow {
+    /// Of its key and value, the rules use only whether they equal those of another copy.
+    pub copy: EventCopy,
+    /// Without a place, only the event time is known, and the origin is the row's writer.
+    pub has_place: bool,
+}
+
+#[derive(Clone, Copy)]
+pub struct Retraction {
+    pub loser: EventCopy,
     pub winner: EventCopy,
-    /// Whether the loser's own region has dealt with the row.
-    pub is_done: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct Cutoff {
+    pub current: Time,
+    pub previous: Time,
 }
 
 /// One region's replica of a partition of the stream.
@@ -50,8 +65,11 @@ pub struct Partition {
     pub log: Vec<LogEntry>,
     pub followed: usize,
     pub chunks: BTreeMap<CopyId, EventCopy>,
-    pub claims: Vec<EventCopy>,
-    pub losers: BTreeMap<CopyId, LoserRow>,
+    /// When the region found that all regions have one of its chunks.
+    pub confirmed_at: BTreeMap<CopyId, Time>,
+    pub ids: BTreeMap<usize, IdRow>,
+    /// The retractions that the follower has not subtracted yet.
+    pub retractions: VecDeque<Retraction>,
     /// The length of the log after each copy arrived. This stands for the positions of the links.
     pub received: BTreeMap<CopyId, usize>,
     pub outbox: Vec<Message>,
@@ -63,17 +81,10 @@ pub struct Partition {
 pub struct Link {
     pub position: usize,
     pub closed: Time,
-    pub cutoff: Time,
 }
 
 /// Rows of the stream's table, each with the revision under which this region stored it.
-#[derive(Clone, Default)]
-pub struct Table {
-    pub copies: BTreeMap<CopyId, (EventCopy, Revision)>,
-    pub losers: BTreeMap<CopyId, Revision>,
-    /// The table contains all copies before this event time, and their loser rows.
-    pub complete_before: Time,
-}
+pub type Table = BTreeMap<CopyId, (EventCopy, Revision)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Writer {
@@ -89,16 +100,19 @@ pub struct PartialAggregate {
     pub totals: Totals,
     pub next_offsets: BTreeMap<LogId, usize>,
     pub last_kafka_offset: Option<usize>,
-    /// The ids that the totals include. Only the check of tokens reads them.
-    pub ids: Vec<usize>,
+    /// The events that the totals include. Only the checks read them.
+    pub events: Vec<Event>,
 }
 
 #[derive(Clone, Default)]
 pub struct Region {
     pub revision: Revision,
-    /// The clock's reading when the region learned of its revision.
+    /// When the region learned of its revision.
     pub barrier: Time,
-    pub cutoff: Time,
+    /// When its build found that all regions have the events from before the barrier.
+    pub past_confirmed_at: Option<Time>,
+    pub cutoff: Cutoff,
+    pub owes_recovery: bool,
     pub partitions: [Partition; PARTITIONS],
     pub keys: [BTreeMap<(Revision, Writer), PartialAggregate>; KEYS],
     pub unarchived: Table,
@@ -110,8 +124,8 @@ pub struct Generation {
     pub load: Load,
     /// A removed region, and the region that builds its events in design B.
     pub heir: Option<(RegionId, RegionId)>,
-    /// The totals of past events that each region has computed.
-    pub built: BTreeMap<RegionId, [Totals; KEYS]>,
+    /// The past events that each region has added up.
+    pub built: BTreeMap<RegionId, Vec<Event>>,
     pub is_finished: bool,
 }
 
@@ -133,10 +147,11 @@ pub struct Cluster {
     pub members: Vec<RegionId>,
     /// The members, except for a lost region that is not decommissioned yet.
     pub running: Vec<RegionId>,
+    pub evacuated: Option<RegionId>,
     /// By sender and receiver.
     pub is_cut: [[bool; REGIONS]; REGIONS],
     /// The registry's cutoff.
-    pub cutoff: Time,
+    pub cutoff: Cutoff,
     pub generations: Vec<Generation>,
     /// A marker asks for a build that replaces the generations before this one.
     pub first_unmarked: Revision,
@@ -167,8 +182,9 @@ impl Cluster {
             sources: Default::default(),
             members: (0..JOINER).collect(),
             running: (0..JOINER).collect(),
+            evacuated: None,
             is_cut: Default::default(),
-            cutoff: 0,
+            cutoff: Cutoff::default(),
             generations: vec![Generation { is_finished: true, ..Generation::default() }],
             first_unmarked: 0,
             first_undamaged: 0,
@@ -191,6 +207,11 @@ impl Cluster {
         (self.now + CLOCK_OFFSETS[region]) * REGIONS as Time + region as Time
     }
 
+    /// The true time at which a copy was accepted.
+    pub fn accepted_time(copy: &EventCopy) -> Time {
+        copy.accepted_at / REGIONS as Time - CLOCK_OFFSETS[copy.log.origin]
+    }
+
     pub fn run(&mut self) -> Result<(), Violation> {
         let Scenario { fault, fault_step, join_step, .. } = self.scenario;
         for step in 0..Scenario::STEPS {
@@ -207,6 +228,7 @@ impl Cluster {
                 }
                 Some(Fault::DataLoss(region)) if step == fault_step => self.lose_data(region),
                 Some(Fault::Restore) if step == fault_step => self.restore(),
+                Some(Fault::Evacuation(region)) if step == fault_step => self.evacuate(region),
                 _ => self.take_random_step()?,
             }
         }
@@ -223,11 +245,13 @@ impl Cluster {
         match self.random.below(100) {
             0..16 => self.produce(region),
             16..22 => return self.read_source(region),
-            22..44 if is_connected => self.replicate_some_messages(other, region, partition),
+            22..25 => self.replicate_over_intact_links(),
+            25..44 if is_connected => self.replicate_some_messages(other, region, partition),
             44..52 if is_connected => self.replicate_totals(other, region, key),
             52..62 => self.follow(region, partition),
             62..64 => self.fail_over(region, partition),
-            64..70 => self.retract_losers(region, partition),
+            64..68 => self.subtract_losers(region, partition),
+            68..70 => self.recover(region),
             70..76 => self.read_registry(region),
             76..81 => self.archive(region),
             81..86 => self.clean_up(region, partition),
@@ -257,6 +281,7 @@ impl Cluster {
     /// Heals the network, and lets every background task finish.
     pub fn come_to_rest(&mut self) {
         let members = self.members.clone();
+        members.iter().for_each(|region| self.recover(*region));
         // The first round reveals the last conflicts and sends the winners' totals. The second one
         // acts on them.
         for _ in 0..2 {
@@ -264,15 +289,17 @@ impl Cluster {
                 self.start_build(self.newest_generation().load.clone());
             }
             members.iter().for_each(|region| self.read_registry(*region));
-            self.now += MAX_LATE;
-            self.replicate_all_messages();
+            // A build waits for two exchanges.
+            for _ in 0..2 {
+                self.now += 1;
+                self.replicate_all_messages();
+                members.iter().for_each(|region| self.build(*region));
+            }
             for &region in &members {
                 for partition in 0..PARTITIONS {
-                    self.retract_losers(region, partition);
+                    self.subtract_losers(region, partition);
                     self.follow(region, partition);
                 }
-                self.build(region);
-                self.archive(region);
             }
             self.replicate_all_totals();
             self.finish_build();

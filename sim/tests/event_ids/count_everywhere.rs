@@ -10,34 +10,18 @@ use crate::{
 };
 
 impl Cluster {
-    /// Merges the claim of another region, and counts its event unless the region has it already.
+    /// Counts the event of another region, whose id has met no rival.
     pub fn admit(&mut self, region: RegionId, copy: EventCopy) {
-        let mut counted = self.list_winners_of_id(region, &copy);
-        self.merge_claim(region, copy);
-        let winners = self.list_winners_of_id(region, &copy);
-        if winners == counted {
-            return;
-        }
-        counted.push(copy.event);
-        counted.sort();
-        if winners != counted {
-            self.log_marker(region);
-        } else if self.follows(Rule::AdmitForeignEvents) {
+        if self.follows(Rule::AdmitForeignEvents) {
             self.append(region, copy);
         }
     }
 
-    fn list_winners_of_id(&self, region: RegionId, copy: &EventCopy) -> Vec<Event> {
-        let partition = &self.regions[region].partitions[copy.log.partition];
-        let mut winners: Vec<_> = partition
-            .claims
-            .iter()
-            .filter(|claim| claim.event.id == copy.event.id)
-            .filter(|claim| !partition.losers.contains_key(&claim.id))
-            .map(|claim| claim.event)
-            .collect();
-        winners.sort();
-        winners
+    /// The region has counted the loser, which can stand for an equal winner.
+    pub fn replace_copy(&mut self, region: RegionId, loser: EventCopy, winner: EventCopy) {
+        if loser.event != winner.event && self.follows(Rule::BuildIfCopiesDiffer) {
+            self.mark_leftovers(region);
+        }
     }
 
     /// Whether a region's follower has passed the point at which a copy arrived.
@@ -48,18 +32,13 @@ impl Cluster {
         arrival.is_some_and(|log_length| is_unresolved || *log_length <= partition.followed)
     }
 
-    /// The events of all regions that had arrived and had not lost before the cut.
+    /// The winners among the events of all regions that had arrived before the cut.
     pub fn select_whole_past(&self, region: RegionId, cut: Revision) -> Vec<Event> {
         let table = &self.regions[region].table;
-        let has_lost = |copy: &EventCopy| {
-            let lost_at = table.losers.get(&copy.id);
-            lost_at.is_some_and(|lost_at| {
-                *lost_at < cut || !self.follows(Rule::LoserRowsHaveRevisions)
-            })
-        };
-        let past =
-            table.copies.values().filter(|(copy, arrival)| *arrival < cut && !has_lost(copy));
-        past.map(|(copy, _)| copy.event).collect()
+        let is_past = |copy: &EventCopy| table.get(&copy.id).is_none_or(|(_, at)| *at < cut);
+        let is_rival = |copy: &EventCopy| is_past(copy) || !self.follows(Rule::RivalsEndAtCut);
+        let winners = self.read_table(region, &self.generations[cut].load, is_rival);
+        winners.into_iter().filter(is_past).map(|copy| copy.event).collect()
     }
 
     /// Replaces a region's state with that of a donor. Totals fit only the donor's logs and ids, so

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 pub const KEYS: usize = 2;
+pub const MAX_LATE: Time = 40;
 const LIST_LENGTH: usize = 3;
 
 pub type RegionId = usize;
@@ -20,6 +21,12 @@ pub struct Event {
     pub value: i64,
 }
 
+impl Event {
+    pub fn is_rival_of(&self, other: &Self) -> bool {
+        self.id == other.id && self.time.abs_diff(other.time) <= MAX_LATE
+    }
+}
+
 /// The chunks that one region appends to one partition, until it loses data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogId {
@@ -28,9 +35,7 @@ pub struct LogId {
     pub incarnation: usize,
 }
 
-/// An event as one region has accepted it. A chunk of the model holds one copy. A claim has the
-/// same type, but of the event's key and value, it uses only whether they equal those of another
-/// claim.
+/// An event as one region has accepted it. A chunk of the model holds one copy.
 #[derive(Debug, Clone, Copy)]
 pub struct EventCopy {
     pub id: CopyId,
@@ -41,24 +46,20 @@ pub struct EventCopy {
     /// By the origin's clock. No two regions use the same reading.
     pub accepted_at: Time,
     pub revision: Revision,
-    /// The origin's cutoff when it accepted the copy.
-    pub cutoff: Time,
 }
 
 impl EventCopy {
-    /// Whether both have the same id, and neither had expired when the other was accepted.
-    pub fn conflicts_with(&self, other: &Self) -> bool {
-        self.event.id == other.event.id
-            && self.event.time >= other.cutoff
-            && other.event.time >= self.cutoff
+    /// Of two rivals, the one with the smaller rank wins.
+    pub fn rank(&self) -> (Time, Time) {
+        (self.event.time, self.accepted_at)
     }
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Load {
     pub period: Range<Time>,
-    pub sent: Vec<Event>,
-    pub appended: Vec<Event>,
+    /// All tables have these, because a load counts only once it has reached all regions.
+    pub copies: Vec<EventCopy>,
 }
 
 /// The aggregates of one key. The window is longer than a run.

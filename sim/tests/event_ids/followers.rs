@@ -9,6 +9,9 @@ use crate::{
 
 impl Cluster {
     pub fn follow(&mut self, region: RegionId, number: usize) {
+        if self.design == Design::Retract && self.evacuated == Some(region) {
+            return;
+        }
         let partition = &mut self.regions[region].partitions[number];
         let log = partition.log_id;
         let offsets = partition.followed..partition.log.len();
@@ -54,8 +57,8 @@ impl Cluster {
             if retracts_from_lists {
                 partial.totals.remove_from_list(event);
             }
-            if let Some(index) = partial.ids.iter().position(|id| *id == event.id) {
-                partial.ids.swap_remove(index);
+            if let Some(index) = partial.events.iter().position(|counted| *counted == event) {
+                partial.events.swap_remove(index);
             }
             return;
         }
@@ -66,7 +69,7 @@ impl Cluster {
             partial.last_kafka_offset = entry.copy.kafka_offset;
         }
         partial.totals.add(event);
-        partial.ids.push(event.id);
+        partial.events.push(event);
     }
 
     /// Each key has its own link, so totals can be ahead of their chunks or behind them.

@@ -1,47 +1,55 @@
 //! The stream's table, and the builds and loads that use it.
 
 use crate::{
-    cluster::{Cluster, Generation, MAX_LATE},
-    events::{Event, EventCopy, Load, RegionId, Time, Totals},
+    cluster::{Cluster, Generation},
+    events::{CopyId, Event, EventCopy, Load, LogId, MAX_LATE, RegionId, Time},
     ledger::Situation,
     rules::{Design, Rule},
 };
 
+/// The ledger's copies have smaller ids.
+const FIRST_LOADED_COPY: CopyId = 1 << 20;
+
 impl Cluster {
     pub fn archive(&mut self, id: RegionId) {
-        let complete_before = self.expired_before(id);
         let region = &mut self.regions[id];
         let rows = std::mem::take(&mut region.unarchived);
         if !self.scenario.has_store(id) {
             return;
         }
-        for (copy, row) in rows.copies {
-            region.table.copies.entry(copy).or_insert(row);
+        for (copy, row) in rows {
+            region.table.entry(copy).or_insert(row);
         }
-        for (copy, revision) in rows.losers {
-            region.table.losers.entry(copy).or_insert(revision);
-        }
-        region.table.complete_before = complete_before;
     }
 
-    /// The copies in a region's table that count.
-    pub fn read_table(&self, region: RegionId) -> Vec<EventCopy> {
-        let table = &self.regions[region].table;
-        let copies = || table.copies.values().map(|(copy, _)| copy);
-        let has_lost = |copy: &EventCopy| {
-            if self.follows(Rule::SelectByLoserRows) {
-                return table.losers.contains_key(&copy.id);
-            }
-            copies().any(|other| other.accepted_at < copy.accepted_at && other.conflicts_with(copy))
+    /// The winners among the selected copies in a region's table, and those of a load.
+    pub fn read_table(
+        &self,
+        region: RegionId,
+        load: &Load,
+        is_selected: impl Fn(&EventCopy) -> bool,
+    ) -> Vec<EventCopy> {
+        let is_hidden = |copy: &EventCopy| {
+            copy.id < FIRST_LOADED_COPY && load.period.contains(&copy.event.time)
         };
-        copies().filter(|copy| !has_lost(copy)).copied().collect()
+        let live = self.regions[region].table.values().map(|(copy, _)| copy);
+        let mut copies: Vec<_> = live.chain(&load.copies).copied().filter(is_selected).collect();
+        if self.follows(Rule::HiddenEventsAreNoRivals) {
+            copies.retain(|copy| !is_hidden(copy));
+        }
+        copies.sort_by_key(|copy| (copy.event.id, copy.rank(), copy.id));
+        let mut previous: Option<Event> = None;
+        copies.retain(|copy| {
+            let has_lost =
+                previous.replace(copy.event).is_some_and(|rival| rival.is_rival_of(&copy.event));
+            !(is_hidden(copy) || has_lost && self.follows(Rule::SelectById))
+        });
+        copies
     }
 
     /// Asks for a build in which all copies that the region has now are past events.
-    pub fn log_marker(&mut self, region: RegionId) {
-        if self.follows(Rule::BuildIfCopiesDiffer) {
-            self.first_unmarked = self.first_unmarked.max(self.regions[region].revision + 1);
-        }
+    pub fn mark_leftovers(&mut self, region: RegionId) {
+        self.first_unmarked = self.first_unmarked.max(self.regions[region].revision + 1);
     }
 
     pub fn newest_generation(&self) -> &Generation {
@@ -71,28 +79,27 @@ impl Cluster {
     fn append_load(&mut self) -> Load {
         let end = self.now - self.random.below(MAX_LATE as usize) as Time;
         let mut load = Load { period: end - MAX_LATE..end, ..Load::default() };
+        let origin = self.running[0];
         for index in 0..self.ledger.produced.len() {
             let event = self.vary(self.ledger.produced[index]);
-            if load.period.contains(&event.time) && !self.random.one_in(4) {
-                load.sent.push(event);
+            if !load.period.contains(&event.time) || self.random.one_in(4) {
+                continue;
             }
-        }
-        let partitions = &self.regions[self.running[0]].partitions;
-        for &event in &load.sent {
-            let mut claims = partitions.iter().flat_map(|partition| &partition.claims);
-            let is_live = claims.any(|claim| claim.event.id == event.id);
-            let is_repeated = load.appended.iter().any(|appended| appended.id == event.id);
-            if is_live {
-                self.ledger.note(Situation::LoadHasLiveId);
-            }
-            if is_repeated {
+            if load.copies.iter().any(|copy| copy.event.id == event.id) {
                 self.ledger.note(Situation::LoadHasIdTwice);
             }
-            let is_skipped = (is_repeated && self.follows(Rule::LoadChecksIds))
-                || (is_live && !self.follows(Rule::LoadHasOwnIds));
-            if !is_skipped {
-                load.appended.push(event);
+            if self.ledger.list_copies(event.id).next().is_some() {
+                self.ledger.note(Situation::LoadHasLiveId);
             }
+            load.copies.push(EventCopy {
+                id: FIRST_LOADED_COPY + index,
+                event,
+                log: LogId { origin, ..LogId::default() },
+                offset: index,
+                kafka_offset: None,
+                accepted_at: self.clock(origin),
+                revision: 0,
+            });
         }
         load
     }
@@ -104,23 +111,19 @@ impl Cluster {
         if generation.is_finished
             || generation.built.contains_key(&region)
             || self.regions[region].revision < cut
+            || self.regions[region].owes_recovery
         {
             return;
         }
-        if self.design == Design::Retract
-            && self.follows(Rule::BuildWhenSettled)
-            && !self.is_past_settled(region)
-        {
+        if self.design == Design::Retract && !self.wait_for_rivals(region) {
             return;
         }
         self.archive(region);
-        let mut past: Vec<Event> = match self.design {
+        let past = match self.design {
             Design::CountEverywhere => self.select_whole_past(region, cut),
             Design::Retract => self.select_own_past(region, cut),
         };
-        let generation = &mut self.generations[cut];
-        past.retain(|event| !generation.load.period.contains(&event.time));
-        generation.built.insert(region, Totals::by_key(past));
+        self.generations[cut].built.insert(region, past);
     }
 
     /// The registry finishes a build when it has the shares of all regions.

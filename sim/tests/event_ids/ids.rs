@@ -1,8 +1,8 @@
-//! What both designs do with ids: they accept events, merge their claims, and let them expire.
+//! What both designs do with ids: they accept events, merge their ids, and let them expire.
 
 use crate::{
-    cluster::{Cluster, Link, LogEntry, LoserRow, MAX_LATE, Message, PARTITIONS},
-    events::{Event, EventCopy, KEYS, RegionId, Time},
+    cluster::{CUTOFF_STEP, Cluster, Cutoff, IdRow, LogEntry, Message, PARTITIONS},
+    events::{Event, EventCopy, KEYS, MAX_LATE, RegionId, Time},
     ledger::{Situation, Violation, Write},
     rules::{Design, Rule},
 };
@@ -10,6 +10,9 @@ use crate::{
 impl Cluster {
     /// A producer sends a new event or repeats one, as a write or through Kafka.
     pub fn produce(&mut self, region: RegionId) {
+        if self.evacuated == Some(region) {
+            return;
+        }
         let event = if self.ledger.produced.is_empty() || self.random.one_in(3) {
             self.invent_event(self.ledger.produced.len())
         } else {
@@ -18,7 +21,7 @@ impl Cluster {
             self.vary(original)
         };
         self.ledger.produced.push(event);
-        if self.random.one_in(4) {
+        if self.scenario.has_sources && self.random.one_in(4) {
             self.sources[region].records.push_back((self.now, event));
         } else {
             self.accept(region, event, None);
@@ -47,7 +50,7 @@ impl Cluster {
     pub fn read_source(&mut self, region: RegionId) -> Result<(), Violation> {
         while let Some((produced_at, event)) = self.sources[region].records.pop_front() {
             if event.time + MAX_LATE >= produced_at {
-                if event.time < self.regions[region].cutoff {
+                if event.time < self.find_cutoff(region) {
                     return Err(Violation::PunctualRecordRejected);
                 }
                 if event.time + MAX_LATE < self.now {
@@ -61,12 +64,22 @@ impl Cluster {
     }
 
     pub fn accept(&mut self, region: RegionId, event: Event, kafka_offset: Option<usize>) {
-        let cutoff = self.regions[region].cutoff;
-        if event.time < cutoff && self.follows(Rule::RejectBeforeCutoff) {
+        let hash = if self.follows(Rule::RouteById) { event.id } else { self.now as usize };
+        let number = hash % PARTITIONS;
+        if let Some(row) = self.read_id(region, number, event.id) {
+            let is_own = row.copy.log.origin == region;
+            self.ledger.note(if is_own {
+                Situation::LocalRepeat
+            } else {
+                Situation::ForeignRepeat
+            });
+            self.ledger.writes.push(Write { id: event.id, region, original: row.copy });
+            return;
+        }
+        if event.time < self.find_cutoff(region) && self.follows(Rule::RejectBeforeCutoff) {
             return self.ledger.note(Situation::RejectedAsLate);
         }
-        let hash = if self.follows(Rule::RouteById) { event.id } else { self.now as usize };
-        let partition = &self.regions[region].partitions[hash % PARTITIONS];
+        let partition = &self.regions[region].partitions[number];
         let copy = EventCopy {
             id: self.ledger.next_copy_id(),
             event,
@@ -75,35 +88,37 @@ impl Cluster {
             kafka_offset,
             accepted_at: self.clock(region),
             revision: self.regions[region].revision,
-            cutoff,
         };
-        if let Some(&claim) = partition.claims.iter().find(|claim| self.conflict(claim, &copy)) {
-            let is_own = claim.log.origin == region;
-            self.ledger.note(if is_own {
-                Situation::LocalRepeat
-            } else {
-                Situation::ForeignRepeat
-            });
-            let has_position = is_own || self.follows(Rule::TokenNamesLog);
-            self.ledger.writes.push(Write { id: event.id, token: has_position.then_some(claim) });
-            return;
-        }
         let rivals = self.ledger.record(copy);
         self.note_conflicts(&copy, &rivals);
-        self.ledger.writes.push(Write { id: event.id, token: Some(copy) });
+        self.ledger.writes.push(Write { id: event.id, region, original: copy });
         self.append(region, copy);
         self.receive(region, copy);
-        let loses_claim = !self.follows(Rule::ClaimWithEvent) && self.random.one_in(10);
-        let partition = &mut self.regions[region].partitions[hash % PARTITIONS];
+        let loses_id = !self.follows(Rule::IdWithEvent) && self.random.one_in(10);
+        let partition = &mut self.regions[region].partitions[number];
         partition.outbox.push(Message::Chunk(copy));
-        if loses_claim {
-            partition.claims.pop();
+        if loses_id {
+            partition.ids.remove(&event.id);
         }
     }
 
-    fn conflict(&self, one: &EventCopy, other: &EventCopy) -> bool {
-        one.event.id == other.event.id
-            && (one.conflicts_with(other) || !self.follows(Rule::CutoffInClaim))
+    fn find_cutoff(&self, region: RegionId) -> Time {
+        let cutoff = self.regions[region].cutoff.current;
+        if self.scenario.has_sources || !self.follows(Rule::CutoffFollowsClock) {
+            return cutoff;
+        }
+        cutoff.max(self.now - MAX_LATE)
+    }
+
+    pub fn dropped_before(&self, region: RegionId) -> Time {
+        let Cutoff { current, previous } = self.regions[region].cutoff;
+        if self.follows(Rule::DropOneStepLater) { previous } else { current }
+    }
+
+    /// Returns `None` for an expired id, whether or not its row is still stored.
+    pub fn read_id(&self, region: RegionId, number: usize, id: usize) -> Option<IdRow> {
+        let row = self.regions[region].partitions[number].ids.get(&id).copied();
+        row.filter(|row| row.copy.event.time >= self.dropped_before(region))
     }
 
     /// Appends a copy to the log that the region's follower reads.
@@ -113,50 +128,58 @@ impl Cluster {
         region.partitions[copy.log.partition].log.push(entry);
     }
 
-    /// Stores a chunk of any region, and merges its claim in the same commit.
+    /// Stores a chunk of any region, and merges its id in the same commit.
     pub fn receive(&mut self, region: RegionId, copy: EventCopy) {
         let number = copy.log.partition;
         if self.regions[region].partitions[number].received.contains_key(&copy.id) {
             return;
         }
-        match self.design {
-            Design::CountEverywhere if copy.log.origin != region => self.admit(region, copy),
-            Design::CountEverywhere | Design::Retract => self.merge_claim(region, copy),
+        self.note_limits_of_arrival(region, &copy);
+        let has_rival = self.merge_id(region, IdRow { copy, has_place: true });
+        if self.design == Design::CountEverywhere && copy.log.origin != region && !has_rival {
+            self.admit(region, copy);
         }
         self.ledger.record_arrival(copy.id, region);
         let region = &mut self.regions[region];
-        region.unarchived.copies.insert(copy.id, (copy, region.revision));
+        region.unarchived.insert(copy.id, (copy, region.revision));
         let partition = &mut region.partitions[number];
         partition.chunks.insert(copy.id, copy);
         partition.received.insert(copy.id, partition.log.len());
     }
 
-    pub fn merge_claim(&mut self, region: RegionId, claim: EventCopy) {
-        let number = claim.log.partition;
-        let claims = &self.regions[region].partitions[number].claims;
-        if claims.iter().any(|stored| stored.id == claim.id) {
-            return;
+    /// Returns whether the id has met a rival. If not, the later event time stays, as in any row.
+    pub fn merge_id(&mut self, region: RegionId, received: IdRow) -> bool {
+        let EventCopy { event, log, .. } = received.copy;
+        if event.time < self.dropped_before(region) {
+            return false;
         }
-        let rivals: Vec<_> =
-            claims.iter().filter(|stored| self.conflict(stored, &claim)).copied().collect();
-        self.regions[region].partitions[number].claims.push(claim);
-        for rival in rivals {
-            let wins = claim.accepted_at < rival.accepted_at && self.follows(Rule::EarliestWins);
-            let (winner, loser) = if wins { (claim, rival) } else { (rival, claim) };
-            if loser.log.origin == region || self.follows(Rule::LoserRowsEverywhere) {
-                let region = &mut self.regions[region];
-                let row = LoserRow { winner, is_done: false };
-                region.partitions[number].losers.entry(loser.id).or_insert(row);
-                region.unarchived.losers.entry(loser.id).or_insert(region.revision);
+        let stored = self.read_id(region, log.partition, event.id);
+        let rival = stored.filter(|stored| self.are_rivals(stored, &received));
+        let is_replaced = if let Some(rival) = rival {
+            let rank = |row: IdRow| (!row.has_place, row.copy.rank());
+            let wins = rank(received) < rank(rival) && self.follows(Rule::SmallestRankWins);
+            if wins {
+                match self.design {
+                    Design::CountEverywhere => self.replace_copy(region, rival.copy, received.copy),
+                    Design::Retract => self.handle_lost_copy(region, rival, received.copy),
+                }
             }
-            if winner.event != loser.event && self.design == Design::Retract {
-                self.log_marker(region);
-            }
-            if !self.follows(Rule::KeepAllClaims) {
-                let claims = &mut self.regions[region].partitions[number].claims;
-                claims.retain(|stored| stored.id != loser.id);
-            }
+            wins
+        } else {
+            let version = |row: IdRow| (row.copy.event.time, row.copy.log.origin);
+            stored.is_none_or(|stored| version(stored) < version(received))
+        };
+        if is_replaced {
+            self.regions[region].partitions[log.partition].ids.insert(event.id, received);
         }
+        rival.is_some()
+    }
+
+    fn are_rivals(&self, one: &IdRow, other: &IdRow) -> bool {
+        let place = |row: &IdRow| row.has_place.then_some(row.copy.id);
+        place(one) != place(other)
+            && (one.copy.event.is_rival_of(&other.copy.event)
+                || !self.follows(Rule::RivalsWithinMaxLate))
     }
 
     pub fn replicate_some_messages(&mut self, from: RegionId, to: RegionId, partition: usize) {
@@ -170,18 +193,29 @@ impl Cluster {
         }
     }
 
+    pub fn replicate_over_intact_links(&mut self) {
+        for (from, to) in self.running_pairs() {
+            if !self.is_cut[from][to] {
+                (0..PARTITIONS).for_each(|number| self.replicate_messages(from, to, number, 0));
+            }
+        }
+    }
+
     pub fn running_pairs(&self) -> Vec<(RegionId, RegionId)> {
         let pairs_of = |&from| self.running.iter().map(move |&to| (from, to));
         self.running.iter().flat_map(pairs_of).filter(|(from, to)| from != to).collect()
     }
 
     /// Sends a heartbeat, and delivers all messages except the last `withheld`.
-    fn replicate_messages(&mut self, from: RegionId, to: RegionId, number: usize, withheld: usize) {
-        let closed = self.clock(from);
-        let cutoff = self.regions[from].cutoff;
+    pub fn replicate_messages(
+        &mut self,
+        from: RegionId,
+        to: RegionId,
+        number: usize,
+        withheld: usize,
+    ) {
         let sender = &mut self.regions[from].partitions[number];
-        sender.outbox.push(Message::Heartbeat { closed, cutoff });
-        sender.links[from] = Link { position: sender.outbox.len(), closed, cutoff };
+        sender.outbox.push(Message::Heartbeat(self.now));
         let end = sender.outbox.len().saturating_sub(withheld);
         for position in self.regions[to].partitions[number].links[from].position..end {
             let message = self.regions[from].partitions[number].outbox[position];
@@ -189,78 +223,86 @@ impl Cluster {
             receiver.links[from].position += 1;
             match message {
                 Message::Chunk(copy) => self.receive(to, copy),
+                Message::Id(row) => drop(self.merge_id(to, row)),
                 Message::DeleteChunk(copy) => drop(receiver.chunks.remove(&copy)),
-                Message::Heartbeat { closed, cutoff } => {
-                    receiver.links[from] = Link { position: position + 1, closed, cutoff };
-                }
+                Message::Heartbeat(closed) => receiver.links[from].closed = closed,
             }
         }
     }
 
+    /// A region has all that the others wrote before this time. Its staleness is the time's age.
+    pub fn complete_before(&self, region: RegionId) -> Time {
+        let others = self.members.iter().filter(|member| **member != region);
+        let partitions = &self.regions[region].partitions;
+        let closed = others
+            .flat_map(|other| partitions.iter().map(|partition| partition.links[*other].closed));
+        closed.min().expect("the cluster has several regions")
+    }
+
+    pub fn complete_everywhere_before(&self) -> Time {
+        let times = self.members.iter().map(|member| self.complete_before(*member));
+        times.min().expect("the cluster has members")
+    }
+
     /// Raises the registry's cutoff, and lets one region learn of it and of the newest revision.
     pub fn read_registry(&mut self, region: RegionId) {
-        let unread = self.members.iter().filter_map(|member| self.sources[*member].records.front());
-        let slowest = unread.map(|(produced_at, _)| *produced_at).min();
-        let progress = match slowest {
-            Some(slowest) if self.follows(Rule::CutoffTrailsSources) => slowest,
-            _ => self.now,
-        };
-        self.cutoff = self.cutoff.max(progress - MAX_LATE);
-        let clock = self.clock(region);
+        self.raise_cutoff();
         let revision = self.generations.len() - 1;
         let region = &mut self.regions[region];
         region.cutoff = self.cutoff;
         if region.revision < revision {
             region.revision = revision;
-            region.barrier = clock;
+            region.barrier = self.now;
+            region.past_confirmed_at = None;
         }
     }
 
-    /// The event time before which no copy can arrive any more, nor one that conflicts with it.
-    pub fn expired_before(&self, region: RegionId) -> Time {
-        let mut before = Time::MAX;
-        for partition in &self.regions[region].partitions {
-            for &member in &self.members {
-                before = before.min(partition.links[member].cutoff);
+    fn raise_cutoff(&mut self) {
+        let mut lag = 0;
+        if self.follows(Rule::CutoffWaitsForSources) {
+            let unread =
+                self.members.iter().filter_map(|member| self.sources[*member].records.front());
+            lag += unread.map(|(produced_at, _)| self.now - produced_at).max().unwrap_or(0);
+        }
+        if self.follows(Rule::CutoffWaitsForRegions) {
+            lag += self.now - self.complete_everywhere_before();
+        }
+        let next = self.now.saturating_sub(lag + MAX_LATE);
+        if next >= self.cutoff.current + CUTOFF_STEP {
+            self.cutoff = Cutoff { current: next, previous: self.cutoff.current };
+        }
+    }
+
+    /// Drops expired ids, and deletes the chunks that are counted, archived and replicated.
+    pub fn clean_up(&mut self, region: RegionId, number: usize) {
+        let dropped_before = self.dropped_before(region);
+        let ids = &mut self.regions[region].partitions[number].ids;
+        for _ in ids.extract_if(.., |_, row| row.copy.event.time < dropped_before) {
+            self.ledger.note(Situation::IdDropped);
+        }
+        let chunks = self.regions[region].partitions[number].chunks.values();
+        let finished: Vec<_> =
+            chunks.filter(|copy| self.is_finished(region, copy)).map(|copy| copy.id).collect();
+        let waits = self.design == Design::Retract && self.follows(Rule::KeepChunkForRivals);
+        let complete_before = self.complete_before(region);
+        let partition = &mut self.regions[region].partitions[number];
+        for copy in finished {
+            let confirmed_at = *partition.confirmed_at.entry(copy).or_insert(self.now);
+            if !waits || confirmed_at < complete_before {
+                partition.chunks.remove(&copy);
+                partition.outbox.push(Message::DeleteChunk(copy));
             }
         }
-        before
     }
 
-    /// Drops expired claims, and deletes the chunks that are counted, archived and replicated.
-    pub fn clean_up(&mut self, region: RegionId, number: usize) {
-        let expired_before = if self.follows(Rule::DropAfterAllCutoffs) {
-            self.expired_before(region)
-        } else {
-            self.regions[region].cutoff
-        };
-        let chunks = self.regions[region].partitions[number].chunks.values();
-        let deleted: Vec<_> =
-            chunks.filter(|copy| self.can_delete(region, copy)).map(|copy| copy.id).collect();
-        let partition = &mut self.regions[region].partitions[number];
-        for copy in deleted {
-            partition.chunks.remove(&copy);
-            partition.outbox.push(Message::DeleteChunk(copy));
-        }
-        for _ in partition.claims.extract_if(.., |claim| claim.event.time < expired_before) {
-            self.ledger.note(Situation::ClaimDropped);
-        }
-        partition.losers.retain(|loser, _| {
-            partition.chunks.contains_key(loser)
-                || partition.claims.iter().any(|claim| claim.id == *loser)
-        });
-    }
-
-    fn can_delete(&self, region: RegionId, copy: &EventCopy) -> bool {
+    fn is_finished(&self, region: RegionId, copy: &EventCopy) -> bool {
         let partition_of = |region: RegionId| &self.regions[region].partitions[copy.log.partition];
         copy.log == partition_of(region).log_id
-            && copy.log.origin == region
             && copy.offset < partition_of(region).followed
-            && !self.regions[region].unarchived.copies.contains_key(&copy.id)
+            && !self.regions[region].unarchived.contains_key(&copy.id)
             && self
                 .members
                 .iter()
                 .all(|member| partition_of(*member).received.contains_key(&copy.id))
-            && (self.design == Design::CountEverywhere || !self.may_need_retraction(region, copy))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::REGIONS,
-    events::{CopyId, Event, EventCopy, RegionId},
+    events::{CopyId, Event, EventCopy, RegionId, Revision},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,7 @@ pub enum Situation {
     FollowerRepeats,
     RejectedAsLate,
     SourceLagsBeyondMaxLate,
-    ClaimDropped,
+    IdDropped,
     LoadHasIdTwice,
     LoadHasLiveId,
     OldTotals,
@@ -45,6 +45,7 @@ pub enum Situation {
     LoserLostBeforeRetracting,
     DataLoss,
     Restore,
+    Evacuation,
     OnlyTableHasCopy,
     TotalsChecked,
     TrainingSetChecked,
@@ -52,38 +53,85 @@ pub enum Situation {
 
     Retraction,
     RetractionAfterCut,
-    ClaimOvertakesTotals,
-
-    // The remaining situations are the known ways in which a design is not exact.
-    /// An id counts again, because it returned with a new event time after it had expired.
-    ExpiredIdCountsAgain,
-    /// A loaded copy counts beside a live one whose event time is outside the load's period.
-    LoadedIdCountsAgain,
-    /// A lookup includes two copies of an event, because the retraction has not arrived.
-    CountsTwiceForNow,
-    /// A fault has prevented a retraction, and no build can replace the served generation before
-    /// its window has passed.
-    DuplicateOutlivesFault,
-    /// Copies differ, and no build can replace the served generation before its window has passed.
-    MaxOrListStaysWrong,
-    /// The same, for the functions that have an inverse.
-    CountOrSumStaysWrong,
+    IdOvertakesTotals,
+    FailoverDuringRetraction,
+    IdRecovered,
 }
 
-/// An acknowledged write. Its token names the copy that counts for it.
+/// The known ways in which a design is not exact. The checks tolerate nothing else.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Limit {
+    /// A copy counts beside a rival with an earlier event time, whose id has already expired. The
+    /// next build removes it, but nothing starts that build.
+    ExpiredRival,
+    /// A copy was older than `max_late` when it was accepted, which a slow source or region allows.
+    /// The cutoff then rose twice before the copy reached its rival, so both count until a build.
+    OverdueCopy,
+    /// Of three or more copies, two are more than `max_late` apart. The later one takes the id's
+    /// row, so the earlier ones miss each other, and count until a build.
+    DistantCopy,
+    /// An event has a copy in a load's period, and one outside it that follows the build's cut. The
+    /// event can count twice or not at all until the next build.
+    CopiesAcrossLoadBoundary,
+    /// Copies differ, and the maximum or the list waits for the build that a marker has asked for.
+    MaxOrListAwaitsBuild,
+
+    /// Design B: a data loss, a restore or a join has kept a winner out of the table of the loser's
+    /// region. Every build counts both.
+    TableLacksWinner,
+    /// Design B: after a restore, a copy is only in the table of another region than its origin. No
+    /// build counts it, but its id is recovered, so the event is a duplicate if it is sent again.
+    TableLacksOwnCopy,
+    /// Design B: a region was evacuated before it had counted a copy or subtracted a loser. The
+    /// event counts twice or not at all until a build, but nothing starts that build.
+    EvacuatedWithBacklog,
+    /// Design B: a copy has lost to an equal one, which has lost to a different one. If the second
+    /// loser has not heard of the newest build, the first one stays in that build's maximum or
+    /// list.
+    IndirectLoser,
+    /// Design B: an evacuated region cannot retract, so its loser waits for the marker's build.
+    LoserAwaitsBuild,
+    /// Design B: the winner precedes the cut in a region without an object store, so the generation
+    /// lacks it. The loser stays in the maximum and shortens the list.
+    WinnerWithoutStore,
+    /// Design B: a lookup includes two copies of an event, because the retraction has not arrived.
+    CountsTwiceForNow,
+    /// Design B: a lookup lacks the original of a duplicate, because the totals of the original's
+    /// region have not arrived. Only the staleness says so, and not the duplicate's token.
+    DuplicateAwaitsTotals,
+    /// Design B: a third region has one region's retraction, but not yet the totals of the winner.
+    RetractionOvertakesWinner,
+
+    /// Design A: copies differ, and even the count or the sum waits for a build.
+    CountOrSumAwaitsBuild,
+}
+
+/// An acknowledged write.
 #[derive(Clone, Copy)]
 pub struct Write {
     pub id: usize,
-    pub token: Option<EventCopy>,
+    pub region: RegionId,
+    /// The write's own copy, or the one that has made it a duplicate.
+    pub original: EventCopy,
 }
 
 pub struct Record {
     pub copy: EventCopy,
-    /// The copies of the same event that were accepted earlier.
+    /// The rivals with a smaller rank.
     pub beaten_by: Vec<CopyId>,
     pub has_reached: [bool; REGIONS],
+    /// Whether a fault or a join has kept the copy out of a region's table.
+    pub is_in_gap: [bool; REGIONS],
     /// Whether a fault has destroyed the copy in all places.
     pub is_destroyed: bool,
+    pub has_lost_to_equal_copy: bool,
+}
+
+/// Allows an id to count wrongly in the generations up to one.
+pub struct Exemption {
+    pub id: usize,
+    pub limit: Limit,
+    pub last_generation: Revision,
 }
 
 #[derive(Default)]
@@ -92,7 +140,10 @@ pub struct Ledger {
     pub old_events: Vec<Event>,
     pub writes: Vec<Write>,
     pub records: Vec<Record>,
+    pub exemptions: Vec<Exemption>,
     pub situations: BTreeMap<Situation, usize>,
+    /// The limits that have changed a result.
+    pub limits: BTreeSet<Limit>,
 }
 
 impl Ledger {
@@ -104,37 +155,40 @@ impl Ledger {
         self.records.len()
     }
 
-    /// Records an accepted copy, and returns the other copies of its event. Copies with one id and
-    /// one event time are always the same event, whatever the cutoffs were.
+    /// The copies with an id that still exist.
+    pub fn list_copies(&self, id: usize) -> impl Iterator<Item = &Record> {
+        self.records.iter().filter(move |record| record.copy.event.id == id && !record.is_destroyed)
+    }
+
+    /// Records an accepted copy, and returns its rivals.
     pub fn record(&mut self, copy: EventCopy) -> Vec<EventCopy> {
         let mut rivals = Vec::new();
         let mut beaten_by = Vec::new();
-        let mut is_reused = false;
         for other in &mut self.records {
-            if other.copy.event.id != copy.event.id || other.is_destroyed {
-                continue;
-            }
-            if other.copy.event.time != copy.event.time && !other.copy.conflicts_with(&copy) {
-                is_reused = true;
+            if !other.copy.event.is_rival_of(&copy.event) || other.is_destroyed {
                 continue;
             }
             rivals.push(other.copy);
-            if other.copy.accepted_at < copy.accepted_at {
+            if other.copy.rank() < copy.rank() {
                 beaten_by.push(other.copy.id);
             } else {
                 other.beaten_by.push(copy.id);
             }
         }
-        if is_reused {
-            self.note(Situation::ExpiredIdCountsAgain);
-        }
-        let has_reached = [false; REGIONS];
-        self.records.push(Record { copy, beaten_by, has_reached, is_destroyed: false });
+        self.records.push(Record {
+            copy,
+            beaten_by,
+            has_reached: [false; REGIONS],
+            is_in_gap: [false; REGIONS],
+            is_destroyed: false,
+            has_lost_to_equal_copy: false,
+        });
         rivals
     }
 
     pub fn record_arrival(&mut self, copy: CopyId, region: RegionId) {
         self.records[copy].has_reached[region] = true;
+        self.records[copy].is_in_gap[region] = false;
     }
 
     pub fn copy_arrivals(&mut self, donor: RegionId, region: RegionId) {
@@ -166,6 +220,10 @@ impl Ledger {
                 && !record.is_destroyed
                 && record.beaten_by.iter().any(is_unknown)
         })
+    }
+
+    pub fn list_better_rivals(&self, record: &Record) -> impl Iterator<Item = &Record> {
+        record.beaten_by.iter().map(|id| &self.records[*id]).filter(|rival| !rival.is_destroyed)
     }
 
     /// The copies that count, if only those that `is_known` selects exist.

@@ -1,30 +1,33 @@
 //! A seeded model of two designs that count an event once although several regions accept its id.
 //!
-//! Both designs store ids, let them expire and choose the winning copy in the same way. Both also
-//! need loser rows, a build if copies differ, and tokens that name a position in a stream's log.
-//! [`rules::Rule`] lists all rules. The designs differ in what they need beyond that:
+//! Both designs keep the winning copy in an id's row, let ids expire behind a cutoff, select by id
+//! in builds and training sets, and start a build if copies differ. [`rules::Rule`] lists all
+//! rules. The designs differ in what they need beyond that:
 //!
 //! | | A: every region counts all events | B: the loser retracts its copy |
 //! |---|---|---|
 //! | Counting | A second log in each region | Retractions, which wait for the winner's totals |
-//! | Builds | Loser rows are cut by revision | Builds and chunks wait until they are settled |
-//! | New tokens | For every write | For duplicates |
-//! | Join or data loss without history | A transfer of totals with their logs and ids | As today |
-//! | Totals from before the upgrade | Today's replication stays beside the new way | As today |
+//! | Builds | Rivals end at the cut | Builds and chunks wait for all rivals |
+//! | Tokens | A new kind for every write | Unchanged, but do not cover another region's original |
+//! | Join or data loss | A transfer of totals with their logs and ids | Ids return from the table |
+//! | Totals from before the upgrade | Their replication stays beside the new way | Unchanged |
 //! | Differing copies without history | All functions stay wrong | Only maxima and lists do |
 //! | Concurrent equal copies | Exact at once | Exact after the retraction |
 //! | The same, if the loser is lost first | Exact at once | Exact after a build |
 //!
-//! **Atoll uses design B.** It adds two mechanisms: retractions, and the wait until a copy is
-//! settled. Design A adds a second log, a transfer of totals and a migration, and it changes
-//! streams without ids too. It would make heirs and the totals of each writer unnecessary, but not
-//! while totals from before the upgrade exist. To make counts converge without an object store, it
-//! would need retractions as well. Design A would be the smaller one only if every view could be
-//! rebuilt.
+//! **Atoll uses design B**, and the model has the rules of its implementation. It adds two
+//! mechanisms: retractions, and the wait for rivals. Design A adds a second log, a transfer of
+//! totals and a migration, and it changes streams without ids too. To make counts converge without
+//! an object store, it would need retractions as well. Design A would be the smaller one only if
+//! every view could be rebuilt.
 //!
-//! The model leaves out windows, erasure, staleness, the rounding of floats, and replication within
-//! a region. A run has at most one lost region, data loss or restore. To run more seeds, set
-//! `EVENT_ID_SEEDS`.
+//! Neither design is always exact. [`ledger::Limit`] names each error that the checks tolerate, and
+//! [`scripts`] has the shortest ways to the most serious ones. The checks also skip tokens after a
+//! lost region, a data loss or a restore, and the generations that such a fault has damaged.
+//!
+//! The model leaves out windows, erasure, the rounding of floats, the events from before a stream
+//! got its id, and replication within a region. A run has at most one evacuation, lost region, data
+//! loss or restore. To run more seeds, set `EVENT_ID_SEEDS`.
 
 mod checks;
 mod cluster;
@@ -34,6 +37,7 @@ mod followers;
 mod history;
 mod ids;
 mod ledger;
+mod limits;
 mod recovery;
 mod retract;
 mod rules;
@@ -41,7 +45,7 @@ mod scenario;
 mod scripts;
 
 use cluster::Cluster;
-use ledger::Situation;
+use ledger::{Limit, Situation};
 use rules::{Design, Rule};
 use std::collections::BTreeMap;
 
@@ -62,7 +66,7 @@ const SITUATIONS_OF_BOTH_DESIGNS: &[Situation] = &[
     Situation::FollowerRepeats,
     Situation::RejectedAsLate,
     Situation::SourceLagsBeyondMaxLate,
-    Situation::ClaimDropped,
+    Situation::IdDropped,
     Situation::LoadHasIdTwice,
     Situation::LoadHasLiveId,
     Situation::OldTotals,
@@ -71,13 +75,11 @@ const SITUATIONS_OF_BOTH_DESIGNS: &[Situation] = &[
     Situation::LoserLostBeforeRetracting,
     Situation::DataLoss,
     Situation::Restore,
+    Situation::Evacuation,
     Situation::OnlyTableHasCopy,
     Situation::TotalsChecked,
     Situation::TrainingSetChecked,
     Situation::TokenChecked,
-    Situation::ExpiredIdCountsAgain,
-    Situation::LoadedIdCountsAgain,
-    Situation::MaxOrListStaysWrong,
 ];
 
 /// Asserts that all seeds pass, and that their runs contain the shared situations, the design's own
@@ -86,14 +88,18 @@ fn expect_success(design: Design, own_situations: &[Situation]) {
     let seed_count = std::env::var("EVENT_ID_SEEDS")
         .map_or(DEFAULT_SEED_COUNT, |count| count.parse().expect("EVENT_ID_SEEDS is a number"));
     let mut counts = BTreeMap::<Situation, usize>::new();
+    let mut limits = BTreeMap::<Limit, usize>::new();
     for seed in 0..seed_count {
         let mut cluster = Cluster::from_seed(design, None, seed);
         assert_eq!(cluster.run(), Ok(()), "seed {seed}: {:?}", cluster.scenario);
         for (situation, count) in cluster.ledger.situations {
             *counts.entry(situation).or_default() += count;
         }
+        for limit in cluster.ledger.limits {
+            *limits.entry(limit).or_default() += 1;
+        }
     }
-    println!("{design:?}, {seed_count} seeds: {counts:?}");
+    println!("{design:?}, {seed_count} seeds: {counts:?}\nruns with each limit: {limits:?}");
     for situation in SITUATIONS_OF_BOTH_DESIGNS.iter().chain(own_situations) {
         let count = counts.remove(situation).unwrap_or_default();
         assert!(count >= 5, "{situation:?} occurred only {count} times");
@@ -102,10 +108,13 @@ fn expect_success(design: Design, own_situations: &[Situation]) {
 }
 
 fn expect_failure_without_each_rule(design: Design) {
-    for rule in design.rules().filter(|rule| !scripts::SCRIPTED_RULES.contains(rule)) {
-        let fails = |seed| Cluster::from_seed(design, Some(rule), seed).run().is_err();
-        assert!((0..DEFAULT_SEED_COUNT).any(fails), "no seed fails without {rule:?}");
-    }
+    let is_unnoticed = |rule: &Rule| {
+        (0..DEFAULT_SEED_COUNT)
+            .all(|seed| Cluster::from_seed(design, Some(*rule), seed).run().is_ok())
+    };
+    let rules = design.rules().filter(|rule| !scripts::SCRIPTED_RULES.contains(rule));
+    let unnoticed: Vec<_> = rules.filter(is_unnoticed).collect();
+    assert!(unnoticed.is_empty(), "no seed fails without {unnoticed:?}");
 }
 
 #[test]
@@ -115,16 +124,16 @@ fn retracting_counts_each_event_once() {
         &[
             Situation::Retraction,
             Situation::RetractionAfterCut,
-            Situation::ClaimOvertakesTotals,
-            Situation::CountsTwiceForNow,
-            Situation::DuplicateOutlivesFault,
+            Situation::IdOvertakesTotals,
+            Situation::FailoverDuringRetraction,
+            Situation::IdRecovered,
         ],
     );
 }
 
 #[test]
 fn counting_everywhere_counts_each_event_once() {
-    expect_success(Design::CountEverywhere, &[Situation::CountOrSumStaysWrong]);
+    expect_success(Design::CountEverywhere, &[]);
 }
 
 #[test]

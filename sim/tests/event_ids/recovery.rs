@@ -1,8 +1,8 @@
-//! Joins, lost regions, data losses and restores. Each takes one step, because other simulations
-//! cover how the regions copy their rows.
+//! Joins, evacuations, lost regions, data losses and restores. The regions copy their rows in one
+//! step, because other simulations cover how they do that.
 
 use crate::{
-    cluster::{Cluster, JOINER, Link, PARTITIONS, Partition, Region, Table},
+    cluster::{Cluster, IdRow, JOINER, Link, Message, PARTITIONS, Partition, Region, Table},
     events::{EventCopy, LogId, RegionId},
     ledger::Situation,
     rules::{Design, Rule},
@@ -28,7 +28,11 @@ impl Cluster {
             Design::Retract => {
                 self.copy_shards(donor, JOINER);
                 self.start_logs(JOINER);
+                self.note_gaps_in_table(JOINER, |record| record.has_reached[JOINER]);
             }
+        }
+        for partition in self.regions.iter_mut().flat_map(|region| &mut region.partitions) {
+            partition.links[JOINER].closed = self.now;
         }
         self.read_registry(JOINER);
     }
@@ -38,8 +42,10 @@ impl Cluster {
         let mut copy = self.regions[donor].clone();
         copy.table = Table::default();
         copy.unarchived = Table::default();
+        copy.owes_recovery = false;
         for partition in &mut copy.partitions {
-            partition.links[donor].position = partition.outbox.len();
+            partition.links[donor] = Link { position: partition.outbox.len(), closed: self.now };
+            partition.retractions.clear();
             partition.outbox.clear();
         }
         self.regions[region] = copy;
@@ -51,6 +57,14 @@ impl Cluster {
             for partition in &mut self.regions[region].partitions {
                 partition.received.values_mut().for_each(|log_length| *log_length = 0);
             }
+        }
+    }
+
+    pub fn evacuate(&mut self, region: RegionId) {
+        self.ledger.note(Situation::Evacuation);
+        self.evacuated = Some(region);
+        if self.design == Design::Retract {
+            self.note_limits_of_evacuation(region);
         }
     }
 
@@ -82,7 +96,7 @@ impl Cluster {
             Design::CountEverywhere => self.take_state_of(donors[0], region),
             Design::Retract => {
                 donors.iter().for_each(|donor| self.fetch_rows(*donor, region));
-                self.replace_damaged_generations();
+                self.owe_recoveries(&[region]);
             }
         }
         self.read_registry(region);
@@ -93,26 +107,55 @@ impl Cluster {
         let members = self.members.clone();
         let archived = self.wipe_stream(&members);
         self.exchange_chunks(&archived);
-        self.replace_damaged_generations();
+        match self.design {
+            Design::CountEverywhere => self.replace_damaged_generations(),
+            Design::Retract => self.owe_recoveries(&members),
+        }
         members.iter().for_each(|region| self.read_registry(*region));
     }
 
-    /// Empties the stream's shards in some regions, and returns the copies in their tables that
-    /// some region may lack or may still need for a comparison.
+    /// The damaged regions accept events again before they have recovered.
+    fn owe_recoveries(&mut self, damaged: &[RegionId]) {
+        self.first_undamaged = self.generations.len();
+        damaged.iter().for_each(|region| self.regions[*region].owes_recovery = true);
+        for region in self.members.clone() {
+            self.note_gaps_in_table(region, |_| true);
+        }
+    }
+
+    /// Writes the table's recent ids back without a place, and then starts a build.
+    pub fn recover(&mut self, region: RegionId) {
+        if !std::mem::take(&mut self.regions[region].owes_recovery) {
+            return;
+        }
+        self.archive(region);
+        let dropped_before = self.dropped_before(region);
+        let restores_ids = self.follows(Rule::RecoverIds);
+        let Region { table, partitions, .. } = &mut self.regions[region];
+        for &(mut copy, _) in table.values().filter(|(copy, _)| copy.event.time >= dropped_before) {
+            let partition = &mut partitions[copy.log.partition];
+            if restores_ids && !partition.ids.contains_key(&copy.event.id) {
+                copy.log.origin = region;
+                let row = IdRow { copy, has_place: false };
+                partition.ids.insert(copy.event.id, row);
+                partition.outbox.push(Message::Id(row));
+                self.ledger.note(Situation::IdRecovered);
+            }
+        }
+        self.replace_damaged_generations();
+    }
+
+    /// Empties the stream's shards in some regions. Returns the copies in their tables that are
+    /// sent again, which only design A does.
     fn wipe_stream(&mut self, damaged: &[RegionId]) -> Vec<EventCopy> {
         let intact: Vec<_> =
             self.members.iter().copied().filter(|member| !damaged.contains(member)).collect();
-        let tables = || damaged.iter().map(|region| &self.regions[*region].table);
-        let since = intact
-            .iter()
-            .map(|region| self.expired_before(*region))
-            .chain(tables().map(|table| table.complete_before))
-            .min()
-            .expect("the cluster has members");
-        let mut archived: Vec<_> =
-            tables().flat_map(|table| table.copies.values()).map(|(copy, _)| *copy).collect();
+        let rows = damaged.iter().flat_map(|region| self.regions[*region].table.values());
+        let mut archived: Vec<_> = rows.map(|(copy, _)| *copy).collect();
         self.ledger.forget_copies_unknown_to(&intact, &archived);
-        archived.retain(|copy| copy.event.time >= since && self.follows(Rule::RecoverFromTable));
+        if self.design == Design::Retract || !self.follows(Rule::ResendFromTable) {
+            archived.clear();
+        }
         for &id in damaged {
             let region = &mut self.regions[id];
             region.partitions = Default::default();
@@ -140,13 +183,12 @@ impl Cluster {
     fn fetch_rows(&mut self, donor: RegionId, region: RegionId) {
         let Region { partitions, keys, .. } = self.regions[donor].clone();
         for (number, partition) in partitions.into_iter().enumerate() {
-            let Partition { chunks, claims, losers, received, outbox, .. } = partition;
+            let Partition { chunks, ids, received, outbox, .. } = partition;
             chunks.into_values().for_each(|copy| self.receive(region, copy));
-            claims.into_iter().for_each(|claim| self.merge_claim(region, claim));
-            let region = &mut self.regions[region];
-            region.unarchived.losers.extend(losers.keys().map(|loser| (*loser, region.revision)));
-            let partition = &mut region.partitions[number];
-            partition.losers.extend(losers);
+            for row in ids.into_values() {
+                self.merge_id(region, row);
+            }
+            let partition = &mut self.regions[region].partitions[number];
             partition.received.extend(received);
             partition.links[donor].position = outbox.len();
         }

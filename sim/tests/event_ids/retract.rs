@@ -1,36 +1,55 @@
 //! What only design B does: a region takes its own losers back.
 
 use crate::{
-    cluster::{Cluster, LogEntry, PARTITIONS, Writer},
-    events::{Event, EventCopy, RegionId, Revision, Time},
-    ledger::Situation,
-    rules::{Design, Rule},
+    cluster::{Cluster, IdRow, LogEntry, Retraction, Writer},
+    events::{Event, EventCopy, RegionId, Revision},
+    ledger::{Limit, Situation},
+    rules::Rule,
 };
 
 impl Cluster {
-    /// The losers of an earlier log need no retraction, because a build follows its data loss.
-    pub fn retract_losers(&mut self, region: RegionId, number: usize) {
-        if self.design != Design::Retract {
+    /// Retracts a copy whose id has lost its row, if the copy is the region's own.
+    pub fn handle_lost_copy(&mut self, region: RegionId, mut lost: IdRow, winner: EventCopy) {
+        let loser = lost.copy;
+        if loser.log.origin != region || winner.log.origin == region {
             return;
         }
-        let partition = &self.regions[region].partitions[number];
-        let pending: Vec<_> = partition
-            .losers
-            .iter()
-            .filter(|(_, row)| !row.is_done)
-            .filter_map(|(loser, row)| Some((*partition.chunks.get(loser)?, row.winner)))
-            .filter(|(loser, _)| loser.log == partition.log_id)
-            .collect();
-        for (loser, winner) in pending {
-            if self.follows(Rule::RetractAfterWinnerCounts)
-                && !self.has_totals_with(region, &winner)
-            {
-                self.ledger.note(Situation::ClaimOvertakesTotals);
-                // If the winner's totals are lost, the loser counts in its place until the build.
-                let is_done = self.has_log_ended(&winner);
-                let losers = &mut self.regions[region].partitions[number].losers;
-                losers.entry(loser.id).and_modify(|row| row.is_done = is_done);
-                continue;
+        let partition = &mut self.regions[region].partitions[loser.log.partition];
+        let has_chunk = loser.log == partition.log_id && partition.chunks.contains_key(&loser.id);
+        let is_evacuated = self.evacuated == Some(region);
+        if !lost.has_place || !has_chunk || is_evacuated {
+            if self.follows(Rule::BuildIfNotRetracted) {
+                self.mark_leftovers(region);
+            }
+            if is_evacuated && loser.revision < self.first_unmarked {
+                self.exempt(loser.event.id, Limit::LoserAwaitsBuild, loser.revision);
+            }
+            return;
+        }
+        partition.retractions.push_back(Retraction { loser, winner });
+        // The marker and the winner's id are in the next entry. If a failover loses it, the winner
+        // arrives again.
+        if self.random.one_in(50) {
+            self.ledger.note(Situation::FailoverDuringRetraction);
+            lost.has_place = !self.follows(Rule::RetractOnce);
+            return self.handle_lost_copy(region, lost, winner);
+        }
+        if loser.event == winner.event {
+            self.ledger.records[loser.id].has_lost_to_equal_copy = true;
+        } else if self.follows(Rule::BuildIfCopiesDiffer) {
+            self.mark_leftovers(region);
+        }
+    }
+
+    /// Hands the due retractions to the follower. They enter its log here, so they follow their
+    /// copies, for which a real follower waits.
+    pub fn subtract_losers(&mut self, region: RegionId, number: usize) {
+        while self.evacuated != Some(region)
+            && let Some(&Retraction { loser, winner }) =
+                self.regions[region].partitions[number].retractions.front()
+        {
+            if self.follows(Rule::RetractAfterWinnerCounts) && self.awaits_totals(region, &winner) {
+                return self.ledger.note(Situation::IdOvertakesTotals);
             }
             let current = self.regions[region].revision;
             self.ledger.note(Situation::Retraction);
@@ -39,15 +58,24 @@ impl Cluster {
             }
             let revision =
                 if self.follows(Rule::RetractionKeepsRevision) { loser.revision } else { current };
-            let is_done = self.follows(Rule::RetractOnce) || !self.random.one_in(4);
             let partition = &mut self.regions[region].partitions[number];
+            partition.retractions.pop_front();
             partition.log.push(LogEntry { copy: loser, revision, is_retraction: true });
-            partition.losers.entry(loser.id).and_modify(|row| row.is_done = is_done);
         }
     }
 
-    /// Whether a region's replica of the totals includes a copy. A real region would learn this
-    /// from the origin's follower checkpoint and its token.
+    /// A real region gives up on a checkpoint after a minute. The model gives up only if the
+    /// winner will never be counted.
+    fn awaits_totals(&self, region: RegionId, winner: &EventCopy) -> bool {
+        let origin = winner.log.origin;
+        self.members.contains(&origin)
+            && self.regions[origin].partitions[winner.log.partition].log_id == winner.log
+            && (self.evacuated != Some(origin) || self.has_totals_with(origin, winner))
+            && !self.has_totals_with(region, winner)
+    }
+
+    /// Whether a region's replica of the totals includes a copy. A real region learns this from the
+    /// origin's checkpoint and from its own staleness.
     pub fn has_totals_with(&self, region: RegionId, copy: &EventCopy) -> bool {
         let partials = &self.regions[region].keys[copy.event.key];
         let partial = partials.get(&(0, Writer::Region(copy.log.origin)));
@@ -55,39 +83,35 @@ impl Cluster {
         next_offset.is_some_and(|next_offset| copy.offset < *next_offset)
     }
 
-    fn has_log_ended(&self, copy: &EventCopy) -> bool {
-        !self.members.contains(&copy.log.origin)
-            || self.regions[copy.log.origin].partitions[copy.log.partition].log_id != copy.log
+    /// Returns whether the region has every copy that can beat one of its past events.
+    pub fn wait_for_rivals(&mut self, region: RegionId) -> bool {
+        let complete_before = self.complete_everywhere_before();
+        let waits_for_past = self.follows(Rule::BuildWaitsForPast);
+        let waits_for_rivals = self.follows(Rule::BuildWaitsForRivals);
+        let region = &mut self.regions[region];
+        if waits_for_past && complete_before <= region.barrier {
+            return false;
+        }
+        let confirmed_at = *region.past_confirmed_at.get_or_insert(self.now);
+        !waits_for_rivals || confirmed_at < complete_before
     }
 
-    /// Whether no copy that was accepted before a time can arrive any more.
-    fn is_settled(&self, region: RegionId, number: usize, time: Time) -> bool {
-        let links = &self.regions[region].partitions[number].links;
-        self.members.iter().all(|&member| member == region || links[member].closed >= time)
+    /// The copy's origin, or the heir of a removed region.
+    pub fn find_builder(&self, generation: Revision, copy: &EventCopy) -> RegionId {
+        match self.generations[generation].heir {
+            Some((removed, heir)) if removed == copy.log.origin => heir,
+            _ => copy.log.origin,
+        }
     }
 
-    /// Whether the region's own chunk may yet lose, or its loser row is not retracted and archived.
-    pub fn may_need_retraction(&self, region: RegionId, copy: &EventCopy) -> bool {
-        let number = copy.log.partition;
-        let row = self.regions[region].partitions[number].losers.get(&copy.id);
-        row.is_some_and(|row| !row.is_done)
-            || (self.follows(Rule::KeepChunkUntilLoserArchived)
-                && self.regions[region].unarchived.losers.contains_key(&copy.id))
-            || (self.follows(Rule::KeepChunkUntilSettled)
-                && !self.is_settled(region, number, copy.accepted_at))
-    }
-
-    pub fn is_past_settled(&self, region: RegionId) -> bool {
-        let barrier = self.regions[region].barrier;
-        (0..PARTITIONS).all(|number| self.is_settled(region, number, barrier))
-    }
-
-    /// The past events of the region itself, and of a removed region whose heir it is.
+    /// The past events that a region builds, unless they lose to any event in its table.
     pub fn select_own_past(&self, region: RegionId, cut: Revision) -> Vec<Event> {
-        let heir = self.generations[cut].heir;
-        let is_own = |origin| origin == region || heir == Some((origin, region));
-        let winners = self.read_table(region).into_iter();
-        let past = winners.filter(|copy| is_own(copy.log.origin) && copy.revision < cut);
-        past.map(|copy| copy.event).collect()
+        let is_own = |copy: &EventCopy| self.find_builder(cut, copy) == region;
+        let is_rival = |copy: &EventCopy| {
+            (is_own(copy) || self.follows(Rule::RivalsOfAllOrigins))
+                && (copy.revision < cut || self.follows(Rule::RivalsAfterCut))
+        };
+        let winners = self.read_table(region, &self.generations[cut].load, is_rival).into_iter();
+        winners.filter(|copy| is_own(copy) && copy.revision < cut).map(|copy| copy.event).collect()
     }
 }

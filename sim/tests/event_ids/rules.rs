@@ -13,45 +13,36 @@ pub enum Design {
 pub enum Rule {
     /// The id's hash selects the partition, so that all copies meet in one shard.
     RouteById,
-    /// One commit appends a copy and writes its *claim*, which is its entry in the id's row.
-    ClaimWithEvent,
+    /// One commit appends a copy and writes the row of its id.
+    IdWithEvent,
     /// Keys recognize repeats by the offsets of the stream's log. Kafka offsets would arrive out of
     /// order, because the ids spread one Kafka partition over all partitions of the stream.
     LogOffsetsInKeys,
-    /// An id's row keeps the claims of losers too, because a third copy may conflict only with
-    /// them.
-    KeepAllClaims,
-    /// Of two conflicting copies, the one that was accepted later loses, whichever arrives first.
-    EarliestWins,
-    /// Every region that merges two conflicting claims writes and archives a *loser row*. The
-    /// loser's own region may be lost before it hears of the conflict.
-    LoserRowsEverywhere,
-    /// Builds and training sets leave out the copies that loser rows name. Comparing ids instead
-    /// would fail in a table that lacks the winner, as after a join or a data loss.
-    SelectByLoserRows,
-    /// Copies that differ start a build, because a maximum or a list cannot forget an event.
+    /// Two copies are *rivals* only if their event times are within `max_late`, as in the table.
+    RivalsWithinMaxLate,
+    /// An id's row keeps the rival with the smallest event time, acceptance and region, whichever
+    /// arrives first.
+    SmallestRankWins,
+    /// Builds and training sets leave out each event that has a rival with a smaller rank.
+    SelectById,
+    /// The live events that a load hides do not beat the loaded ones.
+    HiddenEventsAreNoRivals,
+    /// Copies that differ start a build, because a maximum or a list cannot forget an event. In
+    /// design B, only the loser's region asks for it.
     BuildIfCopiesDiffer,
     /// The cutoff trails the slowest source by `max_late`.
-    CutoffTrailsSources,
+    CutoffWaitsForSources,
+    /// The cutoff also trails the stalest region, so that rivals meet before their ids expire.
+    CutoffWaitsForRegions,
+    /// A stream without sources rejects events that are older than `max_late` by the clock. Their
+    /// ids could expire on the way to a region that is catching up.
+    CutoffFollowsClock,
     /// An event from before the cutoff is rejected, because its id may have been dropped.
     RejectBeforeCutoff,
-    /// A claim records its region's cutoff, and conflicts with no copy from before that cutoff.
-    /// The outcome thus does not depend on when each region drops an expired claim.
-    CutoffInClaim,
-    /// A claim is dropped only when every region's link has announced a later cutoff.
-    DropAfterAllCutoffs,
-    /// After a data loss or a restore, the table's unexpired copies are written and sent again.
-    RecoverFromTable,
-    /// A load skips an id that it has already appended.
-    LoadChecksIds,
-    /// A load ignores the ids of live events, because it hides the live events of its period.
-    LoadHasOwnIds,
-    /// A token can name a position in another region's log. Design A needs this for every write,
-    /// and design B for a duplicate, whose claim can arrive before the totals that include it.
-    TokenNamesLog,
+    /// Ids expire at the previous cutoff, so that those from just before a step can still meet.
+    DropOneStepLater,
 
-    /// Design B: a region appends a retraction for its own loser, and marks the loser row as done
-    /// in the same commit.
+    /// Design B: the entry of a retraction takes the place out of the loser's id.
     RetractOnce,
     /// Design B: a retraction removes the copy's entry from its writer's list.
     RetractFromLists,
@@ -60,20 +51,31 @@ pub enum Rule {
     RetractionKeepsRevision,
     /// Design B: a retraction waits until the winner's totals have arrived.
     RetractAfterWinnerCounts,
-    /// Design B: a chunk stays until it is *settled*, which means that all regions have closed the
-    /// time of its acceptance, and until its losers are retracted.
-    KeepChunkUntilSettled,
-    /// Design B: a chunk also stays until its loser rows are archived. Other regions keep those
-    /// rows as long as the chunk, so they can send them back after a data loss.
-    KeepChunkUntilLoserArchived,
-    /// Design B: a build waits until the region's past events are settled.
-    BuildWhenSettled,
+    /// Design B: a region that cannot retract its loser asks for a build.
+    BuildIfNotRetracted,
+    /// Design B: once all regions have a chunk, it stays until their writes up to then have
+    /// arrived.
+    KeepChunkForRivals,
+    /// Design B: a build waits until all regions have its past events, and so accept no more
+    /// rivals.
+    BuildWaitsForPast,
+    /// Design B: the build then waits for the rivals that they have accepted until then.
+    BuildWaitsForRivals,
+    /// Design B: a build compares its events with those of all regions.
+    RivalsOfAllOrigins,
+    /// Design B: a build also compares its events with those after its cut.
+    RivalsAfterCut,
+    /// Design B: after a data loss or a restore, the table's recent ids are written back.
+    RecoverIds,
 
     /// Design A: a region appends the new events of other regions to a log of its own.
     AdmitForeignEvents,
-    /// Design A: a build ignores the loser rows after its cut, because followers skip their
-    /// winners.
-    LoserRowsHaveRevisions,
+    /// Design A: a build ignores the rivals after its cut, because followers skip them.
+    RivalsEndAtCut,
+    /// Design A: every token names a position in the log of the event's origin.
+    TokenNamesLog,
+    /// Design A: after a data loss or a restore, the table's copies are sent to all regions again.
+    ResendFromTable,
     /// Design A: a region that joins or has lost data copies the totals of another region, together
     /// with the logs and ids that match them.
     TransferTotals,
@@ -81,22 +83,20 @@ pub enum Rule {
     ReplicateOldTotals,
 }
 
-const SHARED_RULES: [Rule; 15] = [
+const SHARED_RULES: [Rule; 13] = [
     Rule::RouteById,
-    Rule::ClaimWithEvent,
+    Rule::IdWithEvent,
     Rule::LogOffsetsInKeys,
-    Rule::KeepAllClaims,
-    Rule::EarliestWins,
-    Rule::LoserRowsEverywhere,
+    Rule::RivalsWithinMaxLate,
+    Rule::SmallestRankWins,
+    Rule::SelectById,
+    Rule::HiddenEventsAreNoRivals,
     Rule::BuildIfCopiesDiffer,
-    Rule::CutoffTrailsSources,
+    Rule::CutoffWaitsForSources,
+    Rule::CutoffWaitsForRegions,
+    Rule::CutoffFollowsClock,
     Rule::RejectBeforeCutoff,
-    Rule::CutoffInClaim,
-    Rule::DropAfterAllCutoffs,
-    Rule::RecoverFromTable,
-    Rule::LoadChecksIds,
-    Rule::LoadHasOwnIds,
-    Rule::TokenNamesLog,
+    Rule::DropOneStepLater,
 ];
 
 impl Design {
@@ -104,19 +104,24 @@ impl Design {
         let own_rules: &[Rule] = match self {
             Self::CountEverywhere => &[
                 Rule::AdmitForeignEvents,
-                Rule::LoserRowsHaveRevisions,
+                Rule::RivalsEndAtCut,
+                Rule::TokenNamesLog,
+                Rule::ResendFromTable,
                 Rule::TransferTotals,
                 Rule::ReplicateOldTotals,
             ],
             Self::Retract => &[
-                Rule::SelectByLoserRows,
                 Rule::RetractOnce,
                 Rule::RetractFromLists,
                 Rule::RetractionKeepsRevision,
                 Rule::RetractAfterWinnerCounts,
-                Rule::KeepChunkUntilSettled,
-                Rule::KeepChunkUntilLoserArchived,
-                Rule::BuildWhenSettled,
+                Rule::BuildIfNotRetracted,
+                Rule::KeepChunkForRivals,
+                Rule::BuildWaitsForPast,
+                Rule::BuildWaitsForRivals,
+                Rule::RivalsOfAllOrigins,
+                Rule::RivalsAfterCut,
+                Rule::RecoverIds,
             ],
         };
         SHARED_RULES.into_iter().chain(own_rules.iter().copied())

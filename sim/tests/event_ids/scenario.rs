@@ -46,6 +46,8 @@ pub enum Fault {
     DataLoss(RegionId),
     /// All regions lose the stream's shards, but keep their tables and a backup of their totals.
     Restore,
+    /// The region stops counting events, but goes on replicating.
+    Evacuation(RegionId),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +55,7 @@ pub struct Scenario {
     pub history: History,
     /// Differing copies start builds, which would hide errors in the live totals of other runs.
     pub has_differing_copies: bool,
+    pub has_sources: bool,
     pub fault: Option<Fault>,
     pub fault_step: usize,
     pub join_step: Option<usize>,
@@ -71,16 +74,19 @@ impl Scenario {
             History::NoStores,
         ]);
         let has_all_stores = matches!(history, History::Complete | History::LacksOldTotals);
+        let has_sources = !random.one_in(3);
         let fault = match random.below(6) {
             0 => Some(Fault::LostRegion(random.below(3))),
             1 => Some(Fault::DataLoss(random.below(3))),
             2 if has_all_stores => Some(Fault::Restore),
+            // A source would have to move, which starts a build.
+            3 | 4 if !has_sources => Some(Fault::Evacuation(random.below(3))),
             _ => None,
         };
         let has_differing_copies = random.one_in(2);
         let fault_step = Self::STEPS / 4 + random.below(Self::STEPS / 2);
         let join_step = if random.one_in(2) { Some(random.below(Self::STEPS)) } else { None };
-        Self { history, has_differing_copies, fault, fault_step, join_step }
+        Self { history, has_differing_copies, has_sources, fault, fault_step, join_step }
     }
 
     pub fn has_store(&self, region: RegionId) -> bool {
