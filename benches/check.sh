@@ -9,6 +9,13 @@ source benches/python-environment.sh
 PYTHONPATH="$PYTHONPATH:$PWD/clients/python/tests" "$venv/bin/python" benches/history_access.py --changes 2000 --rounds 1
 "$venv/bin/python" benches/events.py write "$ATOLL_BINARY" --events 20000
 "$venv/bin/python" benches/events.py build "$ATOLL_BINARY" --events 1000000 --memory 512MiB
+for benchmark in single ids memory; do
+    "$venv/bin/python" benches/event_costs.py "$benchmark" "$ATOLL_BINARY" --events 1000
+done
+deploy/dev/kafka.sh install
+for benchmark in local regions; do
+    "$venv/bin/python" benches/event_delays.py "$benchmark" "$ATOLL_BINARY" --seconds 1
+done
 "$venv/bin/python" benches/training.py "$ATOLL_BINARY" --events 20000
 "$venv/bin/python" benches/computed.py "$ATOLL_BINARY" --rounds 1
 "$venv/bin/python" benches/cold_rows.py "$ATOLL_BINARY" --rows 50000 --rate 5 --rounds 1 --seconds 4

@@ -21,12 +21,18 @@ run() {
 run report
 run scale
 run windows
+run flink
 run aggregates
 run benches/ranker.py cpu "$ATOLL_BINARY"
 run benches/ranker.py cluster "$ATOLL_BINARY"
 run benches/ranker.py latency "$ATOLL_BINARY" --plot docs/images/ranker-latency.svg
 run benches/events.py write "$ATOLL_BINARY"
 run benches/events.py build "$ATOLL_BINARY" --events 10000000
+run benches/event_costs.py single "$ATOLL_BINARY"
+run benches/event_costs.py ids "$ATOLL_BINARY"
+run benches/event_costs.py memory "$ATOLL_BINARY"
+run benches/event_delays.py local "$ATOLL_BINARY"
+run benches/event_delays.py regions "$ATOLL_BINARY"
 run benches/history.py "$ATOLL_BINARY" query
 run benches/training.py "$ATOLL_BINARY"
 run clients/feast-atoll/benchmark.py

@@ -7,7 +7,8 @@ wanted="$(git hash-object benches/python-environment.sh clients/python/pyproject
 if [[ "$(cat "$venv/installed" 2>/dev/null)" != "$wanted" ]]; then
     python3 -m venv --clear "$venv"
     CARGO_TARGET_DIR="$(dirname "$venv")/kernel" "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile \
-        "./clients/python[history]" pandas polars "feast[duckdb,redis]==0.68.0" matplotlib msgpack pytest hopsworks==5.2.1
+        "./clients/python[history]" pandas polars "feast[duckdb,redis]==0.68.0" matplotlib msgpack pytest hopsworks==5.2.1 \
+        confluent-kafka
     echo "$wanted" >"$venv/installed"
 fi
 

@@ -65,6 +65,9 @@ enum BenchmarkName {
     /// Five windows over a Kafka topic, compared with Flink SQL that writes to Valkey: CPU time per event, memory, and
     /// the time until an event counts; and lookups of aggregates, compared with stored features (takes minutes)
     Windows,
+    /// Only the CPU time per event of `windows`, with a producer that sends more or less often, and with Flink's batches
+    /// at 1 s and at 25 ms (takes minutes)
+    Flink,
     /// Writes and lookups of `--rows` rows after ten times as many erasures, compared with a node that has erased
     /// nothing (takes minutes)
     Erasures,
@@ -179,6 +182,9 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Windows {
         result_rows.extend(windows::measure(window)?);
+    }
+    if arguments.benchmark == BenchmarkName::Flink {
+        result_rows.extend(windows::cpu::measure(window)?);
     }
     if arguments.benchmark == BenchmarkName::Erasures {
         result_rows.extend(erasures::measure(rows)?);

@@ -21,7 +21,7 @@ mod benchmarks {
         let Ok(peers) = CommandOutput::from(peers.unwrap()).into_stdout() else {
             return skip("Valkey, Kvrocks and fio are not installed: run deploy/dev/peers.sh");
         };
-        if benchmark == "windows" && !is_kafka_installed().unwrap() {
+        if matches!(benchmark, "windows" | "flink") && !is_kafka_installed().unwrap() {
             return skip("Kafka is not installed: run deploy/dev/kafka.sh install");
         }
         let status = benches()
@@ -44,7 +44,7 @@ mod benchmarks {
 
     smoke_tests!(
         quick, report, store, lookup, overload, load, console, tokens, scale, long_run, aggregates,
-        windows, erasures
+        windows, flink, erasures
     );
 
     #[test]

@@ -1,8 +1,9 @@
 // Computes five windows with Flink SQL on a cluster in this process, and writes them to Valkey. `benches windows` runs it:
-//   java FlinkWindows tiles|hop BROKER VALKEY_PORT CHECKPOINT_FOLDER
+//   java FlinkWindows tiles|fresh|hop BROKER VALKEY_PORT CHECKPOINT_FOLDER
 // For each line of its input, which has a key and a window, it prints the views that Valkey has for them.
 //
-// `tiles` has the values of Atoll, as fresh: it writes the totals of each hop, which a lookup must add up.
+// `tiles` has the values of Atoll, up to a second late: it writes the totals of each hop, which a lookup must add up.
+// `fresh` writes the same totals in batches of 25 ms, to be about as fresh as Atoll.
 // `hop` writes finished windows, but each only once its hop has ended, and no 0 for a key that has gone quiet.
 
 import java.util.Map;
@@ -31,18 +32,20 @@ public class FlinkWindows implements DynamicTableSinkFactory {
             "COUNT(*) FILTER (WHERE action = 'view'), COUNT(*) FILTER (WHERE action = 'click'), SUM(dwell)";
 
     public static void main(String[] arguments) throws Exception {
+        boolean isFresh = arguments[0].equals("fresh");
         Configuration settings = Configuration.fromMap(Map.of(
                 // One task for each operator needs the least CPU time.
                 "parallelism.default", "1",
                 "pipeline.object-reuse", "true",
                 "table.exec.mini-batch.enabled", "true",
-                "table.exec.mini-batch.allow-latency", "1 s",
+                "table.exec.mini-batch.allow-latency", isFresh ? "25 ms" : "1 s",
                 "table.exec.mini-batch.size", "100000",
                 "table.optimizer.reuse-sink-enabled", "false",
                 "table.local-time-zone", "UTC",
                 "execution.checkpointing.interval", "1 min",
                 "execution.checkpointing.dir", "file://" + arguments[3],
                 "restart-strategy.type", "none"));
+        settings.setString("execution.buffer-timeout.interval", isFresh ? "5 ms" : "100 ms");
         for (String host : new String[] {"rest.bind-address", "jobmanager.bind-host", "taskmanager.bind-host"}) {
             settings.setString(host, "127.0.0.1");
         }
@@ -55,12 +58,13 @@ public class FlinkWindows implements DynamicTableSinkFactory {
                   'scan.startup.mode' = 'earliest-offset', 'format' = 'json')""".formatted(arguments[1]));
         tables.executeSql("""
                 CREATE TABLE valkey (id BIGINT, `minutes` INT, tile BIGINT, `views` BIGINT, clicks BIGINT, dwell BIGINT)
-                WITH ('connector' = 'valkey', 'port' = '%s')""".formatted(arguments[2]));
+                WITH ('connector' = 'valkey', 'port' = '%s', 'linger-millis' = '%d')"""
+                .formatted(arguments[2], isFresh ? 5 : 100));
         StatementSet job = tables.createStatementSet();
         // The markers show how far the job has read.
         job.addInsertSql("INSERT INTO valkey SELECT 0, 0, 0, " + TOTALS + " FROM events WHERE id = 0");
         for (int[] window : WINDOWS) {
-            job.addInsertSql("INSERT INTO valkey " + (arguments[0].equals("tiles") ? tiles(window) : hop(window)));
+            job.addInsertSql("INSERT INTO valkey " + (arguments[0].equals("hop") ? hop(window) : tiles(window)));
         }
         var result = job.execute();
         try (Jedis valkey = new Jedis("127.0.0.1", Integer.parseInt(arguments[2]), 60_000)) {
@@ -99,10 +103,11 @@ public class FlinkWindows implements DynamicTableSinkFactory {
 
     @Override
     public DynamicTableSink createDynamicTableSink(Context context) {
-        return new ValkeyTable(Integer.parseInt(context.getCatalogTable().getOptions().get("port")));
+        Map<String, String> options = context.getCatalogTable().getOptions();
+        return new ValkeyTable(Integer.parseInt(options.get("port")), Integer.parseInt(options.get("linger-millis")));
     }
 
-    private record ValkeyTable(int port) implements DynamicTableSink {
+    private record ValkeyTable(int port, int lingerMillis) implements DynamicTableSink {
         @Override public ChangelogMode getChangelogMode(ChangelogMode requested) { return ChangelogMode.upsert(); }
         @Override public DynamicTableSink copy() { return this; }
         @Override public String asSummaryString() { return "Valkey"; }
@@ -110,21 +115,24 @@ public class FlinkWindows implements DynamicTableSinkFactory {
         @Override
         public SinkRuntimeProvider getSinkRuntimeProvider(DynamicTableSink.Context context) {
             int port = this.port;
-            return SinkV2Provider.of((Sink<RowData>) it -> new ValkeyWriter(port, it.getProcessingTimeService()));
+            int lingerMillis = this.lingerMillis;
+            return SinkV2Provider.of((Sink<RowData>) it -> new ValkeyWriter(port, lingerMillis, it.getProcessingTimeService()));
         }
     }
 
-    /** Writes a hash for each key and window, in pipelines of up to 5,000 commands or 100 ms. */
+    /** Writes a hash for each key and window, in pipelines of up to 5,000 commands or `lingerMillis`. */
     private static class ValkeyWriter implements SinkWriter<RowData> {
         private final Jedis valkey;
         private final Pipeline pipeline;
         private final ProcessingTimeService timers;
+        private final int lingerMillis;
         private int pending;
 
-        ValkeyWriter(int port, ProcessingTimeService timers) {
+        ValkeyWriter(int port, int lingerMillis, ProcessingTimeService timers) {
             this.valkey = new Jedis("127.0.0.1", port, 60_000);
             this.pipeline = valkey.pipelined();
             this.timers = timers;
+            this.lingerMillis = lingerMillis;
         }
 
         @Override
@@ -132,7 +140,7 @@ public class FlinkWindows implements DynamicTableSinkFactory {
             String totals = row.getLong(3) + "," + row.getLong(4) + "," + row.getLong(5);
             pipeline.hset(row.getLong(0) + ":" + row.getInt(1), Long.toString(row.getLong(2)), totals);
             if (++pending == 1) {
-                timers.registerTimer(timers.getCurrentProcessingTime() + 100, time -> flush(false));
+                timers.registerTimer(timers.getCurrentProcessingTime() + lingerMillis, time -> flush(false));
             } else if (pending == 5_000) {
                 flush(false);
             }

@@ -36,6 +36,8 @@ pub struct EventTopic {
     probes: u64,
     pub markers: u64,
     pub top_article_views: u64,
+    /// The shortest time between two batches of [`Self::stream`].
+    pub send_interval: Duration,
 }
 
 fn now_millis() -> u64 {
@@ -57,6 +59,7 @@ impl EventTopic {
             probes: 0,
             markers: 0,
             top_article_views: 0,
+            send_interval: SEND_INTERVAL,
         };
         let start = now_millis() - PAST_MILLIS;
         let count = smoke::shorten(PAST_EVENTS, 1_000);
@@ -121,7 +124,7 @@ impl EventTopic {
             self.send(&vec![now_millis(); (due - sent).min(50_000) as usize], popularity);
             sent = due.min(sent + 50_000);
             after_batch(self);
-            thread::sleep(SEND_INTERVAL.saturating_sub(batch_started.elapsed()));
+            thread::sleep(self.send_interval.saturating_sub(batch_started.elapsed()));
         }
         sent
     }

@@ -44,11 +44,13 @@ fn download_jars(pom: &str, folder: &Path) -> Result<()> {
 }
 
 impl FlinkJob {
-    /// Starts the job that was [built](build) in `folder`, in the form `tiles` or `hop`.
+    /// Starts the job that was [built](build) in `folder`, in the form `tiles`, `fresh` or `hop`.
     pub fn start(folder: &Path, form: &str, broker: &KafkaBroker) -> Result<Self> {
         let valkey = RedisServer::start()?;
         let mut child = Command::new("java")
             .args(["-Xmx2g", "-XX:+UseParallelGC", "--add-opens=java.base/java.util=ALL-UNNAMED"])
+            // A killed job leaves its temporary files behind.
+            .arg(format!("-Djava.io.tmpdir={}", folder.display()))
             .args([
                 "-cp",
                 ".:*",

@@ -4,6 +4,7 @@
 //! Atoll syncs each event to disk and keeps a history. Flink has a checkpoint each minute, and Valkey stores nothing.
 //! The CPU time of the broker and of the producer does not count.
 
+pub mod cpu;
 mod events;
 mod flink;
 mod lookups;
@@ -116,9 +117,7 @@ pub fn measure(window: Duration) -> Result<Vec<ResultRow>> {
         let mut job = FlinkJob::start(folder.path(), form, &broker)?;
         let flink = measure_costs(name, &mut job, &mut topic, window)?;
         if form == "tiles" {
-            wait_until("the count of Flink", || {
-                Ok(job.read_views(TOP_ARTICLE, 43_200)? == topic.top_article_views)
-            })?;
+            wait_for_count_of_flink(&mut job, &topic)?;
         }
         let [zipf, hot_key, memory] = flink.to_rows(name);
         rows.extend([
@@ -159,6 +158,30 @@ fn catch_up(consumer: &mut impl Consumer, topic: &mut EventTopic) -> Result<()> 
     wait_until("the last events", || Ok(consumer.count_markers()? == topic.markers))
 }
 
+fn wait_for_count_of_flink(job: &mut FlinkJob, topic: &EventTopic) -> Result<()> {
+    wait_until("the count of Flink", || {
+        Ok(job.read_views(TOP_ARTICLE, 43_200)? == topic.top_article_views)
+    })
+}
+
+/// Sends events for `duration`, and returns the consumer's CPU time for each.
+fn follow_topic(
+    name: &str,
+    consumer: &mut impl Consumer,
+    topic: &mut EventTopic,
+    popularity: Popularity,
+    duration: Duration,
+) -> Result<Duration> {
+    let processes = consumer.processes()?;
+    let read_cpu = || processes.iter().copied().map(read_process_cpu).sum::<Result<Duration>>();
+    let before = read_cpu()?;
+    let count = topic.stream(popularity, duration, |_| {});
+    catch_up(consumer, topic)?;
+    let cpu = average(read_cpu()?.saturating_sub(before), count);
+    println!("{name}, {popularity:?}: {count} events, {cpu:.1?} each");
+    Ok(cpu)
+}
+
 fn measure_costs(
     name: &str,
     consumer: &mut impl Consumer,
@@ -166,16 +189,9 @@ fn measure_costs(
     window: Duration,
 ) -> Result<ConsumerCost> {
     let processes = consumer.processes()?;
-    let read_cpu = || processes.iter().copied().map(read_process_cpu).sum::<Result<Duration>>();
     catch_up(consumer, topic)?;
-    let mut follow = |popularity, duration| -> Result<Duration> {
-        let before = read_cpu()?;
-        let count = topic.stream(popularity, duration, |_| {});
-        catch_up(consumer, topic)?;
-        let cpu = average(read_cpu()?.saturating_sub(before), count);
-        println!("{name}, {popularity:?}: {count} events, {cpu:.1?} each");
-        Ok(cpu)
-    };
+    let mut follow =
+        |popularity, duration| follow_topic(name, consumer, topic, popularity, duration);
     // Java compiles its code meanwhile.
     follow(Popularity::Zipf, 3 * window)?;
     let zipf = follow(Popularity::Zipf, 20 * window)?;
