@@ -13,7 +13,9 @@ use measurements::{
     REMOTE_LOOKUP_FACTOR, REPORT, UPSERT_SECONDS, lookup_seconds, ranker_seconds,
 };
 use proto::plural::counted;
+use registry::stream::ids::STEPS_PER_MAX_LATE;
 use replication::limits::MAX_UNCOMMITTED_BYTES;
+use std::time::Duration;
 use store::{StoreConfig, sizing};
 
 /// A build stores a view's new totals beside the served ones, and a load builds all views of its
@@ -21,6 +23,8 @@ use store::{StoreConfig, sizing};
 const GENERATIONS: f64 = 2.0;
 /// About what a chunk stores for an event besides its values: its time, offset and field numbers.
 const EVENT_OVERHEAD_BYTES: usize = 24;
+/// About what the row of an event's id takes, however long the id is.
+const EVENT_ID_BYTES: f64 = 110.0;
 /// How long the shards keep an event before it is archived: the default of `history.interval`.
 const ARCHIVE_MINUTES: f64 = 5.0;
 
@@ -68,6 +72,8 @@ pub struct SizingInput {
     pub event_bytes: usize,
     /// The number of aggregate views that each event feeds.
     pub views_per_event: f64,
+    /// Set if the events have ids.
+    pub max_late: Option<Duration>,
     /// The fraction of the cores' time that may be used.
     pub cpu_utilization: f64,
 }
@@ -118,8 +124,12 @@ pub fn estimate_requirements(
     machine: &MachineSpec,
 ) -> Result<Vec<ResourceRequirement>, MachineTooSmallError> {
     let mut needs = [memory(load), disk(load), cores(load), network(load)].concat();
-    let subjects =
-        [("items", items(load)), ("streams", streams(load)), ("aggregate views", views(load))];
+    let subjects = [
+        ("items", items(load)),
+        ("streams", streams(load)),
+        ("event ids", event_ids(load)),
+        ("aggregate views", views(load)),
+    ];
     for (subject, additions) in subjects {
         for (name, amount, source) in additions.into_iter().filter(|(_, amount, _)| *amount > 0.0) {
             let need = needs.iter_mut().find(|need| need.name == name).expect("rows need it too");
@@ -331,6 +341,30 @@ fn streams(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
             bytes_per_second * (load.copies - 1.0 + load.views_per_event / load.regions),
             format!("{size} to each other replica and each view"),
         ),
+        ("region_network", bytes_per_second / load.regions * (load.regions - 1.0), size),
+    ]
+}
+
+/// What the ids of events add to each requirement. Every region stores the ids of all regions.
+fn event_ids(load: &SizingInput) -> Vec<(&'static str, f64, String)> {
+    let Some(max_late) = load.max_late else { return Vec::new() };
+    // The cutoff rises in steps, and ids are dropped one step after it has passed them.
+    let kept_seconds = max_late.as_secs_f64() * (1.0 + 2.0 / f64::from(STEPS_PER_MAX_LATE));
+    let ids = load.events_per_second * kept_seconds * load.copies;
+    let bytes_per_second = load.events_per_second * EVENT_ID_BYTES;
+    let window = StoreConfig::default().deduplication_window;
+    let kept =
+        format!("one row per event for up to {:.1} hours (--max-late)", kept_seconds / 3_600.0);
+    let size = format!("about {EVENT_ID_BYTES} bytes per event");
+    vec![
+        (
+            "index_memory",
+            ids * sizing::INDEX_ROW_BYTES as f64 / sizing::INDEX_FULL_FRACTION,
+            kept.clone(),
+        ),
+        ("rows_disk", ids * EVENT_ID_BYTES / sizing::COMPACTION_LIVE_FRACTION, kept),
+        ("log_disk", bytes_per_second * load.copies * window.as_secs_f64(), size.clone()),
+        ("node_network", bytes_per_second * (load.copies - 1.0), size.clone()),
         ("region_network", bytes_per_second / load.regions * (load.regions - 1.0), size),
     ]
 }

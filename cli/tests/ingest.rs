@@ -3,6 +3,7 @@
 //! If no broker is installed, the tests report themselves as skipped.
 
 mod dead_letters;
+mod event_ids;
 mod event_stream;
 mod events;
 mod failures;

@@ -483,6 +483,26 @@ func TestEventsThatAreRepeatedWithTheirRequestIDCountOnce(t *testing.T) {
 	}
 }
 
+func TestEventWithAKnownIDIsADuplicateAndNoError(t *testing.T) {
+	define(t, `streams:
+  - name: transfers
+    event_id: transfer_id
+    fields: [{ name: transfer_id, type: string }, { name: user_id, type: int64 }]
+views:
+  - { name: transferred, entity: user, stream: transfers, features: [{ name: count, aggregate: count, window: 1h }] }`)
+	client, ctx := newClient(t)
+	request := atoll.WriteRequest{
+		View:       "transfers",
+		Features:   atoll.Columns{"transfer_id": []string{"a"}, "user_id": []int64{1}},
+		EventTimes: []time.Time{time.Now()},
+	}
+	for duplicates := range 2 {
+		if written := write(t, client, ctx, request); written.Accepted != 1 || written.Duplicates != duplicates {
+			t.Errorf("write %d has the result %+v", duplicates+1, written)
+		}
+	}
+}
+
 func TestErasedKeyCannotBeWrittenAgain(t *testing.T) {
 	client, ctx := newClient(t)
 	receipt, err := client.Erase(ctx, "user", atoll.Columns{"user_id": []int{9001, 9002, 9001}})

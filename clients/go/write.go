@@ -42,7 +42,8 @@ type WriteRequest struct {
 	Token []byte
 	// RequestID makes a write of events safe to repeat. After an error, set it to the RequestID of the Error, and send
 	// the same request to the same region within ten minutes. Each event then counts once. Keep the id also if a repeat
-	// rejects valid rows, because they may have counted the first time. Leave it empty for a new write.
+	// rejects valid rows, because they may have counted the first time. Leave it empty for a new write. A stream
+	// with an event_id needs none of this, and you can repeat its events in any region.
 	RequestID []byte
 	// SkipRejected lets the write succeed without the rows that Atoll rejects, which the result lists. Unknown rows
 	// still fail the write.
@@ -50,7 +51,8 @@ type WriteRequest struct {
 }
 
 // Write writes rows to a feature view. If a row is rejected or its outcome is unknown, Write returns the result
-// together with an *Error, and the accepted rows stay written. Superseded, expired and erased rows are no error.
+// together with an *Error, and the accepted rows stay written. Superseded, expired and erased rows are no error, and
+// neither are duplicates.
 //
 // The first write of [][]float32 or [][]int8 to a view also reads its definition, which the client then remembers.
 func (c *Client) Write(ctx context.Context, request WriteRequest) (*WriteResult, error) {

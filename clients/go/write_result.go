@@ -18,7 +18,7 @@ const warningInterval = time.Minute
 
 // WriteResult says what happened to the rows of a write.
 type WriteResult struct {
-	// Accepted is the number of durable rows, including superseded, expired and erased ones.
+	// Accepted is the number of durable rows, including superseded, expired and erased ones, and duplicates.
 	Accepted int
 	// Superseded counts accepted rows that changed nothing, because a newer event was stored already.
 	Superseded int
@@ -26,10 +26,12 @@ type WriteResult struct {
 	Expired int
 	// Erased counts accepted rows that Atoll dropped, because an erasure blocks their keys.
 	Erased int
+	// Duplicates counts accepted events that Atoll dropped, because their stream already had the same event_id.
+	Duplicates int
 	// Rejected lists the rows that were not written.
 	Rejected []RejectedRow
 	// Unknown lists the rows without a result by the deadline. They may have been written. Repeat the whole request
-	// with RequestID, because events count again under a new id.
+	// with RequestID, because events without an event_id count again under a new one.
 	Unknown []int
 	// Uncounted is the number of accepted events that no view can count. The client also warns of them with slog.
 	Uncounted int
@@ -60,6 +62,7 @@ func newWriteResult(id []byte, response *wire.WriteResponse) *WriteResult {
 		Superseded: int(response.Superseded),
 		Expired:    int(response.Expired),
 		Erased:     int(response.Erased),
+		Duplicates: int(response.Duplicates),
 		Rejected:   convert(response.Rejected, newRejectedRow),
 		Unknown:    convert(response.Unknown, func(row uint32) int { return int(row) }),
 		Uncounted:  int(response.Uncounted),

@@ -162,7 +162,7 @@ impl SlowLog {
                 target: "atoll::slow_write",
                 project, took_ms,
                 accepted = response.accepted, superseded = response.superseded, expired = response.expired,
-                erased = response.erased,
+                erased = response.erased, duplicates = response.duplicates,
                 rejected = response.rejected.len(), unknown = response.unknown.len(),
                 slowest = describe_slowest_shard(*slowest), omitted_lines, trace,
                 "a slow write"

@@ -185,7 +185,9 @@ impl GatewayMetrics {
             let status = status.as_str();
             drop(self.lookup_values.get_or_create(&StatusLabels { status }));
         }
-        for result in ["accepted", "superseded", "expired", "erased", "rejected", "unknown"] {
+        for result in
+            ["accepted", "superseded", "expired", "erased", "duplicate", "rejected", "unknown"]
+        {
             drop(self.write_rows.get_or_create(&ResultLabels { result }));
         }
         for reason in crate::api_method::WRITE_ERRORS {
@@ -248,12 +250,14 @@ impl GatewayMetrics {
     /// Records the duration of a write or deletion, and the results of its rows.
     pub fn record_write(&self, response: &packed::WriteResponse, elapsed: Duration) {
         self.write_duration.observe(elapsed.as_secs_f64());
-        let without_effect = response.superseded + response.expired + response.erased;
+        let without_effect =
+            response.superseded + response.expired + response.erased + response.duplicates;
         let results = [
             ("accepted", response.accepted.saturating_sub(without_effect)),
             ("superseded", response.superseded),
             ("expired", response.expired),
             ("erased", response.erased),
+            ("duplicate", response.duplicates),
             ("rejected", response.rejected.len() as u64),
             ("unknown", response.unknown.len() as u64),
         ];

@@ -7,6 +7,7 @@ pub mod checks;
 mod column;
 mod delete;
 pub mod erase;
+pub mod event_ids;
 pub mod event_time_limits;
 pub mod group;
 pub mod merge;

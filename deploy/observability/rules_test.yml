@@ -635,6 +635,44 @@ tests:
         exp_samples:
           - { labels: '{alertname="AtollViewNotFresh", view="empty@1"}', value: 1 }
           - { labels: '{alertname="AtollViewNotFresh", view="late@1"}', value: 1 }
+  - name: a new stream never gets an event, and another one gets them on only one node
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'atoll_view_freshness_seconds{cluster="c",instance="a",job="atoll",project="shop",view="silent"}', values: '600x80' }
+      - { series: 'atoll_view_event_age_seconds{cluster="c",instance="a",job="atoll",project="shop",view="silent"}', values: '0+15x80' }
+      - { series: 'atoll_view_freshness_seconds{cluster="c",instance="a",job="atoll",project="shop",view="rare"}', values: '600x80' }
+      - { series: 'atoll_view_event_age_seconds{cluster="c",instance="a",job="atoll",project="shop",view="rare"}', values: '9000+15x80' }
+      - { series: 'atoll_view_event_age_seconds{cluster="c",instance="b",job="atoll",project="shop",view="rare"}', values: '30x80' }
+    promql_expr_test:
+      - expr: count by (alertname, view) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count by (alertname, view) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="AtollViewNotFresh", view="silent"}', value: 1 }
+  - name: the views of one stream are stuck and those of another fall behind, but a busy and an idle one keep up
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'atoll_stream_events_total{cluster="c",instance="a",job="atoll",project="shop",stream="stuck"}', values: '7x80' }
+      - { series: 'atoll_stream_backlog_events{cluster="c",instance="a",job="atoll",project="shop",stream="stuck"}', values: '3x80' }
+      - { series: 'atoll_stream_events_total{cluster="c",instance="a",job="atoll",project="shop",stream="slow"}', values: '0+1500x80' }
+      - { series: 'atoll_stream_backlog_events{cluster="c",instance="a",job="atoll",project="shop",stream="slow"}', values: '0+1500x80' }
+      - { series: 'atoll_stream_events_total{cluster="c",instance="a",job="atoll",project="shop",stream="busy"}', values: '0+150000x80' }
+      - { series: 'atoll_stream_backlog_events{cluster="c",instance="a",job="atoll",project="shop",stream="busy"}', values: '20000x80' }
+      - { series: 'atoll_stream_events_total{cluster="c",instance="a",job="atoll",project="shop",stream="idle"}', values: '0x80' }
+      - { series: 'atoll_stream_backlog_events{cluster="c",instance="a",job="atoll",project="shop",stream="idle"}', values: '0x80' }
+    promql_expr_test:
+      - expr: count by (alertname, stream) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (alertname, stream) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="AtollStreamBacklog", stream="slow"}', value: 1 }
+          - { labels: '{alertname="AtollStreamBacklog", stream="stuck"}', value: 1 }
   - name: a model drifts, values go missing in one of two views, and data fails its checks
     interval: 1m
     input_series:

@@ -28,7 +28,7 @@ def read_invoices(customers=None):
         time=("time", "max"),
     )
     invoices["is_refunded"] = invoices.index.isin(find_refunded_orders(lines))
-    return invoices.reset_index(drop=True)
+    return invoices.reset_index()
 
 
 def find_refunded_orders(lines):

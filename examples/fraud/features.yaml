@@ -4,8 +4,10 @@ entities:
 
 streams:
   - name: invoices
+    event_id: invoice_no  # an invoice that arrives twice counts once
     history: 2y
     fields:
+      - { name: invoice_no, type: string }
       - { name: customer_id, type: int64 }
       - { name: kind, type: string }  # order or refund
       - { name: amount, type: float64 }

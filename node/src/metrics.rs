@@ -7,6 +7,7 @@ mod history;
 mod monitoring;
 mod region;
 mod replication;
+mod streams;
 mod workers;
 
 use crate::{
@@ -32,6 +33,7 @@ use shards::{
 };
 use std::{fmt, fs, sync::Arc};
 use store::Store;
+pub use streams::StreamMetrics;
 
 /// Creates a registry with the metrics of the process, of the store and of the catch-up of replicas.
 pub fn new_registry(

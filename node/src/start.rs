@@ -440,6 +440,7 @@ fn store_settings(settings: &NodeConfig, memory: &MemoryBudget) -> store::StoreC
         index_memory_bytes: memory.index,
         row_cache_bytes: memory.row_cache - memory.key_cache(),
         deduplication_window: settings.store.deduplication_window.0,
+        max_recent_requests: memory.receipt_bytes() / replication::deduplication::RECEIPT_BYTES,
         erase_within: settings.store.erase_within.0,
         ..store::StoreConfig::default()
     }

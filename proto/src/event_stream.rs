@@ -7,12 +7,14 @@
 //!
 //! ```text
 //! chunk   cluster 16 | revision | first offset | kind of origin 1 | two numbers of the origin |
-//!         from Kafka only: the pass | events
+//!         from Kafka only: the pass | in a retraction only: its numbers | events
 //! event   time, as a difference from the previous one | from Kafka only: partition, and offset as a
 //!         difference | number of cells | length of the cells | the cells
 //! ```
 //!
 //! All numbers without a size are varints.
+
+mod ids;
 
 use crate::{
     cell_list::CellList,
@@ -29,6 +31,7 @@ use crate::{
     time::EventTime,
 };
 use bytes::Bytes;
+pub use ids::{AcceptedCopy, CopyRank, EventIdHash, Leftovers, Retraction};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
@@ -38,6 +41,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const PARTITION_COUNT: u8 = 16;
 /// The largest size of the fields of one event.
 pub const EVENT_BYTES: usize = 64 << 10;
+/// The most events in one chunk.
+pub const CHUNK_EVENTS: usize = 1_024;
 
 /// One of the ordered sequences that make up a stream in a region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -88,6 +93,12 @@ impl LogId {
         Self((xxh3_64(&bytes) >> 9 << 8) | u64::from(partition.0))
     }
 
+    /// The log beside this one, with the events that its region takes back. They may have to wait for
+    /// another region, and must not hold up new events.
+    pub const fn of_retractions(self) -> Self {
+        Self(self.0 | PARTITION_COUNT as u64)
+    }
+
     /// What the keys of views store beside their offsets in this log. It leaves out the partition,
     /// because a key stores equal numbers only once.
     pub const fn sequence_id(self) -> u32 {
@@ -128,6 +139,8 @@ pub struct StreamRowKey {
 pub enum StreamRowKind {
     /// A live event on its way to the primary, which puts it into a chunk.
     LiveEvent,
+    /// The same for an event whose id has selected the partition. The primary drops duplicates.
+    IdentifiedEvent,
     /// The same for an event of a load.
     LoadedEvent(LoadPart),
     /// A write that adds no event, and only raises [`LogHead::revision`].
@@ -144,6 +157,19 @@ pub enum StreamRowKind {
     Offsets(SourceId),
     /// Tells the history that a key was erased. No row is stored for it.
     Erasure { list: RowSetId, key: EntityKey },
+    /// The row with an [`AcceptedCopy`], which is in the stream's row set of ids.
+    Id(EventIdHash),
+    /// The row with the [`Leftovers`] of a log.
+    Leftovers(LogId),
+    /// The row with the time of the newest event that a region has counted, if the stream has a
+    /// `freshness`.
+    NewestEvent(RegionId),
+}
+
+impl StreamRowKind {
+    pub const fn is_live_event(&self) -> bool {
+        matches!(self, Self::LiveEvent | Self::IdentifiedEvent)
+    }
 }
 
 impl StreamRowKey {
@@ -159,6 +185,10 @@ impl StreamRowKey {
             StreamRowKind::Offsets(source) => [6, source.0.into(), 0],
             StreamRowKind::Erasure { list, .. } => [7, list.0.into(), 0],
             StreamRowKind::Delay(log) => [8, log.0, 0],
+            StreamRowKind::IdentifiedEvent => [9, 0, 0],
+            StreamRowKind::Id(EventIdHash(hash)) => [10, (hash >> u64::BITS) as u64, hash as u64],
+            StreamRowKind::Leftovers(log) => [11, log.0, 0],
+            StreamRowKind::NewestEvent(region) => [12, region.0.into(), 0],
         };
         let mut key = EntityKey::new();
         for number in [self.partition.0.into()].into_iter().chain(numbers) {
@@ -193,6 +223,12 @@ impl StreamRowKey {
                 key: EntityKey::from_canonical(reader.rest()),
             },
             8 => StreamRowKind::Delay(LogId(first)),
+            9 => StreamRowKind::IdentifiedEvent,
+            10 => {
+                StreamRowKind::Id(EventIdHash(u128::from(first) << u64::BITS | u128::from(second)))
+            }
+            11 => StreamRowKind::Leftovers(LogId(first)),
+            12 => StreamRowKind::NewestEvent(RegionId(first as u16)),
             _ => return Err(reader.malformed("its kind is unknown")),
         };
         if partition >= PARTITION_COUNT.into() {
@@ -289,11 +325,17 @@ pub struct KafkaOffset {
     pub offset: u64,
 }
 
-/// The last record of each Kafka partition that a stream has taken from one source.
+/// The last record of each Kafka partition that a stream has taken from one source. Where ids spread
+/// the records, the history has a further entry for each [share](KafkaOffsets::share_of).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct KafkaOffsets(pub BTreeMap<SourcePartition, KafkaOffset>);
 
 impl KafkaOffsets {
+    /// Stands for those records of a Kafka partition that have gone to one partition of the stream.
+    pub fn share_of(partition: SourcePartition, target: StreamPartition) -> SourcePartition {
+        SourcePartition((u32::from(target.0) + 1) << u16::BITS | partition.0)
+    }
+
     /// Whether the stream has already passed this record.
     pub fn covers(&self, partition: SourcePartition, record: KafkaOffset) -> bool {
         let last = self.0.get(&partition);
@@ -350,14 +392,21 @@ pub enum ChunkOrigin {
         pass: KafkaPass,
     },
     Load(LoadPart),
+    /// Only a [log of retractions](LogId::of_retractions) has such chunks.
+    Retraction(Retraction),
 }
 
 impl ChunkOrigin {
     pub const fn kafka_pass(self) -> Option<KafkaPass> {
         match self {
             Self::Kafka { pass, .. } => Some(pass),
-            Self::WriteApi | Self::Load(_) => None,
+            Self::WriteApi | Self::Load(_) | Self::Retraction(_) => None,
         }
+    }
+
+    /// Whether the chunk has events that are new to the stream, and that the history archives.
+    pub fn adds_events(self) -> bool {
+        !self.is_replay() && !matches!(self, Self::Retraction(_))
     }
 
     /// See [`KafkaPass::is_replay`].
@@ -405,10 +454,14 @@ impl Chunk {
             ChunkOrigin::WriteApi => [0, self.ends_write.into(), 0],
             ChunkOrigin::Kafka { source, topic, .. } => [1, source.0.into(), topic.into()],
             ChunkOrigin::Load(LoadPart { load, part }) => [2, load.0, part],
+            ChunkOrigin::Retraction(_) => [3, 0, 0],
         };
         let pass = self.origin.kafka_pass().map(KafkaPass::to_number);
         for number in [self.revision.0, self.first_offset].into_iter().chain(origin).chain(pass) {
             put_varint(number, &mut out);
+        }
+        if let ChunkOrigin::Retraction(retraction) = self.origin {
+            retraction.encode(&mut out);
         }
         let mut last_micros = 0;
         let mut last_offset = 0;
@@ -443,6 +496,7 @@ impl Chunk {
                 pass: KafkaPass::from_number(reader.varint()?),
             },
             [2, load, part] => ChunkOrigin::Load(LoadPart { load: LoadId(load), part }),
+            [3, ..] => ChunkOrigin::Retraction(Retraction::decode(&mut reader)?),
             _ => return Err(reader.malformed("its origin is unknown")),
         };
         let mut events = Vec::new();
@@ -521,6 +575,10 @@ mod tests {
             StreamRowKind::Chunk { log: LogId(7), number: 8 },
             StreamRowKind::Checkpoint(LogId(7)),
             StreamRowKind::Delay(LogId(7)),
+            StreamRowKind::IdentifiedEvent,
+            StreamRowKind::Id(EventIdHash::new(b"order-1")),
+            StreamRowKind::Leftovers(LogId(7)),
+            StreamRowKind::NewestEvent(RegionId(2)),
             StreamRowKind::Offsets(SourceId(2)),
             StreamRowKind::Erasure { list: RowSetId(u32::MAX), key: user },
         ] {

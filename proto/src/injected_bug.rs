@@ -134,6 +134,32 @@ pub enum InjectedBug {
     ErasureDeletesEvents,
     /// A region archives only its own events, and no copies of those of other regions.
     CopiesNotArchived,
+    /// A partition accepts an event whose id it has.
+    DuplicatesAccepted,
+    /// Keys store the Kafka offsets of events with ids, which reach them out of order.
+    KafkaOffsetsWithIds,
+    /// A stream accepts an event from before its cutoff.
+    EventsBeforeCutoffAccepted,
+    /// The cutoff of a stream's ids follows the clock, although a region is cut off or a source is behind.
+    CutoffIgnoresLag,
+    /// A region keeps its copy of an event when that of another region wins.
+    LoserKeepsCopy,
+    /// A region retracts its copy before the winner's totals have arrived.
+    RetractionBeforeWinner,
+    /// A follower sends a retraction to a generation whose build has left out the copy.
+    RetractionIgnoresCut,
+    /// A chunk is deleted while another region's copy of one of its events can still arrive.
+    ChunkDeletedBeforeRivals,
+    /// No build follows if a retraction leaves something of a different copy behind.
+    LeftoversIgnored,
+    /// A build counts all copies of an event.
+    BuildIgnoresIds,
+    /// A build does not wait for the copies that other regions have accepted.
+    BuildBeforeRivals,
+    /// A recovery does not take the recent ids from the history.
+    RecoveryWithoutIds,
+    /// A stream that gets an id forgets which Kafka records it took before.
+    OffsetsBeforeIdsIgnored,
 }
 
 /// The injected bugs, if any.

@@ -27,6 +27,7 @@ pub mod duration;
 pub mod environment;
 pub mod hlc;
 pub mod hourly_count;
+pub mod pace;
 pub mod random;
 pub mod time;
 pub mod version;

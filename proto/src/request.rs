@@ -145,6 +145,8 @@ pub struct RowSummary {
     pub expired: u32,
     /// How many of the accepted rows were dropped because an erasure blocks their keys.
     pub erased: u32,
+    /// How many of the accepted events were dropped because their stream already had their ids.
+    pub duplicates: u32,
     /// How many values of the accepted rows lost to newer ones, also in rows that changed others.
     pub superseded_values: u32,
     /// The latest event time that superseded a row.
@@ -210,10 +212,12 @@ const HAS_DETAILS: u32 = 1 << 31;
 const HAS_SUPERSEDED_VALUES: u32 = 1 << 30;
 /// Likewise, if the number of erased rows follows. Only formats with blocking erasures have any.
 const HAS_ERASED: u32 = 1 << 29;
+/// Likewise, if the number of duplicates follows. Only formats with event ids have any.
+const HAS_DUPLICATES: u32 = 1 << 28;
 
 impl RowSummary {
     /// The maximum size of an encoded outcome without rejections, in bytes.
-    pub const HEAD_BYTES: usize = 32;
+    pub const HEAD_BYTES: usize = 36;
 
     /// Appends the encoded outcome to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -225,6 +229,9 @@ impl RowSummary {
         }
         if self.erased > 0 {
             count |= HAS_ERASED;
+        }
+        if self.duplicates > 0 {
+            count |= HAS_DUPLICATES;
         }
         if self.expired == 0 && self.superseded_by.is_none() {
             out.extend(count.to_le_bytes());
@@ -239,6 +246,9 @@ impl RowSummary {
         }
         if self.erased > 0 {
             out.extend(self.erased.to_le_bytes());
+        }
+        if self.duplicates > 0 {
+            out.extend(self.duplicates.to_le_bytes());
         }
         for rejection in &self.rejected {
             rejection.encode(out);
@@ -267,7 +277,9 @@ impl RowSummary {
             _ => reader.u32()?,
         };
         let erased = if count & HAS_ERASED == 0 { 0 } else { reader.u32()? };
-        let rejected = (0..count & !(HAS_DETAILS | HAS_SUPERSEDED_VALUES | HAS_ERASED))
+        let duplicates = if count & HAS_DUPLICATES == 0 { 0 } else { reader.u32()? };
+        let rejected = (0..count
+            & !(HAS_DETAILS | HAS_SUPERSEDED_VALUES | HAS_ERASED | HAS_DUPLICATES))
             .map(|_| decode_rejection(reader))
             .collect::<Result<_, _>>()?;
         Ok(Self {
@@ -275,6 +287,7 @@ impl RowSummary {
             superseded,
             expired,
             erased,
+            duplicates,
             superseded_values,
             superseded_by,
             rejected,
@@ -287,6 +300,7 @@ impl RowSummary {
         self.superseded += other.superseded;
         self.expired += other.expired;
         self.erased += other.erased;
+        self.duplicates += other.duplicates;
         self.superseded_values = self.superseded_values.saturating_add(other.superseded_values);
         self.superseded_by = self.superseded_by.max(other.superseded_by);
         self.rejected.extend(other.rejected);
@@ -377,6 +391,7 @@ mod tests {
             superseded: 1,
             expired: 2,
             erased: 6,
+            duplicates: 8,
             superseded_values: 4,
             superseded_by: Some(EventTime::saturating(5)),
             rejected: vec![RowRejection { write: 0, row: 7, error }],

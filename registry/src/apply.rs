@@ -10,7 +10,7 @@ use super::{
     region::{ClusterSettings, Region, RegionConfig, RegionState, RegionalGroup},
     rules::{PresentRules, Rules},
     state::{HistoryEntry, Registry, View},
-    stream::build::BuildChange,
+    stream::{StreamChange, build::BuildChange},
 };
 use proto::{
     conversion::value_text::format_micros,
@@ -52,6 +52,11 @@ impl Registry {
                 | RegistryRequest::RecordBackup { .. }
                 | RegistryRequest::RecordTopicFact { .. }
                 | RegistryRequest::RetireGateway { .. }
+                | RegistryRequest::ChangeStream {
+                    change: StreamChange::RaiseIdCutoff { .. }
+                        | StreamChange::RecordOffsetsBeforeIds { .. },
+                    ..
+                }
                 | RegistryRequest::ChangeModel { change: ModelChange::RecordSkewReport { .. } }
                 | RegistryRequest::ChangeBuild {
                     change: BuildChange::FinishSlices { .. } | BuildChange::ReportProblem { .. },

@@ -202,6 +202,10 @@ impl Registry {
                 && has_valid_feature_order(view)
                 && view.aggregate_schema().is_ok()
                 && self.has_stream_and_builds_of(view)
+                && view.event_ids().zip(view.events()).is_none_or(|(ids, events)| {
+                    ids.row_set < self.next_ids.row_set()
+                        && usize::from(ids.field.0) < events.fields.len()
+                })
                 && view.sources().all(|source| self.sources.contains_key(&source))
                 && features.all(|feature| !feature.types.is_empty())
         });

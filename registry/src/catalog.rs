@@ -40,7 +40,8 @@ pub use view::{AggregateView, CatalogView, StreamFeed, ViewKind};
 pub struct Catalog {
     registry: Registry,
     projects: BTreeMap<Name, Arc<CatalogProject>>,
-    /// Each stored generation of each view, the overlays of aggregate views, and the erasure lists.
+    /// Each stored generation of each view, the overlays of aggregate views, the ids of streams, and the
+    /// erasure lists.
     views: BTreeMap<RowSetId, Arc<CatalogView>>,
     /// The view of each generation that was served earlier.
     owners: BTreeMap<RowSetId, ViewId>,
@@ -167,6 +168,9 @@ impl Catalog {
             let view = CatalogView::new(registry, &definition, &list.entity, list.row_set());
             views.insert(view.row_set, Arc::new(view));
         }
+        // Nor does a name lead to the ids of a stream.
+        let id_sets = views.values().filter_map(|stream| CatalogView::for_ids(registry, stream));
+        views.extend(id_sets.map(|ids| (ids.row_set, Arc::new(ids))).collect::<Vec<_>>());
         let version_switches = find_version_switches(registry);
         let last_switches = find_last_switches(registry, &version_switches);
         Self {

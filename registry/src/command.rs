@@ -16,7 +16,7 @@ use super::{
     source::positions::TopicFact,
     state::Registry,
     store_change::StoreChange,
-    stream::{StreamChange, build::BuildChange},
+    stream::{StreamChange, StreamDefinition, build::BuildChange},
 };
 use proto::{
     format::ClusterFormat,
@@ -282,10 +282,12 @@ impl RegistryRequest {
             Self::CreateCluster { .. }
             | Self::Apply { .. }
             | Self::Rollback { .. }
-            | Self::ChangeStream { .. }
             | Self::ConvertView(_)
             | Self::RaiseFormat { .. }
             | Self::Restore { .. } => true,
+            Self::ChangeStream { change, .. } => {
+                !matches!(change, StreamChange::RaiseIdCutoff { .. })
+            }
             Self::ChangeBuild { change, .. } => matches!(
                 change,
                 BuildChange::Complete { .. }
@@ -418,7 +420,10 @@ impl state_machine::VersionedCommand for RegistryCommand {
 /// The format in which all nodes can read these files.
 fn format_of_definitions(files: &[DefinitionFile]) -> ClusterFormat {
     let mut sources = files.iter().flat_map(|file| &file.sources);
-    if sources.any(|source| source.dead_letter_topic.is_some()) {
+    let mut streams = files.iter().flat_map(|file| &file.streams);
+    if sources.any(|source| source.dead_letter_topic.is_some())
+        || streams.any(StreamDefinition::needs_safe_defaults)
+    {
         return ClusterFormat::SAFE_DEFAULTS;
     }
     ClusterFormat::EVENT_STREAMS
@@ -433,6 +438,7 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
         || registry.earlier_history.as_ref().is_some_and(|earlier| earlier.divides_by_origin)
         || builds.any(|build| !build.lists_with_long_texts.is_empty())
         || registry.views.values().any(|view| !view.feature_order.is_empty())
+        || registry.views.values().any(|view| view.event_ids().is_some())
         || registry.entities.values().any(|entity| entity.has_no_owner)
         || registry.erasure_lists.values().any(|list| !list.distant_owner_keys.is_empty())
         || registry.regions.values().any(|region| region.settings.has_newer_kafka_settings())

@@ -12,7 +12,6 @@ use proto::{
     id::{EntityId, RowSetId, SchemaVersion, ViewId},
     key::{EntityKey, split_values},
     name::Name,
-    schema::Combine,
     shard::{EntityDistribution, Sharding},
     types::{FeatureType, ScalarType},
 };
@@ -69,21 +68,10 @@ impl ErasureList {
     /// Describes the list as a view, so that stores, region links and backups need to know nothing about it.
     /// All regions hold it, because a later view of the entity may be held anywhere.
     pub(super) fn to_view(&self) -> View {
-        let schema = SchemaVersion(1);
-        let is_inherited = Feature {
-            name: Name::new("is_inherited").expect("it is a valid name"),
-            names: Vec::new(),
-            types: vec![(schema, FeatureType::Scalar(ScalarType::Bool))],
-            computation: None,
-            combine: Combine::Latest,
-            default: None,
-            default_for_null: false,
-            categories: Vec::new(),
-            checks: Default::default(),
-            deprecated: false,
-            is_omitted: false,
-            description: String::new(),
-        };
+        let is_inherited = Feature::for_internal_use(
+            Name::new("is_inherited").expect("it is a valid name"),
+            vec![(SchemaVersion(1), FeatureType::Scalar(ScalarType::Bool))],
+        );
         let name = Name::new("erasure_list").expect("it is a valid name");
         View {
             features: vec![is_inherited],

@@ -93,13 +93,17 @@ impl Registry {
 
     /// Returns `None` if the view is no stream.
     pub fn stream_definition(&self, view: &View) -> Option<StreamDefinition> {
-        let events = view.stream.as_ref()?.events.clone();
-        let ViewDefinition { name, history, regions, owner, description, tags, .. } =
+        let stream = view.stream.as_ref()?;
+        let events = stream.events.clone();
+        let ViewDefinition { name, freshness, history, regions, owner, description, tags, .. } =
             self.view_definition(view);
         Some(StreamDefinition {
             name,
             sources: events.sources,
             event_time: events.event_time,
+            event_id: stream.id_field().cloned(),
+            max_late: stream.ids.as_ref().map(|ids| ids.max_late),
+            freshness,
             history,
             regions,
             owner,

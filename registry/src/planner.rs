@@ -7,6 +7,7 @@ mod aggregation;
 mod computed;
 pub(crate) mod draft;
 mod entity;
+mod event_ids;
 mod feature;
 mod omitted;
 mod service;

@@ -491,6 +491,24 @@ impl Entity {
 }
 
 impl Feature {
+    /// The only feature of a view that no name leads to.
+    pub(crate) fn for_internal_use(name: Name, types: Vec<(SchemaVersion, FeatureType)>) -> Self {
+        Self {
+            name,
+            names: Vec::new(),
+            types,
+            computation: None,
+            combine: Combine::Latest,
+            default: None,
+            default_for_null: false,
+            categories: Vec::new(),
+            checks: Default::default(),
+            deprecated: false,
+            is_omitted: false,
+            description: String::new(),
+        }
+    }
+
     /// The names that it had, and that still lead to it.
     pub fn former_names(&self) -> impl Iterator<Item = &Name> {
         self.names.iter().filter(|name| **name != self.name)

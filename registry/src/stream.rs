@@ -5,18 +5,20 @@
 //! `docs/internals/streams.md` has the design.
 
 pub mod build;
+pub mod ids;
 pub mod inherited;
 pub mod load;
 pub mod private;
 
 use self::{
+    ids::EventIds,
     inherited::Inheritance,
     load::{Load, LoadRequest},
 };
 use crate::{
     aggregation::{Computation, EventField, EventsDefinition, fields_schema, sources_schema},
     definition::ViewResidency,
-    duration::DurationLimit,
+    duration::{DurationLimit, HumanDuration},
     erasure_list::ErasureList,
     region::RegionState,
     schema,
@@ -29,6 +31,7 @@ use proto::{
     id::{FeatureId, RegionId, ResidencyId, Revision, SourceId, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
+    time::EventTime,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -51,6 +54,16 @@ pub struct StreamDefinition {
     /// The field of a Kafka record with the event time; the record's timestamp by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_time: Option<EventTimeDefinition>,
+    /// The field that identifies an event. Events with the same id count once, and each event needs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::name")]
+    pub event_id: Option<Name>,
+    /// How long the ids of events are kept, counted back from the slowest source; `24h` by default. Older events need a load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_late: Option<HumanDuration>,
+    /// An alert fires if the stream's newest event is older than this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freshness: Option<DurationLimit>,
     /// How long events are kept for training sets and for building views; `1y` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<DurationLimit>,
@@ -108,6 +121,8 @@ pub struct Stream {
     pub restored_at: Option<Revision>,
     /// The regions that were removed without an evacuation.
     pub lost_regions: BTreeMap<RegionId, LostPeriod>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ids: Option<EventIds>,
 }
 
 /// The events that a lost region accepted in this period may have reached no other region.
@@ -148,6 +163,16 @@ pub enum StreamChange {
         region: RegionId,
         recovery: Recovery,
     },
+    /// Reports the share of [`EventIds::earlier_offsets`] in some partitions of a region.
+    RecordOffsetsBeforeIds {
+        region: RegionId,
+        partitions: BTreeSet<u8>,
+        offsets: BTreeMap<SourceId, KafkaOffsets>,
+    },
+    /// Says that the sources are read, and the events exchanged between all regions, through a time.
+    RaiseIdCutoff {
+        complete_through: EventTime,
+    },
 }
 
 /// What erasing a key of one entity does to the events of a stream.
@@ -170,18 +195,24 @@ impl Stream {
     }
 
     /// Whether a region passes repeated Kafka records on to the views. It does so after a recovery
-    /// without a history, because only Kafka can then give the views their lost events back.
+    /// without a history, because only Kafka can then give the views their lost events back. The keys
+    /// of a stream with ids store no Kafka offsets, and could not recognize the repeats.
     pub fn replays_kafka_in(&self, region: RegionId) -> bool {
+        self.ids.is_none() && self.has_recovered_without_history(region)
+    }
+
+    pub fn has_recovered_without_history(&self, region: RegionId) -> bool {
         self.recoveries.get(&region).is_some_and(|last| last.archived_offsets.is_none())
     }
 
-    /// The last records of a source that the recoveries have found in the history, or that are
-    /// imported from the owner's old table.
+    /// The last records of a source that the recoveries have found in the history, that are imported
+    /// from the owner's old table, or that precede the stream's ids.
     pub fn archived_offsets(&self, source: SourceId) -> impl Iterator<Item = &KafkaOffsets> {
         let recoveries = self.recoveries.values();
         let recovered = recoveries.filter_map(|recovery| recovery.archived_offsets.as_ref());
         let imported = self.inherited.iter().map(|inherited| &inherited.last_offsets);
-        recovered.chain(imported).filter_map(move |offsets| offsets.get(&source))
+        let before_ids = self.ids.iter().map(|ids| &ids.earlier_offsets);
+        recovered.chain(imported).chain(before_ids).filter_map(move |offsets| offsets.get(&source))
     }
 }
 
@@ -463,6 +494,23 @@ impl Registry {
                 }
                 "recover".to_owned()
             }
+            StreamChange::RecordOffsetsBeforeIds { region, partitions, offsets } => {
+                let ids = stream.ids.as_mut();
+                if !ids.is_some_and(|ids| ids.record_earlier_offsets(region, &partitions, offsets))
+                {
+                    return Ok(Vec::new());
+                }
+                "note the last Kafka records without ids in".to_owned()
+            }
+            StreamChange::RaiseIdCutoff { complete_through } => {
+                // One node with a wrong clock must not make the stream reject all events.
+                let now = EventTime::saturating(now_millis.saturating_mul(1_000));
+                let ids = stream.ids.as_mut();
+                if !ids.is_some_and(|ids| ids.raise_cutoff(complete_through.min(now))) {
+                    return Ok(Vec::new());
+                }
+                "forget old event ids of".to_owned()
+            }
         };
         Ok(vec![format!("{action} {}", self.qualified_name(&self.views[&id]))])
     }
@@ -482,6 +530,12 @@ impl Registry {
                 *imported_by = imported_by
                     .iter()
                     .map(|(origin, heir)| (to_own_id(origin), to_own_id(heir)))
+                    .collect();
+            }
+            if let Some(EventIds { unreported_partitions, .. }) = &mut stream.ids {
+                *unreported_partitions = std::mem::take(unreported_partitions)
+                    .into_iter()
+                    .map(|(region, rest)| (*region_ids.get(&region).unwrap_or(&region), rest))
                     .collect();
             }
             for Load { request, .. } in &mut stream.loads {
@@ -558,7 +612,9 @@ impl Registry {
             for stream in self.streams_mut() {
                 // The other regions no longer keep their chunks until this one has them.
                 stream.complete_archives.remove(id);
-                if !state.holds_data() {
+                // An evacuated region may have appended events or retractions that it has not counted.
+                // With ids, other regions drop the repeats of those events, so only a build counts them.
+                if !state.holds_data() || stream.ids.is_some() {
                     stream.disrupted_at = revision;
                 }
                 has_changed = true;
@@ -568,6 +624,12 @@ impl Registry {
         let has_new_fields =
             |stream: &Stream| stream.fields_added_at_millis.len() < stream.events.fields.len();
         for view in self.views.values_mut() {
+            if previous.views.get(&view.id).is_some_and(|before| before.event_ids().is_none())
+                && view.event_ids().is_some()
+                && let Some(Stream { ids: Some(ids), .. }) = &mut Arc::make_mut(view).stream
+            {
+                ids.since_millis = now_millis;
+            }
             if view.stream.as_ref().is_some_and(has_new_fields)
                 && let Some(stream) = &mut Arc::make_mut(view).stream
             {

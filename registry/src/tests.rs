@@ -7,6 +7,7 @@ mod aggregates;
 mod computed;
 mod definitions;
 mod erasure_lists;
+mod event_ids;
 mod expected_revisions;
 mod export;
 mod feature_order;

@@ -62,6 +62,8 @@ impl StepContext<'_> {
 pub struct InFlightBudget {
     uncommitted_bytes: usize,
     in_flight_bytes: BTreeMap<NodeId, usize>,
+    /// The memory for the receipts of each shard. `None` if none may be evicted.
+    pub receipt_bytes_per_shard: Option<usize>,
 }
 
 impl InFlightBudget {

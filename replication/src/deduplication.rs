@@ -3,19 +3,23 @@
 //!
 //! Every replica fills its table from committed entries, and every snapshot contains one. How long
 //! a request stays is measured by the replica's monotonic clock, so a wall clock that is wrong
-//! makes no replica forget requests too early.
+//! makes no replica forget requests too early. If the table outgrows its memory, the oldest requests
+//! are *evicted*, and the primary refuses their repeats instead of carrying them out again.
 
 use crate::entry::LogEntry;
 use proto::{
     entry::{EntryHead, EntryHeader},
     hlc::Hlc,
     id::{Incarnation, Position, ResidencyId, Sequence},
-    request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary},
+    request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection, RowSummary},
 };
 use std::collections::BTreeMap;
 
 /// Identifies one entry of a request, since a request may become several entries of a shard.
 pub type RequestKey = (RequestId, RequestPartNumber);
+
+/// The memory of a receipt without rejected rows, with its share of the table and its age.
+pub const RECEIPT_BYTES: usize = 320;
 
 /// The result of a committed write request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -43,6 +47,13 @@ impl WriteReceipt {
         Self::from_head(entry.header(), EntryHead::parse(entry.bytes()).ok()?.extras())
     }
 
+    fn memory_bytes(&self) -> usize {
+        let of_rejection = |RowRejection { error, .. }: &RowRejection| {
+            size_of::<RowRejection>() + error.field.len() + error.message.len()
+        };
+        RECEIPT_BYTES + self.outcome.rejected.iter().map(of_rejection).sum::<usize>()
+    }
+
     /// Like [`Self::from_entry`], from the header and the extras of the entry.
     pub fn from_head(header: &EntryHeader, extras: &[u8]) -> Option<Self> {
         crate::entry::decode_outcome(header, extras).map(|(outcome, fingerprint)| Self {
@@ -62,25 +73,48 @@ impl WriteReceipt {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeduplicationTable {
     receipts: BTreeMap<RequestKey, WriteReceipt>,
+    memory_bytes: usize,
+    /// No evicted request has an id that was issued later. Milliseconds since 1970.
+    evicted_through_millis: Option<u64>,
 }
 
 impl DeduplicationTable {
     /// Adds the request that `entry` carries out, if it carries out one.
     pub fn record(&mut self, entry: &LogEntry) {
-        if let Some(receipt) = WriteReceipt::from_entry(entry) {
-            let key = (entry.header().request, entry.header().part);
-            self.receipts.insert(key, receipt);
+        let &EntryHeader { request, part, .. } = entry.header();
+        if request != RequestId::NONE
+            && let Some(receipt) = WriteReceipt::from_entry(entry)
+        {
+            self.restore((request, part), receipt);
         }
     }
 
-    /// Adds a receipt from a snapshot.
+    /// Adds a receipt from a snapshot. Those of the previous release also have receipts without an id.
     pub fn restore(&mut self, key: RequestKey, receipt: WriteReceipt) {
-        self.receipts.insert(key, receipt);
+        if key.0 == RequestId::NONE {
+            return;
+        }
+        self.memory_bytes += receipt.memory_bytes();
+        let replaced = self.receipts.insert(key, receipt);
+        self.memory_bytes -= replaced.map_or(0, |receipt| receipt.memory_bytes());
     }
 
     /// Forgets a request.
     pub fn remove(&mut self, key: &RequestKey) {
-        self.receipts.remove(key);
+        self.memory_bytes -= self.receipts.remove(key).map_or(0, |receipt| receipt.memory_bytes());
+    }
+
+    /// Notes that the table may lack requests whose ids were issued up to a time.
+    pub fn mark_evicted_through(&mut self, millis: u64) {
+        self.evicted_through_millis = self.evicted_through_millis.max(Some(millis));
+    }
+
+    pub const fn evicted_through_millis(&self) -> Option<u64> {
+        self.evicted_through_millis
+    }
+
+    pub const fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// The receipt of a committed request.

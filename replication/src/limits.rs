@@ -31,6 +31,9 @@ pub const UNNEEDED_REPLICA_RETENTION: MonotonicMicros = MonotonicMicros(60_000_0
 /// How long a replica remembers a request after it is committed: the deduplication window, and a
 /// minute because the clocks of clients and nodes differ.
 pub const REQUEST_RETENTION: MonotonicMicros = MonotonicMicros(660_000_000);
+/// A receipt is not evicted sooner, however little memory there is. New requests do not arrive in
+/// the order of their ids, and would otherwise be taken for repeats of evicted ones.
+pub const MIN_REQUEST_RETENTION: MonotonicMicros = MonotonicMicros(10_000_000);
 /// Within this time repeated reports of the same mismatch are ignored: messages in flight cause
 /// them.
 pub const REWIND_INTERVAL: MonotonicMicros = MonotonicMicros(100_000);

@@ -10,7 +10,7 @@ use crate::{
     deduplication::{RequestKey, WriteReceipt},
     effect::{InvariantViolation, LogWriteId, ReplicaEffect},
     entry::LogEntry,
-    limits::REQUEST_RETENTION,
+    limits::{MIN_REQUEST_RETENTION, REQUEST_RETENTION},
     streams::StreamHeadMap,
 };
 use proto::{
@@ -161,6 +161,22 @@ impl ReplicaLog {
         request.issued_millis() <= self.forgotten_through_millis
     }
 
+    /// Whether the request may have been carried out and evicted, although it is within the window.
+    pub(crate) fn may_have_evicted(&self, request: RequestId) -> bool {
+        Some(request.issued_millis()) <= self.base.requests.evicted_through_millis()
+    }
+
+    fn evict_requests(&mut self, now: MonotonicMicros, max_bytes: usize) {
+        while self.base.requests.memory_bytes() > max_bytes
+            && let Some((committed_at, key)) = self.request_ages.front()
+            && now.since(*committed_at) >= MIN_REQUEST_RETENTION
+        {
+            self.base.requests.mark_evicted_through(key.0.issued_millis());
+            self.base.requests.remove(key);
+            self.request_ages.pop_front();
+        }
+    }
+
     fn forget_old_requests(&mut self, now: MonotonicMicros) {
         while let Some((committed_at, key)) = self.request_ages.front()
             && now.since(*committed_at) >= REQUEST_RETENTION
@@ -249,6 +265,9 @@ impl ReplicaLog {
             committed.push(entry);
         }
         self.forget_old_requests(now);
+        if let Some(max_bytes) = budget.receipt_bytes_per_shard {
+            self.evict_requests(now, max_bytes);
+        }
         if !committed.is_empty() {
             let through = self.base.committed;
             effects.push(ReplicaEffect::Commit { through });

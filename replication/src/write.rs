@@ -29,6 +29,7 @@ pub struct ShardWrite {
     pub reply_to: ReplyId,
     /// The fencing token under which the sender acts.
     pub fence: FencingToken,
+    /// [`RequestId::NONE`] if the write needs no receipt, because a repeat does no harm.
     pub request: RequestId,
     /// The part of the request to which these rows belong.
     pub part: RequestPartNumber,

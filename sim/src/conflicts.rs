@@ -50,7 +50,7 @@ views:
 ";
 /// Request ids are dated back by this time, because a node refuses request ids from the future and
 /// its clock may be slow.
-const REQUEST_ID_OFFSET: Duration = Duration::from_secs(20);
+pub(crate) const REQUEST_ID_OFFSET: Duration = Duration::from_secs(20);
 /// The number of rows per final read.
 const ROWS_PER_READ: usize = 2_000;
 /// The maximum number of reported errors per region.

@@ -75,6 +75,9 @@ struct RegionsArguments {
     /// Sends only the events of a stream, whose views are built again and again.
     #[arg(long, conflicts_with = "events", num_args = 0..=1, default_missing_value = "builds")]
     streams: Option<regions::StreamOperation>,
+    /// Gives the stream an event_id, and sends duplicates. The scripts named id-* always do.
+    #[arg(long, requires = "streams")]
+    ids: bool,
     /// Replicates through Kafka, whose partitions fail, expire and are deleted.
     #[arg(long)]
     kafka: bool,
@@ -244,6 +247,19 @@ enum LinkBugArgument {
     BuildIgnoresErasures,
     ErasureDeletesEvents,
     CopiesNotArchived,
+    DuplicatesAccepted,
+    KafkaOffsetsWithIds,
+    EventsBeforeCutoffAccepted,
+    CutoffIgnoresLag,
+    LoserKeepsCopy,
+    RetractionBeforeWinner,
+    RetractionIgnoresCut,
+    ChunkDeletedBeforeRivals,
+    LeftoversIgnored,
+    BuildIgnoresIds,
+    BuildBeforeRivals,
+    RecoveryWithoutIds,
+    OffsetsBeforeIdsIgnored,
 }
 
 impl LinkBugArgument {
@@ -285,6 +301,19 @@ impl LinkBugArgument {
             Self::BuildIgnoresErasures => InjectedBug::BuildIgnoresErasures,
             Self::ErasureDeletesEvents => InjectedBug::ErasureDeletesEvents,
             Self::CopiesNotArchived => InjectedBug::CopiesNotArchived,
+            Self::DuplicatesAccepted => InjectedBug::DuplicatesAccepted,
+            Self::KafkaOffsetsWithIds => InjectedBug::KafkaOffsetsWithIds,
+            Self::EventsBeforeCutoffAccepted => InjectedBug::EventsBeforeCutoffAccepted,
+            Self::CutoffIgnoresLag => InjectedBug::CutoffIgnoresLag,
+            Self::LoserKeepsCopy => InjectedBug::LoserKeepsCopy,
+            Self::RetractionBeforeWinner => InjectedBug::RetractionBeforeWinner,
+            Self::RetractionIgnoresCut => InjectedBug::RetractionIgnoresCut,
+            Self::ChunkDeletedBeforeRivals => InjectedBug::ChunkDeletedBeforeRivals,
+            Self::LeftoversIgnored => InjectedBug::LeftoversIgnored,
+            Self::BuildIgnoresIds => InjectedBug::BuildIgnoresIds,
+            Self::BuildBeforeRivals => InjectedBug::BuildBeforeRivals,
+            Self::RecoveryWithoutIds => InjectedBug::RecoveryWithoutIds,
+            Self::OffsetsBeforeIdsIgnored => InjectedBug::OffsetsBeforeIdsIgnored,
         }
     }
 }
@@ -492,6 +521,7 @@ fn build_multi_region_scenario(
             .map_or(default_scenario.fault_duration, Duration::from_secs),
         event_operation: arguments.events,
         stream_operation: arguments.streams,
+        has_event_ids: arguments.ids,
         has_kafka_transport: arguments.kafka,
         injected_bug: arguments.inject_bug.map(LinkBugArgument::injected_bug),
         ..default_scenario

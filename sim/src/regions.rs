@@ -98,6 +98,8 @@ pub struct MultiRegionScenario {
     pub event_operation: Option<EventOperation>,
     /// If set, only an event stream has clients, and it goes through this operation.
     pub stream_operation: Option<StreamOperation>,
+    /// Whether that stream gets an `event_id` and duplicates, even if its operation needs neither.
+    pub has_event_ids: bool,
     /// Whether the regions replicate through Kafka, whose brokers fail and lose records.
     pub has_kafka_transport: bool,
     /// The injected bug, if any.
@@ -112,6 +114,7 @@ impl MultiRegionScenario {
             fault_duration: Duration::from_secs(25),
             event_operation: None,
             stream_operation: None,
+            has_event_ids: false,
             has_kafka_transport: false,
             injected_bug: None,
         }
@@ -175,7 +178,8 @@ impl MultiRegionScenario {
         ) {
             return std::array::from_fn(|region| Some(create(region)));
         }
-        let has_history = self.stream_operation.is_some() || self.has_loads();
+        let has_history =
+            self.stream_operation.is_some_and(StreamOperation::has_history) || self.has_loads();
         let shared = has_history.then(|| create(0));
         REGIONS.map(|_| shared.clone())
     }
@@ -253,7 +257,8 @@ fn simulate(
     let changelog = Changelog::new();
     let events = EventFeed::new(scenario.event_feed_config());
     let holds: Vec<_> = (0..HOST_COUNT).map(|_| watch::Sender::new(false)).collect();
-    add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog, &holds);
+    let history_stores =
+        add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog, &holds);
     let on_fault = |fault: HostFault| match fault {
         HostFault::Crash(host) => drop(machines[host.0].crash()),
         HostFault::LoseStore(host) => {
@@ -265,7 +270,8 @@ fn simulate(
     };
     if let Some(operation) = scenario.stream_operation {
         let topics = SimulatedTopics::create(&changelog.topics);
-        let clients = StreamClients::new(scenario, operation, topics, holds, trace.clone());
+        let clients =
+            StreamClients::new(scenario, operation, topics, history_stores, holds, trace.clone());
         let mut coverage = simulate_stream(scenario, simulation, &clients, on_fault)?;
         coverage += MultiRegionCoverage::from_log(&node_log.lines());
         return Ok(MultiRegionOutcome { hash: trace.hash(), coverage });
@@ -352,6 +358,7 @@ fn has_origin_begun_a_log_meanwhile(link: &NodeLogLine, earlier: &[NodeLogLine])
     !was_live(link) && earlier.iter().rev().take_while(|line| !was_live(line)).any(is_installation)
 }
 
+/// Returns the object store of each region.
 fn add_nodes(
     scenario: &MultiRegionScenario,
     simulation: &mut Simulation,
@@ -360,7 +367,7 @@ fn add_nodes(
     inspector: &TrafficInspector,
     changelog: &Changelog,
     definition_holds: &[watch::Sender<bool>],
-) {
+) -> [Option<ObjectLocation>; REGIONS.len()] {
     let regions: Vec<(&str, u8)> =
         REGIONS.iter().zip(REGION_SIZES).map(|(name, (_, copies))| (*name, copies)).collect();
     let mut cluster_config = multi_region_cluster_config(&regions);
@@ -407,6 +414,7 @@ fn add_nodes(
             run_in_region(machine.clone(), settings, config.clone(), node_components.clone())
         });
     }
+    history_stores
 }
 
 fn add_clients(

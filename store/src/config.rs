@@ -38,6 +38,8 @@ pub struct StoreConfig {
     /// How long request ids are remembered. A request that is retried later than that, and after a
     /// restart, is carried out twice.
     pub deduplication_window: Duration,
+    /// How many requests of that window are recovered, for all shards together.
+    pub max_recent_requests: usize,
     /// The time at which the store is opened. The deduplication window counts back from there, or
     /// from the newest HLC timestamp in the log if that is earlier.
     pub opened_at: Hlc,
@@ -58,6 +60,7 @@ impl Default for StoreConfig {
             tail_bytes: 64 << 20,
             log_retention_bytes: 16 << 30,
             deduplication_window: REQUEST_ID_WINDOW,
+            max_recent_requests: usize::MAX,
             opened_at: Hlc(u64::MAX),
             erase_within: ERASE_WITHIN,
         }

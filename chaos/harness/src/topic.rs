@@ -102,6 +102,17 @@ impl UserTopic {
         );
     }
 
+    /// As [`Self::send`], with records whose timestamp is this many milliseconds after 1970.
+    pub fn send_at(&self, millis: i64, records: impl IntoIterator<Item = (i32, Json)>) {
+        let send = |(partition, value): (i32, Json)| {
+            let value = value.to_string();
+            let record = FutureRecord::<str, str>::to(&self.name).timestamp(millis);
+            let sent = self.producer.send_result(record.partition(partition).payload(&value));
+            sent.map_err(|(error, _)| error).unwrap()
+        };
+        wait_for_deliveries(records.into_iter().map(send).collect());
+    }
+
     fn deliver(&self, producer: &FutureProducer, records: impl Iterator<Item = (i32, Vec<u8>)>) {
         let send = |(partition, value): (i32, Vec<u8>)| {
             let record = FutureRecord::<str, [u8]>::to(&self.name);

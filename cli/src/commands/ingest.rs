@@ -168,6 +168,10 @@ fn format_sources(sources: &[SourceStatus]) -> String {
             let note = crate::output::write_output::describe_erased_rows(source.erased);
             text.push_str(&format!("\n{}: {}", source.name, note.trim_start()));
         }
+        if source.duplicates > 0 {
+            let note = crate::output::write_output::describe_duplicates(source.duplicates);
+            text.push_str(&format!("\n{}: {}", source.name, note.trim_start()));
+        }
         if source.superseded > 0 {
             text.push_str(&format!(
                 "\nThe superseded rows of {} were ignored. An event is superseded if a load covers \

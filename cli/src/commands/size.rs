@@ -8,6 +8,7 @@ use crate::{
     },
 };
 use clap::{Args, value_parser};
+use client::duration;
 use node::config::{ByteSize, ItemCount, RegionSection};
 use proto::{
     event_stream::EVENT_BYTES,
@@ -15,6 +16,7 @@ use proto::{
 };
 use serde::Serialize;
 use serde_json::{Value as Json, json};
+use std::time::Duration;
 
 const MAX_CHART_COPIES: u8 = 5;
 
@@ -77,6 +79,10 @@ pub struct SizeArguments {
     /// Number of aggregate views that each event feeds
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub views_per_event: u16,
+
+    /// How long the ids of events are kept, such as 24h. Leave it out if no stream has an `event_id`
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub max_late: Option<Duration>,
 
     /// Lookups per second in each region
     #[arg(long, value_name = "N", default_value = "0")]
@@ -141,6 +147,7 @@ impl SizeArguments {
             events_per_second: self.events_per_second.0 as f64,
             event_bytes: check_limit("--event-bytes", self.event_bytes, EVENT_BYTES)?,
             views_per_event: self.views_per_event.into(),
+            max_late: self.max_late,
             cpu_utilization: f64::from(self.busy) / 100.0,
         })
     }

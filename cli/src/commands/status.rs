@@ -107,7 +107,7 @@ fn format_status(status: &StatusResponse, running_builds: Option<String>) -> Str
     ];
     if !status.freshness.is_empty() {
         parts.push(format_table(
-            ["view", "state", "newest event", "freshness"],
+            ["view or stream", "state", "newest event", "freshness"],
             status.freshness.iter().map(freshness_row),
         ));
     }

@@ -174,7 +174,7 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
     );
     let example = row_errors.first().map(String::as_str);
     let checked = arguments.on_rejected.check(total.accepted(), total.rejected(), example);
-    if schema.view.events.is_some() && total.accepted() > 0 {
+    if schema.view.counts_repeats() && total.accepted() > 0 {
         return checked
             .context("write only the rejected events again, because the others would count twice");
     }
@@ -284,9 +284,10 @@ impl BatchWriter<'_> {
             value_region: self.value_region.clone(),
             ..send::build_request(&self.arguments.project, rows, id)
         };
-        // Another region does not know the request id, and would count the events again.
-        let has_events = self.view_schema.view.events.is_some();
-        let one_gateway = has_events.then(|| self.context.gateways.without_failover());
+        // Another region does not know the request id, and would count events without ids again.
+        // A resumed request may be older than the stream's `event_id`.
+        let needs_same_gateway = self.view_schema.view.counts_repeats() || resumed.is_some();
+        let one_gateway = needs_same_gateway.then(|| self.context.gateways.without_failover());
         let gateways = one_gateway.as_ref().unwrap_or(&self.context.gateways);
         let limits = RetryLimits::default();
         let mut last_reason = None;
@@ -310,7 +311,7 @@ impl BatchWriter<'_> {
             Ok(_) => None,
             Err(error) => error.is_retryable().then(|| error.to_string()),
         };
-        if let Some(problem) = problem.filter(|_| has_events) {
+        if needs_same_gateway && let Some(problem) = problem {
             bail!(
                 "the events from row {first_row} on are not confirmed ({problem}), but some may \
                  already have been counted. To count each event exactly once, write the same \

@@ -18,6 +18,16 @@ pub fn describe_erased_rows(count: u64) -> String {
     )
 }
 
+/// Returns a further line for a summary, or nothing if no event was a duplicate.
+pub fn describe_duplicates(count: u64) -> String {
+    if count == 0 {
+        return String::new();
+    }
+    format!(
+        "\nduplicates {count}: the stream already had events with these ids, and counts each once"
+    )
+}
+
 /// The counts of all requests that one command sent.
 #[derive(Debug, Default)]
 pub struct WriteSummary {
@@ -27,6 +37,7 @@ pub struct WriteSummary {
     superseded_by_us: Option<i64>,
     expired: u64,
     erased: u64,
+    duplicates: u64,
     rejected: Vec<(u64, RejectedRow)>,
     unknown: Vec<u64>,
     /// Rows without an answer, or refused only for the moment.
@@ -46,6 +57,7 @@ struct WriteJson<'a> {
     superseded_by: Option<String>,
     expired: u64,
     erased: u64,
+    duplicates: u64,
     rejected: Vec<RejectedRowJson<'a>>,
     unknown: &'a [u64],
     uncounted: u64,
@@ -81,6 +93,7 @@ impl WriteSummary {
         self.superseded_by_us = self.superseded_by_us.max(response.superseded_by_us);
         self.expired += response.expired;
         self.erased += response.erased;
+        self.duplicates += response.duplicates;
         self.unknown.extend(response.unknown.iter().map(|row| number_of(*row)));
         let rejected = response.rejected.into_iter();
         self.rejected.extend(rejected.map(|rejected| (number_of(rejected.row), rejected)));
@@ -150,6 +163,7 @@ impl WriteSummary {
             text.push_str(&format!(", unknown {}", self.unknown.len()));
         }
         text.push_str(&describe_erased_rows(self.erased));
+        text.push_str(&describe_duplicates(self.duplicates));
         if let Some(micros) = self.superseded_by_us {
             let time = value_text::format_micros(micros);
             text.push_str(&format!(
@@ -197,6 +211,7 @@ impl WriteSummary {
             superseded_by: self.superseded_by_us.map(value_text::format_micros),
             expired: self.expired,
             erased: self.erased,
+            duplicates: self.duplicates,
             rejected: self.rejected.iter().map(RejectedRowJson::new).collect(),
             uncounted: self.uncounted.count,
             first_uncounted: self.uncounted.first.as_ref().map(RejectedRowJson::new),
@@ -230,6 +245,17 @@ mod tests {
         let expected = "4 events will not count in any view; the first is row 2: it has no key";
         assert_eq!(total.uncounted().to_warning().unwrap(), expected);
         assert!(total.is_complete());
+    }
+
+    #[test]
+    fn duplicates_of_all_requests_are_added_and_are_no_failure() {
+        let mut total = WriteSummary::default();
+        let response = WriteResponse { accepted: 5, duplicates: 2, ..Default::default() };
+        total.add(response.clone(), u64::from);
+        total.add(response, u64::from);
+        assert!(total.is_complete());
+        assert!(total.to_text().contains("\nduplicates 4: "), "{}", total.to_text());
+        assert_eq!(serde_json::json!(total.to_json())["duplicates"], 4);
     }
 
     #[test]

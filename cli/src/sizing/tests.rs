@@ -23,6 +23,7 @@ fn load() -> SizingInput {
         events_per_second: 0.0,
         event_bytes: 76,
         views_per_event: 4.0,
+        max_late: None,
         cpu_utilization: 0.5,
     }
 }
@@ -94,6 +95,20 @@ fn event_counts_once_for_its_stream_and_once_for_each_view() {
     check_about(added("region_network"), 60e3 * (100.0 + 4.0 * 306.0));
     check_about(added("write_cores"), 90e3 * 2.0 * (APPEND_SECONDS + 4.0 * EVENT_SECONDS) / 0.5);
     assert!(rows.iter().all(|need| !need.source.contains("event")));
+}
+
+#[test]
+fn every_replica_keeps_each_id_for_an_eighth_longer_than_max_late() {
+    let [without, with] = [None, Some(Duration::from_hours(24))].map(|max_late| {
+        let workload = SizingInput { events_per_second: 1e3, max_late, ..load() };
+        estimate_requirements(&workload, &MachineSpec::default()).unwrap()
+    });
+    let added = |name| amount(&with, name) - amount(&without, name);
+    let ids = 1e3 * 27.0 * 3_600.0 * 2.0;
+    check_about(added("index_memory"), ids * 18.0 / 0.7);
+    check_about(added("rows_disk"), ids * 110.0 / 0.8);
+    check_about(added("log_disk"), 1e3 * 2.0 * 110.0 * 600.0);
+    check_about(added("region_network"), 1e3 / 3.0 * 2.0 * 110.0);
 }
 
 #[test]

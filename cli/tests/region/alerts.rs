@@ -25,7 +25,7 @@ const MINUTES_OF_UPGRADE: usize = 130;
 /// Alerts about speed. The test does not depend on how busy the machine is.
 const SPEED_ALERTS: [&str; 2] = ["AtollLookupsSlow", "AtollWritesSlow"];
 /// The alerts whose series this cluster lacks. Other tests or `rules_test.yml` check them.
-const COVERED_BY_OTHER_TESTS: [&str; 20] = [
+const COVERED_BY_OTHER_TESTS: [&str; 21] = [
     "AtollModelDrift",
     "AtollValuesMissing",
     "AtollCheckViolations",
@@ -37,6 +37,7 @@ const COVERED_BY_OTHER_TESTS: [&str; 20] = [
     "AtollPodPending",
     "AtollBackupFailed",
     "AtollViewNotFresh",
+    "AtollStreamBacklog",
     "AtollHistoryBehind",
     "AtollHistoryGap",
     "AtollIngestLag",

@@ -8,7 +8,7 @@ use test_harness::{
 };
 
 /// The sections of the page. A metric is in the first one that has a part of its name.
-const SECTIONS: [(&str, &[&str]); 9] = [
+const SECTIONS: [(&str, &[&str]); 10] = [
     ("Models and data", &["_model_", "atoll_service_", "atoll_check_"]),
     (
         "Calls",
@@ -25,6 +25,7 @@ const SECTIONS: [(&str, &[&str]); 9] = [
     ),
     ("Store", &["_store_", "_cache_", "atoll_view_", "_backup_", "_background_"]),
     ("History", &["_history_", "_erasure_", "_window_"]),
+    ("Streams", &["atoll_stream_"]),
     ("Kafka topics that feed views", &["_ingest_"]),
     ("Replication within the region", &["_shard", "_in_sync_", "_catch_up_", "_divergent_"]),
     ("Replication between regions", &["_replication_", "_merge_", "_region_"]),
@@ -33,8 +34,9 @@ const SECTIONS: [(&str, &[&str]); 9] = [
 ];
 
 /// Only a series shows labels. These metrics may have none on a single node: they need other nodes,
-/// other regions, a topic, a certificate, a backup, a window build, a `freshness`, checks or a model.
-const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 24] = [
+/// other regions, a topic, a stream, a certificate, a backup, a window build, a `freshness`, checks or
+/// a model.
+const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 32] = [
     ("atoll_check_failing_features", &["project", "view"]),
     ("atoll_check_violations", &["project", "view", "feature", "check"]),
     ("atoll_model_drift", &["project", "service", "model", "version"]),
@@ -54,6 +56,14 @@ const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 24] = [
     ("atoll_replication_records", &["origin", "direction", "result"]),
     ("atoll_replication_staleness_seconds", &["origin"]),
     ("atoll_shard_messages_ignored", &["reason"]),
+    ("atoll_stream_backlog_events", &["project", "stream"]),
+    ("atoll_stream_cutoff_timestamp_seconds", &["project", "stream"]),
+    ("atoll_stream_duplicates", &["project", "stream"]),
+    ("atoll_stream_events", &["project", "stream"]),
+    ("atoll_stream_ids", &["project", "stream"]),
+    ("atoll_stream_lateness_seconds", &["project", "stream"]),
+    ("atoll_stream_newest_event_age_seconds", &["project", "stream"]),
+    ("atoll_stream_retractions", &["project", "stream"]),
     ("atoll_view_event_age_seconds", &["project", "view"]),
     ("atoll_view_freshness_seconds", &["project", "view"]),
     ("atoll_view_unmatched_filters", &["project", "view"]),

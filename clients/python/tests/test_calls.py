@@ -8,7 +8,7 @@ import atoll
 from atoll import _messages as messages
 from atoll._loads.completion import repeat_until_complete
 from atoll._lookups.operations import LOOKUP
-from atoll._rpc.calls import Call, Caller, Pause, new_request_id
+from atoll._rpc.calls import Call, Caller, Delivery, Pause, new_request_id
 from atoll._writes.operations import WRITE
 from atoll.errors import CallFailure, parse_failure
 
@@ -28,11 +28,11 @@ class Network:
         self.caller = Caller(list(addresses), lambda: self.now)
 
     def run(
-        self, method: Any, *replies: CallFailure | None, timeout: float = 1.0, only_first: bool = False
+        self, method: Any, *replies: CallFailure | None, timeout: float = 1.0, **options: Any
     ) -> list[str | float]:
         """Returns the addresses that were called and the pauses. None is a successful reply."""
         request = messages.WriteRequest(request_id=new_request_id())
-        operation = self.caller.call(method, request, timeout, only_first=only_first)
+        operation = self.caller.call(method, request, timeout, **options)
         script = iter(replies)
         steps: list[str | float] = []
         reply: object = None
@@ -81,6 +81,15 @@ def test_write_with_unknown_outcome_stays_at_its_address() -> None:
     assert Network("eu", "us").run(WRITE, NO_PRIMARY, None) == ["eu", "us"]
     with pytest.raises(atoll.Unavailable, match="may have been applied"):
         Network("eu", "us").run(WRITE, BROKEN, NO_CONNECTION, NO_CONNECTION, NO_CONNECTION, NO_CONNECTION)
+
+
+def test_events_with_ids_fail_over_although_they_may_have_arrived() -> None:
+    def write(*replies: CallFailure | None) -> list[str | float]:
+        return Network("eu", "us").run(WRITE, *replies, delivery=Delivery(can_fail_over=True))
+
+    assert write(BROKEN, None) == ["eu", "us"]
+    with pytest.raises(atoll.Unavailable, match="may have been applied"):
+        write(BROKEN, *[NO_CONNECTION] * 4)
 
 
 def test_wrong_region_is_left_but_wrong_requests_are_not_repeated() -> None:

@@ -21,6 +21,13 @@ views:
     events: { fields: [{ name: force, type: float32 }] }
     features: [{ name: count, aggregate: count, window: 1h }]
 """
+PAYMENTS = """
+streams:
+  - name: payments
+    event_id: payment_id
+    fields: [{ name: payment_id, type: int64 }, { name: id, type: int64 }]
+views: [{ name: paid, stream: payments, features: [{ name: count, aggregate: count, window: 1h }] }]
+"""
 
 
 def lose_response(client: atoll.Client, number: int) -> None:
@@ -75,6 +82,35 @@ def test_failed_batch_of_a_writer_can_be_repeated(store: Shop) -> None:
         writer.write({"id": 1, "event_time": now()})
     assert store.write("taps", writer.result.unconfirmed).accepted == 1
     assert store.served("taps:count", [1]) == [1]
+
+
+@pytest.mark.filterwarnings("error")
+def test_any_client_can_repeat_events_with_ids(store: Shop) -> None:
+    store.define(PAYMENTS)
+    events = {"payment_id": [1, 2, 2], "id": [1, 1, 1], "event_time": [now()] * 3}
+    lose_response(store, 1)
+    with pytest.raises(atoll.DeadlineExceeded, match="it is safe to write the same rows"):
+        store.write("payments", events)
+    with atoll.Client(store.address, project=store.project) as other:
+        result = other.write("payments", events)
+        assert (result.accepted, result.duplicates) == (3, 3)
+        assert "duplicates 3" in repr(result)
+        with other.writer("payments") as writer:
+            for payment_id in 2, 3:
+                writer.write({"payment_id": payment_id, "id": 1, "event_time": now()})
+        assert (writer.result.accepted, writer.result.duplicates) == (2, 1)
+    assert store.served("paid:count", [1]) == [3]
+
+
+def test_write_that_failed_before_the_stream_got_its_id_still_counts_once(store: Shop) -> None:
+    store.define(PAYMENTS.replace("event_id: payment_id", ""))
+    event = {"payment_id": 1, "id": 1, "event_time": now()}
+    lose_response(store, 1)
+    with pytest.raises(atoll.DeadlineExceeded, match="repeat the whole call"):
+        store.write("payments", event)
+    store.define(PAYMENTS)
+    assert store.write("payments", event).accepted == 1
+    assert store.served("paid:count", [1]) == [1]
 
 
 def test_cancelled_write_can_be_repeated(store: Shop) -> None:

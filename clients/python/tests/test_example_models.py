@@ -94,3 +94,9 @@ def test_fraud_model_serves_the_features_that_it_was_trained_on() -> None:
         small = post(f"{url}/score", customer_id=UNKNOWN_CUSTOMER, amount=20, lines=1)
         large = post(f"{url}/score", customer_id=REGULAR_CUSTOMER, amount=2500, lines=60)
         assert 0 < small["risk"] < large["risk"] < 1
+
+        order = {"invoice_no": "new", "customer_id": UNKNOWN_CUSTOMER, "kind": "order", "amount": 20.0}
+        written = [client.write("invoices", order, event_time=pd.Timestamp.now("UTC")) for _ in range(2)]
+        assert [result.duplicates for result in written] == [0, 1]
+        found = client.lookup(features=["orders:count_24h"], shared={"customer_id": UNKNOWN_CUSTOMER})
+        assert found.to_dict() == {"orders:count_24h": [1]}

@@ -60,6 +60,8 @@ pub struct ClientView {
 pub struct ClientEvents {
     /// In RFC 3339.
     pub since: Option<String>,
+    /// The field by which a stream recognizes duplicates.
+    pub event_id: Option<String>,
     #[serde(default)]
     pub fields: Vec<ClientFeature>,
 }
@@ -68,6 +70,11 @@ impl ClientView {
     /// Whether it is an aggregate view. Its rows are dated by their last update, and not by an event.
     pub const fn has_totals(&self) -> bool {
         !self.is_stream && (self.events.is_some() || self.stream.is_some())
+    }
+
+    /// Whether a row that is written under a new request id, or in another region, counts again.
+    pub fn counts_repeats(&self) -> bool {
+        self.events.as_ref().is_some_and(|events| events.event_id.is_none())
     }
 
     /// The columns of a write, besides the join keys and the event time.

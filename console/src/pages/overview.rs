@@ -193,18 +193,29 @@ fn find_late_data(status: &v1::StatusResponse, sources: &v1::ListSourcesResponse
         };
         Some(Notice { tone, text, link: "Source", url: object_url(project, "source", name) })
     });
-    let views = status.freshness.iter().filter(|view| view.state == "late").map(|view| Notice {
+    let late = status.freshness.iter().filter(|object| object.state == "late");
+    sources.chain(late.map(describe_lateness)).collect()
+}
+
+fn describe_lateness(late: &v1::ViewFreshness) -> Notice {
+    let (kind, link, writer) = if late.is_stream {
+        ("stream", "Stream", "its producers")
+    } else {
+        ("view", "View", "the job that writes it")
+    };
+    let limit = late.freshness_seconds.as_duration();
+    let problem = match late.age_seconds {
+        Some(age) => {
+            format!("its newest event is {} old, and should be at most {limit}", age.as_duration())
+        }
+        None => format!("it has had no event for more than {limit}"),
+    };
+    Notice {
         tone: "warn",
-        text: format!(
-            "view {} is late: its newest event is {} old, and should be at most {}; check the job that writes it",
-            view.view,
-            view.age_seconds().as_duration(),
-            view.freshness_seconds.as_duration()
-        ),
-        link: "View",
-        url: object_url(&view.project, "view", &view.view),
-    });
-    sources.chain(views).collect()
+        text: format!("{kind} {} is late: {problem}; check {writer}", late.view),
+        link,
+        url: object_url(&late.project, kind, &late.view),
+    }
 }
 
 fn lag_tone(lag: &v1::NodeStaleness) -> &'static str {
@@ -255,6 +266,19 @@ fn format_steps(steps: &[v1::TrafficStep]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn notice_of_a_stream_without_events_leads_to_the_stream() {
+        let notice = describe_lateness(&v1::ViewFreshness {
+            project: "shop".into(),
+            view: "orders".into(),
+            freshness_seconds: 600.0,
+            is_stream: true,
+            ..Default::default()
+        });
+        assert!(notice.text.starts_with("stream orders is late: it has had no"), "{}", notice.text);
+        assert_eq!(notice.url, "/console/projects/shop/streams/orders");
+    }
 
     #[test]
     fn stopped_source_is_listed_once() {

@@ -67,7 +67,7 @@ impl SourceWatermarks {
 
     /// As of when a response has the events of a source, if it has the writes that the source's region
     /// acknowledged before `writes_as_of`. A watermark can overtake its events, so the newest may not count.
-    pub(super) fn complete_as_of(
+    pub fn complete_as_of(
         &self,
         source: SourceId,
         writes_as_of: MonotonicInstant,

@@ -80,6 +80,7 @@ pub fn build_response(
     response.superseded_values = total.superseded_values.into();
     response.expired = total.expired.into();
     response.erased = total.erased.into();
+    response.duplicates = total.duplicates.into();
     response.superseded_by_us =
         total.superseded_by.and_then(|time| i64::try_from(time.micros()).ok());
     total.sort_rejected();

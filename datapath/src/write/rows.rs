@@ -4,6 +4,7 @@
 use super::{
     checks::{Enforcement, Violations},
     column::{self, FeatureValues},
+    event_ids::IdentifiedWrite,
     stream::{self, FieldValues},
     writer::{EventWrite, RowChange, WriteContent, WriteRow},
 };
@@ -128,12 +129,14 @@ impl RowParser<'_> {
             stream::find_destination(view, &rows.view, &fields, request, self.catalog)?;
         self.parse_rows(write, view, &[], &times, &RowChanges::Add(fields, count), out).await?;
         self.apply_checks(view, &rows.view, first, out);
-        stream::redirect_events(
-            &mut out.rows[first..],
-            view,
-            &destination,
-            self.catalog.sharding()?,
-        );
+        let (destination, sharding) = (&destination, self.catalog.sharding()?);
+        match view.definition.event_ids().zip(request) {
+            Some((ids, request)) => {
+                IdentifiedWrite { stream: view, ids, request, destination, sharding }
+                    .route(first, out);
+            }
+            None => stream::redirect_events(&mut out.rows[first..], view, destination, sharding),
+        }
         Ok(())
     }
 

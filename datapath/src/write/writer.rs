@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
     cell_list::CellList,
+    event_stream::{PARTITION_COUNT, StreamPartition},
     id::{
         Epoch, FeatureId, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision,
         RowSetId, SchemaVersion, ShardId, SourcePartition,
@@ -120,6 +121,26 @@ pub struct ReaderToken {
     /// The incarnation and epoch of that shard under which the node reads.
     pub incarnation: Incarnation,
     pub epoch: Epoch,
+}
+
+impl ReaderToken {
+    const ALL_SHARDS: ShardId = ShardId(u16::MAX);
+
+    /// The right to read the partitions of several shards. It ends as soon as any shard of the region
+    /// gets another fencing token. This needs [`proto::format::ClusterFormat::SAFE_DEFAULTS`].
+    pub fn for_all_shards(fences: impl Iterator<Item = (Incarnation, Epoch)>) -> Self {
+        let mut sum =
+            Self { shard: Self::ALL_SHARDS, incarnation: Incarnation(0), epoch: Epoch(0) };
+        for (incarnation, epoch) in fences {
+            sum.incarnation.0 = sum.incarnation.0.wrapping_add(incarnation.0);
+            sum.epoch.0 = sum.epoch.0.wrapping_add(epoch.0);
+        }
+        sum
+    }
+
+    pub fn is_for_all_shards(self) -> bool {
+        self.shard == Self::ALL_SHARDS
+    }
 }
 
 /// What all events of a batch have in common.
@@ -285,6 +306,18 @@ impl Blanking {
 pub struct EventOffset {
     pub partition: SourcePartition,
     pub offset: u64,
+}
+
+impl EventOffset {
+    /// The place of a retraction. Those of each partition of a stream are a sequence of their own.
+    pub fn of_retraction(partition: StreamPartition, offset: u64) -> Self {
+        Self { partition: SourcePartition((PARTITION_COUNT + partition.0).into()), offset }
+    }
+
+    /// Whether a follower sends the event to be subtracted from the totals of this writer.
+    pub fn is_retraction(self, writer: EventWriter) -> bool {
+        matches!(writer, EventWriter::Region(_)) && self.partition.0 >= u32::from(PARTITION_COUNT)
+    }
 }
 
 impl From<RowChange> for WriteContent {

@@ -34,6 +34,8 @@ pub struct Event<'a> {
     /// See [`Self::existed_since`].
     existed_since: EventTime,
     pub(crate) offset: Option<TopicOffset>,
+    /// See [`Self::retracted`].
+    pub(crate) is_retraction: bool,
     /// The stored bytes of each field; `None` if it is null or missing.
     pub(crate) fields: SmallVec<Option<&'a [u8]>, 6>,
 }
@@ -63,7 +65,8 @@ impl<'a> Event<'a> {
     /// An event from the history, with the stored bytes of each field.
     #[inline]
     pub fn archived(time: EventTime, fields: impl IntoIterator<Item = Option<&'a [u8]>>) -> Self {
-        Self { time, existed_since: time, offset: None, fields: fields.into_iter().collect() }
+        let fields = fields.into_iter().collect();
+        Self { time, existed_since: time, offset: None, is_retraction: false, fields }
     }
 
     /// An event that its stream has accepted, and that no view may refuse. Fields that are newer than
@@ -81,13 +84,21 @@ impl<'a> Event<'a> {
                 *slot = value;
             }
         }
-        Self { time, existed_since: time, offset, fields }
+        Self { time, existed_since: time, offset, is_retraction: false, fields }
     }
 
     /// Adds the time at which the stream accepted the event, which may precede its event time.
     #[must_use]
     pub fn accepted_at(self, time: EventTime) -> Self {
         Self { existed_since: self.time.min(time), ..self }
+    }
+
+    /// Takes back an event that the same writer has added, because another writer has a copy of it.
+    /// What has no [inverse](AggregateSchema::has_inverse) keeps the event, so the result is exact
+    /// only if the two copies are equal.
+    #[must_use]
+    pub fn retracted(self) -> Self {
+        Self { is_retraction: true, ..self }
     }
 
     /// The time by which a deletion judges the event: the earlier of its event time and its acceptance.

@@ -50,6 +50,11 @@ pub(crate) fn combine(one: i128, other: i128) -> i128 {
     }
 }
 
+/// The total of the negated values.
+pub(crate) fn negate(total: i128) -> i128 {
+    -(total >> TAG_BITS) << TAG_BITS | i128::from(tag_of(total))
+}
+
 /// The sum that the totals of both parities stand for.
 pub(crate) fn to_sum(totals: [i128; 2]) -> f64 {
     let ([high, low], unit) = unpack(totals);

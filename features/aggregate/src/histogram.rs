@@ -50,11 +50,24 @@ impl Histogram {
             // Adding zero turns -0.0 into 0.0.
             self.widen_bounds([value + 0.0; 2]);
         }
-        let magnitude = if value.is_normal() { value.abs().to_bits() >> DROPPED_BITS } else { 0 };
-        let bucket = coarsen(magnitude.cast_signed() * value.signum() as i64, self.level);
+        let bucket = self.bucket_of(value);
         let index = self.buckets.partition_point(|(own, _)| *own < bucket);
         self.add_to_bucket(index, bucket, 1);
         self.limit_buckets();
+    }
+
+    /// Takes back a value that was added. The level and the bounds stay.
+    pub(crate) fn remove_value(&mut self, value: f64) {
+        let bucket = self.bucket_of(value);
+        self.buckets.retain_mut(|(own, count)| {
+            *count -= u64::from(*own == bucket);
+            *count > 0
+        });
+    }
+
+    fn bucket_of(&self, value: f64) -> i64 {
+        let magnitude = if value.is_normal() { value.abs().to_bits() >> DROPPED_BITS } else { 0 };
+        coarsen(magnitude.cast_signed() * value.signum() as i64, self.level)
     }
 
     pub(crate) fn add_histogram(&mut self, other: &Self) {

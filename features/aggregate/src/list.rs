@@ -163,6 +163,36 @@ impl List {
         Some(ListEntry { time: event.time, values: values.collect::<Option<_>>()? })
     }
 
+    /// Whether a further copy of an event changes what lookups return.
+    pub(crate) const fn counts_copies(&self) -> bool {
+        matches!(self.kind, ListKind::Events | ListKind::Histograms)
+    }
+
+    /// Takes an event out of all entries of its writer. An older event that it has pushed out need
+    /// not come back, because the other writer's copy would push it out again.
+    pub(crate) fn retract(&self, event: &Event<'_>, entries: &mut Vec<ListEntry>) {
+        match self.kind {
+            ListKind::Events => {
+                let retracted = self.entry_of(event);
+                let index = entries.iter().position(|entry| Some(entry) == retracted.as_ref());
+                if let Some(index) = index {
+                    entries.remove(index);
+                }
+            }
+            ListKind::Histograms => {
+                let hop = self.window.round(event.time);
+                if let Some(value) = self.sample_of(event)
+                    && let Some(entry) = entries.iter_mut().find(|entry| entry.time == hop)
+                {
+                    let mut histogram = merge_histograms(std::slice::from_ref(entry));
+                    histogram.remove_value(value);
+                    *entry = ListEntry::from_histogram(hop, &histogram);
+                }
+            }
+            ListKind::DistinctValues | ListKind::DistinctHashes => {}
+        }
+    }
+
     /// The value that an event adds to a list of histograms, if any.
     fn sample_of(&self, event: &Event<'_>) -> Option<f64> {
         if !event.matches(&self.filter) {

@@ -6,6 +6,7 @@
 //! ```
 
 use crate::{
+    event::Event,
     list::ListEntry,
     offsets::{Offsets, OffsetsView},
     schema::AggregateSchema,
@@ -54,6 +55,21 @@ pub(crate) struct Partial {
 }
 
 impl Partial {
+    /// The lists do not show the retractions among the events yet.
+    pub(crate) fn from_events(
+        events: &[&Event<'_>],
+        offsets: Offsets,
+        grid: &TileGrid<'_>,
+    ) -> Self {
+        let lists = grid.schema.lists.iter().map(|list| {
+            let added = events.iter().filter(|event| !event.is_retraction);
+            let mut entries: Vec<_> = added.filter_map(|event| list.entry_of(event)).collect();
+            list.keep_newest(&mut entries, grid.time);
+            entries
+        });
+        Self { tiles: Tiles::from_events(events, grid), offsets, lists: lists.collect() }
+    }
+
     /// Adds the events of an earlier partial aggregate, and drops what no lookup from the time of the grid on needs.
     pub(crate) fn add_earlier(
         &mut self,

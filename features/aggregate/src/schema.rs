@@ -141,6 +141,12 @@ impl AggregateSchema {
             || self.lists.iter().any(|list| list.kind == ListKind::Histograms)
     }
 
+    /// Whether a [retraction](crate::Event::retracted) leaves nothing of its event behind.
+    pub fn has_inverse(&self) -> bool {
+        let is_extreme = |total: &Total| matches!(total.kind, TotalKind::Min | TotalKind::Max);
+        self.lists.is_empty() && !self.totals.iter().any(is_extreme)
+    }
+
     /// The next features were added to the view by this version of its schema.
     pub const fn begin_version(&mut self, version: SchemaVersion) {
         self.version = version;

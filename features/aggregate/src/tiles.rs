@@ -64,6 +64,16 @@ impl TotalKind {
         }
     }
 
+    /// The total that cancels that of one event, or 0 if none does.
+    fn invert(self, total: i128) -> i128 {
+        match self {
+            Self::Count | Self::HugeCount | Self::IntegerSum => total.wrapping_neg(),
+            Self::FloatSum => from_float_sum(0.0 - to_float_sum(total)),
+            Self::FloatBin(_) => float_sum::negate(total),
+            Self::Min | Self::Max => 0,
+        }
+    }
+
     pub(crate) const fn max_width(self) -> usize {
         match self {
             Self::Count | Self::HugeCount | Self::FloatSum => 8,
@@ -232,7 +242,9 @@ impl SeparateTiles {
         let (_, first_total) = self.starts[tile];
         let values = self.totals[first_total as usize..].iter_mut();
         for (total, value) in totals.iter().zip(values).filter(|(total, _)| is_counted(total)) {
-            *value = total.kind.combine(*value, total.of(event));
+            let own = total.of(event);
+            let own = if event.is_retraction { total.kind.invert(own) } else { own };
+            *value = total.kind.combine(*value, own);
         }
     }
 

@@ -9,10 +9,11 @@
 use crate::{
     event::{Event, TopicOffset},
     limits::CLOCK_MARGIN,
+    list::List,
     offsets::{Offsets, OffsetsView},
     partial::{BaseId, Partial, PartialHeader, PartialView},
     schema::AggregateSchema,
-    tiles::{TileGrid, Tiles},
+    tiles::TileGrid,
 };
 use proto::{
     codec::DecodeError,
@@ -101,10 +102,16 @@ pub fn add_events(
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
     let stored_offsets = stored_offsets.collect::<Result<SmallVec<_, 2>, _>>()?;
     // A replay could otherwise bring back events whose deletion is forgotten.
-    let (partial, skipped) = collect_events(events, &stored_offsets, deleted_through, &grid)?;
-    let Some(mut partial) = partial else {
+    let NewEvents { counted, offsets, skipped } =
+        collect_events(events, &stored_offsets, deleted_through, &grid)?;
+    if counted.is_empty() {
         return Ok(Update { change: None, skipped });
-    };
+    }
+    let mut partial = Partial::from_events(&counted, offsets, &grid);
+    let retractions = || counted.iter().filter(|event| event.is_retraction);
+    // Totals take a negative number, but the entry of a list may have to leave the base.
+    let must_change_base =
+        retractions().next().is_some() && schema.lists.iter().any(List::counts_copies);
     let to_update = |layer, bytes: Vec<u8>| {
         let writer = context.writer;
         let version = context.version;
@@ -121,12 +128,18 @@ pub fn add_events(
     }
     if let Some(base) = &base {
         // An overlay that names a later base would stay in the way of a new overlay of this one.
-        if let Some(bytes) = encode_overlay(&partial, base, overlay.as_ref(), context)
-            .filter(|_| newest_id == base_id)
+        if newest_id == base_id
+            && !must_change_base
+            && let Some(bytes) = encode_overlay(&partial, base, overlay.as_ref(), context)
         {
             return to_update(Layer::Overlay, bytes);
         }
         partial.add_earlier(&base.view, &grid)?;
+    }
+    for event in retractions() {
+        for (list, entries) in schema.lists.iter().zip(&mut partial.lists) {
+            list.retract(event, entries);
+        }
     }
     let header = PartialHeader { base: BaseId::new(context.now, newest_id), rewritten_bytes: 0 };
     to_update(Layer::Base, partial.encode(header, schema))
@@ -148,18 +161,25 @@ fn find_partial<'a>(
     }))
 }
 
-/// Makes a partial aggregate of the events that count, if any do. `stored_offsets` begins with the newest ones.
-fn collect_events(
-    events: &[Event<'_>],
+/// The events of an update that count, and the last offsets among them.
+struct NewEvents<'a> {
+    counted: SmallVec<&'a Event<'a>, 4>,
+    offsets: Offsets,
+    skipped: EventCounts,
+}
+
+/// Finds the events that count. `stored_offsets` begins with the newest ones.
+fn collect_events<'a>(
+    events: &'a [Event<'a>],
     stored_offsets: &[OffsetsView<'_>],
     hidden_through: EventTime,
     grid: &TileGrid<'_>,
-) -> Result<(Option<Partial>, EventCounts), DecodeError> {
+) -> Result<NewEvents<'a>, DecodeError> {
     let &TileGrid { schema, time, .. } = grid;
     let mut offsets = Offsets::default();
     let mut skipped = EventCounts::default();
     let earliest = schema.longest_window().start(time);
-    let mut added = SmallVec::<_, 4>::with_capacity(events.len());
+    let mut counted = SmallVec::with_capacity(events.len());
     for event in events {
         if let Some(place) = event.offset
             && is_repeated(place, &offsets, stored_offsets)?
@@ -171,19 +191,10 @@ fn collect_events(
             skipped.deleted += 1;
         } else {
             event.offset.into_iter().for_each(|offset| offsets.set(offset));
-            added.push(event);
+            counted.push(event);
         }
     }
-    if added.is_empty() {
-        return Ok((None, skipped));
-    }
-    let lists = schema.lists.iter().map(|list| {
-        let mut entries: Vec<_> = added.iter().filter_map(|event| list.entry_of(event)).collect();
-        list.keep_newest(&mut entries, time);
-        entries
-    });
-    let tiles = Tiles::from_events(&added, grid);
-    Ok((Some(Partial { tiles, offsets, lists: lists.collect() }), skipped))
+    Ok(NewEvents { counted, offsets, skipped })
 }
 
 /// Whether the key has passed this place, in the present update or in an earlier one.

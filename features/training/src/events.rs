@@ -1,5 +1,6 @@
 //! The steps for a view of a stream.
 
+mod duplicates;
 mod erasures;
 mod features;
 mod select;
@@ -15,6 +16,7 @@ use crate::{
 use aggregate::Event;
 use arrow_array::{ArrayRef, BooleanArray};
 use columns::ColumnReader;
+use duplicates::Ids;
 use erasures::ErasureRule;
 use features::Features;
 use proto::{time::EventTime, types::ScalarType};
@@ -35,8 +37,9 @@ pub(crate) struct EventHistory {
     reach: i64,
     pub epochs: Vec<EventsEpoch>,
     erasure_rules: Vec<ErasureRule>,
-    pub copied: Option<(i64, i64)>,
+    copied: Option<(i64, i64)>,
     inherited_load: u64,
+    ids: Option<Ids>,
 }
 
 /// The names and the types of the fields that are read.
@@ -80,8 +83,13 @@ impl EventHistory {
             erasure_rules,
             copied: spec.copied,
             inherited_load: spec.inherited_load,
+            ids: spec.ids.map(|ids| Ids::new(&ids, &fields)).transpose()?,
             fields,
         })
+    }
+
+    pub const fn needs_merge(&self) -> bool {
+        self.copied.is_some() || self.ids.is_some()
     }
 
     pub fn new_survey(&self) -> Survey {

@@ -5,6 +5,7 @@
 //! 1. **Select** reads each batch of a history separately. It drops the rows that count for no example, and gives
 //!    the others the time from which examples see them.
 //! 2. **Merge** combines the rows that cannot be judged alone: copies of one event, and backfills of one row.
+//!    For a stream with ids, it can return records that need to be merged a second time.
 //! 3. **Sweep** goes through the changes and the examples of each key in the order of time.
 //! 4. **Assemble** turns the results of each example into columns.
 //!

@@ -138,9 +138,15 @@ impl LocalJob {
         })
     }
 
-    /// Returns the number of buckets to merge.
+    /// Returns the number of buckets to merge. Merging can yield further records to merge, so the
+    /// caller repeats this step until there are no buckets.
     pub fn begin_merge(&self) -> Result<usize> {
-        self.collect_buckets(Stage::Merge)
+        let count = self.collect_buckets(Stage::Merge)?;
+        for worker in &mut *self.workers.lock() {
+            let output = &mut worker.outputs[Stage::Merge as usize];
+            *output = output.with_buckets(self.bucket_count);
+        }
+        Ok(count)
     }
 
     pub fn merge(&self, bucket: usize) -> Result {

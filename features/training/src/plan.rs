@@ -29,7 +29,7 @@ impl Plan {
     pub fn needs_merge(&self) -> bool {
         self.views.iter().any(|view| match &view.history {
             History::Rows(rows) => rows.spec.has_replacements,
-            History::Events(events) => events.copied.is_some(),
+            History::Events(events) => events.needs_merge(),
         })
     }
 

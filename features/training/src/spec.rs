@@ -190,6 +190,20 @@ pub(crate) struct EventsSpec {
     pub copied: Option<(i64, i64)>,
     /// The id of the only load that a manifest does not pin.
     pub inherited_load: u64,
+    /// Set if the stream has an `event_id`.
+    pub ids: Option<IdsSpec>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct IdsSpec {
+    pub field: String,
+    /// Events with the same id are copies of each other if their times are at most so far apart.
+    pub max_late: u64,
+    /// The live events that were accepted before this time all count.
+    pub since: i64,
+    /// How long after its known time an event can be dated.
+    pub max_future: u64,
 }
 
 /// A period in which all examples see the same loads.

@@ -18,7 +18,8 @@ use crate::{
 use proto::codec::put_varint;
 use std::sync::Arc;
 
-/// Collects the rows with one identity. There is one for each region's copy of an event, or for each backfill.
+/// Collects the rows with one identity. There is one for each region's copy of an event, for each
+/// event with the same id, or for each backfill.
 pub(crate) struct Merger {
     plan: Arc<Plan>,
     view: usize,

@@ -28,7 +28,7 @@ pub struct ClusterStatusJson {
     safety: String,
     /// Where the history is, or why there is none.
     history: String,
-    /// The views that have a `freshness`.
+    /// The views and streams that have a `freshness`.
     freshness: Vec<MessageJson<v1::ViewFreshness>>,
     /// The replicas that are being copied.
     moves: Vec<ReplicaMoveJson>,

@@ -363,7 +363,7 @@ pub const WRITES: &[&str] = &[
 pub const WRITE_RESPONSES: &[&str] = &[r#"{
     "request_id": "01936f2e-6f00-7000-8000-000000000000",
     "accepted": 3, "superseded": 1, "superseded_by": "2026-11-20T10:00:00Z", "expired": 1,
-    "erased": 0, "uncounted": 0, "first_uncounted": null,
+    "erased": 0, "duplicates": 0, "uncounted": 0, "first_uncounted": null,
     "rejected": [{ "row": 7, "reason": "EVENT_TIME_IN_FUTURE", "field": "event_time",
         "message": "the event time is more than 5m in the future" }],
     "unknown": [9],
@@ -376,8 +376,8 @@ pub const DELETES: &[&str] = &[
 ];
 pub const DELETE_RESPONSES: &[&str] = &[r#"{
     "request_id": "01936f2e-6f00-7000-8000-000000000000", "accepted": 1, "superseded": 0,
-    "superseded_by": null, "expired": 0, "erased": 0, "uncounted": 0, "first_uncounted": null, "rejected": [],
-    "unknown": [], "region": "eu", "forwarded_to": [], "copies": 2,
+    "superseded_by": null, "expired": 0, "erased": 0, "duplicates": 0, "uncounted": 0, "first_uncounted": null,
+    "rejected": [], "unknown": [], "region": "eu", "forwarded_to": [], "copies": 2,
     "confirmed": ["eu"], "token": "AQ==" }"#];
 
 pub const ERASURES: &[&str] =

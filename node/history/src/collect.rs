@@ -278,7 +278,8 @@ impl Collector {
         let StreamRowKind::Head(log) = key.kind else { return Ok(false) };
         let cluster = self.catalog.cluster_settings().context("there is no cluster yet")?.id;
         let is_own = (0..=self.incarnation.0).rev().any(|number| {
-            log == LogId::new(cluster, self.region, Incarnation(number), key.partition)
+            let own = LogId::new(cluster, self.region, Incarnation(number), key.partition);
+            [own, own.of_retractions()].contains(&log)
         });
         if is_own || self.has_earlier_history(stream.definition.id) {
             return Ok(false);

@@ -2,6 +2,7 @@
 
 pub(crate) mod completeness;
 pub(crate) mod load_effect;
+mod recent_ids;
 mod seen_events;
 pub(crate) mod summaries;
 
@@ -31,6 +32,7 @@ use registry::{
     state::View,
     stream::{
         Stream,
+        ids::EventIds,
         load::{LoadRequest, LoadTimeline, Period},
     },
 };
@@ -50,6 +52,8 @@ pub struct StreamReader {
     pub(crate) roots: Vec<ObjectLocation>,
     pub(crate) table: TableDefinition,
     pub(crate) region: RegionId,
+    /// Set if the stream has an `event_id`.
+    pub(crate) ids: Option<EventIds>,
     /// The origins whose own archive may lack events of which other regions have copies.
     pub(crate) interrupted_origins: BTreeSet<RegionId>,
     pub(crate) blocking: BlockingExecutor,
@@ -111,6 +115,7 @@ impl StreamReader {
             roots,
             table: TableDefinition::for_view(stream, catalog),
             region: history.region,
+            ids: stream.definition.event_ids().cloned(),
             interrupted_origins,
             blocking: history.blocking,
             pace: Arc::clone(history.background_pace()),
@@ -151,6 +156,29 @@ impl StreamReader {
             !has_all_copies && state.disrupted_at > Revision(0) && !was_skipped
         };
         if is_needed { self.add_store(keeper, history, registry).await } else { Ok(()) }
+    }
+
+    /// Also reads all that the other regions have archived, if the stream has ids and was ever disrupted.
+    /// One table may then lack a copy that has won, or an event whose repeats the shards drop.
+    pub(crate) async fn include_stores_with_rivals(
+        &mut self,
+        history: &History,
+        stream: &CatalogView,
+        catalog: &Catalog,
+    ) {
+        let state = stream_state(stream);
+        if state.ids.is_none() || state.damaged_at == Revision(0) {
+            return;
+        }
+        let registry = catalog.registry();
+        self.interrupted_origins.extend(registry.regions.keys());
+        for region in stream.regions.iter().map(|id| &registry.regions[id]) {
+            // No build may depend on the store of another region.
+            if let Err(error) = self.add_store(region.id, history, registry).await {
+                let name = &region.settings.name;
+                tracing::warn!("the history of region {name} cannot be read: {error:#}");
+            }
+        }
     }
 
     async fn add_store(
@@ -203,7 +231,7 @@ impl StreamReader {
         &self,
         files: Vec<EventFile>,
         columns: &[String],
-        mut state: State,
+        state: State,
         visit: Visit,
     ) -> anyhow::Result<State>
     where
@@ -216,11 +244,44 @@ impl StreamReader {
             .filter(|file| file.copied_by.is_some() || self.roots.len() > 1)
             .map(|file| (file.origin, file.load))
             .collect();
+        self.scan_files(files, classes_with_copies, columns, state, visit).await
+    }
+
+    /// Like [`Self::scan`], but passes an event as often as it was archived. That needs no memory
+    /// for the events of earlier files.
+    pub(crate) async fn scan_with_repeats<State, Visit>(
+        &self,
+        files: Vec<EventFile>,
+        columns: &[String],
+        state: State,
+        visit: Visit,
+    ) -> anyhow::Result<State>
+    where
+        State: Send + 'static,
+        Visit: Fn(&mut State, RecordBatch, Option<LoadId>) -> anyhow::Result<()>,
+        Visit: Clone + Send + 'static,
+    {
+        self.scan_files(files, BTreeSet::new(), columns, state, visit).await
+    }
+
+    /// Leaves out the repeated events of the origins and loads in `classes_with_copies`.
+    async fn scan_files<State, Visit>(
+        &self,
+        files: Vec<EventFile>,
+        classes_with_copies: BTreeSet<(RegionId, Option<LoadId>)>,
+        columns: &[String],
+        mut state: State,
+        visit: Visit,
+    ) -> anyhow::Result<State>
+    where
+        State: Send + 'static,
+        Visit: Fn(&mut State, RecordBatch, Option<LoadId>) -> anyhow::Result<()>,
+        Visit: Clone + Send + 'static,
+    {
         let mut seen = SeenEvents::default();
         for EventFile { origin, load, stored, .. } in files {
             let may_repeat = classes_with_copies.contains(&(origin, load));
-            // Fields are only added, so the files of a newer schema can be read as well.
-            let table = TableDefinition { schema_version: u16::MAX, ..self.table.clone() };
+            let table = self.table_of_any_schema();
             let bytes = download(&stored, &table).await?;
             let mut columns = columns.to_vec();
             if may_repeat {
@@ -244,6 +305,11 @@ impl StreamReader {
             self.pace.rest(started).await;
         }
         Ok(state)
+    }
+
+    /// Fields are only added, so the files of a newer schema can be read as well.
+    fn table_of_any_schema(&self) -> TableDefinition {
+        TableDefinition { schema_version: u16::MAX, ..self.table.clone() }
     }
 }
 
@@ -366,6 +432,12 @@ fn intersect(one: Period, other: Period) -> Option<Period> {
     (period.start < period.end).then_some(period)
 }
 
+/// Whether a live event was accepted before its stream got an id. Lookups have counted all copies
+/// of such an event.
+pub(crate) const fn precedes_ids(known_micros: i64, ids: &EventIds) -> bool {
+    known_micros.cast_unsigned() / 1_000 < ids.since_millis
+}
+
 pub fn stream_state(stream: &CatalogView) -> &Stream {
     stream.definition.stream.as_ref().expect("the caller passes a stream")
 }
@@ -374,7 +446,7 @@ pub fn numbers<'a>(batch: &'a RecordBatch, column: &str) -> &'a [i64] {
     batch.column_by_name(column).expect("the table has it").as_primitive::<Int64Type>().values()
 }
 
-fn micros<'a>(batch: &'a RecordBatch, column: &str) -> &'a [i64] {
+pub(crate) fn micros<'a>(batch: &'a RecordBatch, column: &str) -> &'a [i64] {
     times(batch, column).expect("the table has it")
 }
 

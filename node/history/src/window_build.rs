@@ -4,7 +4,10 @@
 //! A scan of the files [shuffles](shuffle) the events into buckets by their keys, and then the [totals] are computed
 //! bucket by bucket. If the disk cannot hold all buckets at once, several scans each take some of them. If it cannot hold even
 //! one, a scan computes as many keys as fit into memory, which is slow but needs no disk.
+//!
+//! If the stream has ids, each scan first drops the [duplicates], with a shuffle of its own.
 
+mod duplicates;
 mod shuffle;
 pub(crate) mod stream;
 #[cfg(test)]
@@ -35,7 +38,8 @@ use store::disk::Disk;
 use stream::{STREAM_BUILD_VERSION, StreamSelection};
 use totals::{KeyTotals, Pass};
 
-/// The shuffle leaves most of the free disk space to new rows, including those of the build itself.
+/// A shuffle leaves most of the free disk space to new rows, including those of the build itself.
+/// There are two shuffles at a time if the stream has ids.
 const FREE_SPACE_DIVISOR: u64 = 4;
 
 /// The earlier events of one origin. Nothing has changed if a call fails, so it can be repeated.
@@ -117,7 +121,10 @@ impl EarlierEvents {
         // A failure drops the shuffle, so the next call does not meet the same corrupt block.
         let mut shuffled = self.shuffled.take().filter(|events| events.buckets.contains(&bucket));
         if shuffled.is_none() {
-            shuffled = self.shuffle_from(bucket).await?;
+            let fill = |events: ShuffledEvents| {
+                self.scan(events, |events, hash, event, _| events.add(hash, event))
+            };
+            shuffled = self.shuffle_from(bucket, fill).await?;
         }
         let selection = Arc::clone(&self.selection);
         let computed = if let Some(events) = shuffled {
@@ -137,7 +144,14 @@ impl EarlierEvents {
     }
 
     /// Shuffles as many buckets as fit on the disk. Returns `None` if not even the first one does.
-    async fn shuffle_from(&self, first_bucket: usize) -> anyhow::Result<Option<ShuffledEvents>> {
+    async fn shuffle_from<Filled>(
+        &self,
+        first_bucket: usize,
+        fill: impl Fn(ShuffledEvents) -> Filled,
+    ) -> anyhow::Result<Option<ShuffledEvents>>
+    where
+        Filled: Future<Output = anyhow::Result<ShuffledEvents>>,
+    {
         let usable_bytes = self.disk.capacity()?.free_bytes.saturating_sub(self.reserve_bytes);
         let limits = ShuffleLimits {
             memory_bytes: self.selection.max_bytes.div_ceil(2),
@@ -149,7 +163,7 @@ impl EarlierEvents {
                 buckets: first_bucket..first_bucket + count,
                 shuffle: Shuffle::new(Arc::clone(&self.disk), limits),
             };
-            match self.scan(events, |events, hash, event, _| events.add(hash, event)).await {
+            match fill(events).await {
                 Err(error) if error.is::<ShuffleFullError>() => count /= 2,
                 result => return result.map(Some),
             }
@@ -163,6 +177,9 @@ impl EarlierEvents {
         state: State,
         sink: EventSink<State>,
     ) -> anyhow::Result<State> {
+        if self.selection.stream.has_ids() {
+            return Box::pin(self.scan_without_duplicates(state, sink)).await;
+        }
         self.selection.stream.scan(Arc::clone(&self.selection), state, sink).await
     }
 }
@@ -200,8 +217,8 @@ impl Selection {
 }
 
 impl ShuffledEvents {
-    fn add(&mut self, key_hash: u128, event: &[u8]) -> anyhow::Result<()> {
-        let bucket = bucket_of(key_hash);
+    fn add(&mut self, hash: u128, event: &[u8]) -> anyhow::Result<()> {
+        let bucket = bucket_of(hash);
         if self.buckets.contains(&bucket) {
             self.shuffle.push(bucket, event)?;
         }

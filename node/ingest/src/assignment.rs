@@ -58,6 +58,8 @@ pub struct FedView {
     pub mapping: ViewSourceDefinition,
     /// Set for a stream: the time of its first events. Their fields take the place of `features`.
     pub events_since: Option<EventTime>,
+    /// Whether the stream has an `event_id`, which decides where its records go.
+    pub has_event_ids: bool,
 }
 
 /// The last records of a source in the history, by the row set of each stream.
@@ -94,7 +96,10 @@ impl SourceReadPlan {
                 return view.definition.is_unconverted();
             };
             let rules = registry.erasure_rules(&view.definition);
-            if stream.is_importing() || rules.iter().any(|rule| rule.list.is_inheriting) {
+            if stream.is_importing()
+                || rules.iter().any(|rule| rule.list.is_inheriting)
+                || stream.ids.as_ref().is_some_and(|ids| ids.awaits_offsets_in(self.source.region))
+            {
                 return true;
             }
             // If the source has moved here, only the heir of its earlier region may know its last
@@ -118,6 +123,17 @@ impl SourceReadPlan {
             .filter(|(_, stream)| !stream.replays_kafka_in(self.source.region))
             .map(|(id, stream)| (id, stream.archived_offsets(self.source.id).collect()))
             .collect()
+    }
+
+    /// Whether a reader continues at its checkpoint after a data loss. Without a history, a stream with
+    /// ids cannot tell which records it has lost, and would count others twice if it read them again.
+    pub fn skips_replay(&self, catalog: &Catalog) -> bool {
+        self.views.iter().all(|view| {
+            let stream = catalog.view(view.id).and_then(|view| view.definition.stream.as_ref());
+            view.has_event_ids
+                && stream
+                    .is_some_and(|stream| stream.has_recovered_without_history(self.source.region))
+        })
     }
 
     /// The streams for which no record that has been read by `now` can be an event.
@@ -165,6 +181,7 @@ impl FedView {
             features,
             mapping,
             events_since,
+            has_event_ids: view.definition.event_ids().is_some(),
         }
     }
 }

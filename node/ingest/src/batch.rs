@@ -86,6 +86,7 @@ struct RowOrigin {
     hash: u64,
     /// Whether the row stands for a deletion too.
     is_replacement: bool,
+    is_event: bool,
 }
 
 /// Rows that a view has accepted and does not serve.
@@ -98,6 +99,9 @@ pub struct UnservedRows {
     /// An erasure blocks their keys.
     #[serde(default)]
     pub erased: u64,
+    /// Their stream already had events with the same ids.
+    #[serde(default)]
+    pub duplicates: u64,
 }
 
 impl std::ops::AddAssign for UnservedRows {
@@ -105,6 +109,7 @@ impl std::ops::AddAssign for UnservedRows {
         self.superseded += other.superseded;
         self.expired += other.expired;
         self.erased += other.erased;
+        self.duplicates += other.duplicates;
     }
 }
 
@@ -186,6 +191,7 @@ impl PendingWrite {
                 record: change.record,
                 view: change.row.row.row_set,
                 hash: change.hash(),
+                is_event: change.row.row.content.is_event(),
                 is_replacement: matches!(
                     change.row.row.content.change(),
                     Some(RowChange::Replace(_))
@@ -251,6 +257,7 @@ impl PendingWrite {
                     self.unserved.superseded += u64::from(outcome.superseded);
                     self.unserved.expired += u64::from(outcome.expired);
                     self.unserved.erased += u64::from(outcome.erased);
+                    self.unserved.duplicates += u64::from(outcome.duplicates);
                     for rejection in outcome.rejected {
                         self.refuse_row(rejection.row, rejection.error, refusals);
                     }
@@ -281,9 +288,9 @@ impl PendingWrite {
         let Some(origin) = self.origins.get(row as usize) else {
             return;
         };
-        // The view's `max_late` excludes the event. A topic may have many such records, and nothing is
-        // wrong with them.
-        if error.reason == ErrorReason::EventTimeTooOld {
+        // The view's `max_late` excludes the row. A topic may have many such records, and nothing is
+        // wrong with them. But an event from before its stream's cutoff is missing until it is loaded.
+        if error.reason == ErrorReason::EventTimeTooOld && !origin.is_event {
             self.late_records.push(origin.record);
             if origin.is_replacement {
                 self.uncovered.insert(origin.hash);

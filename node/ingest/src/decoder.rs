@@ -17,6 +17,7 @@ use crate::{
 use anyhow::bail;
 use datapath::write::{
     checks::{Enforcement, Violations},
+    event_ids::find_event_id,
     event_time_limits::check_event_time,
     primaries::rpc::shard_of,
     rows::{RoutedRow, measure_row},
@@ -596,7 +597,7 @@ fn apply_checks(
     cells.map_or(Ok(()), |cells| violations.check_row(view, schema, cells, Enforcement::AsDeclared))
 }
 
-/// Validates an event, and sends it to the partition of the stream that takes its Kafka partition.
+/// Validates an event, and sends it to the partition of the stream that takes its id or its Kafka partition.
 fn route_stream_event(
     stream: &CatalogView,
     catalog: &Catalog,
@@ -613,9 +614,15 @@ fn route_stream_event(
     check_event(stream, &event.fields)?;
     // Only a record that is explained, and never written, has no offset.
     let partition = event.offset.map_or(SourcePartition(0), |offset| offset.partition);
-    let key = StreamRowKey {
-        partition: StreamPartition::for_kafka(partition),
-        kind: StreamRowKind::LiveEvent,
+    let key = match stream.definition.event_ids() {
+        Some(ids) => StreamRowKey {
+            partition: find_event_id(stream, ids, &event.fields)?.partition(),
+            kind: StreamRowKind::IdentifiedEvent,
+        },
+        None => StreamRowKey {
+            partition: StreamPartition::for_kafka(partition),
+            kind: StreamRowKind::LiveEvent,
+        },
     };
     let mut routed =
         route_stream_row(stream, &key, WriteContent::Event(event), catalog.sharding()?);

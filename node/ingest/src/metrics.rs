@@ -62,7 +62,7 @@ impl Collector for SourceMetrics {
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }
         }
-        let help = "Rows of a source's written records that are not served, by reason: superseded (the view has a newer event or a later deletion), expired (older than its ttl on arrival) or erased (an erasure blocks the key)";
+        let help = "Rows of a source's written records that are not served, by reason: superseded (the view has a newer event or a later deletion), expired (older than its ttl on arrival), erased (an erasure blocks the key) or duplicate (the stream already has the event's id)";
         let name = "atoll_ingest_unserved_rows";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (source, SourceReport { unserved, .. }) in &reports {
@@ -70,6 +70,7 @@ impl Collector for SourceMetrics {
                 ("superseded", unserved.superseded),
                 ("expired", unserved.expired),
                 ("erased", unserved.erased),
+                ("duplicate", unserved.duplicates),
             ] {
                 let labels = [("source", source.as_str()), ("reason", reason)];
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;

@@ -420,6 +420,7 @@ fn add_report(status: &mut v1::SourceStatus, node: &str, report: &SourceReport) 
     status.superseded += report.unserved.superseded;
     status.expired += report.unserved.expired;
     status.erased += report.unserved.erased;
+    status.duplicates += report.unserved.duplicates;
     let ages = status.newest_event_age_seconds.into_iter().chain(report.newest_event_age_seconds);
     status.newest_event_age_seconds = ages.reduce(f64::min);
     let of_topic = report.error.iter().chain(&report.warnings).map(|message| v1::SourceProblem {

@@ -41,6 +41,7 @@ use proto::{
     environment::{Clock, Entropy},
     id::{Revision, SourceId, SourcePartition},
     injected_bug::{BugInjection, InjectedBug},
+    pace::Pace,
     reason::{ErrorReason, RequestError},
     request::RequestId,
     row::EventWriter,
@@ -60,7 +61,7 @@ use tokio::{
     sync::{Notify, Semaphore, watch},
     time::{sleep, timeout},
 };
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The maximum size, in KiB, of the records that a node writes at the same time.
 pub const MAX_IN_FLIGHT_KIB: usize = 32 << 10;
@@ -73,8 +74,13 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Records that are older than this are admitted in a class of their own, which leaves room for
 /// lookups and other writes.
 const CATCH_UP_AGE: Duration = Duration::from_secs(10);
-/// Events are written this often, unless a batch is full. Each write rewrites the overlays of its keys.
-const COLLECT_MICROS: u64 = 1_000_000;
+/// Under load, events are written this often, unless a batch is full. Each write rewrites the
+/// overlays of its keys.
+const COLLECT_INTERVAL: Duration = Duration::from_millis(25);
+/// So many batches beyond that rate are still written at once.
+const COLLECT_BURST: u64 = 8;
+/// A topic is not deleted, created and filled again in less time than this.
+const TOPIC_CHECK_AFTER: Duration = Duration::from_secs(1);
 /// How many times an unknown schema is requested, since the schema registry's replicas may lag.
 /// Further unknown schemas of the batch are requested once.
 const SCHEMA_ATTEMPTS: usize = 5;
@@ -160,8 +166,9 @@ struct ReadPosition {
     takeover: Option<Takeover>,
     /// The epoch of a new leader, until it is known that this leader has truncated nothing.
     unchecked_epoch: Option<i32>,
-    /// The monotonic time until which events are collected.
-    next_write_micros: u64,
+    write_pace: Pace,
+    /// The monotonic time of the last batch of events.
+    collected_at: Option<Duration>,
 }
 
 /// Records that are decoded and not written yet.
@@ -214,7 +221,8 @@ impl PartitionReader {
             mark: self.start_mark,
             takeover: self.progress.takeover(self.partition),
             unchecked_epoch: None,
-            next_write_micros: 0,
+            write_pace: Pace::new(COLLECT_INTERVAL, COLLECT_BURST),
+            collected_at: None,
         };
         let mut rejections = ConsecutiveRejections::default();
         let mut checked_revision = None;
@@ -441,16 +449,21 @@ impl PartitionReader {
         takeover.map_or(u64::MAX, |takeover| takeover.end.max(read_before))
     }
 
-    /// Adds further records to a batch, until it is full or all readers of the source write.
-    /// The first record after a pause does not wait.
+    /// Under load, adds further records to a batch until it is full or all readers write.
     async fn collect_events(&self, position: &mut ReadPosition, records: &mut Vec<TopicRecord>) {
-        let now = || self.environment.clock.now().monotonic_micros();
+        let now = || self.environment.clock.now().monotonic;
+        let mut write_at = now();
+        if !position.write_pace.allows(write_at.as_micros() as u64) {
+            // Nodes share the wall clock, so followers get the batches of all readers together.
+            let interval = COLLECT_INTERVAL.as_micros() as u64;
+            let elapsed = self.environment.clock.now().wall_micros % interval;
+            write_at += Duration::from_micros(interval - elapsed);
+        }
         let size_of =
             |records: &[TopicRecord]| records.iter().map(TopicRecord::bytes).sum::<usize>();
         let mut bytes = size_of(records);
-        while records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
-            let rest = Duration::from_micros(position.next_write_micros.saturating_sub(now()));
-            match timeout(rest, self.read(position)).await {
+        while records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES && now() < write_at {
+            match timeout(write_at.saturating_sub(now()), self.read(position)).await {
                 Ok(Ok(more)) => {
                     position.is_at_end = more.is_empty();
                     bytes += size_of(&more);
@@ -465,11 +478,11 @@ impl PartitionReader {
                 Err(_) => break,
             }
         }
-        // Nodes share the wall clock. Each source has its own moment in a second.
-        let clock = self.environment.clock.now();
-        let phase = xxh3_64(&self.plan.source.id.0.to_le_bytes()) % COLLECT_MICROS;
-        position.next_write_micros = clock.monotonic_micros() + COLLECT_MICROS
-            - (clock.wall_micros + phase) % COLLECT_MICROS;
+        // A backlog must not use up the burst of the records that follow it.
+        if records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
+            position.write_pace.record(write_at.as_micros() as u64);
+        }
+        position.collected_at = Some(now());
     }
 
     /// Reads the first records of a batch. After a pause, they may be those of a new topic of the same name, whose
@@ -480,8 +493,8 @@ impl PartitionReader {
     ) -> Result<Vec<TopicRecord>, FetchError> {
         let records = self.read(position).await?;
         let has_paused = || {
-            self.environment.clock.now().monotonic_micros()
-                > position.next_write_micros + COLLECT_MICROS
+            let now = self.environment.clock.now().monotonic;
+            position.collected_at.is_none_or(|last| now > last + TOPIC_CHECK_AFTER)
         };
         if self.assignment.events.is_some() && !records.is_empty() && has_paused() {
             self.check_same_topic().await?;

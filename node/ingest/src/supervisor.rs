@@ -358,6 +358,14 @@ impl SourceSupervisor {
                 let catalog = Arc::clone(&environment.catalogs.borrow());
                 let future_views = self.plan.future_views(now, &catalog);
                 let archived = self.plan.archived_offsets(&catalog);
+                let mut assignment = assignment.clone();
+                if self.plan.skips_replay(&catalog)
+                    && let Some(pass) = &mut assignment.events
+                    && let Some(checkpoint) = state.checkpoints.get(&partition)
+                    && let Some(earlier) = &checkpoint.events
+                {
+                    pass.incarnations = earlier.incarnations;
+                }
                 start_position(
                     state,
                     partition,

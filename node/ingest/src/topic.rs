@@ -71,6 +71,11 @@ pub trait SourceTopic: Send + Sync {
         }
     }
 
+    /// Like [`Self::describe`], for a caller with records that should not wait.
+    async fn describe_at_once(&self) -> Result<TopicDescription, SourceTopicError> {
+        self.describe().await
+    }
+
     /// The offset of the first record in a partition, and the one after the last that can be read.
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError>;
 

@@ -166,8 +166,17 @@ impl LocalShardReader {
         shard: ShardId,
         read: impl FnOnce(&CommittedRows<'_>) -> Result<T, RequestError>,
     ) -> Result<T, RequestError> {
+        self.with_rows(shard, DiskAccess::Allowed, read)
+    }
+
+    pub(crate) fn with_rows<T>(
+        &self,
+        shard: ShardId,
+        access: DiskAccess,
+        read: impl FnOnce(&CommittedRows<'_>) -> Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
         let readable = self.begin_read(shard);
-        let result = read(&CommittedRows::new(self.store(), shard, DiskAccess::Allowed));
+        let result = read(&CommittedRows::new(self.store(), shard, access));
         if readable.is_some_and(|readable| readable.is_unchanged()) {
             return result;
         }

@@ -111,7 +111,9 @@ impl TrainingPlanner {
             if known.is_none() {
                 stream::check_is_not_importing(view, catalog)?;
                 reads.push(&column.source);
-                response.views.push(describe_view(view, &column.source, catalog));
+                let mut described = describe_view(view, &column.source, catalog);
+                trial::postpone_new_ids(&mut described, view, &applied);
+                response.views.push(described);
             }
             response.columns.push(v1::TrainingColumn {
                 view: index as u32,

@@ -109,6 +109,11 @@ impl MemoryBudget {
         self.total.max(MIN_BYTES) / 16
     }
 
+    /// The bytes for the receipts by which shards recognize repeated requests. They are part of the reserve.
+    pub fn receipt_bytes(&self) -> usize {
+        (self.total.max(MIN_BYTES) / 16) as usize
+    }
+
     /// Returns the settings with the sizes that they leave open, so that these can be shown.
     pub fn fill_in(&self, settings: &NodeConfig) -> NodeConfig {
         let mut settings = settings.clone();

@@ -5,6 +5,7 @@
 //! any moment, and two nodes can run it at once. `docs/internals/streams.md` has the design.
 
 mod erasures;
+mod event_ids;
 mod late_deletions;
 pub mod room;
 mod steps;
@@ -53,6 +54,12 @@ enum Task {
     Erase { generation: RowSetId },
     /// Asks for a new build if a deletion has taken later events from the served generation.
     Repair { generation: RowSetId },
+    /// Asks for a new build if the served generation still has something of a retracted duplicate.
+    RemoveLeftovers { generation: RowSetId },
+    /// Lets a stream with ids forget the old ones.
+    RaiseIdCutoff,
+    /// Records which Kafka records a stream took before it got its id.
+    RecordOffsetsBeforeIds,
 }
 
 /// Starts and stops this node's jobs for as long as the node runs.
@@ -63,6 +70,7 @@ pub async fn run(builder: Arc<StreamBuilder>) -> anyhow::Result<()> {
         let catalog = Arc::clone(&catalogs.borrow_and_update());
         let mut wanted = list_jobs(&builder.node, &catalog);
         wanted.extend(list_erasure_jobs(&builder.node, &catalog));
+        wanted.extend(list_leftover_jobs(&builder.node, &catalog));
         jobs.update(wanted, |job| repeat(Arc::clone(&builder), *job));
         builder.forget_removed_streams(&catalog);
         tokio::select! {
@@ -114,6 +122,13 @@ fn list_tasks(
     if stream.definition.stream.as_ref().is_some_and(registry::stream::Stream::is_importing) {
         return tasks;
     }
+    let ids = stream.definition.event_ids();
+    if is_leader && ids.is_some() {
+        tasks.push(Task::RaiseIdCutoff);
+    }
+    if ids.is_some_and(|ids| ids.awaits_offsets_in(region)) {
+        tasks.push(Task::RecordOffsetsBeforeIds);
+    }
     let own_slices = list_own_slices(node, stream, catalog, placement);
     for view in registry.views_of_stream(stream.definition.id) {
         let Some(generations) = registry.generations.get(&view.id) else { continue };
@@ -161,6 +176,24 @@ fn list_erasure_jobs(node: &Node, catalog: &Catalog) -> Vec<Job> {
     // Removed views are included, because a rollback serves their totals again.
     let views = registry.generations.keys().filter_map(|id| catalog.current_view(*id));
     views.filter_map(to_job).collect()
+}
+
+/// A region that accepts no writes cannot retract its duplicates, so it needs these jobs most.
+fn list_leftover_jobs(node: &Node, catalog: &Catalog) -> Vec<Job> {
+    if catalog.registry().restore_progress.is_some() {
+        return Vec::new();
+    }
+    let incarnations = node.regional.latest().incarnations();
+    let to_job = |view: &Arc<CatalogView>| {
+        let feed = view.feed().filter(|feed| feed.stream.event_ids().is_some())?;
+        let has_rivals = view.regions.len() > 1 && view.regions.contains(&node.region.id());
+        if !has_rivals || view.generations.as_ref()?.replacement.is_some() {
+            return None;
+        }
+        let task = Task::RemoveLeftovers { generation: view.row_set };
+        Some(Job { stream: feed.stream.id, incarnations, task })
+    };
+    catalog.current_views().filter_map(to_job).collect()
 }
 
 /// A slice belongs to the primary of the stream's partition with the same number. That spreads the
@@ -220,7 +253,12 @@ fn find_built_view(job: Job, catalog: &Catalog) -> Option<Arc<CatalogView>> {
         Task::Compute { generation, .. } | Task::Switch { generation } => {
             catalog.view(generation).cloned()
         }
-        Task::Recover { .. } | Task::Erase { .. } | Task::Repair { .. } => None,
+        Task::Recover { .. }
+        | Task::Erase { .. }
+        | Task::Repair { .. }
+        | Task::RemoveLeftovers { .. }
+        | Task::RaiseIdCutoff
+        | Task::RecordOffsetsBeforeIds => None,
     }
 }
 
@@ -236,6 +274,11 @@ fn describe(job: Job, catalog: &Catalog) -> String {
         }
         Task::Erase { generation } => ("look for erased values in", catalog.view(generation)),
         Task::Repair { generation } => ("look for lost events in", catalog.view(generation)),
+        Task::RemoveLeftovers { generation } => {
+            ("look for duplicates in", catalog.view(generation))
+        }
+        Task::RaiseIdCutoff => ("forget the old ids of", catalog.current_view(job.stream)),
+        Task::RecordOffsetsBeforeIds => ("begin the ids of", catalog.current_view(job.stream)),
     };
     let name = object.map(|view| view.definition.object_name());
     format!("{action} {}", name.as_deref().unwrap_or("a removed view"))

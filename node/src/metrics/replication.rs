@@ -155,7 +155,7 @@ fn encode_record_counts(
         encoder.encode_descriptor("atoll_merge_conflicts", help, None, MetricType::Counter)?;
     let mut all_conflicts: BTreeMap<_, u64> = catalog
         .views()
-        .filter(|view| !view.is_erasure_list() && !view.is_stream())
+        .filter(|view| !view.is_erasure_list() && !view.is_stream() && !view.is_id_set())
         .map(|view| view.definition.label())
         .filter(|_| catalog.registry().regions.len() > 1)
         .map(|view| (view, 0))

@@ -1,5 +1,6 @@
 //! Creates the handler of each administrative subject, and starts the workers that use them.
 
+use super::gateway_startup::start_stream_followers;
 use crate::{
     admin::{
         access::{AccessHandler, tokens::TokenHandler},
@@ -56,6 +57,7 @@ use crate::{
     start_error::StartError,
     storage::NodeStorage,
 };
+use datapath::lookup::source_watermarks::SourceWatermarks;
 use datapath::{lookup::LookupCounts, traffic::TrafficLog, write::writer::ShardWriter};
 use gateway::access::AccessGuard;
 use ingest::{SourceConnector, SourceOperator, SourceProgressTable};
@@ -66,6 +68,7 @@ use runtime::workers::Workers;
 use shards::{
     backup::restore::{RestoreHandler, RestoreWriter},
     erasure::Eraser,
+    event_stream::CountWaiter,
     maintenance::consistency_check::ConsistencyChecker,
     scans::BackupReader,
 };
@@ -83,7 +86,10 @@ pub(super) struct SharedParts {
     pub load: Arc<NodeLoad>,
     pub freshness: Arc<FreshnessChecker>,
     pub consistency_checker: ConsistencyChecker,
+    pub lag: Arc<LagHandler>,
     pub lag_collector: LagCollector,
+    pub count_waiter: CountWaiter,
+    pub source_watermarks: Arc<SourceWatermarks>,
     pub source_operator: Arc<SourceOperator>,
     pub debug_bundle: Arc<DebugBundle>,
 }
@@ -138,12 +144,7 @@ pub(super) fn start(
     peers.register(position_collector.clone());
 
     // These handlers come first, because other handlers use them.
-    let lag = Arc::new(LagHandler {
-        node: Arc::clone(node),
-        members: members.clone(),
-        lag_collector: shared.lag_collector.clone(),
-        region_waits: Default::default(),
-    });
+    let lag = Arc::clone(&shared.lag);
     let view_stats = Arc::new(ViewStatsHandler {
         node: Arc::clone(node),
         members: members.clone(),
@@ -303,6 +304,7 @@ pub(super) fn start(
         Arc::clone(catalog_feed),
         restore_writer.clone(),
         Arc::clone(&handlers.lag),
+        Arc::clone(&shared.source_watermarks),
     );
     let builder = Arc::new(builder);
     workers.spawn("stream-build", Arc::clone(&builder), stream_build::run);
@@ -356,7 +358,16 @@ fn start_shared_parts(
         node.clock(),
     );
     let members = Members { node: Arc::clone(node), liveness: liveness.clone() };
-    let freshness = Arc::new(FreshnessChecker { node: Arc::clone(node), members: members.clone() });
+    let lag = Arc::new(LagHandler {
+        node: Arc::clone(node),
+        members: members.clone(),
+        lag_collector: lag_collector.clone(),
+        region_waits: Default::default(),
+    });
+    let count_waiter = start_stream_followers(node, Arc::clone(&lag), workers);
+    let followers = Arc::clone(&count_waiter.followers);
+    let freshness =
+        Arc::new(FreshnessChecker { node: Arc::clone(node), members: members.clone(), followers });
     peers.register(consistency_checker.clone());
     peers.register(lag_collector.clone());
     peers.register(Arc::clone(&source_operator));
@@ -371,7 +382,10 @@ fn start_shared_parts(
         load: Arc::default(),
         freshness,
         consistency_checker,
+        lag,
         lag_collector,
+        count_waiter,
+        source_watermarks: Arc::default(),
         source_operator,
         debug_bundle: Arc::new(DebugBundle::new(&settings, &components.clock)),
     })

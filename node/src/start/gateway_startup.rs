@@ -5,6 +5,7 @@ use super::{
     bound_listeners::ClientListeners,
     monitoring_startup,
 };
+use crate::admin::lag::LagHandler;
 use crate::{
     admin::{cluster_backend::ClusterQueries, erasures::erased_events::BlankingWriter},
     config::{FeastCompat, NodeConfig, NodeRole},
@@ -76,6 +77,7 @@ pub(super) fn start(
     let restore_writer = BlankingWriter::wrap(node, new_write_router(node));
     let (guard, shared, handlers) =
         admin_startup::start(node, &liveness, survey, restore_writer, storage, workers)?;
+    let count_waiter = shared.count_waiter.clone();
     let region_admin = RegionAdmin {
         node: Arc::clone(node),
         liveness: liveness.clone(),
@@ -84,7 +86,6 @@ pub(super) fn start(
     };
     let hedges = HedgeMetrics::default();
     let remote_row_cache = new_remote_row_cache(node);
-    let count_waiter = start_stream_followers(node, workers);
     let observers =
         monitoring_startup::start(node, &shared, &handlers, guard.call_counts(), workers)?;
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
@@ -184,6 +185,10 @@ fn new_metrics(
         lookup_counts: Arc::clone(&shared.lookup_counts),
         observers: observers.clone(),
     }));
+    metrics.register_collector(Box::new(metrics::StreamMetrics {
+        node: Arc::clone(node),
+        followers: Arc::clone(&shared.freshness.followers),
+    }));
     metrics.register_collector(Box::new(SourceMetrics(Arc::clone(&shared.source_operator))));
     metrics
 }
@@ -270,7 +275,11 @@ fn new_confirmation_waiter(node: &Node) -> ConfirmationWaiter {
 }
 
 /// Starts to carry the events of streams to their views, and lets writers wait for that.
-fn start_stream_followers(node: &Node, workers: &Workers) -> CountWaiter {
+pub(super) fn start_stream_followers(
+    node: &Node,
+    lag: Arc<LagHandler>,
+    workers: &Workers,
+) -> CountWaiter {
     let history = Arc::clone(&node.history);
     let followers = Arc::new(StreamFollowers::new(FollowerEnvironment {
         cluster: node.cluster,
@@ -281,6 +290,7 @@ fn start_stream_followers(node: &Node, workers: &Workers) -> CountWaiter {
         reader: node.reader.clone(),
         writer: Arc::new(new_regional_write_router(node)),
         confirmations: new_confirmation_waiter(node),
+        lag,
         has_history: Box::new(move || history.current().is_some()),
         clock: node.clock(),
         entropy: Arc::clone(&node.components.entropy),
@@ -320,7 +330,7 @@ fn start_source_watermarks(
     shared: &SharedParts,
     workers: &Workers,
 ) -> Arc<SourceWatermarks> {
-    let watermarks = Arc::<SourceWatermarks>::default();
+    let watermarks = Arc::clone(&shared.source_watermarks);
     let reporter = WatermarkReporter {
         progress: shared.source_operator.table.clone(),
         watermarks: Arc::clone(&watermarks),

@@ -44,6 +44,8 @@ pub struct CatalogView {
     pub deletion_lists: Vec<RowSetId>,
     /// The periods that loads supply now. Empty unless this is a stream.
     pub stream_loads: LoadTimeline,
+    /// If this row set contains the ids of a stream's events, the row set of that stream.
+    pub ids_of_stream: Option<RowSetId>,
     /// The stored schemas of all versions; version 1 has index 0.
     schemas: Vec<RowSchema>,
 }
@@ -142,8 +144,17 @@ impl CatalogView {
                 .stream
                 .as_ref()
                 .map_or_default(|stream| stream.timeline_at(registry.revision)),
+            ids_of_stream: None,
             schemas: definition.row_schemas(row_set).collect(),
         }
+    }
+
+    /// Describes the row set with the ids of a stream, if it has an `event_id`.
+    pub(super) fn for_ids(registry: &Registry, stream: &Self) -> Option<Self> {
+        let ids = stream.definition.event_ids()?;
+        let definition = Arc::new(ids.to_view(&stream.definition, &stream.entity));
+        let view = Self::new(registry, &definition, &stream.entity, ids.row_set);
+        Some(Self { ids_of_stream: Some(stream.row_set), ..view })
     }
 
     /// Whether the catalog of a later registry can share this view.
@@ -292,6 +303,10 @@ impl CatalogView {
 
     pub const fn is_erasure_list(&self) -> bool {
         self.row_set.is_erasure_list()
+    }
+
+    pub const fn is_id_set(&self) -> bool {
+        self.ids_of_stream.is_some()
     }
 
     /// Whether tombstones of this view may know erasures that no list has, which is so while the

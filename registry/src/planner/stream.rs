@@ -19,7 +19,7 @@ use proto::{
     version::OrderBy,
 };
 use serde_json::json;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 impl PlanDraft {
     pub(super) fn plan_streams(&mut self, file: &DefinitionFile) {
@@ -27,6 +27,14 @@ impl PlanDraft {
         for definition in &file.streams {
             let object = format!("stream {}", definition.name);
             if !self.register_object(project, &object) {
+                continue;
+            }
+            if definition.needs_safe_defaults() && !self.registry.has_safe_defaults() {
+                let message = format!(
+                    "{object}: event_id, max_late and freshness need cluster format 7; upgrade all \
+                     nodes, and run `atoll upgrade finalize`"
+                );
+                self.refuse(ErrorReason::IncompatibleChange, &object, message);
                 continue;
             }
             let residency = match self.resolve_residency(definition.regions.as_ref(), &object) {
@@ -75,6 +83,7 @@ impl PlanDraft {
         self.registry.next_ids.take_row_set();
         let mut stream = self.registry.new_stream(residency);
         stream.events.fields.clone_from(&definition.fields);
+        self.resolve_event_ids(&mut stream, definition, &BTreeMap::new(), object);
         self.resolve_stream_sources(project, &mut stream, &definition.events(), object);
         self.check_erased_fields(project, &stream.events, &[], object);
         let view = View {
@@ -85,7 +94,11 @@ impl PlanDraft {
             ..View::without_features(id, definition.name.clone(), &entity)
         };
         let fields: Vec<_> = definition.fields.iter().map(|field| field.name.as_str()).collect();
-        let summary = format!("fields {}; history {}", fields.join(", "), view.settings.history);
+        let mut summary =
+            format!("fields {}; history {}", fields.join(", "), view.settings.history);
+        if let Some((name, ids)) = definition.event_id.as_ref().zip(view.event_ids()) {
+            summary = format!("{summary}; event_id {name}; max_late {}", ids.max_late);
+        }
         self.add_change(project, DefinitionAction::Create, object.to_owned()).to = Some(summary);
         self.add_view(view);
     }
@@ -99,6 +112,7 @@ impl PlanDraft {
             self.mark_as_breaking(present, object, HISTORY_FIELD);
         }
         self.alter_stream_events(&mut view, &definition.events(), FIELDS, object);
+        self.alter_event_ids(&mut view, present, definition, object);
         if let Some(events) = view.events() {
             let readers = self.registry.views.values_mut();
             for reader in readers.filter(|reader| reader.stream_id() == Some(present.id)) {
@@ -254,8 +268,13 @@ impl PlanDraft {
         present: &ViewOptions,
     ) -> ViewOptions {
         let defaults = ViewOptions::default();
-        let StreamDefinition { history, owner, description, tags, .. } = definition;
+        let StreamDefinition { history, freshness, owner, description, tags, .. } = definition;
         ViewOptions {
+            freshness: self.resolve_setting(
+                freshness.as_ref(),
+                &present.freshness,
+                defaults.freshness,
+            ),
             history: self.resolve_setting(history.as_ref(), &present.history, defaults.history),
             owner: self.resolve_setting(owner.as_ref(), &present.owner, String::new()),
             description: self.resolve_setting(
@@ -456,6 +475,11 @@ impl PlanDraft {
 }
 
 impl StreamDefinition {
+    /// Whether nodes of the previous release could not read the definition.
+    pub(crate) const fn needs_safe_defaults(&self) -> bool {
+        self.event_id.is_some() || self.max_late.is_some() || self.freshness.is_some()
+    }
+
     fn events(&self) -> EventsDefinition {
         EventsDefinition {
             sources: self.sources.clone(),

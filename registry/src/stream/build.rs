@@ -137,8 +137,8 @@ pub enum BuildChange {
     Complete {
         complete_at_millis: u64,
     },
-    /// Says that the served generation may contain erased values, or has lost other events with them.
-    /// This leads to a new build.
+    /// Says that the served generation may contain erased values, has lost other events with them, or
+    /// has kept something of a duplicate. This leads to a new build.
     Erase,
     /// Says that an erasure which blanks these fields has reached its deadline. This concerns all
     /// generations of the view that began before the erasure, including one that is being built.
@@ -348,7 +348,11 @@ impl View {
         let Some(input) = &aggregation.input else { return true };
         let undercounts = build.has_old_layout && input.has_unfinished_fill;
         let earliest = EventTime::saturating(now_millis * 1_000).minus(aggregation.retention);
+        let has_loaded_duplicates =
+            stream.ids.as_ref().is_some_and(|ids| build.revision < ids.since)
+                && stream.loads.iter().any(|load| load.counts_at(build.revision));
         build.revision >= input.erased_at
+            && !has_loaded_duplicates
             && !undercounts
             && !build.is_damaged(stream)
             && !stream.has_other_loads_than(build.revision, earliest)
@@ -584,7 +588,7 @@ impl Registry {
                 }
                 let view = Arc::make_mut(self.views.get_mut(&id)?);
                 view.aggregation.as_mut()?.input.as_mut()?.erased_at = revision;
-                Some(format!("build {label} again without erased values"))
+                Some(format!("build {label} again without erased or duplicate events"))
             }
             BuildChange::Withhold { fields, erased_at_millis } => generations
                 .withhold(&fields, erased_at_millis)

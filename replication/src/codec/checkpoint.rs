@@ -15,6 +15,9 @@ use proto::{
 
 /// The version that is written and read.
 const VERSION: u8 = 3;
+/// An empty receipt with this part says through which time requests were evicted. Nodes of the
+/// previous release take it for an ordinary one, and no request has so many parts.
+const EVICTION_MARK: RequestPartNumber = RequestPartNumber(u16::MAX);
 
 /// Encodes a shard's checkpoint.
 pub fn encode_checkpoint(base: &ShardCheckpoint) -> Vec<u8> {
@@ -26,8 +29,13 @@ pub fn encode_checkpoint(base: &ShardCheckpoint) -> Vec<u8> {
     for (residency, head) in base.heads.iter() {
         put_head(&mut out, residency, head);
     }
-    out.extend((base.requests.len() as u32).to_le_bytes());
-    for ((request, part), receipt) in base.requests.iter() {
+    let mark = base
+        .requests
+        .evicted_through_millis()
+        .map(|millis| ((RequestId::from_parts(millis, 0), EVICTION_MARK), WriteReceipt::default()));
+    out.extend(((base.requests.len() + usize::from(mark.is_some())) as u32).to_le_bytes());
+    let mark = mark.as_ref().map(|(key, receipt)| (key, receipt));
+    for ((request, part), receipt) in base.requests.iter().chain(mark) {
         out.extend(request.as_bytes());
         out.extend(part.0.to_le_bytes());
         put_receipt(&mut out, receipt);
@@ -105,7 +113,11 @@ fn read_requests(reader: &mut ByteReader<'_>) -> Result<DeduplicationTable, Deco
                 None
             },
         };
-        requests.restore((request, part), receipt);
+        if part == EVICTION_MARK {
+            requests.mark_evicted_through(request.issued_millis());
+        } else {
+            requests.restore((request, part), receipt);
+        }
     }
     Ok(requests)
 }

@@ -25,6 +25,7 @@ use proto::{
     injected_bug::InjectedBug,
     limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     record,
+    request::RequestId,
 };
 
 /// The space for the outcome and the fingerprint of a write without rejected rows.
@@ -123,7 +124,11 @@ impl Primary {
         }
         // Refuse only if the id looks old and may have been evicted. If a clock was wrong, either
         // test alone would refuse new requests.
-        if write.request.is_older_than_window(now) && core.log.may_have_forgotten(write.request) {
+        let is_forgotten =
+            write.request.is_older_than_window(now) && core.log.may_have_forgotten(write.request);
+        if write.request != RequestId::NONE
+            && (is_forgotten || core.log.may_have_evicted(write.request))
+        {
             return Err(ShardWriteError::RequestIdExpired);
         }
         self.check_in_sync_replicas(core, ctx)?;

@@ -12,6 +12,8 @@ use proto::{
 };
 use replication::{
     RecoveredLog, ReplicaEffect, ReplicaEvent, ShardCheckpoint,
+    codec::{decode_checkpoint, encode_checkpoint},
+    deduplication::RECEIPT_BYTES,
     write::{PreparedRow, ShardWrite, ShardWriteError, WriteOrder, WriteOutcome},
 };
 
@@ -72,6 +74,44 @@ fn old_request_id_is_refused_only_if_the_request_may_be_forgotten() {
     let old = Some(ShardWriteError::RequestIdExpired);
     assert_eq!(write_id(&mut harness, id(first)), old);
     assert_eq!(write_id(&mut harness, id(first + 1)), None, "it was never carried out");
+}
+
+#[test]
+fn repeat_of_an_evicted_request_is_refused_even_after_a_snapshot() {
+    let mut harness = primary(&[1]);
+    harness.clock.raise_bound(Hlc::from_millis(WALL_MILLIS + 1_000_000));
+    harness.budget.receipt_bytes_per_shard = Some(2 * RECEIPT_BYTES);
+    let id = |number: u64| RequestId::from_parts(WALL_MILLIS - 1_000 + number, 7);
+    let write_id = |harness: &mut ReplicaHarness, id| {
+        let refused = refused(&harness.write(2, id, 1, 1));
+        harness.complete_syncs();
+        refused
+    };
+    for number in [1, 2, 3, 4] {
+        assert_eq!(write_id(&mut harness, id(number)), None);
+    }
+    assert_eq!(harness.replica.checkpoint().requests.len(), 4, "new receipts are never evicted");
+    harness.advance_time(10_000);
+    assert_eq!(write_id(&mut harness, id(5)), None);
+    assert_eq!(harness.replica.checkpoint().requests.len(), 2);
+
+    let base = decode_checkpoint(&encode_checkpoint(harness.replica.checkpoint())).unwrap();
+    assert_eq!(base, *harness.replica.checkpoint());
+    assert_eq!(base.requests.evicted_through_millis(), Some(id(3).issued_millis()));
+    assert_eq!(write_id(&mut harness, id(3)), Some(ShardWriteError::RequestIdExpired));
+    let effects = harness.write(2, id(4), 1, 1);
+    assert!(matches!(replies(&effects)[..], [(1, WriteOutcome::Written { .. })]));
+}
+
+#[test]
+fn write_without_a_request_id_is_never_a_repeat_and_leaves_no_receipt() {
+    let mut harness = primary(&[1]);
+    for _ in 0..2 {
+        let effects = harness.write(2, RequestId::NONE, 1, 1);
+        assert!(appended_headers(&effects).iter().any(|header| header.kind == EntryKind::Rows));
+        harness.complete_syncs();
+    }
+    assert!(harness.replica.checkpoint().requests.is_empty());
 }
 
 #[test]

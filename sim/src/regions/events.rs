@@ -110,6 +110,11 @@ impl SimulatedTopics {
         (0..REGIONS.len()).for_each(|region| topics.create_with_id(&source(region), PARTITIONS, 1));
         Self(topics.clone())
     }
+
+    /// Replaces a region's topic with an empty one that has another id.
+    pub(super) fn recreate(&self, region: usize) {
+        self.0.create_with_id(&source(region), PARTITIONS, 2);
+    }
 }
 
 impl EventTopics for SimulatedTopics {

@@ -1,10 +1,14 @@
 //! Feeds an event stream from a topic and from a client in each region, while an operator adds
 //! views, corrects a filter, loads overlapping periods and erases a user. The `ledger` checks
 //! every lookup. Events keep flowing until the last build has ended, which may be after the faults.
+//! If the stream has an `event_id`, all senders also repeat each other's events.
 
+mod duplicates;
+mod id_scripts;
 mod ledger;
 mod operations;
 pub(super) mod scripts;
+mod table;
 
 use super::{
     FORMATION_TIME, HOST_COUNT, MultiRegionCoverage, MultiRegionScenario,
@@ -13,16 +17,17 @@ use super::{
     gateway_address, hosts_in_region, operator, region_of_host,
 };
 use crate::{
-    conflicts::{PROJECT, REGIONS, calls, new_request_id},
+    conflicts::{PROJECT, REGIONS, REQUEST_ID_OFFSET, calls, new_request_id},
     faults::{Host, HostFault},
     random::Random,
     run::EPOCH,
     shared_history::{gateway_channel, wall_micros},
     simulation::{HostResult, RunTrace},
 };
-use anyhow::{Context, Result, anyhow, ensure};
-use futures::future::{join_all, join3};
-use ledger::{EventNumber, Feature, Ledger, Lookup, SKETCHES, Sender, check_sketches};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use futures::future::{join_all, join4};
+use ledger::{EventNumber, Feature, Ledger, Lookup, Outcome, SKETCHES, Sender, check_sketches};
+use net::object_location::ObjectLocation;
 pub(super) use operations::check_builds;
 use parking_lot::Mutex;
 use std::{cell::Cell, ops::Range, rc::Rc, time::Duration};
@@ -36,6 +41,7 @@ use wire::v1::{self, feature_service_client::FeatureServiceClient, lookup_reques
 /// Few shards make a run cheaper. Each node of the first region still leads one.
 pub(super) const SHARDS: u16 = 4;
 const STREAM: &str = "activity";
+const ID_FIELD: &str = "serial";
 const PAUSE: Duration = Duration::from_millis(400);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a step may still take once the faults have ended.
@@ -71,12 +77,44 @@ pub enum StreamOperation {
     LostShards,
     /// Script: a region is lost with its object store, and a view is added.
     LostHistory,
+    /// Script: known ids return through all gateways and topics, a replay and a recreated topic.
+    IdRoutes,
+    /// Script: two regions accept equal and different copies, and then reconnect node by node.
+    IdRivals,
+    /// Script: three regions accept the same ids, and the winner stays cut off from one loser.
+    IdChain,
+    /// Script: two regions accept the same ids before and during a build.
+    IdBuild,
+    /// Script: without an object store, a region learns of the winners long after they have its copies.
+    IdLateRival,
+    /// Script: a source is paused and a region is cut off, each for longer than `max_late`.
+    IdCutoff,
+    /// Script: a stream with Kafka records gets its id, and its topics are replayed.
+    IdAdded,
 }
 
 impl StreamOperation {
     /// Whether a script takes the place of the random faults and clients.
     pub(super) const fn is_scripted(self) -> bool {
         !matches!(self, Self::Builds | Self::DataLoss | Self::RegionLoss)
+    }
+
+    const fn needs_event_ids(self) -> bool {
+        matches!(
+            self,
+            Self::IdRoutes
+                | Self::IdRivals
+                | Self::IdChain
+                | Self::IdBuild
+                | Self::IdLateRival
+                | Self::IdCutoff
+                | Self::IdAdded
+        )
+    }
+
+    pub(super) const fn has_history(self) -> bool {
+        // A build would repair the totals after a retraction has failed.
+        !matches!(self, Self::IdLateRival)
     }
 
     pub(super) const fn archive_interval(self) -> Duration {
@@ -103,7 +141,14 @@ impl Loss {
             | StreamOperation::Loads
             | StreamOperation::Erasure
             | StreamOperation::LateDefinitions
-            | StreamOperation::Failover => return None,
+            | StreamOperation::Failover
+            | StreamOperation::IdRoutes
+            | StreamOperation::IdRivals
+            | StreamOperation::IdChain
+            | StreamOperation::IdBuild
+            | StreamOperation::IdLateRival
+            | StreamOperation::IdCutoff
+            | StreamOperation::IdAdded => return None,
             StreamOperation::LostShards | StreamOperation::LostHistory => {
                 (region_of_host(scripts::LOST_HOST), scripts::LOSS_TIME)
             }
@@ -126,10 +171,13 @@ impl Loss {
 pub(super) struct StreamClients {
     seed: u64,
     operation: StreamOperation,
+    /// Whether the events have ids, which the stream uses from the start or later.
+    has_ids: bool,
     loss: Option<Loss>,
     /// In microseconds since 1970.
     fault_period: Range<u64>,
     topics: SimulatedTopics,
+    history_stores: [Option<ObjectLocation>; REGIONS.len()],
     trace: RunTrace,
     random: Mutex<Random>,
     ledger: Mutex<Ledger>,
@@ -147,20 +195,28 @@ impl StreamClients {
         scenario: &MultiRegionScenario,
         operation: StreamOperation,
         topics: SimulatedTopics,
+        history_stores: [Option<ObjectLocation>; REGIONS.len()],
         definition_holds: Vec<watch::Sender<bool>>,
         trace: RunTrace,
     ) -> Rc<Self> {
         let loss = Loss::from_scenario(scenario);
         let faults = scenario.fault_period();
+        let has_ids = scenario.has_event_ids || operation.needs_event_ids();
+        let mut ledger = Ledger::new(loss);
+        if has_ids && operation != StreamOperation::IdAdded {
+            ledger.begin_ids();
+        }
         Rc::new(Self {
             seed: scenario.seed,
             operation,
+            has_ids,
             loss,
             fault_period: to_wall_micros(faults.start)..to_wall_micros(faults.end),
             topics,
+            history_stores,
             trace,
             random: Mutex::new(Random::for_purpose(scenario.seed, "stream clients")),
-            ledger: Mutex::new(Ledger::new(loss)),
+            ledger: Mutex::new(ledger),
             violation: Mutex::default(),
             removed_region: Cell::default(),
             definition_holds,
@@ -203,7 +259,12 @@ impl StreamClients {
             Box::pin(self.run_script(revision)).await?;
         } else {
             let run_region = |region| {
-                join3(self.run_producer(region), self.run_writer(region), self.run_reader(region))
+                join4(
+                    self.run_producer(region),
+                    self.run_writer(region),
+                    self.run_reader(region),
+                    self.run_duplicator(region),
+                )
             };
             tokio::select! {
                 biased;
@@ -218,14 +279,25 @@ impl StreamClients {
                 self.report_violation(difference);
             }
         }
+        if self.has_ids {
+            // The totals also look right while a duplicate is still on its way.
+            self.check_totals().await;
+            if self.operation.has_history() {
+                self.check_eventually(async || self.verify_table().await).await;
+            }
+        }
         Ok(())
     }
 
     /// Reports a violation unless all gateways come to serve the totals of all events so far.
     async fn check_totals(&self) {
+        self.check_eventually(async || self.verify().await).await;
+    }
+
+    async fn check_eventually(&self, verify: impl AsyncFn() -> Result<()>) {
         let limit = if self.operation.is_scripted() { SCRIPT_CHECK_TIMEOUT } else { STEP_TIMEOUT };
         let started = Instant::now();
-        while let Err(error) = self.verify().await {
+        while let Err(error) = Box::pin(verify()).await {
             if started.elapsed() > limit {
                 self.report_violation(format!("the final check failed: {error:#}"));
                 return;
@@ -256,8 +328,15 @@ impl StreamClients {
     async fn publish_event(&self, region: usize, partition: u32) {
         let time = self.draw_event_time();
         let number = self.ledger.lock().add_event(Sender::Topic, region, time);
-        let mut record = serde_json::json!({ "at": time });
-        for (field, value) in EventNumber::FIELDS.into_iter().zip(number.values()) {
+        self.publish(number, partition).await;
+    }
+
+    /// Publishes an event to the topic of its region.
+    async fn publish(&self, number: EventNumber, partition: u32) {
+        let event = self.ledger.lock().events[number.0];
+        let region = event.region;
+        let mut record = serde_json::json!({ "at": event.time });
+        for (field, value) in self.field_names().zip(event.values()) {
             record[field] = value.into();
         }
         let published = self.topics.publish(region, partition, record.to_string()).await;
@@ -292,22 +371,33 @@ impl StreamClients {
         }
     }
 
+    /// The fields of the stream, in the order of an event's values.
+    fn field_names(&self) -> impl Iterator<Item = &'static str> {
+        let id_field: &[&str] = if self.has_ids { &[ID_FIELD] } else { &[] };
+        EventNumber::FIELDS.into_iter().chain(id_field.iter().copied())
+    }
+
     fn build_write(&self, target: &str, events: &[EventNumber]) -> v1::WriteRequest {
         let ledger = self.ledger.lock();
         let to_column = |(index, field): (usize, &str)| v1::Column {
             feature: field.into(),
             r#type: v1::Type::Int64.into(),
-            i64: events.iter().map(|number| number.values()[index]).collect(),
+            i64: events.iter().map(|number| ledger.events[number.0].values()[index]).collect(),
             ..v1::Column::default()
         };
         let times = events.iter().map(|number| ledger.events[number.0].time.cast_signed());
         let rows = v1::ViewRows {
             view: target.into(),
             keys: Vec::new(),
-            features: EventNumber::FIELDS.into_iter().enumerate().map(to_column).collect(),
+            features: self.field_names().enumerate().map(to_column).collect(),
             event_times_us: times.collect(),
         };
-        let request_id = new_request_id(wall_micros(), &mut self.random.lock());
+        let mut issued_at = wall_micros();
+        if self.operation == StreamOperation::IdAdded {
+            // A stream ignores the ids in a request that is dated before it got its `event_id`.
+            issued_at += REQUEST_ID_OFFSET.as_micros() as u64;
+        }
+        let request_id = new_request_id(issued_at, &mut self.random.lock());
         v1::WriteRequest {
             project: PROJECT.into(),
             request_id: request_id.into(),
@@ -324,6 +414,9 @@ impl StreamClients {
         events: &[EventNumber],
     ) -> Result<v1::WriteResponse> {
         let mut gateway = FeatureServiceClient::new(connect(host)?);
+        for number in events {
+            self.ledger.lock().events[number.0].open_attempts += 1;
+        }
         let response = call(request, CALL_TIMEOUT, |request| gateway.write(request)).await?;
         ensure!(response.accepted == events.len() as u64, "{response:?}");
         let mut ledger = self.ledger.lock();
@@ -332,6 +425,14 @@ impl StreamClients {
             let event = &mut ledger.events[number.0];
             event.accepted_at.get_or_insert_with(wall_micros);
             event.is_replicated |= response.confirmed.len() > 1;
+            if response.region == REGIONS[event.region] && response.forwarded_to.is_empty() {
+                event.open_attempts -= 1;
+            }
+            if response.duplicates == 0 {
+                event.outcome = Some(Outcome::Stored);
+            } else if response.duplicates == response.accepted {
+                event.outcome.get_or_insert(Outcome::Duplicate);
+            }
         }
         Ok(response)
     }
@@ -377,20 +478,28 @@ impl StreamClients {
         let sent_at = wall_micros();
         let response = call(request, CALL_TIMEOUT / 3, |request| gateway.lookup(request)).await?;
         let mut columns = Vec::new();
+        let mut sketch_mismatch = None;
         for (column, feature) in features.iter().enumerate() {
             let read_sum = |row| Some(calls::decode_value(&response, column, row)?.unwrap_or(0));
             columns.push((*feature, (0..key_count).map(read_sum).collect()));
             if *feature == Feature::Added
                 && let Err(error) = Self::compare_sketches_with_sums(&response, column)
             {
-                self.report_violation(format!("host {host}: {error:#}"));
+                sketch_mismatch = Some(format!("host {host}: {error:#}"));
             }
+        }
+        // A retracted copy stays in the sketches until a build ends.
+        if !self.has_ids
+            && let Some(mismatch) = sketch_mismatch.take()
+        {
+            self.report_violation(mismatch);
         }
         Ok(Lookup {
             region: region_of_host(host),
             revision: response.revision,
             answered_at: wall_micros(),
             columns,
+            sketch_mismatch,
             complete_until: calls::find_complete_times(&response, sent_at),
             has_unknown_staleness: response.staleness.iter().any(|claim| claim.micros.is_none()),
             ..Lookup::default()
@@ -417,6 +526,9 @@ impl StreamClients {
             let lookup = Lookup { is_final: true, ..self.look_up(host, &features, &[]).await? };
             self.ledger.lock().check(&lookup).with_context(|| format!("host {host}"))?;
             ensure!(!lookup.has_unknown_staleness, "the staleness of host {host} stays unknown");
+            if let Some(mismatch) = lookup.sketch_mismatch {
+                bail!(mismatch);
+            }
             lookups.push(lookup);
         }
         self.ledger.lock().check_agreement(&lookups)
@@ -449,14 +561,20 @@ impl StreamClients {
 
     /// All events are late, and some of them fall into the periods of the loads.
     fn draw_event_time(&self) -> u64 {
+        if self.operation == StreamOperation::IdCutoff {
+            return wall_micros() - self.draw(0..SECOND / 10);
+        }
         let max_age = *self.random.lock().pick(&MAX_AGES) * SECOND;
         wall_micros() - self.draw(0..max_age)
     }
 
-    /// Picks a host that gets new definitions.
+    /// Picks a host that gets new definitions, if the region has one.
     fn pick_host(&self, region: usize) -> Host {
         let is_informed = |host: &Host| !*self.definition_holds[host.0].borrow();
-        let hosts: Vec<_> = hosts_in_region(region).filter(is_informed).collect();
+        let mut hosts: Vec<_> = hosts_in_region(region).filter(is_informed).collect();
+        if hosts.is_empty() {
+            hosts.extend(hosts_in_region(region));
+        }
         *self.random.lock().pick(&hosts)
     }
 

@@ -64,6 +64,8 @@ pub struct RecoveredShard {
     /// The committed requests of the last [`crate::StoreConfig::deduplication_window`] by the log's
     /// clock, sorted by position.
     pub requests: Vec<RecentRequest>,
+    /// If there were too many, the time of the newest id that `requests` lacks, in milliseconds since 1970.
+    pub requests_omitted_through: Option<u64>,
     /// Data that replication stored with the snapshot that the shard was installed from, if any,
     /// such as the outcomes of requests. The store does not interpret it.
     pub snapshot_attachment: Option<Bytes>,

@@ -20,6 +20,7 @@ pub(super) fn collect_requests(
         let is_recent = entry.header.request_id() != RequestId::NONE && entry.header.hlc >= oldest;
         is_recent.then(|| RecentRequest { header: entry.header, extras: entry.extras.to_vec() })
     };
+    let max_count = store.settings.max_recent_requests / shards.len().max(1);
     for tracked in store.segments.all().iter().filter(|tracked| !tracked.is_base) {
         let lifecycle = tracked.lifecycle.lock();
         let hint = lifecycle.hint.as_ref().filter(|hint| hint.summary.largest_hlc >= oldest);
@@ -33,6 +34,10 @@ pub(super) fn collect_requests(
                     entries.map_err(StoreOpenError::with_context("reading a hint file"))?;
                 shard.requests.extend(entries.iter().filter_map(to_request));
             }
+            let excess = shard.requests.len().saturating_sub(max_count);
+            let omitted = shard.requests.drain(..excess);
+            let newest = omitted.map(|request| request.header.request_id().issued_millis()).max();
+            shard.requests_omitted_through = shard.requests_omitted_through.max(newest);
         }
     }
     Ok(())

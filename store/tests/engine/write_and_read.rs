@@ -92,9 +92,15 @@ fn restart_shows_committed_rows_and_keeps_later_entries_uncommitted() {
     drop(writer);
     disk.crash();
 
+    let limited = StoreConfig { max_recent_requests: 8, ..settings() };
+    let (_, _, recovered_store) = Store::open(Arc::new(disk.clone()), limited).unwrap();
+    let shard = &recovered_store.shards[&SHARD];
+    assert_eq!((shard.requests.len(), shard.requests_omitted_through.is_some()), (4, true));
+
     let (store, mut writer, recovered_store) = open(&disk);
     assert!(recovered_store.corrupt_ranges.is_empty() && !recovered_store.has_torn_tail);
     let shard = &recovered_store.shards[&SHARD];
+    assert_eq!(shard.requests_omitted_through, None);
     assert_eq!(
         (shard.state.commit.position, shard.state.last.position),
         (Position(300), Position(302))

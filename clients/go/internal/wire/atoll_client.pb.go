@@ -1470,7 +1470,7 @@ func (x *Backfill) GetDeletedRows() []uint32 {
 type WriteResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// The number of durable rows, including superseded, expired and erased ones.
+	// The number of durable rows, including superseded, expired and erased ones, and duplicates.
 	Accepted uint64 `protobuf:"varint,2,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	// How many of the accepted rows changed nothing, because a newer event was stored already, or are
 	// deletions that left newer values.
@@ -1506,7 +1506,10 @@ type WriteResponse struct {
 	FirstUncounted *RejectedRow `protobuf:"bytes,16,opt,name=first_uncounted,json=firstUncounted,proto3" json:"first_uncounted,omitempty"`
 	// How many of the accepted rows were dropped, because an erasure blocks their keys until it is
 	// lifted. They do not count as superseded.
-	Erased        uint64 `protobuf:"varint,17,opt,name=erased,proto3" json:"erased,omitempty"`
+	Erased uint64 `protobuf:"varint,17,opt,name=erased,proto3" json:"erased,omitempty"`
+	// How many of the accepted events were dropped, because their stream already had an event with the
+	// same `event_id`.
+	Duplicates    uint64 `protobuf:"varint,18,opt,name=duplicates,proto3" json:"duplicates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1656,6 +1659,13 @@ func (x *WriteResponse) GetFirstUncounted() *RejectedRow {
 func (x *WriteResponse) GetErased() uint64 {
 	if x != nil {
 		return x.Erased
+	}
+	return 0
+}
+
+func (x *WriteResponse) GetDuplicates() uint64 {
+	if x != nil {
+		return x.Duplicates
 	}
 	return 0
 }
@@ -2621,7 +2631,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\areplace\x18\x04 \x01(\bR\areplace\x12!\n" +
 	"\fdeleted_rows\x18\x05 \x03(\rR\vdeletedRowsB\x11\n" +
 	"\x0f_known_after_usB\x13\n" +
-	"\x11_backfill_time_us\"\x91\x05\n" +
+	"\x11_backfill_time_us\"\xb1\x05\n" +
 	"\rWriteResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -2643,7 +2653,10 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x10backfill_time_us\x18\x0e \x01(\x04H\x01R\x0ebackfillTimeUs\x88\x01\x01\x12\x1c\n" +
 	"\tuncounted\x18\x0f \x01(\x04R\tuncounted\x12E\n" +
 	"\x0ffirst_uncounted\x18\x10 \x01(\v2\x1c.atoll.client.v1.RejectedRowR\x0efirstUncounted\x12\x16\n" +
-	"\x06erased\x18\x11 \x01(\x04R\x06erasedB\x13\n" +
+	"\x06erased\x18\x11 \x01(\x04R\x06erased\x12\x1e\n" +
+	"\n" +
+	"duplicates\x18\x12 \x01(\x04R\n" +
+	"duplicatesB\x13\n" +
 	"\x11_superseded_by_usB\x13\n" +
 	"\x11_backfill_time_us\"}\n" +
 	"\vRejectedRow\x12\x14\n" +

@@ -78,7 +78,7 @@ def describe_stream(stream: dict[str, Any]) -> Description:
         {"field": field["name"], "type": field["type"], "erase_with": field.get("erase_with")}
         for field in stream["fields"]
     ]
-    return Description(_to_title("stream", stream, "history"), rows)
+    return Description(_to_title("stream", stream, "event_id", "max_late", "freshness", "history"), rows)
 
 
 def describe_service(service: dict[str, Any], views: list[dict[str, Any]]) -> Description:

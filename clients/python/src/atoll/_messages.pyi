@@ -356,7 +356,7 @@ class Backfill(_message.Message):
     def __init__(self, known_after_us: _Optional[int] = ..., sequence: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., replace: _Optional[bool] = ..., deleted_rows: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
-    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "backfill_time_us", "uncounted", "first_uncounted", "erased")
+    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "backfill_time_us", "uncounted", "first_uncounted", "erased", "duplicates")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
@@ -374,6 +374,7 @@ class WriteResponse(_message.Message):
     UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     FIRST_UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     ERASED_FIELD_NUMBER: _ClassVar[int]
+    DUPLICATES_FIELD_NUMBER: _ClassVar[int]
     request_id: bytes
     accepted: int
     superseded: int
@@ -391,7 +392,8 @@ class WriteResponse(_message.Message):
     uncounted: int
     first_uncounted: RejectedRow
     erased: int
-    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., uncounted: _Optional[int] = ..., first_uncounted: _Optional[_Union[RejectedRow, _Mapping]] = ..., erased: _Optional[int] = ...) -> None: ...
+    duplicates: int
+    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., uncounted: _Optional[int] = ..., first_uncounted: _Optional[_Union[RejectedRow, _Mapping]] = ..., erased: _Optional[int] = ..., duplicates: _Optional[int] = ...) -> None: ...
 
 class RejectedRow(_message.Message):
     __slots__ = ("write", "row", "reason", "field", "message")
@@ -1991,7 +1993,7 @@ class TrainingView(_message.Message):
     def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ..., stream: _Optional[_Union[TrainingStream, _Mapping]] = ..., restore_without_history: _Optional[_Union[TrainingPeriod, _Mapping]] = ...) -> None: ...
 
 class TrainingStream(_message.Message):
-    __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules", "since_us", "inherited_before_us")
+    __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules", "since_us", "inherited_before_us", "event_id", "max_late_us", "ids_since_us")
     class FieldsAddedAtUsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -2007,6 +2009,9 @@ class TrainingStream(_message.Message):
     ERASURE_RULES_FIELD_NUMBER: _ClassVar[int]
     SINCE_US_FIELD_NUMBER: _ClassVar[int]
     INHERITED_BEFORE_US_FIELD_NUMBER: _ClassVar[int]
+    EVENT_ID_FIELD_NUMBER: _ClassVar[int]
+    MAX_LATE_US_FIELD_NUMBER: _ClassVar[int]
+    IDS_SINCE_US_FIELD_NUMBER: _ClassVar[int]
     name: str
     lookups_path: str
     fields_added_at_us: _containers.ScalarMap[str, int]
@@ -2015,7 +2020,10 @@ class TrainingStream(_message.Message):
     erasure_rules: _containers.RepeatedCompositeFieldContainer[TrainingErasureRule]
     since_us: int
     inherited_before_us: int
-    def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ..., since_us: _Optional[int] = ..., inherited_before_us: _Optional[int] = ...) -> None: ...
+    event_id: str
+    max_late_us: int
+    ids_since_us: int
+    def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ..., since_us: _Optional[int] = ..., inherited_before_us: _Optional[int] = ..., event_id: _Optional[str] = ..., max_late_us: _Optional[int] = ..., ids_since_us: _Optional[int] = ...) -> None: ...
 
 class TrainingLoad(_message.Message):
     __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at")
@@ -2335,7 +2343,7 @@ class ListSourcesResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., sources: _Optional[_Iterable[_Union[SourceStatus, _Mapping]]] = ...) -> None: ...
 
 class SourceStatus(_message.Message):
-    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems", "last_refusal", "superseded", "expired", "newest_event_age_seconds", "recent_refusals", "silent_nodes", "dead_letter_topic", "erased")
+    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems", "last_refusal", "superseded", "expired", "newest_event_age_seconds", "recent_refusals", "silent_nodes", "dead_letter_topic", "erased", "duplicates")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -2360,6 +2368,7 @@ class SourceStatus(_message.Message):
     SILENT_NODES_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
     ERASED_FIELD_NUMBER: _ClassVar[int]
+    DUPLICATES_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     topic: str
@@ -2384,7 +2393,8 @@ class SourceStatus(_message.Message):
     silent_nodes: _containers.RepeatedScalarFieldContainer[str]
     dead_letter_topic: str
     erased: int
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., last_refusal: _Optional[_Union[SourceProblem, _Mapping]] = ..., superseded: _Optional[int] = ..., expired: _Optional[int] = ..., newest_event_age_seconds: _Optional[float] = ..., recent_refusals: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., dead_letter_topic: _Optional[str] = ..., erased: _Optional[int] = ...) -> None: ...
+    duplicates: int
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., last_refusal: _Optional[_Union[SourceProblem, _Mapping]] = ..., superseded: _Optional[int] = ..., expired: _Optional[int] = ..., newest_event_age_seconds: _Optional[float] = ..., recent_refusals: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., silent_nodes: _Optional[_Iterable[str]] = ..., dead_letter_topic: _Optional[str] = ..., erased: _Optional[int] = ..., duplicates: _Optional[int] = ...) -> None: ...
 
 class SourceProblem(_message.Message):
     __slots__ = ("node", "partition", "offset", "message")
@@ -2627,18 +2637,20 @@ class StatusResponse(_message.Message):
     def __init__(self, cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., region: _Optional[str] = ..., global_revision: _Optional[int] = ..., regional_revision: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., shards: _Optional[int] = ..., shards_without_primary: _Optional[int] = ..., shards_under_replicated: _Optional[int] = ..., safety: _Optional[str] = ..., moves: _Optional[_Iterable[_Union[ReplicaMove, _Mapping]]] = ..., history: _Optional[str] = ..., freshness: _Optional[_Iterable[_Union[ViewFreshness, _Mapping]]] = ...) -> None: ...
 
 class ViewFreshness(_message.Message):
-    __slots__ = ("project", "view", "state", "age_seconds", "freshness_seconds")
+    __slots__ = ("project", "view", "state", "age_seconds", "freshness_seconds", "is_stream")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     AGE_SECONDS_FIELD_NUMBER: _ClassVar[int]
     FRESHNESS_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    IS_STREAM_FIELD_NUMBER: _ClassVar[int]
     project: str
     view: str
     state: str
     age_seconds: float
     freshness_seconds: float
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., state: _Optional[str] = ..., age_seconds: _Optional[float] = ..., freshness_seconds: _Optional[float] = ...) -> None: ...
+    is_stream: bool
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., state: _Optional[str] = ..., age_seconds: _Optional[float] = ..., freshness_seconds: _Optional[float] = ..., is_stream: _Optional[bool] = ...) -> None: ...
 
 class ReplicaMove(_message.Message):
     __slots__ = ("shard", "source", "to", "from_drained_node", "stage", "rows_sent", "rows", "bytes_sent", "position", "log_end")

@@ -217,6 +217,9 @@ class Stream(_Described):
     event_time: EventTime | None = None
     history: Duration | None = None
     regions: Literal["all"] | Sequence[str] | None = None
+    event_id: str | None = None
+    max_late: Duration | None = None
+    freshness: Duration | None = None
 
     def _repr_html_(self) -> str:
         return describe_stream(_to_content(self))._repr_html_()

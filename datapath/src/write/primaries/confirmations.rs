@@ -1,9 +1,9 @@
 //! Delays the response to a write with `ack: one_other | all` until other regions hold the write.
 //! At the deadline the response names the regions that are known to hold it.
 //!
-//! The heartbeats of other regions report, four times a second, how far they have stored the
-//! replication streams of this region. The shards' primaries receive them. Gateways poll the
-//! primaries until enough regions have confirmed. The write itself is not affected: it is durable
+//! Other regions report how far they have stored the replication streams of this region, as soon as
+//! that changes. The shards' primaries receive the reports. Gateways ask the primaries, which hold
+//! the question until they have news. The write itself is not affected: it is durable
 //! in this region before the wait begins.
 
 use crate::{deadline::Deadline, routing::region_view::RegionView, write::writer::AckLevel};
@@ -23,12 +23,15 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::{Notify, watch},
+    time::{sleep, timeout},
+};
 
 /// The entries whose confirmations are requested.
 type ConfirmationRequest = Vec<(OwnStreamKey, StreamPosition)>;
 
-/// How often primaries are polled. Heartbeats arrive every 250 ms.
+/// How long a primary waits for news before it answers, and how often it is asked without any.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a primary may take to answer before it is polled again.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,14 +47,48 @@ pub fn entries_of(token: &ConsistencyToken) -> BTreeMap<OwnStreamKey, StreamPosi
 /// How far other regions have stored the streams of the shards whose primary is here. Clones share
 /// it.
 #[derive(Clone, Default)]
-pub struct Confirmations(Arc<RwLock<BTreeMap<OwnStreamKey, BTreeMap<RegionId, StreamPosition>>>>);
+pub struct Confirmations {
+    positions: Arc<RwLock<BTreeMap<OwnStreamKey, BTreeMap<RegionId, StreamPosition>>>>,
+    has_risen: Arc<Notify>,
+}
 
 impl Confirmations {
     /// Records that another region has stored an own stream up to `stored_through`.
     pub fn record(&self, stream: OwnStreamKey, region: RegionId, stored_through: StreamPosition) {
-        let mut known_positions = self.0.write();
+        let mut known_positions = self.positions.write();
         let known_position = known_positions.entry(stream).or_default().entry(region).or_default();
-        *known_position = (*known_position).max(stored_through);
+        if stored_through > *known_position {
+            *known_position = stored_through;
+            self.has_risen.notify_waiters();
+        }
+    }
+
+    /// The regions that hold each entry. Unless all have answered, this first waits a moment for a
+    /// further region that holds all entries.
+    async fn wait_for_news(&self, entries: &ConfirmationRequest) -> Vec<BTreeSet<RegionId>> {
+        let list_holders = || -> Vec<_> {
+            entries.iter().map(|(stream, entry)| self.regions_holding(*stream, *entry)).collect()
+        };
+        let count_fewest = |holders: &[BTreeSet<RegionId>]| holders.iter().map(BTreeSet::len).min();
+        let holders = list_holders();
+        let is_complete = entries.iter().zip(&holders).all(|((stream, _), holders)| {
+            self.positions.read().get(stream).is_some_and(|known| known.len() == holders.len())
+        });
+        if is_complete {
+            return holders;
+        }
+        let news = async {
+            loop {
+                let has_risen = self.has_risen.notified();
+                if count_fewest(&list_holders()) > count_fewest(&holders) {
+                    return;
+                }
+                has_risen.await;
+            }
+        };
+        // The caller asks again if there is no news.
+        let _ = timeout(POLL_INTERVAL, news).await;
+        list_holders()
     }
 
     /// The regions that hold an entry and all entries before it.
@@ -60,7 +97,7 @@ impl Confirmations {
         stream: OwnStreamKey,
         entry: StreamPosition,
     ) -> BTreeSet<RegionId> {
-        let known_positions = self.0.read();
+        let known_positions = self.positions.read();
         let known = known_positions.get(&stream).into_iter().flatten();
         // For another incarnation it is unknown whether the entry still exists.
         let holds = |position: &StreamPosition| {
@@ -91,7 +128,7 @@ impl Handler<ConfirmEntries> for ConfirmationHandler {
         _: NodeId,
         ConfirmEntries(entries): ConfirmEntries,
     ) -> Result<Vec<BTreeSet<RegionId>>, PeerHandlerError> {
-        Ok(entries.iter().map(|(stream, entry)| self.0.regions_holding(*stream, *entry)).collect())
+        Ok(self.0.wait_for_news(&entries).await)
     }
 }
 
@@ -119,13 +156,18 @@ impl ConfirmationWaiter {
     ) -> BTreeSet<RegionId> {
         let expected = self.expected_regions(entries);
         let mut confirmed = BTreeSet::new();
+        if expected.is_empty() {
+            return confirmed;
+        }
         loop {
+            let pause = sleep(POLL_INTERVAL);
+            let known_count = confirmed.intersection(&expected).count();
             if let Some(regions) = self.confirmed_regions(entries).await {
                 confirmed = regions;
             }
             let is_enough = match ack {
                 AckLevel::Region => true,
-                AckLevel::OneOther => expected.is_empty() || !confirmed.is_disjoint(&expected),
+                AckLevel::OneOther => !confirmed.is_disjoint(&expected),
                 AckLevel::All => expected.is_subset(&confirmed),
             };
             let now_micros = self.clock.now().monotonic_micros();
@@ -134,7 +176,9 @@ impl ConfirmationWaiter {
             if is_enough || remaining <= 2 * POLL_INTERVAL {
                 return confirmed.intersection(&expected).copied().collect();
             }
-            sleep(POLL_INTERVAL).await;
+            if confirmed.intersection(&expected).count() <= known_count {
+                pause.await;
+            }
         }
     }
 
@@ -205,10 +249,7 @@ impl ConfirmationWaiter {
         request: ConfirmationRequest,
     ) -> Option<Vec<BTreeSet<RegionId>>> {
         if node == self.region.node_id() {
-            let regions_by_entry = request
-                .iter()
-                .map(|(stream, entry)| self.confirmations.regions_holding(*stream, *entry));
-            return Some(regions_by_entry.collect());
+            return Some(self.confirmations.wait_for_news(&request).await);
         }
         let entry_count = request.len();
         let regions_by_entry =
@@ -220,12 +261,30 @@ impl ConfirmationWaiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
     use proto::id::{Incarnation, Sequence};
 
     const STREAM: OwnStreamKey = (ShardId(3), ResidencyId(0));
 
     fn position(incarnation: u32, sequence: u64) -> StreamPosition {
         StreamPosition { incarnation: Incarnation(incarnation), sequence: Sequence(sequence) }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn primary_answers_as_soon_as_a_further_region_holds_the_entries() {
+        let confirmations = Confirmations::default();
+        let (us, ap) = (RegionId(2), RegionId(3));
+        confirmations.record(STREAM, ap, position(1, 3));
+        let request = vec![(STREAM, position(1, 9))];
+        let mut answer = std::pin::pin!(confirmations.wait_for_news(&request));
+        for (sequence, expected) in [(8, None), (9, Some(vec![BTreeSet::from([us])]))] {
+            assert_eq!(answer.as_mut().now_or_never(), None);
+            confirmations.record(STREAM, us, position(1, sequence));
+            assert_eq!(answer.as_mut().now_or_never(), expected);
+        }
+        confirmations.record(STREAM, ap, position(1, 9));
+        let complete = confirmations.wait_for_news(&request).now_or_never();
+        assert_eq!(complete, Some(vec![BTreeSet::from([us, ap])]));
     }
 
     #[test]

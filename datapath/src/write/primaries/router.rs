@@ -13,8 +13,12 @@ use super::{
 };
 use crate::{
     routing::region_view::{RegionView, WriteTarget},
-    write::writer::{
-        AckLevel, EventOrigin, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome,
+    write::{
+        event_ids::is_identified_event,
+        writer::{
+            AckLevel, EventOrigin, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome,
+            WriteRow,
+        },
     },
 };
 use async_trait::async_trait;
@@ -325,8 +329,10 @@ impl WriteRouter {
             return no_region_response();
         }
         let shard = batch.parts[index].shard;
-        // Only the region of the first attempt knows a repeated request, and events would count in each.
-        let has_events = || batch.parts[index].rows.iter().any(|row| row.content.is_event());
+        // Only the region of the first attempt knows a repeated request, and events without ids would
+        // count in each.
+        let lacks_id = |row: &WriteRow| row.content.is_event() && !is_identified_event(&row.key);
+        let has_events = || batch.parts[index].rows.iter().any(lacks_id);
         let fixed_region = region_ids.iter().copied().min_by_key(|id| (*id != own_region_id, *id));
         let region_ids =
             if region_ids.len() > 1 && has_events() { fixed_region.as_slice() } else { region_ids };

@@ -299,7 +299,16 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "View {{ $labels.project }}/{{ $labels.view }} of {{ $labels.cluster }} is stale: it contains no event from the last {{ $value | humanizeDuration }}"
+          summary: "The view or stream {{ $labels.project }}/{{ $labels.view }} of {{ $labels.cluster }} is stale: it contains no event from the last {{ $value | humanizeDuration }}"
+      - alert: AtollStreamBacklog
+        # A busy stream always has some events in flight, so this compares them with a minute's work.
+        expr: |
+          sum by (cluster, project, stream) (atoll_stream_backlog_events)
+            > 60 * sum by (cluster, project, stream) (rate(atoll_stream_events_total[5m]))
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The views of stream {{ $labels.project }}/{{ $labels.stream }} in {{ $labels.cluster }} are behind: {{ $value | humanize }} stored events do not count yet"
       - alert: AtollModelDrift
         expr: max by (cluster, project, service, model, version) (atoll_model_drifted_columns) > 0
         for: 15m

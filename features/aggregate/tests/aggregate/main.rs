@@ -4,6 +4,7 @@
 
 mod features;
 mod model;
+mod retractions;
 mod rules;
 mod statistics;
 mod support;

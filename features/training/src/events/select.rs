@@ -2,7 +2,7 @@
 
 use super::{EVENT, EventHistory, WRITTEN, to_event_time};
 use crate::{
-    error::Result,
+    error::{Error, Result},
     record::{Header, Sink, put_number, read_number, read_payload},
     spec::{EventsEpoch, Known, Supply},
     survey::Survey,
@@ -12,7 +12,7 @@ use crate::{
 use aggregate::Event;
 use columns::{put_value, read_value};
 use proto::{
-    codec::put_varint,
+    codec::{ByteReader, put_varint},
     key::EntityKey,
     name::{EVENT_TIME, KNOWN_TIME},
     types::FeatureType,
@@ -22,30 +22,106 @@ use smallvec::SmallVec;
 /// Stands for a missing load or part in a record. No load has this id.
 const NONE: i64 = 0;
 
-/// What the history knows about an event besides its fields.
+/// What the rows of one merge have in common. Each of their records has this byte after the view.
+#[derive(Clone, Copy)]
+pub(super) enum MergeKind {
+    /// One event was archived several times.
+    SamePlace = 0,
+    SameId = 1,
+}
+
+/// What the history knows about an event besides its fields. Events with the same id are ranked in
+/// this order, which begins with that of [`CopyRank`](proto::event_stream::CopyRank).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Provenance {
-    time: i64,
-    known: i64,
+pub(super) struct Provenance {
+    pub time: i64,
+    pub known: i64,
     origin: i64,
+    /// The log and the offset are read only if events can repeat.
+    log: i64,
+    offset: i64,
     load: i64,
     load_part: i64,
 }
 
 impl Provenance {
-    fn load(self) -> Option<u64> {
+    pub fn load(self) -> Option<u64> {
         if self.load == NONE { None } else { Some(self.load.cast_unsigned()) }
     }
 
     fn encode(self, out: &mut Vec<u8>) {
-        for number in [self.time, self.known, self.origin, self.load, self.load_part] {
+        let Self { time, known, origin, log, offset, load, load_part } = self;
+        for number in [time, known, origin, log, offset, load, load_part] {
             put_number(number, 0, out);
         }
+    }
+
+    fn decode(reader: &mut ByteReader<'_>) -> Result<Self> {
+        let mut next = || read_number(reader, 0);
+        Ok(Self {
+            time: next()?,
+            known: next()?,
+            origin: next()?,
+            log: next()?,
+            offset: next()?,
+            load: next()?,
+            load_part: next()?,
+        })
     }
 
     fn counts_from_arrival(self, known: Known) -> bool {
         known == Known::Served || known == Known::Available && self.load().is_none()
     }
+}
+
+/// An event in the step that merges.
+#[derive(Clone, Copy)]
+pub(super) struct EventCopy<'a> {
+    pub event: Provenance,
+    /// Each field, as `put_value` writes it.
+    pub encoded_fields: &'a [u8],
+}
+
+impl<'a> EventCopy<'a> {
+    /// Takes a record from its [`MergeKind`] on.
+    pub fn decode(record: &'a [u8]) -> Result<Self> {
+        let mut reader = read_payload(record);
+        reader.u8()?;
+        Ok(Self { event: Provenance::decode(&mut reader)?, encoded_fields: reader.rest() })
+    }
+
+    pub fn read_fields(&self, history: &EventHistory) -> Result<SmallVec<Option<&'a [u8]>, 8>> {
+        let mut reader = read_payload(self.encoded_fields);
+        history.fields.0.iter().map(|_| read_value(&mut reader).map_err(Error::from)).collect()
+    }
+}
+
+/// An event that counts in one epoch.
+pub(super) struct CountedEvent<'a> {
+    pub event: Provenance,
+    pub fields: &'a [Option<&'a [u8]>],
+    pub key: &'a EntityKey,
+    pub epoch: usize,
+    /// The time of the first example that sees the event.
+    pub visible: i64,
+}
+
+/// Passes an event to the step that merges it with the others of the same `identity`.
+pub(super) fn push_to_merge(
+    view: &Common,
+    kind: MergeKind,
+    identity: &[u8],
+    event: Provenance,
+    fields: &[Option<&[u8]>],
+    sink: &mut impl Sink,
+) -> Result {
+    sink.push(Header::merge(view.number, identity), |out| {
+        view.begin(kind as u8, out);
+        event.encode(out);
+        for field in fields {
+            put_value(*field, out);
+        }
+    })
 }
 
 impl EventHistory {
@@ -60,16 +136,21 @@ impl EventHistory {
         let (notices, copies) = (table.flags("_erased")?, table.flags("_is_copy")?);
         let origins = table.numbers("_origin")?;
         let (loads, load_parts) = (table.numbers("_load")?, table.numbers("_load_part")?);
-        let log_places = match self.copied {
-            Some(_) => Some([table.numbers("_log")?, table.numbers("_offset")?]),
-            None => None,
+        let log_places = if self.needs_merge() {
+            Some([table.numbers("_log")?, table.numbers("_offset")?])
+        } else {
+            None
         };
+        // The copies of an id must reach their merge together, so none of them skips the first one.
+        let merges_all_places = self.copied.is_some() && self.ids.is_some();
         let columns = self.fields.read(table)?;
         let mut fields = vec![None; columns.len()];
         let mut key = EntityKey::new();
         for row in 0..table.row_count() {
             let (time, known) = (times[row], known_times[row]);
-            if time < view.oldest || time.min(known) > view.latest || notices.value(row) {
+            let is_needed = is_in_range(view, time, known)
+                || self.ids.as_ref().is_some_and(|ids| ids.may_be_rival(view, time));
+            if !is_needed || notices.value(row) {
                 continue;
             }
             let may_repeat =
@@ -77,34 +158,38 @@ impl EventHistory {
             if copies.value(row) && !may_repeat {
                 continue;
             }
+            let [log, offset] = log_places.as_ref().map_or([NONE; 2], |columns| {
+                columns.each_ref().map(|column| column.get(row).unwrap_or(NONE))
+            });
             let event = Provenance {
                 time,
                 known,
                 origin: origins.get(row).unwrap_or(NONE),
+                log,
+                offset,
                 load: loads.get(row).unwrap_or(NONE),
                 load_part: load_parts.get(row).unwrap_or(NONE),
             };
             for (field, column) in fields.iter_mut().zip(&columns) {
                 *field = column.value(row);
             }
-            if may_repeat && let Some([logs, offsets]) = &log_places {
-                let identity =
-                    [logs, offsets].map(|column| column.get(row).unwrap_or(NONE).to_le_bytes());
-                sink.push(Header::merge(view.number, identity.as_flattened()), |out| {
-                    put_varint(view.number as u64, out);
-                    event.encode(out);
-                    for field in &fields {
-                        put_value(*field, out);
-                    }
-                })?;
+            if may_repeat || merges_all_places {
+                let place = [log, offset].map(i64::to_le_bytes);
+                push_to_merge(
+                    view,
+                    MergeKind::SamePlace,
+                    place.as_flattened(),
+                    event,
+                    &fields,
+                    sink,
+                )?;
             } else {
-                self.add_event(view, event, &mut fields, &mut key, survey, sink)?;
+                self.route_event(view, event, &mut fields, &mut key, survey, sink)?;
             }
         }
         Ok(())
     }
 
-    /// A field that is null in only some copies was erased, and the other copies have yet to follow.
     pub fn merge(
         &self,
         view: &Common,
@@ -112,19 +197,29 @@ impl EventHistory {
         survey: &mut Survey,
         sink: &mut impl Sink,
     ) -> Result {
-        let mut merged: Option<(Provenance, Vec<Option<&[u8]>>)> = None;
+        let kind = copies.first().and_then(|copy| copy.first());
+        match &self.ids {
+            Some(ids) if kind == Some(&(MergeKind::SameId as u8)) => {
+                self.add_winners(view, ids, copies, survey, sink)
+            }
+            Some(_) | None => self.merge_same_place(view, copies, survey, sink),
+        }
+    }
+
+    /// A field that is null in only some copies was erased, and the other copies have yet to
+    /// follow.
+    fn merge_same_place(
+        &self,
+        view: &Common,
+        copies: &[&[u8]],
+        survey: &mut Survey,
+        sink: &mut impl Sink,
+    ) -> Result {
+        let mut merged: Option<(Provenance, SmallVec<_, 8>)> = None;
         for copy in copies {
-            let mut reader = read_payload(copy);
-            let mut next = || read_number(&mut reader, 0);
-            let event = Provenance {
-                time: next()?,
-                known: next()?,
-                origin: next()?,
-                load: next()?,
-                load_part: next()?,
-            };
-            let fields = self.fields.0.iter().map(|_| Ok(read_value(&mut reader)?));
-            let fields = fields.collect::<Result<Vec<_>>>()?;
+            let copy = EventCopy::decode(copy)?;
+            let event = copy.event;
+            let fields = copy.read_fields(self)?;
             merged = Some(match merged {
                 None => (event, fields),
                 // `None` is the smallest value.
@@ -135,7 +230,33 @@ impl EventHistory {
             });
         }
         let Some((event, mut fields)) = merged else { return Ok(()) };
-        self.add_event(view, event, &mut fields, &mut EntityKey::new(), survey, sink)
+        self.route_event(view, event, &mut fields, &mut EntityKey::new(), survey, sink)
+    }
+
+    /// Adds an event, unless it must first be compared with the others of its id.
+    #[inline]
+    fn route_event(
+        &self,
+        view: &Common,
+        event: Provenance,
+        fields: &mut [Option<&[u8]>],
+        key: &mut EntityKey,
+        survey: &mut Survey,
+        sink: &mut impl Sink,
+    ) -> Result {
+        if let Some(ids) = &self.ids {
+            // An erased id is null, whether or not the maintenance has rewritten its file yet.
+            if !self.apply_erasures(event, fields) {
+                return Ok(());
+            }
+            if let Some(id) = ids.find_id(event, fields) {
+                return push_to_merge(view, MergeKind::SameId, id, event, fields, sink);
+            }
+            if !is_in_range(view, event.time, event.known) {
+                return Ok(());
+            }
+        }
+        self.add_event(view, event, fields, key, survey, sink)
     }
 
     /// Adds an event to the timeline of its key, in each epoch in which it counts.
@@ -153,48 +274,80 @@ impl EventHistory {
         if !self.erasure_rules.is_empty() && !self.apply_erasures(event, fields) {
             return Ok(());
         }
-        let key_values =
-            self.key_fields.iter().map(|&field| (self.fields.type_of(field), fields[field]));
-        if !fill_key(key, key_values) {
+        if !self.fill_key(key, fields) {
             return Ok(());
         }
+        for (number, epoch) in self.list_epochs(event) {
+            let Some(supply) = find_supply(epoch, event) else { continue };
+            let visible = find_visible_time(view, event, supply, key);
+            let counted = CountedEvent { event, fields, key, epoch: number, visible };
+            self.push_changes(view, &counted, survey, sink)?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the event has no key.
+    #[inline]
+    pub(super) fn fill_key(&self, key: &mut EntityKey, fields: &[Option<&[u8]>]) -> bool {
+        fill_key(
+            key,
+            self.key_fields.iter().map(|&field| (self.fields.type_of(field), fields[field])),
+        )
+    }
+
+    /// The epochs whose examples can have an event in their windows, with their numbers.
+    #[inline]
+    pub(super) fn list_epochs(
+        &self,
+        event: Provenance,
+    ) -> impl Iterator<Item = (usize, &EventsEpoch)> {
+        let expiry = event.time.saturating_add(self.reach);
+        let ended = self.epochs.partition_point(|epoch| epoch.until <= event.time.min(event.known));
+        self.epochs
+            .iter()
+            .enumerate()
+            .skip(ended)
+            .take_while(move |(_, epoch)| epoch.since <= expiry)
+    }
+
+    #[inline]
+    pub(super) fn push_changes(
+        &self,
+        view: &Common,
+        counted: &CountedEvent<'_>,
+        survey: &Survey,
+        sink: &mut impl Sink,
+    ) -> Result {
+        let &CountedEvent { event, fields, key, epoch, visible } = counted;
         let time = event.time;
         let expiry = time.saturating_add(self.reach);
-        let ended = self.epochs.partition_point(|epoch| epoch.until <= time.min(event.known));
-        for (number, epoch) in self.epochs.iter().enumerate().skip(ended) {
-            if epoch.since > expiry {
-                break;
-            }
-            let Some(supply) = find_supply(epoch, event) else { continue };
-            let hash = view.hash(number, key);
-            let visible = find_visible_time(view, event, supply, key);
-            if visible < epoch.until {
-                sink.push(Header::change(view.number, hash, visible, expiry), |out| {
-                    view.begin(EVENT, out);
-                    put_varint(number as u64, out);
-                    put_number(time, visible, out);
-                    for &field in &self.features.used_fields {
-                        put_value(fields[field], out);
-                    }
-                })?;
-            }
-            // The first arrival so far is no earlier than that of the whole history.
-            if time + 1 < survey.first_arrival && event.counts_from_arrival(view.arrivals.known) {
-                sink.push(Header::change(view.number, hash, time + 1, expiry), |out| {
-                    view.begin(WRITTEN, out);
-                })?;
-            }
-            if self.is_unpinned(view, event) {
-                sink.push(Header::change(view.number, hash, visible, expiry), |out| {
-                    view.begin(ADDED, out);
-                })?;
-            }
+        let hash = view.hash(epoch, key);
+        if visible < self.epochs[epoch].until {
+            sink.push(Header::change(view.number, hash, visible, expiry), |out| {
+                view.begin(EVENT, out);
+                put_varint(epoch as u64, out);
+                put_number(time, visible, out);
+                for &field in &self.features.used_fields {
+                    put_value(fields[field], out);
+                }
+            })?;
+        }
+        // The first arrival so far is no earlier than that of the whole history.
+        if time + 1 < survey.first_arrival && event.counts_from_arrival(view.arrivals.known) {
+            sink.push(Header::change(view.number, hash, time + 1, expiry), |out| {
+                view.begin(WRITTEN, out);
+            })?;
+        }
+        if self.is_unpinned(view, event) {
+            sink.push(Header::change(view.number, hash, visible, expiry), |out| {
+                view.begin(ADDED, out);
+            })?;
         }
         Ok(())
     }
 
     #[inline]
-    fn survey(
+    pub(super) fn survey(
         &self,
         view: &Common,
         event: Provenance,
@@ -254,9 +407,15 @@ impl EventHistory {
     }
 }
 
+/// Whether an event can count for any example.
+#[inline]
+pub(super) fn is_in_range(view: &Common, time: i64, known: i64) -> bool {
+    time >= view.oldest && time.min(known) <= view.latest
+}
+
 /// Returns the supply of the event's time, if the event belongs to it.
 #[inline]
-fn find_supply(epoch: &EventsEpoch, event: Provenance) -> Option<&Supply> {
+pub(super) fn find_supply(epoch: &EventsEpoch, event: Provenance) -> Option<&Supply> {
     let ended = epoch.supplies.partition_point(|supply| supply.end <= event.time);
     let supply = epoch.supplies.get(ended)?;
     let is_own = supply.start <= event.time
@@ -268,7 +427,12 @@ fn find_supply(epoch: &EventsEpoch, event: Provenance) -> Option<&Supply> {
 
 /// The time of the first example that can see an event. An example never sees its own event, unless a lookup did.
 #[inline]
-fn find_visible_time(view: &Common, event: Provenance, supply: &Supply, key: &EntityKey) -> i64 {
+pub(super) fn find_visible_time(
+    view: &Common,
+    event: Provenance,
+    supply: &Supply,
+    key: &EntityKey,
+) -> i64 {
     let arrival = || view.arrivals.of_event(event.known, event.origin, key);
     match (view.arrivals.known, supply.load) {
         (Known::Event, _) => event.time + 1,

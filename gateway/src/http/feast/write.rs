@@ -155,9 +155,9 @@ async fn write_frame(
     outcome.check(row_count, view)
 }
 
-/// Feast's requests have no id by which a repeated event could be recognized.
+/// Feast's requests have no id, so only an `event_id` can reveal a repeated event.
 fn retry_advice(view: &CatalogView) -> &'static str {
-    if view.definition.events().is_some() {
+    if view.definition.events().is_some() && view.definition.event_ids().is_none() {
         "sending these events again may count them twice; for safe retries, use /v1/write with a \
          request_id"
     } else {
@@ -216,15 +216,17 @@ pub struct FrameCounts {
     superseded: u64,
     expired: u64,
     erased: u64,
+    duplicates: u64,
 }
 
 impl FrameCounts {
     /// Returns the counts as headers, because Feast's responses have no place for them.
-    pub fn to_headers(&self) -> [(&'static str, String); 3] {
+    pub fn to_headers(&self) -> [(&'static str, String); 4] {
         [
             ("atoll-superseded", self.superseded.to_string()),
             ("atoll-expired", self.expired.to_string()),
             ("atoll-erased", self.erased.to_string()),
+            ("atoll-duplicates", self.duplicates.to_string()),
         ]
     }
 }
@@ -245,6 +247,7 @@ impl FrameOutcome {
         self.counts.superseded += response.superseded;
         self.counts.expired += response.expired;
         self.counts.erased += response.erased;
+        self.counts.duplicates += response.duplicates;
         // Nothing is wrong with a row for which the time was too short.
         let rejections = response.rejected.iter();
         let (late, rejected): (Vec<_>, Vec<_>) =

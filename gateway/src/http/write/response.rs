@@ -24,7 +24,8 @@ pub struct WriteJsonResponse {
 #[schemars(rename = "WriteResponse")]
 pub struct WriteResponseBody<'a> {
     request_id: String,
-    /// The number of rows that are durable, including superseded, expired and erased ones.
+    /// The number of rows that are durable, including superseded, expired and erased ones, and
+    /// duplicates.
     accepted: u64,
     /// The number of accepted rows that changed nothing, because a newer event is already stored,
     /// and of deletions that left newer values.
@@ -37,6 +38,9 @@ pub struct WriteResponseBody<'a> {
     expired: u64,
     /// How many of the accepted rows were dropped, because an erasure blocks their keys.
     erased: u64,
+    /// How many of the accepted events were dropped, because their stream already had an event with
+    /// the same `event_id`.
+    duplicates: u64,
     /// The number of accepted events that no view can count, for example because their join keys
     /// are null.
     uncounted: u64,
@@ -110,6 +114,7 @@ impl Serialize for WriteJsonResponse {
             superseded_by: response.superseded_by_us.and_then(format_timestamp),
             expired: response.expired,
             erased: response.erased,
+            duplicates: response.duplicates,
             uncounted: response.uncounted,
             first_uncounted: response.first_uncounted.as_ref().map(|row| self.describe_row(row)),
             rejected: response.rejected.iter().map(|row| self.describe_row(row)).collect(),

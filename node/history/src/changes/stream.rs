@@ -59,7 +59,7 @@ pub(super) fn encode(
             )?
         {
             let mut chunk = Chunk::decode(&change.record.slice_ref(cell))?;
-            if chunk.origin.is_replay() {
+            if !chunk.origin.adds_events() {
                 continue;
             }
             let is_restored = chunk.cluster != cluster;
@@ -73,7 +73,9 @@ pub(super) fn encode(
                 is_copy: is_restored || !is_append || version.origin != archiver,
                 load: match chunk.origin {
                     ChunkOrigin::Load(part) => Some(part.load),
-                    ChunkOrigin::WriteApi | ChunkOrigin::Kafka { .. } => None,
+                    ChunkOrigin::WriteApi
+                    | ChunkOrigin::Kafka { .. }
+                    | ChunkOrigin::Retraction { .. } => None,
                 },
             };
             builders
@@ -146,7 +148,7 @@ impl<'a> FileBuilder<'a> {
         logs.push_repeated(log.0, count);
         revisions.push_repeated(chunk.revision.0, count);
         match chunk.origin {
-            ChunkOrigin::WriteApi => {}
+            ChunkOrigin::WriteApi | ChunkOrigin::Retraction { .. } => {}
             ChunkOrigin::Kafka { source, topic, .. } => {
                 sources.push_repeated(i64::from(source.0), count);
                 topics.push_repeated(i64::from(topic), count);
@@ -283,7 +285,17 @@ mod tests {
             Change { shard: ShardId(0), source, record: bytes.into(), baseline_micros: None }
         };
         let append = ChangeSource::Log { known_micros: 0 };
+        let retraction = ChunkOrigin::Retraction(proto::event_stream::Retraction {
+            chunk: 0,
+            accepted_at: EventTime::default(),
+            winner: RegionId(2),
+            winning_log: LogId(2),
+            winning_chunk: 0,
+        });
         let changes = [
+            // These two add no rows.
+            change(1, 1, retraction, append),
+            change(1, 3, retraction, ChangeSource::Copy),
             change(1, 1, ChunkOrigin::WriteApi, append),
             change(1, 1, ChunkOrigin::Load(LoadPart { load: LoadId(9), part: 0 }), append),
             change(2, 1, ChunkOrigin::WriteApi, append),

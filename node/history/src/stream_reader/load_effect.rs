@@ -1,4 +1,6 @@
 //! Counts the events of a period before and after a load, both in all and for each view.
+//!
+//! Events with the same id count separately here, as they do in the size of a load.
 
 use super::{StreamReader, VisibleEvents, summaries::EventCounts};
 use crate::{History, stream_erasure::StreamErasures};

@@ -4,17 +4,17 @@ use super::{EventFile, StreamReader, VisibleEvents, micros, numbers, to_time};
 use crate::{
     data_file::FileTag,
     stream_erasure::DELETED_MICROS,
-    table::{KAFKA_OFFSET, KAFKA_PARTITION, LOAD_PART, SOURCE, TOPIC},
+    table::{KAFKA_OFFSET, KAFKA_PARTITION, LOAD_PART, LOG, SOURCE, TOPIC},
 };
 use anyhow::ensure;
 use arrow_array::{Array as _, RecordBatch, cast::AsArray as _, types::Int32Type};
 use proto::{
-    event_stream::{KafkaOffset, KafkaOffsets, LoadId},
+    event_stream::{KafkaOffset, KafkaOffsets, LoadId, StreamPartition},
     id::{RegionId, SourceId, SourcePartition},
     name::{EVENT_TIME, KNOWN_TIME},
     time::EventTime,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Far more than the tasks of a Spark job. The summaries of all parts are in memory.
 const MAX_PARTS: usize = 200_000;
@@ -30,8 +30,18 @@ pub struct PartSummary {
 /// A number of events for each load. `None` stands for the live events.
 pub type EventCounts = BTreeMap<Option<LoadId>, u64>;
 
-/// For a source, a partition and a topic: the last known time and the last offset.
-type LastRecords = BTreeMap<(SourceId, SourcePartition, u32), (i64, u64)>;
+/// For each sequence, the last known time and the last offset.
+type LastRecords = BTreeMap<RecordSequence, (i64, u64)>;
+
+/// Kafka records that the history gets in the order of their offsets.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RecordSequence {
+    source: SourceId,
+    partition: SourcePartition,
+    topic: u32,
+    /// Set if ids spread the records over the partitions of the stream.
+    target: Option<StreamPartition>,
+}
 
 impl StreamReader {
     /// Summarizes the events that were written for a load before a time, by their parts.
@@ -78,27 +88,68 @@ impl StreamReader {
 
     /// Finds the last record of each Kafka partition. If a topic was created again, only the
     /// records of the newest one count.
+    ///
+    /// For a stream with ids, the result has the last record of each
+    /// [share](KafkaOffsets::share_of). The Kafka partition itself gets an entry only if all of its
+    /// shares have one.
     pub async fn find_last_offsets(&self) -> anyhow::Result<BTreeMap<SourceId, KafkaOffsets>> {
         let mut files = self.list_files().await?;
         files.retain(|file| file.load.is_none());
-        let columns = [KNOWN_TIME, SOURCE, TOPIC, KAFKA_PARTITION, KAFKA_OFFSET].map(str::to_owned);
-        let mut records = LastRecords::new();
-        // Copies change no maximum, so a scan of each file need not remember the events of others.
-        for file in files {
-            let scan = self.scan(vec![file], &columns, records, |records, batch, _| {
-                add_to_last_records(records, &batch);
+        let mut columns =
+            [KNOWN_TIME, SOURCE, TOPIC, KAFKA_PARTITION, KAFKA_OFFSET].map(str::to_owned).to_vec();
+        let has_ids = self.ids.is_some();
+        if has_ids {
+            columns.push(LOG.to_owned());
+        }
+        // Copies change no maximum.
+        let scan = self.scan_with_repeats(
+            files,
+            &columns,
+            LastRecords::new(),
+            move |records, batch, _| {
+                let logs = if has_ids { Some(numbers(&batch, LOG)) } else { None };
+                add_to_last_records(records, &batch, logs);
                 Ok(())
-            });
-            records = scan.await?;
-        }
-        let mut records: Vec<_> = records.into_iter().collect();
-        records.sort_by_key(|(_, (known_micros, _))| *known_micros);
-        let mut offsets = BTreeMap::<SourceId, KafkaOffsets>::new();
-        for ((source, partition, topic), (_, offset)) in records {
-            offsets.entry(source).or_default().0.insert(partition, KafkaOffset { topic, offset });
-        }
-        Ok(offsets)
+            },
+        );
+        Ok(to_offsets(scan.await?))
     }
+}
+
+fn to_offsets(records: LastRecords) -> BTreeMap<SourceId, KafkaOffsets> {
+    let mut records: Vec<_> = records.into_iter().collect();
+    records.sort_by_key(|(_, (known_micros, _))| *known_micros);
+    let mut offsets = BTreeMap::<SourceId, KafkaOffsets>::new();
+    let mut spread_partitions = BTreeSet::new();
+    for (RecordSequence { source, mut partition, topic, target }, (_, offset)) in records {
+        if let Some(target) = target {
+            spread_partitions.insert((source, partition));
+            partition = KafkaOffsets::share_of(partition, target);
+        }
+        offsets.entry(source).or_default().0.insert(partition, KafkaOffset { topic, offset });
+    }
+    for (source, partition) in spread_partitions {
+        let offsets = offsets.entry(source).or_default();
+        if let Some(last) = find_end_of_all_shares(offsets, partition) {
+            offsets.0.insert(partition, last);
+        }
+    }
+    offsets
+}
+
+/// The record up to which every partition of the stream has archived its share of a Kafka
+/// partition.
+fn find_end_of_all_shares(
+    offsets: &KafkaOffsets,
+    partition: SourcePartition,
+) -> Option<KafkaOffset> {
+    let shares: Vec<KafkaOffset> = StreamPartition::all()
+        .map(|target| offsets.0.get(&KafkaOffsets::share_of(partition, target)).copied())
+        .collect::<Option<_>>()?;
+    if shares.iter().any(|share| share.topic != shares[0].topic) {
+        return None;
+    }
+    shares.into_iter().min_by_key(|share| share.offset)
 }
 
 fn add_to_parts(
@@ -128,15 +179,20 @@ fn add_to_parts(
     Ok(())
 }
 
-fn add_to_last_records(records: &mut LastRecords, batch: &RecordBatch) {
+/// With the `logs` of the rows, the records of each partition of the stream are kept apart.
+fn add_to_last_records(records: &mut LastRecords, batch: &RecordBatch, logs: Option<&[i64]>) {
     let known_times = micros(batch, KNOWN_TIME);
     let [sources, topics, offsets] = [SOURCE, TOPIC, KAFKA_OFFSET].map(|name| numbers(batch, name));
     let partitions = batch[KAFKA_PARTITION].as_primitive::<Int32Type>();
     for row in (0..batch.num_rows()).filter(|row| partitions.is_valid(*row)) {
-        let source = SourceId(sources[row] as u32);
-        let partition = SourcePartition(partitions.value(row).cast_unsigned());
-        let (known_micros, offset) =
-            records.entry((source, partition, topics[row] as u32)).or_default();
+        let sequence = RecordSequence {
+            source: SourceId(sources[row] as u32),
+            partition: SourcePartition(partitions.value(row).cast_unsigned()),
+            topic: topics[row] as u32,
+            // The lowest byte of a log's id is its partition.
+            target: logs.map(|logs| StreamPartition(logs[row] as u8)),
+        };
+        let (known_micros, offset) = records.entry(sequence).or_default();
         *known_micros = known_times[row].max(*known_micros);
         *offset = offsets[row].cast_unsigned().max(*offset);
     }

@@ -1,5 +1,6 @@
 //! Selects the events from which a build computes one generation of a stream's view.
 
+mod rivals;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -9,9 +10,9 @@ use crate::{
     reading::read_gaps,
     stream_erasure::StreamErasures,
     stream_reader::{
-        StreamReader, VisibleEvents, completeness::Completeness, numbers, stream_state,
+        EventFile, StreamReader, VisibleEvents, completeness::Completeness, numbers, stream_state,
     },
-    table::REVISION,
+    table::{LOG, OFFSET, ORIGIN, REVISION},
 };
 use aggregate::{AggregateSchema, WindowBuild};
 use anyhow::{Context as _, ensure};
@@ -30,7 +31,8 @@ use registry::{
     catalog::CatalogView,
     stream::{build::SLICE_COUNT, load::Period},
 };
-use std::{collections::BTreeSet, sync::Arc};
+use rivals::Rivals;
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 use store::disk::Disk;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -50,6 +52,8 @@ pub struct BuildShare {
 pub(super) struct StreamSelection {
     reader: StreamReader,
     visible: VisibleEvents,
+    /// `None` if the stream has no ids.
+    rivals: Option<Rivals>,
     /// `None` if no key was erased.
     erasures: Option<StreamErasures>,
     /// The followers deliver the live events of this revision and of later ones.
@@ -63,6 +67,20 @@ pub(super) struct StreamSelection {
     value_fields: Vec<EventField>,
     /// Only an injected bug skips the events in which one of these columns is null.
     required_columns: Vec<String>,
+}
+
+/// The events of one batch that count, in the form that a shuffle takes.
+#[derive(Default)]
+struct EncodedEvents {
+    records: Vec<u8>,
+    /// In the order of the rows.
+    places: Vec<EventPlace>,
+}
+
+struct EventPlace {
+    row: usize,
+    key_hash: u128,
+    bytes: Range<usize>,
 }
 
 impl EarlierEvents {
@@ -91,6 +109,7 @@ impl EarlierEvents {
                 find_disruption(stream, left_at, catalog).unwrap_or(time),
             );
         }
+        reader.include_stores_with_rivals(history, stream, catalog).await;
         let files = reader.list_files().await?;
         // A gap is published before the change of files that it describes.
         let mut gaps = read_gaps(&reader.roots, stream.definition.id).await?;
@@ -141,9 +160,13 @@ impl StreamSelection {
         let stream = stream_state(find_stream(&share.view, catalog)?);
         let field_of = |id: &FeatureId| stream.events.fields[usize::from(id.0)].clone();
         let value_fields = schema_of(&share.view).used_fields();
-        let used: BTreeSet<_> = value_fields.iter().chain(&feed.key_fields).copied().collect();
+        let mut used: BTreeSet<_> = value_fields.iter().chain(&feed.key_fields).copied().collect();
         let mut columns = VisibleEvents::COLUMNS.map(str::to_owned).to_vec();
         columns.push(REVISION.to_owned());
+        if let Some(ids) = &stream.ids {
+            used.insert(ids.field);
+            columns.extend([ORIGIN, LOG, OFFSET].map(str::to_owned));
+        }
         columns.extend(used.iter().map(|id| field_of(id).name.to_string()));
         for rule in catalog.registry().erasure_rules(&feed.stream) {
             if !rule.blanked_fields.is_disjoint(&used) {
@@ -154,6 +177,7 @@ impl StreamSelection {
         Ok(Self {
             reader,
             visible: VisibleEvents::new(stream, &feed.loads, reach),
+            rivals: Rivals::new(stream, &feed.loads, reach),
             erasures: None,
             cut: feed.build.revision,
             last_gap_end: None,
@@ -175,6 +199,9 @@ impl StreamSelection {
         if bugs.has(InjectedBug::BuildReadsPastCut) {
             self.cut = Revision(u64::MAX);
         }
+        if bugs.has(InjectedBug::BuildIgnoresIds) {
+            self.rivals = None;
+        }
         if bugs.has(InjectedBug::BuildIgnoresErasures) {
             self.erasures = None;
         }
@@ -185,6 +212,10 @@ impl StreamSelection {
             }
             self.columns.extend_from_slice(&self.required_columns);
         }
+    }
+
+    pub const fn has_ids(&self) -> bool {
+        self.rivals.is_some()
     }
 
     const fn has_slice(&self, slice: u8) -> bool {
@@ -205,14 +236,32 @@ impl StreamSelection {
             .unwrap_or_default()
     }
 
-    /// Reads the table's files, and passes each event that counts to `sink`.
+    /// Reads the table's files, and passes each event that counts to `sink`, whatever its id.
     pub(super) async fn scan<State: Send + 'static>(
         self: &Arc<Self>,
         selection: Arc<Selection>,
         state: State,
         sink: EventSink<State>,
     ) -> anyhow::Result<State> {
-        let mut files = self.reader.list_files().await?;
+        let mut files = self.list_files(&selection).await?;
+        files.retain(|file| file.origin == selection.origin && self.visible.may_be_in(file));
+        let events = Arc::clone(self);
+        let visit = move |state: &mut State, batch: RecordBatch, load: Option<LoadId>| {
+            let build = selection.build();
+            let EncodedEvents { records, places } =
+                events.encode_events(&events.blank(batch)?, load);
+            // The shuffle's writes miss the processor's cache. In a loop of their own, they
+            // overlap.
+            places
+                .into_iter()
+                .try_for_each(|place| sink(state, place.key_hash, &records[place.bytes], &build))
+        };
+        self.reader.scan(files, &self.columns, state, visit).await
+    }
+
+    /// Lists the files of all origins. Fails if the origin of the build has got a new gap.
+    async fn list_files(&self, selection: &Selection) -> anyhow::Result<Vec<EventFile>> {
+        let files = self.reader.list_files().await?;
         let stream = selection.view.definition.stream_id().expect("the view has a stream");
         let gaps = read_gaps(&self.reader.roots, stream).await?;
         ensure!(
@@ -221,34 +270,27 @@ impl StreamSelection {
                     || Some(gap.end_millis) <= self.last_gap_end),
             "the history has lost events during the build, which therefore begins again"
         );
-        files.retain(|file| file.origin == selection.origin && self.visible.may_be_in(file));
-        let events = Arc::clone(self);
-        let visit = move |state: &mut State, batch: RecordBatch, load: Option<LoadId>| {
-            let build = selection.build();
-            events.encode_events(batch, load, |hash, event| sink(state, hash, event, &build))
-        };
-        self.reader.scan(files, &self.columns, state, visit).await
+        Ok(files)
     }
 
-    /// Passes each event of a batch that counts to `visit`, with the hash of its key.
-    fn encode_events(
-        &self,
-        mut batch: RecordBatch,
-        load: Option<LoadId>,
-        mut visit: impl FnMut(u128, &[u8]) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        if let Some(erasures) = &self.erasures {
-            batch = erasures.blank(batch)?;
+    fn blank(&self, batch: RecordBatch) -> anyhow::Result<RecordBatch> {
+        match &self.erasures {
+            Some(erasures) => erasures.blank(batch),
+            None => Ok(batch),
         }
+    }
+
+    /// Takes a blanked batch from the origin of the build.
+    fn encode_events(&self, batch: &RecordBatch, load: Option<LoadId>) -> EncodedEvents {
         let encoder_of = |field: &EventField| ColumnReader::new(&batch[field.name.as_str()]);
         let keys: Vec<_> =
             self.key_fields.iter().map(|field| (field.ty, encoder_of(field))).collect();
         let values: Vec<_> = self.value_fields.iter().map(encoder_of).collect();
-        let revisions = numbers(&batch, REVISION);
+        let revisions = numbers(batch, REVISION);
         let mut key = EntityKey::new();
         let mut records = Vec::new();
         let mut places = Vec::with_capacity(batch.num_rows());
-        for (row, time) in self.visible.list_rows(&batch, load) {
+        for (row, time) in self.visible.list_rows(batch, load) {
             let is_from_follower = load.is_none() && revisions[row].cast_unsigned() >= self.cut.0;
             if is_from_follower
                 || self.required_columns.iter().any(|name| batch[name.as_str()].is_null(row))
@@ -269,10 +311,9 @@ impl StreamSelection {
             for column in &values {
                 put_value(column.value(row), &mut records);
             }
-            places.push((hash, start..records.len()));
+            places.push(EventPlace { row, key_hash: hash, bytes: start..records.len() });
         }
-        // The shuffle's writes miss the processor's cache. In a loop of their own, they overlap.
-        places.into_iter().try_for_each(|(hash, place)| visit(hash, &records[place]))
+        EncodedEvents { records, places }
     }
 }
 

@@ -30,7 +30,7 @@ impl<'a> EventHeader<'a> {
         out.extend_from_slice(&self.time.micros().to_le_bytes());
     }
 
-    fn decode(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
+    pub fn decode(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
         let key_length = reader.varint_as()?;
         Ok(Self { key: reader.take(key_length)?, time: EventTime::saturating(reader.u64()?) })
     }

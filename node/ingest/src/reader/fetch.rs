@@ -134,7 +134,7 @@ impl PartitionReader {
 
     /// If this fails, the supervisor will replace the reader by one of the new topic.
     pub(super) async fn check_same_topic(&self) -> Result<(), SourceTopicError> {
-        if self.topic.describe().await?.identity != self.assignment.topic {
+        if self.topic.describe_at_once().await?.identity != self.assignment.topic {
             return Err(SourceTopicError("the topic was deleted and created again".into()));
         }
         Ok(())

@@ -6,8 +6,8 @@
 
 use super::{
     DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic,
-    SourceTopicConfig, SourceTopicError, TopicLookup, TopicPass, TopicProvider, TopicRecord,
-    dead_letter_retention,
+    SourceTopicConfig, SourceTopicError, TopicDescription, TopicLookup, TopicPass, TopicProvider,
+    TopicRecord, dead_letter_retention,
     dead_letters::{DeadLetterWriter, REQUEST_TIMEOUT, partition_number},
     native::{describe_topic, read_headers, read_high_watermark, read_leader_epoch},
 };
@@ -18,7 +18,9 @@ use kafka::{BrokerConfig, LastError, retention::TopicRetention};
 use proto::id::SourcePartition;
 use rdkafka::{
     Message, Offset, TopicPartitionList,
-    consumer::{CommitMode, Consumer, StreamConsumer, stream_consumer::StreamPartitionQueue},
+    consumer::{
+        BaseConsumer, CommitMode, Consumer, StreamConsumer, stream_consumer::StreamPartitionQueue,
+    },
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
     message::BorrowedMessage,
 };
@@ -30,6 +32,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
+    time::Duration,
 };
 use tokio::sync::{OnceCell, oneshot};
 
@@ -64,6 +67,7 @@ impl TopicProvider for KafkaTopics {
             owner,
             brokers,
             consumer: Some(consumer),
+            describer: OnceCell::new(),
             dead_letters: OnceCell::new(),
         }))))
     }
@@ -82,6 +86,9 @@ struct TopicClients {
     brokers: BrokerConfig,
     /// `None` only while the clients are dropped.
     consumer: Option<Arc<StreamConsumer<LastError>>>,
+    /// A broker answers the requests of a connection in order, so those of `consumer` wait for its
+    /// fetch, which takes half a second while the topic is quiet. This client fetches nothing.
+    describer: OnceCell<Arc<BaseConsumer<LastError>>>,
     /// Opened for the first dead letter.
     dead_letters: OnceCell<DeadLetterWriter>,
 }
@@ -191,7 +198,7 @@ impl TopicClients {
 /// and nothing waits for that thread.
 impl Drop for TopicClients {
     fn drop(&mut self) {
-        let clients = (self.consumer.take(), self.dead_letters.take());
+        let clients = (self.consumer.take(), self.describer.take(), self.dead_letters.take());
         let end = thread::Builder::new().name("source-end".to_owned());
         // If no thread can be started, the clients are closed here.
         drop(end.spawn(move || drop(clients)));
@@ -242,11 +249,27 @@ impl SourceTopic for KafkaTopic {
         for _ in 0..MAX_LOG_MESSAGES {
             while consumer.recv().now_or_never().is_some() {}
         }
+        if let Some(describer) = self.0.describer.get() {
+            (0..MAX_LOG_MESSAGES).for_each(|_| drop(describer.poll(Duration::ZERO)));
+        }
         // With a wrong password or certificate, the request itself only times out.
         described.map_err(|error| match consumer.context().message().as_str() {
             "" => error,
             cause => SourceTopicError(format!("{error} (last error of the connection: {cause})")),
         })
+    }
+
+    async fn describe_at_once(&self) -> Result<TopicDescription, SourceTopicError> {
+        let brokers = &self.0.brokers;
+        let connect = async || brokers.connect(&brokers.config(), LastError::default());
+        let describer = self.0.describer.get_or_try_init(connect).await.map_err(to_topic_error)?;
+        let (describer, name) = (Arc::clone(describer), self.0.name.clone());
+        let described =
+            tokio::task::spawn_blocking(move || describe_topic(describer.client(), &name));
+        match described.await.map_err(|error| SourceTopicError(error.to_string()))?? {
+            TopicLookup::Found(description) => Ok(description),
+            TopicLookup::Missing(error) => Err(error),
+        }
     }
 
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError> {

@@ -1,7 +1,7 @@
 //! Saves a follower's checkpoint and delays, and deletes the chunks that are counted, archived and
 //! replicated.
 
-use super::follower::{Follower, WRITE_TIMEOUT};
+use super::{checkpoint::Checkpoint, delivery::WRITE_TIMEOUT, follower::Follower};
 use datapath::{
     deadline::Deadline,
     write::{
@@ -12,15 +12,20 @@ use datapath::{
     },
 };
 use proto::{
-    event_stream::{FollowerDelay, StreamRowKey, StreamRowKind},
+    event_stream::{FollowerDelay, LogId, StreamRowKey, StreamRowKind},
     id::{FeatureId, Position},
+    injected_bug::InjectedBug,
     record::RecordView,
     row::CellValue,
     token::ConsistencyToken,
 };
 use registry::Catalog;
 use runtime::{wait_for_next_period, workers::record_error};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::Instant;
 
 /// After a failover, the events of this much time are sent to the views again.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,16 +36,19 @@ const MAX_DELETIONS: usize = 1 << 15;
 /// What a follower has cleaned up so far.
 #[derive(Default)]
 struct CleanupState {
-    saved_chunk_count: u64,
     deleted_through: Position,
     /// A write that some region lacked in the last round. Listing chunks is useless until it has arrived.
     unconfirmed: Option<ConsistencyToken>,
+    /// For a stream with ids: a position whose chunks all regions have, and since when that is known.
+    confirmed: Option<(Position, Instant)>,
 }
 
 impl Follower {
     /// Runs until it is dropped.
     pub async fn clean_up_regularly(self: &Arc<Self>) {
         let mut state = CleanupState::default();
+        // A failure shows in the first round.
+        let _ = self.share_newest_event(&self.environment.reader.catalog()).await;
         let mut has_failed = false;
         loop {
             wait_for_next_period(CHECKPOINT_INTERVAL).await;
@@ -55,19 +63,21 @@ impl Follower {
 
     async fn clean_up(self: &Arc<Self>, state: &mut CleanupState) -> anyhow::Result<()> {
         let catalog = self.environment.reader.catalog();
-        let region = catalog.registry().regions.get(&self.environment.region.id());
+        self.share_newest_event(&catalog).await?;
         let counted_through = self.progress.borrow().counted_through;
-        let checkpoint = self.progress.borrow().checkpoint.clone();
-        let Some(checkpoint) =
-            checkpoint.filter(|_| region.is_some_and(|region| region.state.accepts_writes()))
-        else {
+        if self.progress.borrow().checkpoint.is_none() || !self.accepts_writes(&catalog) {
             return Ok(());
-        };
-        if checkpoint.chunk_count > state.saved_chunk_count {
-            self.save_checkpoint(&catalog).await?;
-            state.saved_chunk_count = checkpoint.chunk_count;
         }
-        let through = counted_through.min(self.archived_through(&catalog).unwrap_or_default());
+        self.save_checkpoint_if_new(&catalog).await?;
+        let mut through = counted_through.min(self.archived_through(&catalog).unwrap_or_default());
+        if let Some((position, confirmed_at)) = state.confirmed {
+            let regions = &self.find_stream(&catalog)?.regions;
+            if !self.environment.has_writes_of(regions, confirmed_at).await {
+                return Ok(());
+            }
+            through = through.min(position);
+        }
+        let are_rivals_known = state.confirmed.take().is_some();
         if through <= state.deleted_through {
             return Ok(());
         }
@@ -92,6 +102,12 @@ impl Follower {
                 state.unconfirmed = Some(token);
                 return Ok(());
             }
+            // Until a region has a chunk, it can accept copies of its events. If one of those wins, the
+            // retraction needs the chunk.
+            if !are_rivals_known && self.may_have_rivals(&catalog) {
+                state.confirmed = Some((through, Instant::now()));
+                return Ok(());
+            }
             let deletions = chunks.into_iter().map(|chunk| (chunk, RowChange::Delete));
             self.change_rows(&catalog, deletions.collect()).await?;
         }
@@ -99,6 +115,13 @@ impl Follower {
             state.deleted_through = through;
         }
         Ok(())
+    }
+
+    fn may_have_rivals(&self, catalog: &Catalog) -> bool {
+        let stream = catalog.view(self.assignment.stream);
+        stream.is_some_and(|stream| {
+            stream.definition.event_ids().is_some() && stream.regions.len() > 1
+        }) && !self.environment.injected_bug.has(InjectedBug::ChunkDeletedBeforeRivals)
     }
 
     /// The position in the shard's log up to which the history needs no chunks. `None` if it may need all.
@@ -127,6 +150,7 @@ impl Follower {
         let stream = self.find_stream(catalog)?;
         let store = self.environment.reader.store();
         let mut scan = store.scan_row_set(self.assignment.token.shard, stream.row_set)?;
+        let retracted_count = self.retracted_count.load(Ordering::Acquire);
         let mut chunks = Vec::new();
         while chunks.len() < MAX_DELETIONS
             && let Some(page) = scan.next_records(PAGE_BYTES)?
@@ -140,7 +164,8 @@ impl Follower {
                     .get(&origin)
                     .is_some_and(|region| !region.state.holds_data());
                 let key = StreamRowKey::decode(record.key())?;
-                if matches!(key.kind, StreamRowKind::Chunk { .. })
+                if let StreamRowKind::Chunk { log, number } = key.kind
+                    && (log != self.log.of_retractions() || number < retracted_count)
                     && key.partition == self.assignment.partition
                     && record.position() <= through
                     && (origin == self.environment.region.id() || is_removed)
@@ -162,17 +187,42 @@ impl Follower {
     }
 
     pub async fn save_checkpoint(&self, catalog: &Catalog) -> anyhow::Result<ConsistencyToken> {
-        let _turn = self.saving.lock().await;
+        let mut saved_count = self.saved_chunk_count.lock().await;
         let checkpoint = self.progress.borrow().checkpoint.clone().unwrap_or_default();
+        let token = self.write_checkpoint(catalog, self.log, &checkpoint).await?;
+        *saved_count = checkpoint.chunk_count;
+        Ok(token)
+    }
+
+    pub async fn save_checkpoint_if_new(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        let count = self.progress.borrow().checkpoint.as_ref().map_or(0, |own| own.chunk_count);
+        let saved_count = *self.saved_chunk_count.lock().await;
+        if count > saved_count {
+            self.save_checkpoint(catalog).await?;
+        }
+        Ok(())
+    }
+
+    pub async fn write_checkpoint(
+        &self,
+        catalog: &Catalog,
+        log: LogId,
+        checkpoint: &Checkpoint,
+    ) -> anyhow::Result<ConsistencyToken> {
         let format = catalog.registry().format;
         let bytes =
             checkpoint.encode(self.assignment.incarnations, self.environment.cluster, format);
-        let cells = [(FeatureId(0), CellValue::Value(bytes.into()))].into_iter().collect();
-        self.change_rows(
-            catalog,
-            vec![(StreamRowKind::Checkpoint(self.log), RowChange::Set(cells))],
-        )
-        .await
+        self.set_row(catalog, StreamRowKind::Checkpoint(log), bytes).await
+    }
+
+    pub async fn set_row(
+        &self,
+        catalog: &Catalog,
+        kind: StreamRowKind,
+        cell: Vec<u8>,
+    ) -> anyhow::Result<ConsistencyToken> {
+        let cells = [(FeatureId(0), CellValue::Value(cell.into()))].into_iter().collect();
+        self.change_rows(catalog, vec![(kind, RowChange::Set(cells))]).await
     }
 
     /// Tells the history if chunks were counted late. There is only one attempt, because further
@@ -180,13 +230,12 @@ impl Follower {
     pub async fn record_delay(&self, catalog: &Catalog, appended_at_millis: &[u64]) {
         let now_millis = self.environment.clock.now().wall_millis();
         let Some(delay) = FollowerDelay::measure(appended_at_millis, now_millis) else { return };
-        let region = catalog.registry().regions.get(&self.environment.region.id());
-        if !region.is_some_and(|region| region.state.accepts_writes()) {
+        if !self.accepts_writes(catalog) {
             return;
         }
-        let cells = [(FeatureId(0), CellValue::Value(delay.encode().into()))].into_iter().collect();
-        let change = (StreamRowKind::Delay(self.log), RowChange::Set(cells));
-        if let Err(error) = self.change_rows(catalog, vec![change]).await {
+        if let Err(error) =
+            self.set_row(catalog, StreamRowKind::Delay(self.log), delay.encode()).await
+        {
             tracing::warn!(?delay, "the history may lack a delay in counting events: {error:#}");
         }
     }

@@ -1,4 +1,4 @@
-//! Turns the chunks of one log into the writes that count their events in the views. Pure.
+//! Turns the chunks of a stream into the writes that count their events in the views. Pure.
 
 use datapath::write::{
     group::group,
@@ -8,48 +8,53 @@ use datapath::write::{
 };
 use proto::{
     event_stream::{Chunk, ChunkOrigin, KafkaOffset, LogId, StreamPartition},
-    id::{RegionId, SourcePartition, ViewId},
+    id::{Incarnation, RegionId, SourcePartition},
     injected_bug::{BugInjection, InjectedBug},
     row::EventWriter,
     shard::Sharding,
     time::EventTime,
 };
-use registry::{Catalog, catalog::CatalogView};
+use registry::{Catalog, catalog::CatalogView, state::View};
+
+/// A chunk, and where it is.
+pub(super) struct LogChunk {
+    pub chunk: Chunk,
+    /// When the stream accepted the chunk's events.
+    pub accepted_at: EventTime,
+    pub partition: StreamPartition,
+    pub log: LogId,
+    /// That of the partition's shard.
+    pub incarnation: Incarnation,
+}
 
 pub(super) struct FanOut<'a> {
     /// At least as new as the revision of each chunk.
     pub catalog: &'a Catalog,
     pub sharding: &'a Sharding,
     pub region: RegionId,
-    pub stream: ViewId,
-    pub partition: StreamPartition,
-    pub log: LogId,
+    pub stream: &'a View,
     /// The readers will repeat the Kafka records that they read with fewer incarnations than this.
     /// It is 0 in a region with a history, where a build repairs the views instead.
     pub replayed_before: u64,
-    /// Whether the partition has lost data in a region that replays Kafka. It may then have forgotten
-    /// its offsets, and take repeated records for new ones.
-    pub may_overlook_repeats: bool,
     pub injected_bug: BugInjection,
 }
 
 impl FanOut<'_> {
     /// Returns one batch for each sequence of offsets among the chunks, in the order in which to write them.
-    /// Each chunk comes with the time at which it was appended.
     /// The number of each row is the index of its chunk, and that of its write is the event's index in the chunk.
-    pub fn to_batches(&self, chunks: &[(Chunk, EventTime)]) -> Vec<(EventTopic, Vec<WritePart>)> {
+    pub fn to_batches(&self, chunks: &[LogChunk]) -> Vec<(EventTopic, Vec<WritePart>)> {
         let mut batches = Vec::<(EventTopic, Vec<WritePart>)>::new();
-        for topic in chunks.iter().filter_map(|(chunk, _)| self.topic_of(chunk)) {
+        for topic in chunks.iter().filter_map(|chunk| self.topic_of(chunk)) {
             if batches.iter().any(|(earlier, _)| *earlier == topic) {
                 continue;
             }
             let mut rows = Vec::new();
             // Newer generations come first, so a switch never takes back an event that a lookup has seen.
-            for view in self.catalog.generations_fed_by(self.stream) {
+            for view in self.catalog.generations_fed_by(self.stream.id) {
                 let first = rows.len();
-                for ((chunk, appended_at), index) in chunks.iter().zip(0..) {
+                for (chunk, index) in chunks.iter().zip(0..) {
                     if self.topic_of(chunk) == Some(topic) {
-                        self.add_events(chunk, *appended_at, index, view, &mut rows);
+                        self.add_events(chunk, index, view, &mut rows);
                     }
                 }
                 // The events of a key become adjacent, and keep their order.
@@ -62,13 +67,9 @@ impl FanOut<'_> {
 
     /// Kafka events keep their own offsets. If a partition loses some and reads them again, the keys
     /// that have already counted them then recognize the repeats. Loads reach views only through builds.
-    fn topic_of(&self, chunk: &Chunk) -> Option<EventTopic> {
+    fn topic_of(&self, LogChunk { chunk, log, .. }: &LogChunk) -> Option<EventTopic> {
         match chunk.origin {
-            ChunkOrigin::WriteApi => Some(EventTopic {
-                writer: EventWriter::Region(self.region),
-                id_hash: self.log.sequence_id(),
-            }),
-            ChunkOrigin::Kafka { source, topic, .. } => {
+            ChunkOrigin::Kafka { source, topic, .. } if !self.is_spread_by_ids(chunk) => {
                 let writer = if self.injected_bug.has(InjectedBug::PartialOfRegion) {
                     EventWriter::Region(self.region)
                 } else {
@@ -76,33 +77,47 @@ impl FanOut<'_> {
                 };
                 Some(EventTopic { writer, id_hash: topic })
             }
+            ChunkOrigin::WriteApi | ChunkOrigin::Kafka { .. } | ChunkOrigin::Retraction(_) => {
+                let writer = EventWriter::Region(self.region);
+                Some(EventTopic { writer, id_hash: log.sequence_id() })
+            }
             ChunkOrigin::Load(_) => None,
         }
     }
 
+    /// Whether the records of a Kafka partition are in several logs. They then reach a key in any
+    /// order, so the key must use the offsets of the logs.
+    fn is_spread_by_ids(&self, chunk: &Chunk) -> bool {
+        self.stream.event_ids().is_some_and(|ids| chunk.revision >= ids.since)
+            && !self.injected_bug.has(InjectedBug::KafkaOffsetsWithIds)
+    }
+
     fn add_events(
         &self,
-        chunk: &Chunk,
-        appended_at: EventTime,
+        &LogChunk { ref chunk, accepted_at, partition, incarnation, .. }: &LogChunk,
         index: u32,
         view: &CatalogView,
         rows: &mut Vec<RoutedRow>,
     ) {
         let Some(feed) = view.feed() else { return };
         // The build of this generation takes earlier chunks from the history.
-        if chunk.revision < feed.build.revision {
+        let is_retraction = matches!(chunk.origin, ChunkOrigin::Retraction(_));
+        let ignores_cut = is_retraction && self.injected_bug.has(InjectedBug::RetractionIgnoresCut);
+        if chunk.revision < feed.build.revision && !ignores_cut {
             return;
         }
-        let pass = chunk.origin.kafka_pass();
+        let pass = if self.is_spread_by_ids(chunk) { None } else { chunk.origin.kafka_pass() };
         // A key that has lost its totals would skip the replay if it got later records first.
         if pass.is_some_and(|pass| pass.incarnations < self.replayed_before)
             && !self.injected_bug.has(InjectedBug::OldReadersAccepted)
         {
             return;
         }
-        let may_repeat = pass.is_some_and(|pass| {
-            pass.is_replay || self.may_overlook_repeats && feed.build.takes_replays
-        });
+        // A partition that has lost data may have forgotten its offsets, and take repeats for new records.
+        let may_overlook_repeats = incarnation > Incarnation(1)
+            && self.stream.stream.as_ref().is_some_and(|state| state.replays_kafka_in(self.region));
+        let may_repeat = pass
+            .is_some_and(|pass| pass.is_replay || may_overlook_repeats && feed.build.takes_replays);
         let can_send_times = self.catalog.registry().has_safe_defaults();
         let entity = &view.entity;
         rows.reserve(chunk.events.len());
@@ -127,17 +142,23 @@ impl FanOut<'_> {
             let shard_key =
                 (!entity.is_sharded_by_whole_key()).then(|| entity.shard_key(key.as_bytes()));
             let shard = shard_of(shard_key.as_ref().unwrap_or(&key));
-            let own_place = (SourcePartition(self.partition.0.into()), own_offset);
-            let (partition, offset) = event.record.unwrap_or(own_place);
+            let place = match event.record {
+                Some((partition, offset)) if pass.is_some() => EventOffset { partition, offset },
+                _ if is_retraction => EventOffset::of_retraction(partition, own_offset),
+                _ => EventOffset {
+                    partition: SourcePartition(partition.0.into()),
+                    offset: own_offset,
+                },
+            };
             // A replay does not know when the stream first accepted its events, and must not undo a deletion.
             let accepted_at = if chunk.origin.is_replay() {
                 event.time.minus(self.catalog.erasure_lead())
             } else {
-                appended_at
+                accepted_at
             };
             let content = WriteContent::Event(EventWrite {
                 fields: event.fields.clone(),
-                offset: Some(EventOffset { partition, offset }),
+                offset: Some(place),
                 accepted_at: (can_send_times && accepted_at < event.time).then_some(accepted_at),
                 blanking: None,
             });

@@ -12,14 +12,14 @@ use datapath::{
             batch_outcome::{add_to_token, merge_responses},
             confirmations::entries_of,
         },
-        writer::{AckLevel, ShardWriter, WriteBatch, WriteBatchOutcome, WritePart},
+        writer::{AckLevel, ShardWriter, WriteBatch, WriteBatchOutcome, WritePart, WriteRow},
     },
 };
 use futures::future::join_all;
 use metadata::region_directory::RegionDirectory;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    event_stream::{StreamPartition, StreamRowKey, StreamRowKind},
+    event_stream::{StreamPartition, StreamRowKey},
     id::{Incarnation, NodeId, Position, RegionId, RowSetId, ShardId},
     injected_bug::InjectedBug,
     request::RowSummary,
@@ -203,7 +203,7 @@ impl CountWaiter {
     async fn wait_for_own_follower(&self, append: Append) -> Option<Counted> {
         loop {
             let follower =
-                self.followers.running.borrow().get(&(append.stream, append.partition)).cloned()?;
+                self.followers.running.borrow().find(append.stream, append.partition).cloned()?;
             match follower.assignment.token.incarnation.cmp(&append.incarnation) {
                 Ordering::Less => return None,
                 // The shard has lost data since. The build that follows counts what is left of the old log.
@@ -211,7 +211,7 @@ impl CountWaiter {
                 Ordering::Equal => {}
             }
             let mut progress = follower.progress.subscribe();
-            follower.wake_up.notify_one();
+            follower.stream.wake_up(append.partition);
             let counted = progress.wait_for(|progress| progress.counted_through >= append.position);
             // The follower may be replaced meanwhile, or may have looked before the entry was applied.
             if let Ok(Ok(progress)) = timeout(RETRY_PAUSE, counted).await {
@@ -269,6 +269,18 @@ impl ShardWriter for StreamWriter {
 }
 
 impl StreamWriter {
+    /// A receipt has one number for all its rows, so that goes to the part's first stream with ids.
+    fn count_duplicates(&self, part: &WritePart, count: u32, catalog: &Catalog) {
+        let has_ids = |(stream, _): &(RowSetId, _)| {
+            catalog.view(*stream).is_some_and(|stream| stream.definition.event_ids().is_some())
+        };
+        if count > 0
+            && let Some((stream, _)) = find_partitions(part, catalog).find(has_ids)
+        {
+            self.waiter.followers.counters_of(stream).add_duplicates(count);
+        }
+    }
+
     /// Waits for the parts that one region has accepted, and updates their outcomes.
     async fn wait_for_parts(
         &self,
@@ -286,6 +298,7 @@ impl StreamWriter {
         for (part, outcome) in &parts {
             add_to_token(own_region, outcome, part.shard, &mut token);
             let WriteOutcome::Written { receipt, .. } = outcome else { continue };
+            self.count_duplicates(part, receipt.outcome.duplicates, catalog);
             for (stream, partition) in find_partitions(part, catalog) {
                 let append = Append {
                     stream,
@@ -293,7 +306,7 @@ impl StreamWriter {
                     shard: part.shard,
                     incarnation: receipt.incarnation,
                     position: receipt.position,
-                    event_count: count_appended(part, stream, &receipt.outcome),
+                    event_count: count_appended(part, stream, partition, &receipt.outcome),
                 };
                 appends.insert((stream, partition, receipt.position), append);
             }
@@ -324,11 +337,23 @@ impl StreamWriter {
     }
 }
 
-/// The number of a part's events that a stream has accepted.
-fn count_appended(part: &WritePart, stream: RowSetId, outcome: &RowSummary) -> u32 {
+/// The number of a part's events that a partition has appended. It can be too small if the part has
+/// duplicates for another partition, which needs a cluster with fewer shards than partitions, or a
+/// request for several streams.
+fn count_appended(
+    part: &WritePart,
+    stream: RowSetId,
+    partition: StreamPartition,
+    outcome: &RowSummary,
+) -> u32 {
     let rejected: BTreeSet<_> = outcome.rejected.iter().map(|row| (row.write, row.row)).collect();
-    let events = part.rows.iter().filter(|row| row.row_set == stream);
-    events.filter(|row| !rejected.contains(&(row.write, row.row))).count() as u32
+    let runs = part.rows.chunk_by(WriteRow::is_event_of_same_key).filter(|rows| {
+        rows[0].row_set == stream
+            && StreamRowKey::decode(rows[0].key.as_bytes())
+                .is_ok_and(|key| key.partition == partition)
+    });
+    let accepted = runs.flatten().filter(|row| !rejected.contains(&(row.write, row.row)));
+    (accepted.count() as u32).saturating_sub(outcome.duplicates)
 }
 
 /// The region that has accepted a part.
@@ -344,13 +369,10 @@ fn find_partitions<'a>(
     part: &'a WritePart,
     catalog: &'a Catalog,
 ) -> impl Iterator<Item = (RowSetId, StreamPartition)> + 'a {
-    // All events of one write to a stream have the same key.
-    let writes =
-        part.rows.chunk_by(|row, next| row.write == next.write && row.row_set == next.row_set);
-    writes.filter_map(|rows| {
+    part.rows.chunk_by(WriteRow::is_event_of_same_key).filter_map(|rows| {
         let row = &rows[0];
         catalog.view(row.row_set).filter(|view| view.is_stream())?;
         let key = StreamRowKey::decode(row.key.as_bytes()).ok()?;
-        (key.kind == StreamRowKind::LiveEvent).then_some((row.row_set, key.partition))
+        if key.kind.is_live_event() { Some((row.row_set, key.partition)) } else { None }
     })
 }

@@ -9,6 +9,7 @@
 mod apply;
 mod copy_deletions;
 mod entry_batch;
+mod event_ids;
 mod heartbeat;
 mod incarnation_recovery;
 mod incoming_stream;
@@ -32,6 +33,7 @@ use outgoing_stream::{OutgoingLog, OutgoingStream};
 use proto::{
     id::{ClusterId, RegionId, ResidencyId, ShardId, StreamKey},
     injected_bug::BugInjection,
+    pace::Pace,
 };
 use raft::placement::archive::Archive;
 use remote_log::RemoteLog;
@@ -103,6 +105,9 @@ pub struct RegionLinks {
     tombstone_collectors: TombstoneCollectorMap,
     next_watermarks_at: MonotonicMicros,
     next_heartbeat_at: MonotonicMicros,
+    /// The shards that have committed entries of other regions since their last report.
+    unreported_shards: BTreeSet<ShardId>,
+    report_pace: Pace,
     /// When the next conflict may be logged.
     next_conflict_log_at: MonotonicMicros,
     /// When the next warning about another cluster's records may be logged.
@@ -137,6 +142,8 @@ impl RegionLinks {
             tombstone_collectors: TombstoneCollectorMap::default(),
             next_watermarks_at: MonotonicMicros(0),
             next_heartbeat_at: MonotonicMicros(0),
+            unreported_shards: BTreeSet::new(),
+            report_pace: heartbeat::REPORT_PACE,
             next_conflict_log_at: MonotonicMicros(0),
             next_foreign_cluster_warning_at: MonotonicMicros(0),
             ticks: 0,

@@ -34,6 +34,8 @@ struct OwnStreamTableState {
 #[derive(Default)]
 struct OwnStreamTableContent {
     heartbeat: Option<Heartbeat>,
+    /// How often the heartbeat has got reports that should not wait.
+    report_count: u64,
     shards: BTreeMap<ShardId, LedShardStreams>,
     /// The number of entries sent since the last call of [`OwnStreamTable::take_sent_entry_count`].
     sent_entry_count: u64,
@@ -112,6 +114,17 @@ impl OwnStreamTable {
     /// how far each region was sent the log.
     pub(super) fn set_heartbeat(&self, heartbeat: Heartbeat) {
         self.0.content.write().heartbeat = Some(heartbeat);
+    }
+
+    /// Has the newest heartbeat sent to all readers at once.
+    pub(super) fn announce_reports(&self) {
+        self.0.content.write().report_count += 1;
+        self.notify();
+    }
+
+    /// A number that changes whenever the readers should get a heartbeat at once.
+    pub fn report_count(&self) -> u64 {
+        self.0.content.read().report_count
     }
 
     /// Returns the newest heartbeat with only what one reader needs: the echo of its own clock, and the reports of the

@@ -49,6 +49,7 @@ use registry::Catalog;
 use replication::{
     ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
     ReplicaMessage, ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext,
+    deduplication::RECEIPT_BYTES,
     write::{ReplyId, WriteOutcome},
 };
 use reports::UnpublishedChanges;
@@ -414,6 +415,7 @@ impl ShardDriver {
         let now = self.monotonic();
         if now >= self.next_housekeeping_at {
             self.next_housekeeping_at = now.plus(HOUSEKEEPING_INTERVAL);
+            self.divide_receipt_memory();
             self.run_housekeeping();
         }
         let has_pending_writes = !self.pending_parts.is_empty()
@@ -473,6 +475,16 @@ impl ShardDriver {
         self.drop_removed_views(&catalog);
         self.catalog = catalog;
         self.update_drain_state();
+    }
+
+    /// Gives each replica an equal share of the memory for receipts. Nodes of the previous release
+    /// would carry out the repeats of evicted requests.
+    fn divide_receipt_memory(&mut self) {
+        if self.catalog.registry().has_safe_defaults() {
+            let count =
+                self.writer.store().settings().max_recent_requests / self.replicas.len().max(1);
+            self.budget.receipt_bytes_per_shard = Some(count.saturating_mul(RECEIPT_BYTES));
+        }
     }
 
     /// Drops the rows of removed views. Nobody can read them again, because a new view of the same

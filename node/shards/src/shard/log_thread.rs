@@ -31,6 +31,7 @@ impl LogThread {
         while let Some((shard, event)) = self.shards.take_primary_event() {
             self.links.handle_primary_event(&mut self.shards, shard, event);
         }
+        self.links.send_reports(&self.shards);
         self.shards.finish_event();
     }
 

@@ -5,7 +5,9 @@
 //! unknown schemas. It merges each row with the newest appended version of the row. A region does
 //! this once: secondaries and restarted nodes never merge.
 
+pub(crate) mod event_ids;
 mod events;
+pub(crate) mod retraction;
 pub(crate) mod stream;
 
 use crate::erasure::{combine, find_erasure, find_unlisted_erasure, read_entry};
@@ -331,6 +333,11 @@ fn admit_row(
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
     let view = find_view(row.row_set, context.catalog)?;
+    // A recovery knows less about an id than the row that has survived.
+    if view.is_id_set() && current_rows.read(IndexedRowKey::from_write(row))?.is_some() {
+        let row = PreparedRow { records: SmallVec::new(), order: WriteOrder::EventTime };
+        return Ok(AdmittedRow { row, effect: SERVED, max_write_time: None });
+    }
     if write.change == RowChange::Erase {
         if view.is_erasure_list() {
             return admit_list_entry(row, write, view, context, current_rows);

@@ -88,7 +88,7 @@ fn recover_shard(
         committed: state.commit,
         incarnation: find_incarnation(state, region).max(checkpoint.incarnation),
         heads: restore_stream_heads(state, region),
-        requests: restore_requests(&recovered.requests, checkpoint.requests),
+        requests: restore_requests(recovered, checkpoint.requests),
         hlc: state.largest_hlc.max(checkpoint.hlc),
     };
     Ok(RecoveredLog { base, tail })
@@ -140,10 +140,13 @@ fn find_incarnation(state: &ShardState, region: RegionId) -> Incarnation {
 
 /// Adds the responses of the recent requests in this log to those from the snapshot.
 fn restore_requests(
-    requests: &[RecentRequest],
+    recovered: &RecoveredShard,
     mut table: DeduplicationTable,
 ) -> DeduplicationTable {
-    for RecentRequest { header, extras } in requests {
+    if let Some(millis) = recovered.requests_omitted_through {
+        table.mark_evicted_through(millis);
+    }
+    for RecentRequest { header, extras } in &recovered.requests {
         if let Some(receipt) = WriteReceipt::from_head(header, extras) {
             table.restore((header.request, header.part), receipt);
         }

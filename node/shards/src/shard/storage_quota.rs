@@ -26,7 +26,7 @@ pub fn measure_projects(
     for (view, mut usage) in store.usage_by_row_set(shards) {
         if let Some(view) = catalog.view(view).filter(|view| !view.is_erasure_list()) {
             // The rows of a stream only hold events on their way to the views and the history.
-            if view.is_stream() {
+            if view.is_stream() || view.is_id_set() {
                 usage.rows = 0;
             }
             *usages.entry(view.definition.project).or_default() += usage;

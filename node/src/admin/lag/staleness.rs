@@ -11,8 +11,9 @@ use proto::{
     id::{NodeId, RegionId, ViewId},
     reason::ErrorReason,
 };
-use registry::catalog::CatalogView;
+use registry::{Registry, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
+use shards::event_stream::ReplicationLag;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -123,12 +124,7 @@ impl LagHandler {
     ) -> Result<(), ApiError> {
         let started = Instant::now();
         let catalog = self.node.global.catalog();
-        let regions = view.regions.iter().map(|id| &catalog.registry().regions[id]);
-        let mut late: Vec<_> = regions.filter(|region| region.state.serves_lookups()).collect();
-        // A region that does not hold the view has accepted none of its rows, so nobody has to wait for its writes.
-        let others =
-            catalog.registry().regions.values().filter(|region| !view.regions.contains(&region.id));
-        let ignored: Vec<_> = others.map(|region| region.settings.name.to_string()).collect();
+        let (mut late, ignored) = divide_regions(view, catalog.registry());
         loop {
             sleep(POLL_INTERVAL).await;
             let elapsed = started.elapsed();
@@ -161,6 +157,17 @@ impl LagHandler {
                 return Err(ApiError::new(ErrorReason::Deadline, message));
             }
         }
+    }
+
+    /// The largest staleness of a view's writes in the regions that serve it. `None` if one is unknown.
+    pub(crate) async fn find_largest_staleness(&self, view: &CatalogView) -> Option<Duration> {
+        if self.node.is_only_node() {
+            return Some(Duration::ZERO);
+        }
+        let catalog = self.node.global.catalog();
+        let (serving, ignored) = divide_regions(view, catalog.registry());
+        let stalenesses = serving.iter().map(|region| self.fetch_staleness(region.id, &ignored));
+        join_all(stalenesses).await.into_iter().collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 
     /// The warnings of `atoll status` about what waits for a region. Any node may have the caller.
@@ -198,6 +205,35 @@ impl LagHandler {
             .map(|origin| origin.staleness_us)
             .collect();
         micros?.into_iter().max().map(Duration::from_micros)
+    }
+}
+
+/// Returns the regions that serve a view, and the names of those that do not hold it. The latter have
+/// accepted none of its rows, so nobody has to wait for their writes.
+fn divide_regions<'a>(
+    view: &CatalogView,
+    registry: &'a Registry,
+) -> (Vec<&'a Region>, Vec<String>) {
+    let (mut holders, others): (Vec<&Region>, Vec<_>) = registry
+        .regions
+        .values()
+        .map(|region| &**region)
+        .partition(|region| view.regions.contains(&region.id));
+    holders.retain(|region| region.state.serves_lookups());
+    (holders, others.iter().map(|region| region.settings.name.to_string()).collect())
+}
+
+#[async_trait]
+impl ReplicationLag for LagHandler {
+    async fn measure(&self) -> BTreeMap<RegionId, Duration> {
+        let placement = self.node.regional.latest();
+        let lag = self.collect_lag(self.members.live_nodes_with_store(), &placement).await;
+        let catalog = self.node.global.catalog();
+        let known = lag.origins.iter().filter_map(|origin| {
+            let region = catalog.registry().region(&origin.origin)?;
+            Some((region.id, Duration::from_micros(origin.staleness_us?)))
+        });
+        known.collect()
     }
 }
 

@@ -66,11 +66,15 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
     let fields = &stream.events.fields;
     let name_of = |field: &FeatureId| fields[usize::from(field.0)].name.to_string();
     let own_keys = stream.events.find_key_fields(&view.entity).unwrap_or_default();
+    let ids = stream.ids.as_ref();
     let describe_rule = |rule: &ErasureRule| {
         let mut blanked_fields = rule.blanked_fields.clone();
-        // The view skips an event without its key, whatever the other fields are.
+        // The view skips an event without its key, whatever the other fields are. Only its id
+        // still matters, because the event can win against a copy with another key.
         if rule.key_fields.iter().all(|field| own_keys.contains(field)) {
-            blanked_fields.retain(|field| rule.key_fields.contains(field));
+            blanked_fields.retain(|field| {
+                rule.key_fields.contains(field) || ids.is_some_and(|ids| ids.field == *field)
+            });
         }
         v1::TrainingErasureRule {
             entity: rule.list.entity.name.to_string(),
@@ -95,6 +99,11 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
         since_us: stream.events.since.map_or(0, |since| since.event_time().micros().cast_signed()),
         inherited_before_us: find_end_of_inherited_events(view, catalog).unwrap_or(0),
         erasure_rules,
+        event_id: ids.map_or_default(|ids| name_of(&ids.field)),
+        max_late_us: ids.map_or(0, |ids| {
+            i64::try_from(ids.max_late.duration().as_micros()).unwrap_or(i64::MAX)
+        }),
+        ids_since_us: ids.map_or(0, |ids| ids.since_millis.cast_signed() * 1_000),
     })
 }
 

@@ -3,7 +3,7 @@
 use super::stream::find_stream;
 use crate::admin::definitions::responses::{parse_files, refusals_to_error};
 use datapath::error::ApiError;
-use proto::{id::FeatureId, name::Name, reason::ErrorReason};
+use proto::{id::FeatureId, name::Name, reason::ErrorReason, time::EventTime};
 use registry::{Catalog, OmittedObjects, catalog::CatalogView};
 use wire::v1;
 
@@ -25,6 +25,23 @@ pub(super) fn draft_catalog(
         return Err(refusals_to_error(plan.refusals, &request.definitions));
     }
     Ok(Some(Catalog::from_registry(&drafted, applied)))
+}
+
+/// If the trial gives a stream its id, all live events so far precede that id, as they would after
+/// applying the definitions.
+pub(super) fn postpone_new_ids(
+    described: &mut v1::TrainingView,
+    view: &CatalogView,
+    applied: &Catalog,
+) {
+    let has_applied_ids =
+        find_stream(view, applied).is_some_and(|stream| stream.definition.event_ids().is_some());
+    if let Some(stream) = &mut described.stream
+        && !stream.event_id.is_empty()
+        && !has_applied_ids
+    {
+        stream.ids_since_us = EventTime::MAX.micros().cast_signed();
+    }
 }
 
 /// Refuses a feature of a drafted view if the history has nothing to compute it from.

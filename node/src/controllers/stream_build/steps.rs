@@ -3,7 +3,10 @@
 use super::{Job, Task, erasures, late_deletions, list_own_slices};
 use crate::{admin::lag::LagHandler, endpoints::catalog_feed::CatalogFeed, node::Node};
 use anyhow::{Context as _, ensure};
-use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
+use datapath::{
+    lookup::source_watermarks::SourceWatermarks,
+    write::writer::{BatchKind, EventBatch, EventOrigin},
+};
 use history::{
     BuildBlockedError, BuildShare, EarlierEvents, History, STREAM_BUILD_VERSION, StreamReader,
 };
@@ -23,7 +26,7 @@ use registry::{
     stream::{Recovery, StreamChange, build::BuildChange},
 };
 use runtime::workers::record_error;
-use shards::{backup::restore::RestoreWriter, event_stream::PartitionOffsets};
+use shards::{backup::restore::RestoreWriter, event_stream::PartitionReader};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -58,8 +61,9 @@ type LastCut = Arc<tokio::sync::Mutex<Option<Cut>>>;
 pub struct StreamBuilder {
     pub(super) node: Arc<Node>,
     pub(super) catalog_feed: Arc<CatalogFeed>,
-    restore_writer: RestoreWriter,
-    lag: Arc<LagHandler>,
+    pub(super) restore_writer: RestoreWriter,
+    pub(super) lag: Arc<LagHandler>,
+    pub(super) source_watermarks: Arc<SourceWatermarks>,
     cuts: Mutex<BTreeMap<ViewId, LastCut>>,
     scans: Semaphore,
 }
@@ -77,12 +81,14 @@ impl StreamBuilder {
         catalog_feed: Arc<CatalogFeed>,
         restore_writer: RestoreWriter,
         lag: Arc<LagHandler>,
+        source_watermarks: Arc<SourceWatermarks>,
     ) -> Self {
         Self {
             node,
             catalog_feed,
             restore_writer,
             lag,
+            source_watermarks,
             cuts: Mutex::default(),
             scans: Semaphore::new(MAX_SCANS),
         }
@@ -107,7 +113,7 @@ impl StreamBuilder {
                 let region = self.node.region.id();
                 let change = StreamChange::RecordRecovery { region, recovery };
                 self.check_no_loss(&attempt)?;
-                self.propose(RegistryRequest::ChangeStream { stream: job.stream, change }).await
+                self.change_stream(stream, change).await
             }
             Task::Compute { generation, origin } => {
                 let Some(view) = catalog.view(generation) else { return Ok(()) };
@@ -126,6 +132,14 @@ impl StreamBuilder {
             Task::Repair { generation } => {
                 let Some(view) = catalog.view(generation) else { return Ok(()) };
                 late_deletions::check(self, view).await
+            }
+            Task::RemoveLeftovers { generation } => {
+                let Some(view) = catalog.view(generation) else { return Ok(()) };
+                self.check_leftovers(view).await
+            }
+            Task::RaiseIdCutoff => self.raise_id_cutoff(stream).await,
+            Task::RecordOffsetsBeforeIds => {
+                self.record_offsets_before_ids(stream, &catalog, job.incarnations).await
             }
         }
     }
@@ -178,30 +192,48 @@ impl StreamBuilder {
         } else {
             feed.build.revision
         };
-        let stream = feed.stream.id;
-        let slices = share.slices.clone();
-        let store = Arc::clone(&node.store);
-        let catalog = self.catalog();
-        let placement = node.regional.latest();
-        let read = move || {
-            let stream = catalog.current_view(stream).context("the stream was removed")?;
-            let reader = PartitionOffsets {
-                store: &store,
-                catalog: &catalog,
-                placement: &placement,
-                region,
-                stream,
-            };
+        self.read_offsets(feed.stream.id, sources, share.slices.clone(), cut).await
+    }
+
+    /// Reads the offsets of sources in partitions that have the barrier of revision `cut`.
+    pub(super) async fn read_offsets(
+        &self,
+        stream: ViewId,
+        sources: BTreeSet<SourceId>,
+        partitions: BTreeSet<u8>,
+        cut: Revision,
+    ) -> anyhow::Result<BTreeMap<SourceId, KafkaOffsets>> {
+        self.read_partitions(stream, move |reader| {
             let mut offsets = BTreeMap::<SourceId, KafkaOffsets>::new();
             for source in sources {
-                for slice in &slices {
-                    let found = reader.read(StreamPartition(*slice), source, cut)?;
+                for partition in &partitions {
+                    let found = reader.read_offsets(StreamPartition(*partition), source, cut)?;
                     offsets.entry(source).or_default().0.extend(found.0);
                 }
             }
             Ok(offsets)
+        })
+        .await
+    }
+
+    /// Reads this node's replicas of a stream on a thread that may wait for the disk.
+    pub(super) async fn read_partitions<T: Send + 'static>(
+        &self,
+        stream: ViewId,
+        read: impl FnOnce(&PartitionReader<'_>) -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let node = Arc::clone(&self.node);
+        let catalog = self.catalog();
+        let job = move || {
+            read(&PartitionReader {
+                store: &node.store,
+                catalog: &catalog,
+                placement: &node.regional.latest(),
+                region: node.region.id(),
+                stream: catalog.current_view(stream).context("the stream was removed")?,
+            })
         };
-        node.components.blocking.run(read).await
+        self.node.components.blocking.run(job).await
     }
 
     /// Writes the barriers and flushes the history, unless another build has done so in time.
@@ -224,6 +256,15 @@ impl StreamBuilder {
         }
         if !self.has_bug(InjectedBug::BuildWithoutBarrier) {
             self.restore_writer.write_barriers(stream, incarnations).await?;
+        }
+        if stream.definition.event_ids().is_some()
+            && stream.regions.len() > 1
+            && !self.has_bug(InjectedBug::BuildBeforeRivals)
+        {
+            // The build must see each copy that can beat a past event. Other regions accept none once
+            // they have the past events, and the second wait is for those that they have accepted by then.
+            self.lag.wait_until_all_regions_are_complete(stream).await?;
+            self.lag.wait_until_all_regions_are_complete(stream).await?;
         }
         if !self.has_bug(InjectedBug::BuildWithoutFlush) {
             history.flush_stream(stream, catalog).await?;
@@ -284,7 +325,7 @@ impl StreamBuilder {
         Ok(())
     }
 
-    async fn write_rows(
+    pub(super) async fn write_rows(
         &self,
         view: &CatalogView,
         rows: &[(EntityKey, Row)],
@@ -363,6 +404,13 @@ impl StreamBuilder {
         let mut reader = StreamReader::open(&history, stream, catalog).await?;
         history.flush_stream(stream, catalog).await?;
         history::record_lost_import(&history, stream, catalog).await?;
+        // The removal of a region or the move of a source takes no ids from the shards.
+        let known_losses = state.recoveries.get(&region).map_or(0, |last| last.losses);
+        if known_losses != node.regional.latest().losses()
+            || state.restored_at == Some(state.disrupted_at)
+        {
+            self.restore_ids(&reader, stream, catalog, incarnations).await?;
+        }
         if state.topics.is_empty() || self.has_bug(InjectedBug::ArchivedOffsetsIgnored) {
             return Ok(Some(BTreeMap::new()));
         }
@@ -394,12 +442,20 @@ impl StreamBuilder {
             .await
     }
 
+    pub(super) async fn change_stream(
+        &self,
+        stream: &CatalogView,
+        change: StreamChange,
+    ) -> anyhow::Result<()> {
+        self.propose(RegistryRequest::ChangeStream { stream: stream.definition.id, change }).await
+    }
+
     async fn propose(&self, request: RegistryRequest) -> anyhow::Result<()> {
         self.node.global.change("atoll", None, request).await?;
         Ok(())
     }
 
-    fn has_bug(&self, bug: InjectedBug) -> bool {
+    pub(super) fn has_bug(&self, bug: InjectedBug) -> bool {
         self.node.components.injected_bug.has(bug)
     }
 }

@@ -4,9 +4,12 @@
 //! lookup thus shows how often every single event has counted, so that a lost event cannot make up
 //! for a repeated one.
 
+mod copies;
+
 use super::Loss;
 use crate::{conflicts::REGIONS, regions::MultiRegionCoverage};
 use anyhow::{Result, bail, ensure};
+pub use copies::{Likeness, Outcome, TableRow};
 use std::{
     collections::BTreeMap,
     ops::{Range, RangeInclusive},
@@ -19,16 +22,19 @@ const EVENTS_PER_KEY: usize = 20;
 const KEYS_PER_BLOCK: usize = 32;
 const EVENTS_PER_BLOCK: usize = KEYS_PER_BLOCK * EVENTS_PER_KEY;
 pub const ERASED_USER: usize = 3;
+const MISSING: &str = "is missing";
+const UNWANTED: &str = "must not count";
+const REPEATED: &str = "is repeated";
 
-/// The position of an event in the ledger, which determines all its fields.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The position of an event in the ledger, which determines its fields unless it is an equal copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventNumber(pub usize);
 
 impl EventNumber {
     pub const FIELDS: [&str; 4] = ["user_id", "item_id", "kind", "amount"];
 
     /// The values of [`Self::FIELDS`].
-    pub const fn values(self) -> [i64; 4] {
+    const fn values(self) -> [i64; 4] {
         let amount = 1 << (self.digit() * DIGIT_BITS);
         [self.user() as i64, self.item() as i64, self.kind() as i64, amount]
     }
@@ -115,7 +121,7 @@ pub fn check_sketches(sum: i64, distinct_count: Option<i64>, median: Option<f64>
     Ok(())
 }
 
-/// Something that leads to a build.
+/// Something that changes the definitions or leads to a build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     AddView,
@@ -123,6 +129,8 @@ pub enum Change {
     /// Replaces the events of these times.
     Load(Range<u64>),
     AddLastView,
+    AddEventId,
+    AddUnrelatedView,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,6 +151,33 @@ pub struct SentEvent {
     pub accepted_at: Option<u64>,
     /// Whether another region has received the event, so that it must survive a loss.
     pub is_replicated: bool,
+    /// The first event with the same id.
+    pub id: EventNumber,
+    /// The event whose other fields this one has.
+    pub content: EventNumber,
+    /// `None` unless a response has shown it, or a script knows it.
+    pub outcome: Option<Outcome>,
+    /// The writes that a gateway has forwarded to another region, or may have.
+    pub open_attempts: u32,
+}
+
+impl SentEvent {
+    /// The values of [`EventNumber::FIELDS`], and then the id.
+    pub const fn values(&self) -> [i64; 5] {
+        let [user, item, kind, amount] = self.content.values();
+        [user, item, kind, amount, self.id.0 as i64]
+    }
+
+    /// Whether the event belongs to the last load of its time, or is live and has no such load.
+    fn is_visible(&self, changes: &[Change]) -> bool {
+        let covers_event =
+            |change: &Change| matches!(change, Change::Load(period) if period.contains(&self.time));
+        let own_load = match self.sender {
+            Sender::Load(index) => Some(index),
+            Sender::Client | Sender::Topic => None,
+        };
+        changes.iter().rposition(covers_event) == own_load
+    }
 }
 
 /// A lookup of all keys. Times are in microseconds since 1970.
@@ -153,6 +188,8 @@ pub struct Lookup {
     pub answered_at: u64,
     /// The sum of each key, or `None` if it is unavailable.
     pub columns: Vec<(Feature, Vec<Option<i64>>)>,
+    /// How the [`SKETCHES`] of a key differ from its sum.
+    pub sketch_mismatch: Option<String>,
     /// For each region, the time before which the sums must contain its events.
     pub complete_until: [u64; REGIONS.len()],
     pub has_unknown_staleness: bool,
@@ -173,6 +210,10 @@ pub struct Ledger {
     pub coverage: MultiRegionCoverage,
     /// How many changes each feature is known to have reflected at a revision.
     served_changes: BTreeMap<(Feature, u64), usize>,
+    /// The first event that was sent after the stream had got its `event_id`.
+    first_identified: Option<EventNumber>,
+    /// The further copies of each event that has some.
+    copies: BTreeMap<EventNumber, Vec<EventNumber>>,
 }
 
 impl Ledger {
@@ -181,9 +222,19 @@ impl Ledger {
     }
 
     pub fn add_event(&mut self, sender: Sender, region: usize, time: u64) -> EventNumber {
-        let event = SentEvent { sender, region, time, accepted_at: None, is_replicated: false };
-        self.events.push(event);
-        EventNumber(self.events.len() - 1)
+        let number = EventNumber(self.events.len());
+        self.events.push(SentEvent {
+            sender,
+            region,
+            time,
+            accepted_at: None,
+            is_replicated: false,
+            id: number,
+            content: number,
+            outcome: None,
+            open_attempts: 0,
+        });
+        number
     }
 
     /// The number of users, which is also the number of items.
@@ -244,18 +295,14 @@ impl Ledger {
         for change_count in fewest..=self.changes.len() {
             let changes = &self.changes[..change_count];
             let find_mismatch = |number: EventNumber| {
-                let count = feature.read_count(sums, number)?;
-                let allowed = self.allowed_counts(lookup, feature, changes, number);
-                (!allowed.contains(&count)).then(|| {
-                    let verdict = match count {
-                        0 => "is missing",
-                        1 => "must not count",
-                        _ => "is repeated",
-                    };
-                    let index = number.0;
-                    let event = self.events.get(index);
-                    format!("after {change_count} changes, event {index} ({event:?}) {verdict}")
-                })
+                let verdict = if self.is_identified(number) {
+                    self.judge_copies(lookup, feature, sums, changes, number)?
+                } else {
+                    self.judge_event(lookup, feature, sums, changes, number)?
+                };
+                let index = number.0;
+                let copies: Vec<_> = self.list_copies(number).collect();
+                Some(format!("after {change_count} changes, event {index} ({copies:?}) {verdict}"))
             };
             match (0..sums.len() * EVENTS_PER_KEY).map(EventNumber).find_map(find_mismatch) {
                 Some(mismatch) => mismatches.push(mismatch),
@@ -265,22 +312,37 @@ impl Ledger {
         bail!("{} fits none of {:?}: {}", feature.name(), self.changes, mismatches.join("; "));
     }
 
+    /// Says what is wrong with the count of an event without an id.
+    fn judge_event(
+        &self,
+        lookup: &Lookup,
+        feature: Feature,
+        sums: &[Option<i64>],
+        changes: &[Change],
+        number: EventNumber,
+    ) -> Option<&'static str> {
+        match feature.read_count(sums, number)? {
+            count if self.allowed_counts(lookup, feature, changes, number).contains(&count) => None,
+            0 => Some(MISSING),
+            1 => Some(UNWANTED),
+            _ => Some(REPEATED),
+        }
+    }
+
     /// Whether an event passes the feature's filter, and is not hidden by a load.
     fn is_selected(&self, feature: Feature, changes: &[Change], number: EventNumber) -> bool {
-        let Some(event) = self.events.get(number.0) else { return false };
-        let covers_event = |change: &Change| matches!(change, Change::Load(period) if period.contains(&event.time));
-        let own_load = match event.sender {
-            Sender::Load(index) => Some(index),
-            Sender::Client | Sender::Topic => None,
-        };
-        let passes_filter = match feature {
+        self.events.get(number.0).is_some_and(|event| event.is_visible(changes))
+            && self.passes_filter(feature, changes, number)
+    }
+
+    fn passes_filter(&self, feature: Feature, changes: &[Change], number: EventNumber) -> bool {
+        match feature {
             Feature::Filtered => {
                 number.kind() == usize::from(changes.contains(&Change::CorrectFilter))
             }
-            Feature::OfErasedUser => false,
+            Feature::OfErasedUser => self.erasure_sent_at.is_none() && number.user() == ERASED_USER,
             Feature::OfUser | Feature::OfItem | Feature::Added | Feature::Last => true,
-        };
-        passes_filter && changes.iter().rposition(covers_event) == own_load
+        }
     }
 
     const fn is_erased(&self, feature: Feature, number: EventNumber) -> bool {
@@ -367,7 +429,7 @@ mod tests {
     use super::*;
 
     /// A fresh lookup in which the first events have these counts.
-    fn look_up(counts: [i64; 2]) -> Lookup {
+    pub(super) fn look_up(counts: [i64; 2]) -> Lookup {
         let mut sums = counts.map(Some).to_vec();
         sums.resize(KEYS_PER_BLOCK, Some(0));
         let columns = vec![(Feature::OfUser, sums)];

@@ -1,7 +1,8 @@
 //! What the operator does to the stream while its events flow.
 
 use super::{
-    CALL_TIMEOUT, STREAM, StreamClients, build_key_column, call, connect,
+    CALL_TIMEOUT, ID_FIELD, STREAM, StreamClients, StreamOperation, build_key_column, call,
+    connect,
     ledger::{Change, ERASED_USER, Sender},
 };
 use crate::{
@@ -76,6 +77,12 @@ const LAST_VIEW: &str = "
         window: 30d
         where: { user_id: { '>': 2, '<=': 3 } }
 ";
+/// A stored view, whose rows a node cannot apply before it has this definition.
+const UNRELATED_VIEW: &str = "
+  - name: notes
+    entity: user
+    features: [{ name: value, type: int64 }]
+";
 const DAY: u64 = 86_400 * SECOND;
 const EVENTS_PER_LOAD: usize = 24;
 /// The time limit of calls that wait for the object store or for other regions.
@@ -86,6 +93,10 @@ impl StreamClients {
     pub(super) async fn run_operations(&self) -> Result<()> {
         sleep_until(self.fault_period.start).await;
         let erase = async {
+            // The ledger cannot check an erasure of events with ids.
+            if self.has_ids {
+                return Ok(());
+            }
             sleep_until(self.draw(self.fault_period.clone())).await;
             self.erase_user().await
         };
@@ -142,12 +153,24 @@ impl StreamClients {
 
     fn definitions(&self) -> String {
         let mut text = format!("{DEFINITIONS}{STREAM_AND_VIEWS}");
-        for change in &self.ledger.lock().changes {
+        let ledger = self.ledger.lock();
+        if self.has_ids {
+            let field = format!("    fields:\n      - {{ name: {ID_FIELD}, type: int64 }}\n");
+            text = text.replace("    fields:\n", &field);
+        }
+        if ledger.has_ids() || ledger.changes.contains(&Change::AddEventId) {
+            let max_late = if self.operation == StreamOperation::IdCutoff { "3s" } else { "30d" };
+            let settings =
+                format!("    event_id: {ID_FIELD}\n    max_late: {max_late}\n    fields:");
+            text = text.replace("    fields:", &settings);
+        }
+        for change in &ledger.changes {
             match change {
+                Change::AddUnrelatedView => text.push_str(UNRELATED_VIEW),
                 Change::AddView => text.push_str(ADDED_VIEW),
                 Change::AddLastView => text.push_str(LAST_VIEW),
                 Change::CorrectFilter => text = text.replace("kind: 0", "kind: 1"),
-                Change::Load(_) => {}
+                Change::Load(_) | Change::AddEventId => {}
             }
         }
         let setting = |region: usize| format!("region: {} }}", REGIONS[region]);
@@ -174,8 +197,11 @@ impl StreamClients {
         let target = self.retry("beginning a load", begin).await?.target;
 
         let sender = Sender::Load(self.ledger.lock().changes.len());
-        let events = [(); EVENTS_PER_LOAD]
-            .map(|()| self.ledger.lock().add_event(sender, region, self.draw(times.clone())));
+        let add_event = |_| self.ledger.lock().add_event(sender, region, self.draw(times.clone()));
+        let mut events: Vec<_> = (0..EVENTS_PER_LOAD).map(add_event).collect();
+        if self.has_ids {
+            events.extend(self.add_copies_to_load(&events, &times));
+        }
         let part = Cell::new(0_u64);
         let send = async || -> Result<()> {
             part.set(part.get() + 1);
@@ -192,7 +218,7 @@ impl StreamClients {
             target,
             period,
             allow_smaller: true,
-            parts: vec![v1::LoadedPart { part: part.get(), events: EVENTS_PER_LOAD as u64 }],
+            parts: vec![v1::LoadedPart { part: part.get(), events: events.len() as u64 }],
             ..Default::default()
         };
         let complete = async || -> Result<v1::CompleteLoadResponse> {

@@ -3,7 +3,7 @@
 
 use super::{
     PAUSE, STREAM, StreamClients, StreamOperation,
-    ledger::{Change, Sender},
+    ledger::{Change, EventNumber, Likeness, Outcome, Sender},
     operations::{overlapping_loads, sleep_until},
     to_wall_micros,
 };
@@ -11,8 +11,8 @@ use crate::{
     faults::{Host, HostFault},
     regions::{HOST_COUNT, events::PARTITIONS, region_of_host},
 };
-use anyhow::Result;
-use futures::future::join_all;
+use anyhow::{Result, ensure};
+use futures::future::{join, join_all};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -26,7 +26,7 @@ pub const FAULT_DURATION: Duration = Duration::from_secs(12);
 const INFORMED_HOST: Host = Host(0);
 const LATE_HOSTS: [Host; 2] = [Host(1), Host(2)];
 /// Long enough for a failover, or for a build to read the history.
-const HEAD_START: Duration = Duration::from_secs(5);
+pub(super) const HEAD_START: Duration = Duration::from_secs(5);
 /// Long enough for the informed node to write its barriers. If it also wrote totals of the new view,
 /// it would drop the secondaries that cannot read them, and its shards could not fail over.
 const BARRIER_TIME: Duration = Duration::from_millis(500);
@@ -56,6 +56,7 @@ impl StreamClients {
                 revision
             }
             StreamOperation::Erasure => {
+                ensure!(!self.has_ids, "the ledger cannot check an erasure of events with ids");
                 self.send_burst(&hosts).await;
                 // Otherwise the archiver blanks the user's events, and the build need not.
                 sleep(self.operation.archive_interval() + PAUSE).await;
@@ -68,6 +69,13 @@ impl StreamClients {
             }
             StreamOperation::LostShards => self.lose_shards().await?,
             StreamOperation::LostHistory => self.lose_region().await?,
+            StreamOperation::IdRoutes => self.repeat_on_all_routes().await.map(|()| revision)?,
+            StreamOperation::IdRivals => self.accept_in_two_regions().await?,
+            StreamOperation::IdChain => self.accept_in_three_regions().await.map(|()| revision)?,
+            StreamOperation::IdBuild => self.accept_rivals_during_build().await?,
+            StreamOperation::IdLateRival => self.delay_winners().await?,
+            StreamOperation::IdCutoff => self.outlast_max_late().await.map(|()| revision)?,
+            StreamOperation::IdAdded => self.add_id_and_replay().await?,
             StreamOperation::Builds | StreamOperation::DataLoss | StreamOperation::RegionLoss => {
                 unreachable!("runs with random faults have no script")
             }
@@ -98,7 +106,12 @@ impl StreamClients {
         let others = (0..HOST_COUNT).map(Host).filter(|host| *host != LOST_HOST);
         let isolation: Vec<_> = others.map(|host| HostFault::Partition(LOST_HOST, host)).collect();
         self.inject(&isolation);
-        self.send_burst(&[LOST_HOST]).await;
+        let isolated = self.send_burst(&[LOST_HOST]).await;
+        if self.has_ids {
+            // A client fails over with some of its events.
+            let repeated = &isolated[..isolated.len() / 2];
+            self.write_copies(INFORMED_HOST, repeated, Likeness::Equal, Outcome::Stored).await?;
+        }
         sleep_until(to_wall_micros(LOSS_TIME)).await;
         let loss = [HostFault::LoseStore(LOST_HOST)];
         self.inject(&loss);
@@ -106,7 +119,15 @@ impl StreamClients {
         self.recover_from(&isolation);
         self.recover_from(&loss);
         self.accept_loss().await?;
-        self.make_change(Change::AddView).await
+        let revision = self.make_change(Change::AddView).await?;
+        if self.has_ids {
+            self.wait_for_builds(revision).await?;
+            self.wait_until_exchanged().await?;
+            for host in [LOST_HOST, INFORMED_HOST] {
+                self.write_copies(host, &isolated, Likeness::Equal, Outcome::Duplicate).await?;
+            }
+        }
+        Ok(revision)
     }
 
     async fn lose_region(&self) -> Result<u64> {
@@ -119,8 +140,8 @@ impl StreamClients {
     }
 
     /// Sends writes through these gateways, and records to their regions' topics. No write waits
-    /// for an earlier one, which a fault may block.
-    async fn send_burst(&self, hosts: &[Host]) {
+    /// for an earlier one, which a fault may block. Returns the new events of the writes.
+    pub(super) async fn send_burst(&self, hosts: &[Host]) -> Vec<EventNumber> {
         let send = |index: u32| async move {
             sleep(WRITE_INTERVAL * index).await;
             let host = hosts[index as usize % hosts.len()];
@@ -130,11 +151,17 @@ impl StreamClients {
                 times.map(|time| self.ledger.lock().add_event(Sender::Client, region, time));
             self.publish_event(region, index % PARTITIONS).await;
             let request = self.build_write(STREAM, &events);
-            if let Ok(response) = self.write(host, request, &events).await {
-                self.check_lookup(region, &response.token, &events).await;
-            }
+            let write = async {
+                if let Ok(response) = self.write(host, request, &events).await {
+                    self.check_lookup(region, &response.token, &events).await;
+                }
+            };
+            // The hosts of a region are adjacent, so this one is often in another region.
+            let rival = hosts[(index as usize + hosts.len() / 2) % hosts.len()];
+            join(write, self.send_random_copies(rival)).await;
+            events
         };
-        join_all((0..WRITES_PER_BURST).map(send)).await;
+        join_all((0..WRITES_PER_BURST).map(send)).await.concat()
     }
 
     fn hold_definitions(&self, are_held: bool) {
@@ -143,11 +170,11 @@ impl StreamClients {
         }
     }
 
-    fn inject(&self, faults: &[HostFault]) {
+    pub(super) fn inject(&self, faults: &[HostFault]) {
         self.due_faults.lock().extend_from_slice(faults);
     }
 
-    fn recover_from(&self, faults: &[HostFault]) {
+    pub(super) fn recover_from(&self, faults: &[HostFault]) {
         self.due_faults.lock().extend(faults.iter().copied().map(HostFault::recovery));
     }
 }

@@ -198,8 +198,8 @@ class ClusterStatus:
         nodes: A dict that maps each node name in the region to whether the node is reachable.
         warnings: Problems that need attention.
         safety: A sentence that says how many nodes can fail before acknowledged data is lost.
-        freshness: A dict that maps "view@version" to "fresh", "late", "empty" or "unknown". It covers the
-            project's views that set `freshness`.
+        freshness: A dict that maps "view@version", or a stream's name, to "fresh", "late", "empty" or
+            "unknown". It covers the project's views and streams that set `freshness`.
     """
 
     cluster: str

@@ -135,8 +135,9 @@ class OnlineMethods(ClientBase):
         call returns when all views of the stream have counted the events. A view with inline `events` accepts
         events too, which must include its join keys.
 
-        An event that you write twice normally counts twice. However, if a call fails and you repeat it with
-        the same data, the client resumes where the failed call stopped, so each event counts once.
+        If the stream has an `event_id`, events with the same id count once, so you can repeat a write from
+        any client and in any region. Otherwise, an event that you write twice counts twice. However, if a
+        call fails and you repeat it with the same data, the client resumes where the failed call stopped.
 
         Args:
             view: The name of a stream, or of a view as "view" or "view@version".
@@ -164,7 +165,8 @@ class OnlineMethods(ClientBase):
             timeout: The time limit for each request, in seconds.
 
         Returns:
-            A `WriteResult` with the row counts. Superseded, expired and erased rows are no failure.
+            A `WriteResult` with the row counts. Superseded, expired and erased rows are no failure, and
+            neither are duplicates.
 
         Raises:
             NotFound: The project or view does not exist.
@@ -172,9 +174,10 @@ class OnlineMethods(ClientBase):
                 was written, because the client checks all rows before it sends any.
             RowsRejected: Atoll rejected rows, and wrote the others. The error's `result` lists the rejected
                 rows.
-            DeadlineExceeded, Overloaded, Unavailable: Some rows may have been written. For a feature view,
-                you can safely write the same rows with the same event times again. For events, repeat the
-                whole call within ten minutes, with the same data and the same client object.
+            DeadlineExceeded, Overloaded, Unavailable: Some rows may have been written. For a feature view, or
+                a stream with an `event_id`, you can safely write the same rows with the same event times
+                again. For other events, repeat the whole call within ten minutes, with the same data and the
+                same client object.
 
         Warns:
             HistoryWarning: No view can count some of the events. The message names the first such row.

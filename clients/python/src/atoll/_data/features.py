@@ -180,6 +180,7 @@ class ViewSchema:
         fed_by: The name of the stream that feeds the view. Such a view accepts no writes.
         finite: The features or fields that have the check `finite`.
         is_ordered_by_write: Whether the last write of a key wins, whatever its event time.
+        has_event_id: Whether it is a stream that counts events with the same id once.
     """
 
     name: str
@@ -194,6 +195,7 @@ class ViewSchema:
     fed_by: str | None = None
     finite: frozenset[str] = frozenset()
     is_ordered_by_write: bool = False
+    has_event_id: bool = False
 
     @property
     def kind(self) -> str:
@@ -224,7 +226,14 @@ class ViewSchema:
 
         if fields := json.loads(view).get("fields"):
             return cls(
-                name, {}, types(fields), set(), takes_events=True, is_stream=True, finite=find_finite(fields)
+                name,
+                {},
+                types(fields),
+                set(),
+                takes_events=True,
+                is_stream=True,
+                finite=find_finite(fields),
+                has_event_id=bool(json.loads(view).get("event_id")),
             )
         keys = types(json.loads(entity)["keys"]) if entity else {}
         if stream := json.loads(view).get("stream"):

@@ -86,9 +86,14 @@ class Pause:
 
 @dataclass
 class Delivery:
-    """The address at which a write may have arrived. Only that gateway's region knows its request id."""
+    """The address at which a write may have arrived. Only that gateway's region knows its request id.
+
+    Attributes:
+        can_fail_over: Whether every region recognizes a repeat of the write, because its events have ids.
+    """
 
     address: str | None = None
+    can_fail_over: bool = False
 
 
 Operation = Generator[Call | Pause, Any, Result]
@@ -132,7 +137,7 @@ class Caller:
 
     A retry sends the same request, and so the same request id. A write whose outcome is unknown is
     repeated only at the same address: another region does not know its request id, and would store
-    a second regional value for features with `combine`.
+    a second regional value for features with `combine`. Only events with ids may go elsewhere.
     """
 
     def __init__(self, addresses: list[str], clock: Callable[[], float] = time.monotonic) -> None:
@@ -164,6 +169,7 @@ class Caller:
         is_unknown = False
         if delivery is not None and delivery.address is not None:
             address, is_unknown = delivery.address, True
+        can_fail_over = delivery is not None and delivery.can_fail_over
         failures = 0
         while True:
             remaining = deadline - self._clock()
@@ -185,7 +191,8 @@ class Caller:
             is_unknown = is_unknown or (method.is_write and _may_have_arrived(reply))
             if delivery is not None and not is_unknown:
                 delivery.address = None
-            following = address if is_unknown or only_first else self._addresses.select(tried)
+            must_stay = only_first or (is_unknown and not can_fail_over)
+            following = address if must_stay else self._addresses.select(tried)
             pause = self._pause_before_retry(reply, failures, is_other=following not in tried)
             remaining = deadline - self._clock()
             if pause is None or pause >= remaining or failures == MAX_ATTEMPTS:

@@ -111,7 +111,7 @@ def plan_scan(read: ViewRead, files: list[StreamFile], earliest: int, latest: in
     timelines = list_timelines(read, earliest, latest)
     periods: dict[int, set[Period]] = {}
     for timeline in timelines:
-        for start, end, load in timeline.supplies:
+        for start, end, load in timeline.read_supplies:
             periods.setdefault(load, set()).add((start, end))
 
     def is_supplied(file: StreamFile) -> bool:

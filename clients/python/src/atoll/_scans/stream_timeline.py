@@ -39,10 +39,15 @@ class Supply(NamedTuple):
 
 
 class Timeline(NamedTuple):
-    """The supplies that the examples of a period see. They are those of one revision of the registry."""
+    """The supplies that the examples of a period see. They are those of one revision of the registry.
+
+    Attributes:
+        read_supplies: Also contains the older supplies whose events can win against a copy in a window.
+    """
 
     examples: Period
     supplies: list[Supply]
+    read_supplies: list[Supply]
     has_full_precision: bool
 
     def find_examples(self, events: Period, reach: int) -> list[Period]:
@@ -87,8 +92,10 @@ def list_timelines(read: ViewRead, earliest: int, latest: int) -> list[Timeline]
             oldest = max(since, earliest) - reach
             newest = min(until, latest) + read.view.events.max_future_us
             supplies = list_supplies(stream.loads, build.built_from, stream.since_us)
-            reached = [supply for supply in supplies if supply.end > oldest and supply.start <= newest]
-            timelines.append(Timeline((since, until), reached, build.has_full_precision))
+            oldest_rival = oldest - stream.max_late_us
+            needed = [supply for supply in supplies if supply.end > oldest_rival and supply.start <= newest]
+            reached = [supply for supply in needed if supply.end > oldest]
+            timelines.append(Timeline((since, until), reached, needed, build.has_full_precision))
     return timelines
 
 
@@ -97,9 +104,16 @@ def list_used_fields(view: messages.TrainingView, columns: Iterable[messages.Tra
     return {*list_fields(view, columns), *(key.table_column for key in view.keys)} - {"event_time"}
 
 
+def _list_deciding_fields(read: ViewRead) -> set[str]:
+    """Returns the used fields, and the id that decides which copy of an event counts."""
+    used = list_used_fields(read.view, read.columns.values())
+    event_id = read.view.stream.event_id
+    return used | {event_id} if event_id else used
+
+
 def list_erasure_rules(read: ViewRead) -> list[messages.TrainingErasureRule]:
     """Returns the rules that can change the columns."""
-    used = list_used_fields(read.view, read.columns.values())
+    used = _list_deciding_fields(read)
     rules = read.view.stream.erasure_rules
     return [rule for rule in rules if not rule.key_fields or used.intersection(rule.blanked_fields)]
 
@@ -107,7 +121,7 @@ def list_erasure_rules(read: ViewRead) -> list[messages.TrainingErasureRule]:
 def list_stream_fields(read: ViewRead) -> list[str]:
     """Returns the fields that are read, including the join keys by which erasures find events."""
     erased_keys = {name for rule in list_erasure_rules(read) for name in rule.key_fields}
-    return sorted(list_used_fields(read.view, read.columns.values()) | erased_keys)
+    return sorted(_list_deciding_fields(read) | erased_keys)
 
 
 def find_creation_time(stream: messages.TrainingStream) -> int:

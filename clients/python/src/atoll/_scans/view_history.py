@@ -40,8 +40,11 @@ class ViewHistory:
         earliest, latest = examples
         has_events = reads[0].has_events
         changes = Source(self.tables, pa.unify_schemas(list(map(new_changes_schema, reads))))
-        changes = changes.where(("event_time", "<=", latest), ("_known_time", "<=", latest))
-        oldest = min(find_oldest_needed_time(read, earliest) for read in reads)
+        has_ids = any(read.view.stream.event_id for read in reads)
+        # An event that is dated ahead can lose to a copy that was accepted after all examples.
+        newest = latest + reads[0].view.events.max_future_us if has_ids else latest
+        changes = changes.where(("event_time", "<=", newest), ("_known_time", "<=", latest))
+        oldest = min(_find_oldest_read_time(read, earliest) for read in reads)
         changes = _select_recent(changes, oldest, has_events=has_events)
         if not has_events:
             return changes
@@ -49,7 +52,9 @@ class ViewHistory:
         files = frozenset(name for scan in scans for name in scan.event_files)
         changes = replace(changes, tables=[table.with_files(files) for table in self.tables])
         if not any(scan.copied for scan in scans):
-            return changes.where(("_is_copy", "=", False))
+            changes = changes.where(("_is_copy", "=", False))
+            if not has_ids:
+                return changes
         identity = pa.schema({"_log": pa.int64(), "_offset": pa.int64()})
         return replace(changes, schema=pa.unify_schemas([changes.schema, identity]))
 
@@ -57,7 +62,7 @@ class ViewHistory:
         """Returns the rows that erase a key, or None if no erasure can affect the columns."""
         import pyarrow as pa
 
-        oldest = find_oldest_needed_time(read, earliest)
+        oldest = _find_oldest_read_time(read, earliest)
         schema = new_changes_schema(read)
         if not read.has_events:
             erasures = _select_recent(Source(self.tables, schema, flag="_erased"), oldest, has_events=False)
@@ -112,6 +117,11 @@ def find_oldest_needed_time(read: ViewRead, earliest: int) -> int:
     if read.has_events:
         return earliest - reach_micros(read.columns.values())
     return earliest - read.view.ttl_us if read.view.HasField("ttl_us") else 0
+
+
+def _find_oldest_read_time(read: ViewRead, earliest: int) -> int:
+    """In a stream with ids, an event that is too old for all windows can still win against its copies."""
+    return find_oldest_needed_time(read, earliest) - read.view.stream.max_late_us
 
 
 def new_changes_schema(read: ViewRead) -> pyarrow.Schema:

@@ -199,7 +199,7 @@ def describe_events(read: ViewRead, scan: StreamScan) -> Json:
                 "precision": "full" if timeline.has_full_precision else "rounded",
                 "supplies": [
                     _describe_supply(supply, loads)
-                    for supply in timeline.supplies
+                    for supply in timeline.read_supplies
                     if supply.load != BEFORE_SINCE
                 ],
             }
@@ -215,6 +215,18 @@ def describe_events(read: ViewRead, scan: StreamScan) -> Json:
         ],
         "copied": scan.copied,
         "inherited_load": INHERITED_LOAD,
+        "ids": _describe_ids(read.view),
+    }
+
+
+def _describe_ids(view: messages.TrainingView) -> Json | None:
+    if not view.stream.event_id:
+        return None
+    return {
+        "field": view.stream.event_id,
+        "max_late": view.stream.max_late_us,
+        "since": view.stream.ids_since_us,
+        "max_future": view.events.max_future_us,
     }
 
 

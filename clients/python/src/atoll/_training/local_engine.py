@@ -172,8 +172,9 @@ class LocalEngine:
             partial(select, scan.views, part) for scan in scans for part in scan.source.list_parts(threads)
         ]
         self._workers.run("reading the history", tasks, job.cancel)
-        tasks = [partial(job.merge, bucket) for bucket in range(job.begin_merge())]
-        self._workers.run("merging repeated rows", tasks, job.cancel)
+        while bucket_count := job.begin_merge():
+            tasks = [partial(job.merge, bucket) for bucket in range(bucket_count)]
+            self._workers.run("merging repeated rows", tasks, job.cancel)
         coverage = views.conclude(job.surveys())
         tasks = [partial(job.sweep, bucket) for bucket in range(job.begin_sweep(coverage))]
         self._workers.run("computing the features", tasks, job.cancel)

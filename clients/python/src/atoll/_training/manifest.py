@@ -59,7 +59,9 @@ class Manifest:
             if view.HasField("stream"):
                 suppliers = {supply.load for supply in list_supplies(view.stream.loads)}
                 loads = [load for load in view.stream.loads if load.id in suppliers]
-                view.stream.CopyFrom(messages.TrainingStream(name=view.stream.name, loads=loads))
+                stream = messages.TrainingStream(name=view.stream.name, loads=loads)
+                stream.event_id, stream.max_late_us = view.stream.event_id, view.stream.max_late_us
+                view.stream.CopyFrom(stream)
         for column in plan.columns:
             for name in ("table_column", "stored_type"):
                 column.ClearField(name)
@@ -188,7 +190,16 @@ class Manifest:
                 view.stream.ClearField("loads")
                 inherited = [load for load in present_view.stream.loads if load.id == INHERITED_LOAD]
                 view.stream.loads.extend(pinned.stream.loads if pinned.HasField("stream") else inherited)
+                _pin_ids(view.stream, pinned.stream)
         return plan
+
+
+def _pin_ids(stream: messages.TrainingStream, pinned: messages.TrainingStream) -> None:
+    """A later `event_id`, or another `max_late`, would change which events of the pinned loads count."""
+    if stream.event_id == pinned.event_id:
+        stream.max_late_us = pinned.max_late_us
+    else:
+        stream.event_id, stream.max_late_us, stream.ids_since_us = "", 0, 0
 
 
 def _has_fields(view: messages.TrainingView, column: messages.TrainingColumn) -> bool:

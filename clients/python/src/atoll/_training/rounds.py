@@ -121,6 +121,14 @@ class Round:
             scans.append(Scan(numbers, source))
         return scans
 
+    def count_merges(self) -> int:
+        """Events that were archived several times are merged before those that have the same id."""
+        for view in self.views:
+            read, files = view.read, view.history.stream_files
+            if read.view.stream.event_id and plan_scan(read, files, *self._engine.period).copied:
+                return 2
+        return 1 if self.plan.open().needs_merge() else 0
+
     def list_keys(self) -> Iterator[tuple[str, messages.TrainingKey]]:
         """Yields each join key with the name under which the kernel expects it in the examples."""
         for view in self.views:

@@ -148,11 +148,12 @@ class SparkEngine:
             select = partial(spark_tasks.select, views.plan, numbers, only_surveys)
             frames.append(map_source(self._session, source, select, RECORDS))
         records = reduce(lambda one, other: one.union(other), frames)
-        if not views.plan.open().needs_merge():
-            return records
-        records = records.localCheckpoint()
         merge = partial(spark_tasks.merge, views.plan, only_surveys)
-        return records.union(_sort(records.where(f"stage = {MERGE}")).mapInArrow(merge, RECORDS))
+        for _ in range(views.count_merges()):
+            records = records.localCheckpoint()
+            merged = _sort(records.where(f"stage = {MERGE}")).mapInArrow(merge, RECORDS)
+            records = records.where(f"stage <> {MERGE}").union(merged)
+        return records
 
     def _select_examples(self, views: Round) -> tuple[Any, pyarrow.Schema]:
         import pyarrow as pa

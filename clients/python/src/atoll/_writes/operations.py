@@ -106,7 +106,7 @@ class Writes:
 
         if schema.takes_events and options.backfill is None:
             return (yield from self._send_events(schema, data, requests, send, options))
-        return (yield from _send_rows(data, requests, send, options.backfill))
+        return (yield from _send_rows(schema, data, requests, send, options.backfill))
 
     def _send_events(
         self,
@@ -117,9 +117,14 @@ class Writes:
         options: WriteOptions,
     ) -> Operation[WriteResult]:
         """Sends the requests in order, and stops at the first one whose outcome is not known."""
-        progress = self._unfinished_writes.take(list(requests.values())) or WriteProgress(
-            WriteResult(_kind=schema.kind, _has_events=True)
-        )
+        # An unfinished write may be older than the stream's `event_id`, and still needs its request id.
+        progress = self._unfinished_writes.take(list(requests.values()))
+        if progress is None and schema.has_event_id:
+            result = yield from _send_rows(schema, data, requests, send, None)
+            if not options.is_streamed:
+                _warn_of_lost_events(schema, result)
+            return result
+        progress = progress or WriteProgress(WriteResult(_kind=schema.kind, _has_events=True))
         try:
             for start, request in list(requests.items())[progress.confirmed_requests :]:
                 if progress.delivery.address is None:
@@ -253,14 +258,19 @@ def _require_stored(operation: Operation[WriteResult], rule: WriteRule) -> Opera
 
 
 def _send_rows(
-    data: object, requests: dict[int, messages.WriteRequest], send: Send, backfill: BackfillRun | None
+    schema: ViewSchema,
+    data: object,
+    requests: dict[int, messages.WriteRequest],
+    send: Send,
+    backfill: BackfillRun | None,
 ) -> Operation[WriteResult]:
-    result = WriteResult(_data=data)
+    """Sends what is safe to write twice: rows, or events with ids."""
+    result = WriteResult(_data=data, _kind=schema.kind)
     for start, request in requests.items():
         request.request_id = new_request_id()
         if backfill is not None:
             backfill.number_request(request)
-        delivery = Delivery()
+        delivery = Delivery(can_fail_over=schema.has_event_id)
         try:
             response = yield from _call_after(
                 result.consistency_token, request, partial(send, request, delivery)
@@ -335,6 +345,7 @@ def _add_response(result: WriteResult, response: messages.WriteResponse, start: 
     result.superseded += response.superseded
     result.expired += response.expired
     result.erased += response.erased
+    result.duplicates += response.duplicates
     result.rejected_rows += [read_rejected_row(row, start) for row in response.rejected]
     result.uncounted += response.uncounted
     if response.uncounted and result.first_uncounted is None:

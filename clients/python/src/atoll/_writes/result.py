@@ -32,7 +32,8 @@ class WriteResult:
     """The outcome of a write, a deletion or a backfill.
 
     Attributes:
-        accepted: The number of rows that Atoll accepted, including superseded, expired and erased rows.
+        accepted: The number of rows that Atoll accepted, including superseded, expired and erased rows, and
+            duplicates.
         superseded: The number of accepted rows that changed nothing, because Atoll already stored values with
             a later event time. For a stream, the number of events that do not count, because a load has
             replaced their period. They count only if you undo that load.
@@ -40,6 +41,8 @@ class WriteResult:
             `ttl` or than all of its windows.
         erased: The number of accepted rows that Atoll dropped, because their keys are erased. An event of an
             erased key still counts in the views of other entities. See `Client.lift_erasure`.
+        duplicates: The number of accepted events that Atoll dropped, because their stream already had an
+            event with the same `event_id`.
         rejected_rows: A `RejectedRow` for each row that Atoll refused.
         unknown: In the `result` of an error, the positions of the rows that Atoll did not confirm before the
             timeout. Write these rows again with the same event times.
@@ -66,6 +69,7 @@ class WriteResult:
     uncounted: int = 0
     first_uncounted: RejectedRow | None = None
     erased: int = 0
+    duplicates: int = 0
     _data: Any = field(default=None, repr=False)
     _kind: str = field(default="view", repr=False, compare=False)
     _has_events: bool = field(default=False, repr=False, compare=False)
@@ -74,7 +78,8 @@ class WriteResult:
         return (
             f"<WriteResult: accepted {self.accepted}, superseded {self.superseded}, expired {self.expired},"
             f" rejected {len(self.rejected_rows)}, unknown {len(self.unknown)}"
-            f"{describe_erased(self.erased)}{describe_restated(self.restated)}>"
+            f"{describe_erased(self.erased)}{_describe_duplicates(self.duplicates)}"
+            f"{describe_restated(self.restated)}>"
         )
 
     def _count_rows(self) -> tuple[int, int]:
@@ -124,6 +129,10 @@ class WriteResult:
 
 def describe_erased(count: int) -> str:
     return f", erased {count}" if count else ""
+
+
+def _describe_duplicates(count: int) -> str:
+    return f", duplicates {count}" if count else ""
 
 
 def describe_restated(count: int | None) -> str:

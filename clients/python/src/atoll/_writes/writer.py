@@ -63,8 +63,8 @@ class WriteTotals:
     """The running totals for all batches that a writer has sent.
 
     Attributes:
-        accepted, superseded, expired, erased, uncounted, first_uncounted, unknown: See `WriteResult`.
-            Row positions count from the writer's first row.
+        accepted, superseded, expired, erased, duplicates, uncounted, first_uncounted, unknown: See
+            `WriteResult`. Row positions count from the writer's first row.
         rejected_count: The number of rows that Atoll rejected.
         rejected: The first 10,000 rejected rows, as dicts that also contain `reason`, `field` and `message`.
         rejected_rows: A `RejectedRow` for each of those rows.
@@ -82,6 +82,7 @@ class WriteTotals:
         self.superseded = 0
         self.expired = 0
         self.erased = 0
+        self.duplicates = 0
         self.rejected_count = 0
         self.rejected: list[dict[str, Any]] = []
         self.rejected_rows: list[RejectedRow] = []
@@ -110,6 +111,7 @@ class WriteTotals:
         self.superseded += result.superseded
         self.expired += result.expired
         self.erased += result.erased
+        self.duplicates += result.duplicates
         free = MAX_REJECTED_ROWS - len(self.rejected)
         self.rejected += [
             # The index of the row in its batch means nothing to the caller.

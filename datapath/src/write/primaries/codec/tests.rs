@@ -247,6 +247,7 @@ fn responses_round_trip() {
         hlc: Hlc(77),
         outcome: RowSummary {
             superseded_values: 0,
+            duplicates: 0,
             accepted: 3,
             superseded: 1,
             expired: 1,

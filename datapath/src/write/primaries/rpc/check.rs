@@ -41,10 +41,9 @@ pub fn check_part(message: &PartWriteMessage, catalog: &Catalog) -> Result<(), R
 /// The shard of an entity key; `None` if the key does not match the view's entity.
 pub fn shard_of(view: &CatalogView, key: &EntityKey, sharding: &Sharding) -> Option<ShardId> {
     let entity = &view.entity;
-    if view.is_stream() {
-        return Some(
-            StreamRowKey::decode(key.as_bytes()).ok()?.partition.shard(view.row_set, sharding),
-        );
+    if view.is_stream() || view.is_id_set() {
+        let stream = view.ids_of_stream.unwrap_or(view.row_set);
+        return Some(StreamRowKey::decode(key.as_bytes()).ok()?.partition.shard(stream, sharding));
     }
     if view.is_erasure_list() {
         let digest = KeyDigest::from_bytes(key.as_bytes())?;

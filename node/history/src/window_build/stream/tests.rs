@@ -1,5 +1,7 @@
 //! Reads a stream's table of real Parquet files with copies, loads and Kafka records.
 
+mod event_ids;
+
 use super::*;
 use crate::{
     data_file::{DataFile, FileName, encode_rows},
@@ -47,7 +49,10 @@ fn minutes_ago(minutes: i64) -> EventTime {
 
 /// Returns a catalog in which load 7 has started a build, and the generation of that build.
 fn begin_build() -> (Catalog, Arc<CatalogView>) {
-    let catalog = registry::testing::catalog_with(&["eu"], DEFINITIONS);
+    complete_load(&registry::testing::catalog_with(&["eu"], DEFINITIONS))
+}
+
+fn complete_load(catalog: &Catalog) -> (Catalog, Arc<CatalogView>) {
     let stream = catalog.streams().next().unwrap().definition.id;
     let change = StreamChange::CompleteLoad(LoadRequest {
         id: LoadId(7),
@@ -65,30 +70,39 @@ fn begin_build() -> (Catalog, Arc<CatalogView>) {
         at_millis: NOW.cast_unsigned() / 1_000,
         request: RegistryRequest::ChangeStream { stream, change },
     });
-    let catalog = Catalog::from_registry(&registry, &catalog);
+    let catalog = Catalog::from_registry(&registry, catalog);
     let view = Arc::clone(catalog.generations_fed_by(stream).next().unwrap());
     (catalog, view)
 }
 
 /// Stores one file for each kind of event, with one event for each key.
 async fn store_events(catalog: &Catalog, kinds: &[Value]) -> StreamReader {
-    let table = TableDefinition::for_view(catalog.streams().next().unwrap(), catalog);
-    let root = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://");
-    let folder = root.join(&table.path);
-    let mut actions = vec![Action::MetaData(Metadata::new(&table, 1, 0))];
-    for (random, kind) in (0_u64..).zip(kinds) {
+    let mut files: Vec<Vec<Value>> = Vec::new();
+    for (log, kind) in (0_u64..).zip(kinds) {
         let new_event = |id: i64| {
             let mut event = json!({
                 "id": id, "amount": 1_000, "event_time": NOW, "_known_time": NOW - MINUTE,
-                "_origin": 1, "_archived_by": 1, "_is_copy": false, "_log": random, "_offset": id,
+                "_origin": 1, "_archived_by": 1, "_is_copy": false, "_log": log, "_offset": id,
                 "_revision": 1, "_erased": false,
             });
             event.as_object_mut().unwrap().extend(kind.as_object().unwrap().clone());
             event
         };
-        let events: Vec<_> = (0..KEY_COUNT).map(new_event).collect();
+        files.push((0..KEY_COUNT).map(new_event).collect());
+    }
+    store_files(catalog, &files).await
+}
+
+/// The rows of one file must have the same origin and load.
+async fn store_files(catalog: &Catalog, files: &[Vec<Value>]) -> StreamReader {
+    let stream = catalog.streams().next().unwrap();
+    let table = TableDefinition::for_view(stream, catalog);
+    let root = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://");
+    let folder = root.join(&table.path);
+    let mut actions = vec![Action::MetaData(Metadata::new(&table, 1, 0))];
+    for (random, events) in (0_u64..).zip(files) {
         let name = FileName { region: RegionId(1), began_at_millis: 0, random };
-        let DataFile { add, bytes } = encode_rows(&table, &events, name).unwrap().unwrap();
+        let DataFile { add, bytes } = encode_rows(&table, events, name).unwrap().unwrap();
         folder.join(&add.path).put(bytes).await.unwrap();
         actions.push(Action::Add(add));
     }
@@ -97,6 +111,7 @@ async fn store_events(catalog: &Catalog, kinds: &[Value]) -> StreamReader {
         roots: vec![root],
         table,
         region: RegionId(1),
+        ids: stream.definition.event_ids().cloned(),
         interrupted_origins: BTreeSet::new(),
         blocking: BlockingExecutor::Inline,
         pace: Arc::default(),

@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use proto::{
     erasure::{Erasure, KeyDigest},
+    event_stream::{StreamRowKey, StreamRowKind},
     id::{Position, ResidencyId, Revision, RowSetId, ShardId},
     record::{RecordKind, RecordView, encode},
 };
@@ -194,7 +195,14 @@ impl LocalRows {
                     continue;
                 };
                 // Each region has markers of its own.
-                if KeyDigest::from_bytes(record.key()).is_some_and(KeyDigest::is_marker) {
+                let is_leftovers = view.is_stream()
+                    && matches!(
+                        StreamRowKey::decode(record.key())?.kind,
+                        StreamRowKind::Leftovers(_)
+                    );
+                if is_leftovers
+                    || KeyDigest::from_bytes(record.key()).is_some_and(KeyDigest::is_marker)
+                {
                     continue;
                 }
                 let erasure = find_erasure(view, record.key(), &self.catalog, &rows)?;

@@ -229,13 +229,17 @@ impl ReaderSession<'_> {
         let mut changes = self.server.table.watch();
         let heartbeat_interval = Duration::from_micros(HEARTBEAT_INTERVAL.0);
         let mut next_heartbeat = Instant::now() + heartbeat_interval;
+        let mut sent_report_count = self.server.table.report_count();
         loop {
             changes.mark_unchanged();
             while let Ok(frame) = self.reader_frames.try_recv() {
                 self.handle_frame(frame).await?;
             }
             let has_more = self.send_batches().await?;
-            if Instant::now() >= next_heartbeat {
+            let report_count = self.server.table.report_count();
+            let has_reports = report_count != sent_report_count && !self.cursors.is_empty();
+            if has_reports || Instant::now() >= next_heartbeat {
+                sent_report_count = report_count;
                 next_heartbeat = Instant::now() + heartbeat_interval;
                 self.send_heartbeat().await?;
             }

@@ -200,6 +200,7 @@ impl RegionLinks {
                 && view()
                     .is_some_and(|view| view.is_stream() || view.entity.is_owner_key(record.key())))
         });
+        let rows = self.settle_event_ids(shards, source, rows)?;
         // No row may follow an erasure in the log without having been checked against it.
         let last_rows = self.merge_records(shards, source, rows)?;
         if entries.is_empty() {
@@ -251,8 +252,8 @@ impl RegionLinks {
                 let markers = new_markers(view, shard, version, &catalog, &overlay.rows)?;
                 self.append_merged_rows(shards, source, markers)?;
             }
-            if let Some(conflict) =
-                conflict.filter(|_| !view.is_erasure_list() && !view.is_stream())
+            if let Some(conflict) = conflict
+                && !(view.is_erasure_list() || view.is_stream() || view.is_id_set())
             {
                 self.record_conflict(shards, view, &conflict);
             }

@@ -1,6 +1,7 @@
 //! Heartbeats between regions. Four times a second, each node reports in every partition that it
 //! writes: the closed timestamps of its own streams, how far it has applied other regions' streams,
-//! and the clock readings that it received.
+//! and the clock readings that it received. Writes may be waiting for that report, so a shard that
+//! has applied further entries sends it at once.
 
 use super::{
     RegionLinks, ShardLinks, incoming_stream::IncomingStream, outgoing_stream::HEARTBEAT_TAG,
@@ -15,6 +16,7 @@ use proto::{
     hlc::Hlc,
     id::{RegionId, ResidencyId, ShardId, StreamId, StreamKey},
     link::DurabilityReport,
+    pace::Pace,
 };
 use replication::{
     MonotonicMicros,
@@ -23,11 +25,15 @@ use replication::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 /// A stream that does not progress for this long has a problem. Heartbeats arrive four times a
 /// second, and reading continues by itself after a short interruption.
 pub(super) const PROGRESS_TIMEOUT: MonotonicMicros = MonotonicMicros(10_000_000);
+
+/// Limits the reports between heartbeats, so that they cost little under load.
+pub(super) const REPORT_PACE: Pace = Pace::new(Duration::from_millis(20), 8);
 
 /// The content of a heartbeat.
 #[derive(Default)]
@@ -36,11 +42,40 @@ struct HeartbeatContent {
     durability_reports: Vec<DurabilityReport>,
 }
 
+type HeartbeatContents = BTreeMap<(ResidencyId, LogPartition), HeartbeatContent>;
+
 impl RegionLinks {
     /// Sends a heartbeat to each log that this node writes. A log whose queue is full misses this
     /// heartbeat and gets the next one.
     pub(super) fn send_heartbeats(&mut self, shards: &ShardDriver) {
-        let mut contents: BTreeMap<(ResidencyId, LogPartition), HeartbeatContent> = BTreeMap::new();
+        self.unreported_shards.clear();
+        self.send_contents(shards, self.collect_contents(shards));
+    }
+
+    /// Tells the other regions that their entries are committed here.
+    pub fn send_reports(&mut self, shards: &ShardDriver) {
+        let now = shards.monotonic().0;
+        if self.unreported_shards.is_empty() || !self.report_pace.allows(now) {
+            return;
+        }
+        self.report_pace.record(now);
+        let unreported = std::mem::take(&mut self.unreported_shards);
+        let mut contents = self.collect_contents(shards);
+        if self.has_shared_log() {
+            contents.retain(|_, content| {
+                content.closed_timestamps.clear();
+                content
+                    .durability_reports
+                    .retain(|report| unreported.contains(&report.stream.shard));
+                !content.durability_reports.is_empty()
+            });
+        }
+        self.send_contents(shards, contents);
+        self.own_streams.announce_reports();
+    }
+
+    fn collect_contents(&self, shards: &ShardDriver) -> HeartbeatContents {
+        let mut contents = HeartbeatContents::new();
         for (shard, links) in &self.led_shards {
             let complete = shards.store().tombstone_watermarks(*shard).complete;
             let partition = self.partition(self.region, *shard);
@@ -69,6 +104,10 @@ impl RegionLinks {
                 }
             }
         }
+        contents
+    }
+
+    fn send_contents(&mut self, shards: &ShardDriver, contents: HeartbeatContents) {
         let now = shards.monotonic();
         if !self.has_shared_log() {
             let reports = contents.into_values().flat_map(|content| content.durability_reports);

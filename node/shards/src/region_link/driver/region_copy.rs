@@ -246,6 +246,9 @@ impl RegionLinks {
             Some(watermark) => LinkEvent::RegionCopyMerged(watermark),
             None => LinkEvent::Committed(position),
         };
+        if position > incoming_stream.link.committed() {
+            self.unreported_shards.insert(shard);
+        }
         self.handle_local_event(shards, shard, stream, event);
     }
 }

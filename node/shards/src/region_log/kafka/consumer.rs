@@ -68,7 +68,6 @@ impl KafkaConsumer {
             .set("enable.auto.offset.store", "false")
             .set("auto.offset.reset", "error")
             .set("fetch.wait.max.ms", "50")
-            .set("fetch.min.bytes", "65536")
             // A whole response must arrive within `socket.timeout.ms`. On a slow link with a backlog,
             // a larger one would time out again and again.
             .set("fetch.max.bytes", "1000000")

@@ -75,7 +75,7 @@ impl KafkaWriter {
             .set("request.timeout.ms", "3000")
             // Waits for further records: one request per record would cost the brokers more than
             // the records themselves.
-            .set("linger.ms", "20")
+            .set("linger.ms", "3")
             .set("compression.type", brokers.compression.name())
             .set("message.max.bytes", MESSAGE_BYTES.to_string())
             .set("queue.buffering.max.messages", MAX_RECORDS_IN_FLIGHT.to_string())

@@ -8,19 +8,21 @@ use crate::shard::{
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
     write_preparer::{PreparedWrite, PrimaryRows, appends_to_stream, locate_rows},
 };
-use datapath::write::writer::{
-    BatchKind, EventBatch, EventOrigin, ReaderToken, WritePart, WriteRow,
+use datapath::write::{
+    event_ids::is_identified_event,
+    writer::{BatchKind, EventBatch, EventOrigin, ReaderToken, WritePart, WriteRow},
 };
 use proto::{
     hlc::{Hlc, HybridClock},
     id::{Incarnation, ShardId},
     injected_bug::InjectedBug,
     reason::{CallerAction, ErrorReason, RequestError},
-    request::{RequestFingerprint, RequestId, RequestPartNumber},
+    request::{RequestFingerprint, RequestId},
     schema::SchemaProvider,
 };
 use replication::{
     FencingToken, ReplicaEvent, ReplicaProtocol,
+    deduplication::RequestKey,
     write::{ReplyId, ShardWrite, ShardWriteError, WriteOutcome},
 };
 use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
@@ -76,8 +78,19 @@ impl ShardDriver {
     /// first response, even if the store is full by now.
     fn logged_row_count(&self, write: &PartWriteRequest, piece_index: u16) -> Option<usize> {
         let replica = self.replicas.get(&write.part().shard)?;
-        let outcome = replica.outcome_of(&deduplication_key(write, piece_index))?;
+        let outcome = replica.outcome_of(&self.deduplication_key(write, piece_index))?;
         Some(outcome.row_count())
+    }
+
+    /// Returns the key under which the shard deduplicates a piece. A follower needs no receipts,
+    /// because keys recognize its repeats by their offsets.
+    fn deduplication_key(&self, write: &PartWriteRequest, piece_index: u16) -> RequestKey {
+        let view = write.part().rows.first().and_then(|row| self.catalog.view(row.row_set));
+        let is_from_follower =
+            is_from_topic(write) && view.is_some_and(|view| view.feed().is_some());
+        let request =
+            if is_from_follower { RequestId::NONE } else { write.batch.id.for_piece(piece_index) };
+        (request, write.request_part())
     }
 
     /// Refuses a part early: if the region does not accept writes or does not hold the view, if a
@@ -146,13 +159,16 @@ impl ShardDriver {
         if let Err(error) = part.rows.iter().try_for_each(check_generations) {
             return Err(Refusal { error, retry_after: None });
         }
+        if is_from_topic(write) && self.ignores_event_ids(part) {
+            let message = "the stream has got an event_id; read these records again";
+            let error = RequestError::new(ErrorReason::RevisionChanged, message);
+            return Err(Refusal { error, retry_after: None });
+        }
         let is_known = |row: &WriteRow| self.catalog.schema(row.row_set, row.schema).is_some();
         // A barrier, and a Kafka reader after a recovery, rely on the definitions that they know.
         // So does a follower.
-        let is_from_topic =
-            matches!(write.batch.kind.event_origin(), Some(EventOrigin::Topic { .. }));
         let is_behind_sender = self.catalog.revision() < write.batch.revision
-            && (is_from_topic || appends_to_stream(part, &self.catalog));
+            && (is_from_topic(write) || appends_to_stream(part, &self.catalog));
         if part.rows.iter().all(is_known) && !is_behind_sender {
             return Ok(());
         }
@@ -162,6 +178,15 @@ impl ShardDriver {
                 "the definitions of these rows have not reached this node yet; try again",
             ),
             retry_after: Some(RETRY_AFTER),
+        })
+    }
+
+    /// Whether a part has events for a stream with ids, and their sender did not know of the ids.
+    fn ignores_event_ids(&self, part: &WritePart) -> bool {
+        part.rows.chunk_by(|row, next| row.row_set == next.row_set).any(|rows| {
+            let view = self.catalog.view(rows[0].row_set);
+            view.is_some_and(|view| view.definition.event_ids().is_some())
+                && !is_identified_event(&rows[0].key)
         })
     }
 
@@ -362,7 +387,7 @@ impl ShardDriver {
         prepared: PreparedPart,
     ) {
         let part_write = &self.pending_parts[&pending.part_id].write;
-        let (request, part) = deduplication_key(part_write, pending.piece_index);
+        let (request, part) = self.deduplication_key(part_write, pending.piece_index);
         let digest = prepared.digest;
         let digest = digest.unwrap_or_else(|| fingerprint(part_write.part(), pending.rows.clone()));
         let write = ShardWrite {
@@ -459,9 +484,15 @@ pub fn check_reader(
     fences: &BTreeMap<ShardId, FencingToken>,
     reader: ReaderToken,
 ) -> Result<(), Refusal> {
-    let fence = FencingToken { incarnation: reader.incarnation, epoch: reader.epoch };
-    let current = fences.get(&reader.shard).copied().unwrap_or_default();
-    let (reason, message, retry_after) = match fence.cmp(&current) {
+    let order = if reader.is_for_all_shards() {
+        let fences = fences.values().map(|fence| (fence.incarnation, fence.epoch));
+        // Nobody waits until both nodes know the same, because the sender has a token for each shard too.
+        if reader == ReaderToken::for_all_shards(fences) { Ordering::Equal } else { Ordering::Less }
+    } else {
+        let fence = FencingToken { incarnation: reader.incarnation, epoch: reader.epoch };
+        fence.cmp(&fences.get(&reader.shard).copied().unwrap_or_default())
+    };
+    let (reason, message, retry_after) = match order {
         Ordering::Equal => return Ok(()),
         Ordering::Less => (
             ErrorReason::RevisionChanged,
@@ -509,9 +540,8 @@ fn min_write_time(clock: &HybridClock, wall_millis: u64, complete: Hlc) -> Hlc {
     if complete.ahead_of(wall_millis) <= max_clock_lead(clock) { next.max(complete) } else { next }
 }
 
-/// Returns the key under which the shard deduplicates a piece.
-fn deduplication_key(write: &PartWriteRequest, piece_index: u16) -> (RequestId, RequestPartNumber) {
-    (write.batch.id.for_piece(piece_index), write.request_part())
+fn is_from_topic(write: &PartWriteRequest) -> bool {
+    matches!(write.batch.kind.event_origin(), Some(EventOrigin::Topic { .. }))
 }
 
 fn is_from_build(write: &PartWriteRequest) -> bool {

@@ -16,6 +16,7 @@ use aggregate::{
 use datapath::write::writer::{EventOrigin, WriteRow};
 use proto::{
     erasure::Erasure,
+    event_stream::CHUNK_EVENTS,
     merge::merge,
     reason::{ErrorReason, RequestError},
     record::RecordKind,
@@ -30,7 +31,7 @@ use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
 /// The most events of one key in one entry. The rejections of so many always fit it.
-const MAX_EVENTS_PER_KEY: usize = 1_024;
+const MAX_EVENTS_PER_KEY: usize = CHUNK_EVENTS;
 /// The size of the fields of these events, unless there is only one. The entry has them beside the key's rows.
 const MAX_EVENT_BYTES_PER_KEY: usize = 64 << 10;
 /// The stored rows of this many keys are read together.
@@ -39,6 +40,8 @@ const KEYS_PER_READ: usize = 32;
 /// What adjacent events of one key do.
 pub(super) struct KeyChange {
     pub row: PreparedRow,
+    /// The ids of the events that a stream appends.
+    pub ids: Option<PreparedRow>,
     outcome: RowSummary,
 }
 
@@ -46,6 +49,7 @@ impl KeyChange {
     pub fn without_records(outcome: RowSummary) -> Self {
         Self {
             row: PreparedRow { records: SmallVec::new(), order: WriteOrder::WriteTime },
+            ids: None,
             outcome,
         }
     }
@@ -140,9 +144,8 @@ fn add_change(
     }
     prepared.row_count += rows.len();
     prepared.outcome.add(change.outcome);
-    if !change.row.records.is_empty() {
-        prepared.rows.push(change.row);
-    }
+    let rows = [change.row].into_iter().chain(change.ids);
+    prepared.rows.extend(rows.filter(|row| !row.records.is_empty()));
     ControlFlow::Continue(())
 }
 
@@ -150,6 +153,7 @@ fn add_change(
 fn reserve(change: &KeyChange, capacity: &mut EntryCapacity) -> bool {
     let mut rest = *capacity;
     let fits = rest.reserve_row(&change.row)
+        && change.ids.iter().all(|ids| rest.reserve_row(ids))
         && change.outcome.rejected.iter().all(|rejection| rest.reserve_rejection(rejection));
     if fits {
         *capacity = rest;
@@ -307,15 +311,20 @@ fn select_event<'a>(
     context: &ValidationContext<'_>,
 ) -> Option<Event<'a>> {
     let written = row.content.as_event()?;
-    let offset = context.event_origin().zip(written.offset).map(|(origin, place)| TopicOffset {
+    let origin = context.event_origin().zip(written.offset);
+    let offset = origin.map(|(origin, place)| TopicOffset {
         topic: origin.sequence_id(),
         partition: place.partition,
         offset: place.offset,
     });
     let schema = &aggregate.stored.schema;
     let time = row.event_time?;
-    let event = Event::from_stream(schema, time, &written.fields, offset)
+    let has_ids = || aggregate.feed.as_ref().is_some_and(|feed| feed.stream.event_ids().is_some());
+    let mut event = Event::from_stream(schema, time, &written.fields, offset)
         .accepted_at(written.accepted_at.unwrap_or(time));
+    if origin.is_some_and(|(origin, place)| place.is_retraction(origin.writer())) && has_ids() {
+        event = event.retracted();
+    }
     event.is_selected(schema).then_some(event)
 }
 

@@ -1,35 +1,41 @@
-//! Appends events to a partition of a stream. The new chunk, the log's head and the Kafka offsets
-//! are written in one entry, so they are committed or lost together.
+//! Appends events to a partition of a stream. The new chunk, the log's head, the Kafka offsets and
+//! the events' ids are written in one entry, so they are committed or lost together.
 
 use super::{
     CurrentRows, IndexedRowKey, ValidationContext, damaged, encode_row,
+    event_ids::IdFilter,
     events::{KeyChange, reject},
     new_version,
 };
 use aggregate::{EventError, limits::PARTITIONS};
 use bytes::Bytes;
 use datapath::write::{
+    event_ids::find_event_id,
     event_time_limits::check_event_time,
     stream::check_event,
     writer::{Blanking, EventBatch, EventOrigin, EventTopic, WriteRow},
 };
 use proto::{
     event_stream::{
-        Chunk, ChunkOrigin, KafkaOffset, KafkaOffsets, KafkaPass, LogHead, LogId, StreamEvent,
-        StreamRowKey, StreamRowKind, read_cell,
+        Chunk, ChunkOrigin, EventIdHash, KafkaOffset, KafkaOffsets, KafkaPass, LogHead, LogId,
+        StreamEvent, StreamPartition, StreamRowKey, StreamRowKind, read_cell,
     },
     hlc::Hlc,
     id::{ClusterId, FeatureId, Position},
     injected_bug::InjectedBug,
     reason::{ErrorReason, RequestError},
-    record::{RecordKind, RecordView},
+    record::{RecordKind, RecordView, UnsealedRecord},
     request::RowSummary,
     row::{Cell, CellValue, EventWriter, Row},
+    version::CellVersion,
 };
 use registry::catalog::CatalogView;
 
-struct AdmittedEvent {
-    event: StreamEvent,
+pub(super) struct AdmittedEvent<'a> {
+    pub row: &'a WriteRow,
+    pub event: StreamEvent,
+    /// Set if the stream drops the event's duplicates. An erasure may have blanked the id in `event`.
+    pub id: Option<EventIdHash>,
     /// Whether the event has lost the fields of a blocked key.
     is_blocked: bool,
 }
@@ -49,25 +55,32 @@ pub(super) fn append(
     let cluster = context.catalog.cluster_settings().expect("the cluster has a stream").id;
     let incarnation = context.incarnation.expect("only the log thread appends to streams");
     let log = LogId::new(cluster, context.region, incarnation, partition);
-    let head = read(StreamRowKind::Head(log))?.map(|row| LogHead::decode(&row.cell));
-    let mut head = head.transpose().map_err(damaged)?.unwrap_or_default();
+    let mut head = read_head(stream, partition, log, current_rows)?;
+    let is_behind = head.revision > context.catalog.revision();
     head.revision = head.revision.max(context.catalog.definitions_revision());
 
     let mut outcome = RowSummary { accepted: rows.len() as u32, ..RowSummary::default() };
     let mut new_rows = Vec::new();
+    let mut ids = None;
     if kind != StreamRowKind::Barrier {
         let origin = find_origin(&kind, context.events)?;
+        let is_identified = kind == StreamRowKind::IdentifiedEvent;
         let mut events = Vec::with_capacity(rows.len());
         for row in rows {
-            match admit_event(row, origin, stream, context) {
+            match admit_event(row, is_identified, origin, stream, context) {
                 Ok(event) => events.push(event),
                 Err(error) => outcome.rejected.push(reject(row, error)),
             }
         }
         outcome.accepted = events.len() as u32;
         let ends_write = !following.is_some_and(|next| next.is_event_of_same_key(&rows[0]));
-        let chunk_count_before = head.chunk_count;
         if let ChunkOrigin::Kafka { source, topic, pass } = origin {
+            // The stream may have got an id, and the barrier has promised that all later records have one.
+            if is_behind && context.catalog.registry().has_safe_defaults() {
+                let message =
+                    "the stream's newest definition has not reached this node yet; try again";
+                return Err(RequestError::new(ErrorReason::RevisionChanged, message));
+            }
             let stored = read(StreamRowKind::Offsets(source))?.map_or_default(|row| row.cell);
             let mut offsets = KafkaOffsets::decode(&stored).map_err(damaged)?;
             let state = stream.definition.stream.as_ref().expect("the caller has found a stream");
@@ -75,31 +88,37 @@ pub(super) fn append(
             if context.injected_bug.has(InjectedBug::ArchivedOffsetsIgnored) {
                 archived.clear();
             }
-            let repeats = take_repeated_records(&mut events, topic, &mut offsets, &archived);
+            let repeats =
+                take_repeated_records(&mut events, partition, topic, &mut offsets, &archived);
             outcome.superseded = repeats.len() as u32;
-            new_rows.push((StreamRowKind::Offsets(source), offsets.encode()));
+            if !events.is_empty() {
+                new_rows.push((StreamRowKind::Offsets(source), offsets.encode()));
+            }
             if state.replays_kafka_in(context.region) {
                 let pass = KafkaPass { is_replay: true, ..pass };
                 let origin = ChunkOrigin::Kafka { source, topic, pass };
                 new_rows.extend(add_chunk(&mut head, log, cluster, origin, ends_write, repeats));
             }
         }
+        if is_identified {
+            let filter = IdFilter::new(stream, context)?;
+            let chunk = (log, head.chunk_count);
+            ids = Some(filter.keep_new_events(&mut events, chunk, &mut outcome, current_rows)?);
+        }
         outcome.add(count_unserved(&events, origin, stream, context));
         new_rows.extend(add_chunk(&mut head, log, cluster, origin, ends_write, events));
-        if head.chunk_count == chunk_count_before {
+        if new_rows.is_empty() {
             return Ok(KeyChange::without_records(outcome));
         }
     }
     new_rows.push((StreamRowKind::Head(log), head.encode()));
 
     let mut change = KeyChange::without_records(outcome);
+    change.ids = ids;
     let version = new_version(&rows[0], change.row.order, context);
-    for (kind, bytes) in new_rows {
-        let mut row = Row::default();
-        row.set(FeatureId(0), Cell::Latest { version, content: CellValue::Value(bytes.into()) });
-        let key = StreamRowKey { partition, kind }.encode();
-        let record =
-            encode_row(&row, RecordKind::ImageAndDelta, key.as_bytes(), stream.newest_schema())?;
+    for (kind, cell) in new_rows {
+        let key = StreamRowKey { partition, kind };
+        let record = encode_stream_row(stream, &key, cell, version, RecordKind::ImageAndDelta)?;
         change.row.records.push(record);
     }
     Ok(change)
@@ -108,7 +127,7 @@ pub(super) fn append(
 /// Counts the events that lookups will not include. They are stored anyway, because the undo of a
 /// load or a longer window uncovers them.
 fn count_unserved(
-    events: &[AdmittedEvent],
+    events: &[AdmittedEvent<'_>],
     origin: ChunkOrigin,
     stream: &CatalogView,
     context: &ValidationContext<'_>,
@@ -121,7 +140,7 @@ fn count_unserved(
         views.filter_map(|view| Some(view.as_aggregate()?.expired_before(now))).min();
     let is_blanked = context.catalog.view_with_whole_events(id).is_some();
     let mut counts = RowSummary::default();
-    for AdmittedEvent { event, is_blocked } in events {
+    for AdmittedEvent { event, is_blocked, .. } in events {
         let is_erased = is_blanked && event.fields.count() == 0;
         if *is_blocked {
             counts.erased += 1;
@@ -141,7 +160,7 @@ fn add_chunk(
     cluster: ClusterId,
     origin: ChunkOrigin,
     ends_write: bool,
-    events: Vec<AdmittedEvent>,
+    events: Vec<AdmittedEvent<'_>>,
 ) -> Option<(StreamRowKind, Vec<u8>)> {
     if events.is_empty() {
         return None;
@@ -157,10 +176,34 @@ fn add_chunk(
         events,
     };
     head.chunk_count += 1;
-    if !origin.is_replay() {
+    if origin.adds_events() {
         head.event_count += chunk.events.len() as u64;
     }
     Some((kind, chunk.encode()))
+}
+
+pub(super) fn encode_stream_row(
+    stream: &CatalogView,
+    key: &StreamRowKey,
+    cell: Vec<u8>,
+    version: CellVersion,
+    kind: RecordKind,
+) -> Result<UnsealedRecord, RequestError> {
+    let mut row = Row::default();
+    row.set(FeatureId(0), Cell::Latest { version, content: CellValue::Value(cell.into()) });
+    encode_row(&row, kind, key.encode().as_bytes(), stream.newest_schema())
+}
+
+/// Reads the end of a log, which has no row while the log is empty.
+pub(crate) fn read_head(
+    stream: &CatalogView,
+    partition: StreamPartition,
+    log: LogId,
+    rows: &impl CurrentRows,
+) -> Result<LogHead, RequestError> {
+    let key = StreamRowKey { partition, kind: StreamRowKind::Head(log) };
+    let head = read_stream_row(stream, &key, rows)?.map(|row| LogHead::decode(&row.cell));
+    Ok(head.transpose().map_err(damaged)?.unwrap_or_default())
 }
 
 /// A stored row of a stream.
@@ -201,10 +244,12 @@ fn find_origin(
     sender: Option<EventBatch>,
 ) -> Result<ChunkOrigin, RequestError> {
     match (kind, sender) {
-        (StreamRowKind::LiveEvent, None) => Ok(ChunkOrigin::WriteApi),
+        (StreamRowKind::LiveEvent | StreamRowKind::IdentifiedEvent, None) => {
+            Ok(ChunkOrigin::WriteApi)
+        }
         (StreamRowKind::LoadedEvent(part), None) => Ok(ChunkOrigin::Load(*part)),
         (
-            StreamRowKind::LiveEvent,
+            StreamRowKind::LiveEvent | StreamRowKind::IdentifiedEvent,
             Some(EventBatch {
                 origin:
                     EventOrigin::Topic {
@@ -224,12 +269,13 @@ fn find_origin(
     }
 }
 
-fn admit_event(
-    row: &WriteRow,
+fn admit_event<'a>(
+    row: &'a WriteRow,
+    is_identified: bool,
     origin: ChunkOrigin,
     stream: &CatalogView,
     context: &ValidationContext<'_>,
-) -> Result<AdmittedEvent, RequestError> {
+) -> Result<AdmittedEvent<'a>, RequestError> {
     let time = row.event_time.ok_or_else(|| {
         let message = "an event needs an event_time, which decides the windows that it counts in";
         RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
@@ -237,6 +283,8 @@ fn admit_event(
     check_event_time(time, stream, context.catalog, context.min_write_time)?;
     let event = row.content.as_event().expect("only events are appended");
     let mut fields = check_event(stream, &event.fields)?;
+    let ids = if is_identified { stream.definition.event_ids() } else { None };
+    let id = ids.map(|ids| find_event_id(stream, ids, &fields)).transpose()?;
     let blanking = event.blanking.as_deref();
     if let Some(blanking) = blanking {
         fields = blanking.apply(&fields);
@@ -249,23 +297,29 @@ fn admit_event(
         record = Some((place.partition, place.offset));
     }
     Ok(AdmittedEvent {
+        row,
+        id,
         event: StreamEvent { time, record, fields },
         is_blocked: matches!(blanking, Some(Blanking::Fields { is_blocked: true, .. })),
     })
 }
 
 /// Takes out the Kafka records that the stream already has, and advances `offsets` past the others.
-fn take_repeated_records(
-    events: &mut Vec<AdmittedEvent>,
+fn take_repeated_records<'a>(
+    events: &mut Vec<AdmittedEvent<'a>>,
+    target: StreamPartition,
     topic: u32,
     offsets: &mut KafkaOffsets,
     archived: &[&KafkaOffsets],
-) -> Vec<AdmittedEvent> {
+) -> Vec<AdmittedEvent<'a>> {
     let repeats = events.extract_if(.., |AdmittedEvent { event, .. }| {
         let (partition, offset) = event.record.expect("the event came from Kafka");
         let record = KafkaOffset { topic, offset };
         let is_repeated = offsets.covers(partition, record)
-            || archived.iter().any(|archived| archived.covers(partition, record));
+            || archived.iter().any(|archived| {
+                archived.covers(partition, record)
+                    || archived.covers(KafkaOffsets::share_of(partition, target), record)
+            });
         if !is_repeated {
             offsets.0.insert(partition, record);
         }

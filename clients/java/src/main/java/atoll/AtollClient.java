@@ -65,13 +65,13 @@ public final class AtollClient implements AutoCloseable {
 
     private final String project;
     private final Gateways gateways;
-    private final CombinedFeatureCache combinedFeatures;
+    private final FailoverRules failoverRules;
     private final UncountedLog uncountedLog = new UncountedLog(System::nanoTime);
 
     private AtollClient(String project, Gateways gateways) {
         this.project = project;
         this.gateways = gateways;
-        this.combinedFeatures = new CombinedFeatureCache(project, gateways);
+        this.failoverRules = new FailoverRules(project, gateways);
     }
 
     /**
@@ -101,7 +101,7 @@ public final class AtollClient implements AutoCloseable {
 
     /**
      * Writes rows to a feature view, or events to a stream, and returns when they are durable. Superseded, expired
-     * and erased rows are no failure.
+     * and erased rows are no failure, and neither are duplicates.
      *
      * @throws AtollException.IncompleteWrite if a row is rejected or its outcome is unknown
      */
@@ -116,27 +116,27 @@ public final class AtollClient implements AutoCloseable {
         Gateways.checkSize(message);
         boolean hasRegion = !request.message.getValueRegion().isEmpty();
         if (!gateways.hasSeveralAddresses() || hasRegion || request.delivery.get() != null) {
-            return send(request, message, request.timeout, new Delivery(request.delivery, false));
+            return send(request, message, request.timeout);
         }
         long start = System.nanoTime();
         CompletableFuture<WriteResult> result = new CompletableFuture<>();
-        var isCombined = combinedFeatures.isAnyCombined(request.view(), request.featureNames(), request.timeout);
-        result.whenComplete((value, error) -> isCombined.cancel(false));
+        var rule = failoverRules.find(request.view(), request.featureNames(), request.timeout);
+        result.whenComplete((value, error) -> rule.cancel(false));
         // The definition can arrive on another thread, which does not know the caller's span.
-        isCombined.whenComplete(Context.current().wrapConsumer((Boolean needsFirstGateway, Throwable failure) -> {
+        rule.whenComplete(Context.current().wrapConsumer((Delivery.Failover failover, Throwable failure) -> {
             if (failure != null) {
                 result.completeExceptionally(failure);
             } else if (!result.isDone()) {
                 Duration remaining = request.timeout.minusNanos(System.nanoTime() - start);
-                Delivery delivery = new Delivery(request.delivery, needsFirstGateway);
-                forward(() -> send(request, message, remaining, delivery), result);
+                request.failover = failover;
+                forward(() -> send(request, message, remaining), result);
             }
         }));
         return result;
     }
 
-    private CompletableFuture<WriteResult> send(
-            WriteRequest request, Wire.WriteRequest message, Duration timeout, Delivery delivery) {
+    private CompletableFuture<WriteResult> send(WriteRequest request, Wire.WriteRequest message, Duration timeout) {
+        Delivery delivery = new Delivery(request.delivery, request.failover);
         return gateways.call(WRITE, message, timeout, delivery, response -> {
             WriteResult result = WriteResult.from(response);
             uncountedLog.warn(request.view(), result);
@@ -180,7 +180,7 @@ public final class AtollClient implements AutoCloseable {
     /** Does the same as {@link #delete} without blocking. A deletion that you cancel may still be applied. */
     public CompletableFuture<WriteResult> deleteAsync(DeleteRequest request) {
         Wire.DeleteRequest message = request.message.toBuilder().setProject(project).build();
-        Delivery delivery = new Delivery(request.delivery, false);
+        Delivery delivery = new Delivery(request.delivery, Delivery.Failover.UNTIL_SENT);
         return gateways.call(DELETE, message, request.timeout, delivery, response -> {
             WriteResult result = WriteResult.from(response);
             if (isFailure(result, request.skipsRejected)) {

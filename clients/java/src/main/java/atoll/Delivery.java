@@ -7,6 +7,15 @@ import java.util.concurrent.atomic.AtomicReference;
  *
  * @param address where the write may have arrived, or null. A call keeps this up to date, so that the write can be
  *     repeated even after a cancellation.
- * @param needsFirstGateway whether the write must stay in the region of the first address, even if that gateway fails
+ * @param failover when the write may leave a gateway that fails
  */
-record Delivery(AtomicReference<String> address, boolean needsFirstGateway) {}
+record Delivery(AtomicReference<String> address, Failover failover) {
+    enum Failover {
+        /** The write sets a value of the first address's region. */
+        NEVER,
+        /** Only the gateway that may have received the write can recognize its request id. */
+        UNTIL_SENT,
+        /** Every region recognizes a repeat, because the events have ids. */
+        ALWAYS
+    }
+}

@@ -1,5 +1,6 @@
 package atoll;
 
+import atoll.Delivery.Failover;
 import io.grpc.Status;
 import java.time.Duration;
 import java.util.Comparator;
@@ -17,7 +18,7 @@ import java.util.function.LongSupplier;
  * {@code _rpc/calls.py} in the Python client.
  *
  * <p>A write whose outcome is unknown is repeated only at the same address. Another region does not know its request
- * id, and would count its events a second time.
+ * id, and would count its events a second time. Only events with ids may go elsewhere.
  */
 final class RetryPolicy {
     /** After this time, the client tries a failed address again if the address precedes the current one. */
@@ -107,15 +108,19 @@ final class RetryPolicy {
             this.delivery = delivery;
             String earlierAddress = delivery == null ? null : delivery.address().get();
             isOutcomeUnknown = earlierAddress != null;
-            address = isOutcomeUnknown ? earlierAddress : selectNext();
+            address = mustStay() ? earlierAddress : selectNext();
             if (!addresses.contains(address)) {
                 throw new IllegalArgumentException("this request was already sent to " + address
                         + ", and only that gateway can recognize it; repeat it with a client that has this address");
             }
         }
 
+        private boolean mustStay() {
+            return isOutcomeUnknown && delivery.failover() != Failover.ALWAYS;
+        }
+
         private String selectNext() {
-            return delivery != null && delivery.needsFirstGateway() ? addresses.get(0) : select(tried);
+            return delivery != null && delivery.failover() == Failover.NEVER ? addresses.get(0) : select(tried);
         }
 
         /** Notes that an attempt starts, and returns its address. */
@@ -148,10 +153,10 @@ final class RetryPolicy {
             reportFailure(address, failure);
             tried.add(address);
             isOutcomeUnknown |= delivery != null && failure.mayHaveArrived();
-            if (!isOutcomeUnknown) {
-                if (delivery != null) {
-                    delivery.address().set(null);
-                }
+            if (delivery != null && !isOutcomeUnknown) {
+                delivery.address().set(null);
+            }
+            if (!mustStay()) {
                 address = selectNext();
             }
             return choosePause(failure).filter(pause -> failures < MAX_ATTEMPTS && pause.compareTo(remaining()) < 0);

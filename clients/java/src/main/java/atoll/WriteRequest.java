@@ -24,6 +24,9 @@ public final class WriteRequest {
     /** The address at which the write may have arrived, or null. Only that gateway's region knows the request id. */
     final AtomicReference<String> delivery = new AtomicReference<>();
 
+    /** A repeat keeps the rule of the attempt that may have arrived, even if its stream has got an id since. */
+    volatile Delivery.Failover failover = Delivery.Failover.UNTIL_SENT;
+
     private WriteRequest(Builder builder) {
         UUID id = builder.requestId == null ? RequestIds.create() : builder.requestId;
         message = builder.message.clone().addWrites(builder.rows).setRequestId(RequestIds.encode(id)).build();

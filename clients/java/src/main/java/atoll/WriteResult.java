@@ -7,10 +7,11 @@ import java.util.Optional;
 /**
  * What happened to the rows of a write or deletion.
  *
- * @param accepted the number of durable rows, including superseded, expired and erased rows
+ * @param accepted the number of durable rows, including superseded, expired and erased rows, and duplicates
  * @param superseded the number of accepted rows that changed nothing, because a newer event was stored already
  * @param expired the number of accepted rows that lookups ignore, because they are older than the view's {@code ttl}
  * @param erased the number of accepted rows that Atoll dropped, because an erasure blocks their keys
+ * @param duplicates the number of accepted events that Atoll dropped, because their stream already had their ids
  * @param rejected the rows that Atoll refused
  * @param unknown the indexes of the rows whose outcome was still open at the timeout. Send the same request again.
  * @param uncounted the number of accepted events that no view can count. The client also logs a warning about them.
@@ -24,6 +25,7 @@ public record WriteResult(
         long superseded,
         long expired,
         long erased,
+        long duplicates,
         List<RejectedRow> rejected,
         List<Integer> unknown,
         long uncounted,
@@ -52,6 +54,7 @@ public record WriteResult(
                 response.getSuperseded(),
                 response.getExpired(),
                 response.getErased(),
+                response.getDuplicates(),
                 response.getRejectedList().stream().map(RejectedRow::from).toList(),
                 List.copyOf(response.getUnknownList()),
                 response.getUncounted(),

@@ -13,6 +13,7 @@ import io.grpc.InsecureServerCredentials;
 import io.grpc.Server;
 import io.grpc.ServerCall;
 import io.grpc.ServerServiceDefinition;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
@@ -78,6 +79,31 @@ class FailoverTest {
                 return client.writeAsync(interrupted).handle((result, error) -> error == null).get();
             });
             assertEquals(2, countPurchases(client));
+        }
+    }
+
+    @Test
+    void eventWithAnIdLeavesAKilledGatewayAlthoughItMayHaveArrived(@TempDir Path folder) throws Exception {
+        Path definitions = Files.writeString(folder.resolve("bank.yaml"), """
+                project: bank
+                streams: [{ name: payments, event_id: id, fields: [{ name: id, type: int64 }] }]
+                """);
+        WriteRequest.Builder payment = WriteRequest.to("payments")
+                .feature("id", Column.ofLongs(1))
+                .eventTimes(Instant.now())
+                .timeout(PATIENCE);
+        try (TestServer near = TestServer.startSingle(folder.resolve("near"), Map.of());
+                TestServer far = TestServer.startSingle(folder.resolve("far"), Map.of());
+                AtollClient client = AtollClient.builder(near.address() + "," + far.address(), "bank").build()) {
+            near.apply(definitions);
+            far.apply(definitions);
+            assertEquals(0, client.write(payment.build()).duplicates());
+            assertEquals(1, client.write(payment.build()).duplicates());
+
+            near.freeze();
+            Future<WriteResult> write = client.writeAsync(payment.build());
+            near.kill();
+            assertEquals(1, write.get().accepted());
         }
     }
 

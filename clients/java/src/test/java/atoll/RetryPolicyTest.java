@@ -24,12 +24,13 @@ class RetryPolicyTest {
             new CallFailure(Status.RESOURCE_EXHAUSTED, "OVERLOADED", null, Duration.ofSeconds(4), true);
 
     private long now;
+    private Delivery.Failover failover = Delivery.Failover.UNTIL_SENT;
     private final RetryPolicy policy = new RetryPolicy(List.of("eu", "us"), () -> now);
 
     /** Returns the address of each attempt, and "gave up" if the call ends before its failures run out. */
     private String call(AtomicReference<String> delivery, CallFailure... failures) {
         RetryPolicy.Attempts attempts =
-                policy.begin(Duration.ofSeconds(10), delivery == null ? null : new Delivery(delivery, false));
+                policy.begin(Duration.ofSeconds(10), delivery == null ? null : new Delivery(delivery, failover));
         List<String> steps = new ArrayList<>();
         for (CallFailure failure : failures) {
             steps.add(attempts.start());
@@ -85,6 +86,13 @@ class RetryPolicyTest {
         assertEquals("eu eu eu eu eu gave up", call(delivery, repeat(9, BROKEN)));
         assertEquals("eu eu", call(delivery, NO_CONNECTION));
         assertThrows(IllegalArgumentException.class, () -> call(new AtomicReference<>("asia")));
+    }
+
+    @Test
+    void eventsWithIdsFailOverAlthoughTheyMayHaveArrived() {
+        failover = Delivery.Failover.ALWAYS;
+        assertEquals("eu us", call(new AtomicReference<>(), BROKEN));
+        assertEquals("us", call(new AtomicReference<>("eu")));
     }
 
     @Test

@@ -1,5 +1,6 @@
 package atoll;
 
+import atoll.Delivery.Failover;
 import atoll.internal.Registry;
 import com.google.gson.JsonArray;
 import com.google.gson.JsonElement;
@@ -14,10 +15,11 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 
 /**
- * Knows which features of a view have {@code combine}. Such a feature stores one value for each region, so a write that
- * failed over to a gateway of another region would replace that region's value.
+ * Knows from the definitions when a write may fail over. A feature with {@code combine} stores one value for each
+ * region, so a write that went to another region would replace that region's value. A stream with an {@code event_id}
+ * recognizes its events in every region.
  */
-final class CombinedFeatureCache {
+final class FailoverRules {
     private static final MethodDescriptor<Registry.GetRequest, Registry.RegistryObject> GET = Gateways.newMethod(
             "RegistryService/Get",
             Registry.GetRequest.getDefaultInstance(),
@@ -29,24 +31,31 @@ final class CombinedFeatureCache {
     /** Few applications write to more views. Beyond this number, the cache starts anew. */
     private static final int MAX_VIEWS = 10_000;
 
-    private record Entry(Set<String> features, Set<String> combined, long readAt) {}
+    private record Entry(Set<String> features, Set<String> combined, boolean hasEventId, long readAt) {
+        Failover failoverOf(Set<String> written) {
+            if (hasEventId) {
+                return Failover.ALWAYS;
+            }
+            return written.stream().anyMatch(combined::contains) ? Failover.NEVER : Failover.UNTIL_SENT;
+        }
+    }
 
     private final String project;
     private final Gateways gateways;
     private final Map<String, Entry> views = new ConcurrentHashMap<>();
 
-    CombinedFeatureCache(String project, Gateways gateways) {
+    FailoverRules(String project, Gateways gateways) {
         this.project = project;
         this.gateways = gateways;
     }
 
-    /** Finds out whether any of the features has {@code combine}, and asks a gateway if necessary. */
-    CompletableFuture<Boolean> isAnyCombined(String view, Set<String> features, Duration timeout) {
+    /** Finds the rule for a write of these features, and asks a gateway if necessary. */
+    CompletableFuture<Failover> find(String view, Set<String> features, Duration timeout) {
         Entry known = views.get(view);
         if (known != null
                 && System.nanoTime() - known.readAt < LIFETIME.toNanos()
                 && known.features.containsAll(features)) {
-            return CompletableFuture.completedFuture(features.stream().anyMatch(known.combined::contains));
+            return CompletableFuture.completedFuture(known.failoverOf(features));
         }
         Registry.GetRequest request = Registry.GetRequest.newBuilder()
                 .setProject(project)
@@ -60,7 +69,7 @@ final class CombinedFeatureCache {
                 views.clear();
             }
             views.put(view, entry);
-            return features.stream().anyMatch(entry.combined::contains);
+            return entry.failoverOf(features);
         });
     }
 
@@ -82,6 +91,7 @@ final class CombinedFeatureCache {
                 combined.add(name);
             }
         }
-        return new Entry(features, combined, System.nanoTime());
+        boolean hasEventId = view.has("event_id") && !view.get("event_id").isJsonNull();
+        return new Entry(features, combined, hasEventId, System.nanoTime());
     }
 }

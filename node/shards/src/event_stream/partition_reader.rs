@@ -1,4 +1,5 @@
-//! Reads how far a partition of a stream has got in its Kafka sources.
+//! Reads what builds need to know about a partition of a stream: how far it has got in its Kafka
+//! sources, and whether its duplicates have left something behind.
 
 use crate::shard::{
     prepare::stream::read_stream_row,
@@ -6,15 +7,17 @@ use crate::shard::{
 };
 use anyhow::{Context as _, ensure};
 use proto::{
-    event_stream::{KafkaOffsets, LogHead, LogId, StreamPartition, StreamRowKey, StreamRowKind},
-    id::{RegionId, Revision, SourceId},
+    event_stream::{
+        KafkaOffsets, Leftovers, LogHead, LogId, StreamPartition, StreamRowKey, StreamRowKind,
+    },
+    id::{RegionId, Revision, ShardId, SourceId},
 };
 use raft::placement::Placement;
 use registry::{Catalog, catalog::CatalogView};
 use store::Store;
 
-/// Reads the Kafka offsets of a stream from this node's replicas.
-pub struct PartitionOffsets<'a> {
+/// Reads the partitions of a stream from this node's replicas.
+pub struct PartitionReader<'a> {
     pub store: &'a Store,
     pub catalog: &'a Catalog,
     pub placement: &'a Placement,
@@ -22,24 +25,20 @@ pub struct PartitionOffsets<'a> {
     pub stream: &'a CatalogView,
 }
 
-impl PartitionOffsets<'_> {
+impl PartitionReader<'_> {
     /// Returns the last records of a source that a partition has taken. May wait for the disk.
     ///
     /// # Errors
     /// If the replica lacks the barrier of revision `cut`, and so may lack records from before it.
-    pub fn read(
+    pub fn read_offsets(
         &self,
         partition: StreamPartition,
         source: SourceId,
         cut: Revision,
     ) -> anyhow::Result<KafkaOffsets> {
-        let shard = partition.shard(self.stream.row_set, self.catalog.sharding()?);
+        let (shard, log) = self.locate(partition)?;
         let rows = CommittedRows::new(self.store, shard, DiskAccess::Allowed);
         let read = |kind| read_stream_row(self.stream, &StreamRowKey { partition, kind }, &rows);
-
-        let cluster = self.catalog.cluster_settings().expect("the cluster has a stream").id;
-        let config = self.placement.shards.get(&shard).context("the shard has no replicas")?;
-        let log = LogId::new(cluster, self.region, config.incarnation, partition);
         let head = read(StreamRowKind::Head(log))?.map(|row| LogHead::decode(&row.cell));
         ensure!(
             head.transpose()?.unwrap_or_default().revision >= cut,
@@ -61,5 +60,21 @@ impl PartitionOffsets<'_> {
             }
         }
         Ok(offsets)
+    }
+
+    /// May wait for the disk.
+    pub fn read_leftovers(&self, partition: StreamPartition) -> anyhow::Result<Leftovers> {
+        let (shard, log) = self.locate(partition)?;
+        let rows = CommittedRows::new(self.store, shard, DiskAccess::Allowed);
+        let key = StreamRowKey { partition, kind: StreamRowKind::Leftovers(log) };
+        let row = read_stream_row(self.stream, &key, &rows)?;
+        Ok(row.map(|row| Leftovers::decode(&row.cell)).transpose()?.unwrap_or_default())
+    }
+
+    fn locate(&self, partition: StreamPartition) -> anyhow::Result<(ShardId, LogId)> {
+        let shard = partition.shard(self.stream.row_set, self.catalog.sharding()?);
+        let cluster = self.catalog.cluster_settings().expect("the cluster has a stream").id;
+        let config = self.placement.shards.get(&shard).context("the shard has no replicas")?;
+        Ok((shard, LogId::new(cluster, self.region, config.incarnation, partition)))
     }
 }
