@@ -79,7 +79,7 @@ impl Cluster {
         let expected = self
             .ledger
             .list_winners(|record| record.has_reached[region] && !record.is_in_gap[region]);
-        let mut actual = self.read_table(region, &Load::default(), |_| true);
+        let mut actual = self.read_tables(&[region], &Load::default(), |_| true);
         actual.sort_by_key(|copy| copy.id);
         if !actual.iter().map(|copy| copy.id).eq(expected.iter().map(|copy| copy.id)) {
             return Err(Violation::WrongTrainingSet);

@@ -129,11 +129,22 @@ pub struct Generation {
     pub is_finished: bool,
 }
 
-/// The unread records of a region's Kafka source, with the times at which they were produced.
+/// A region's Kafka source.
 #[derive(Default)]
 pub struct Source {
+    /// The unread records, with the times at which they were produced.
     pub records: VecDeque<(Time, Event)>,
-    pub offset: usize,
+    /// When each earlier record was produced, and when it was read.
+    pub read: Vec<(Time, Time)>,
+}
+
+impl Source {
+    /// When the oldest record was produced that was still unread at a time.
+    pub fn oldest_unread_at(&self, time: Time) -> Option<Time> {
+        let read_later = self.read.iter().filter(|(_, read_at)| *read_at >= time);
+        let unread = self.records.iter().map(|(produced_at, _)| *produced_at);
+        read_later.map(|(produced_at, _)| *produced_at).chain(unread).next()
+    }
 }
 
 pub struct Cluster {
@@ -205,11 +216,6 @@ impl Cluster {
 
     pub fn clock(&self, region: RegionId) -> Time {
         (self.now + CLOCK_OFFSETS[region]) * REGIONS as Time + region as Time
-    }
-
-    /// The true time at which a copy was accepted.
-    pub fn accepted_time(copy: &EventCopy) -> Time {
-        copy.accepted_at / REGIONS as Time - CLOCK_OFFSETS[copy.log.origin]
     }
 
     pub fn run(&mut self) -> Result<(), Violation> {

@@ -37,7 +37,7 @@ impl Cluster {
         let table = &self.regions[region].table;
         let is_past = |copy: &EventCopy| table.get(&copy.id).is_none_or(|(_, at)| *at < cut);
         let is_rival = |copy: &EventCopy| is_past(copy) || !self.follows(Rule::RivalsEndAtCut);
-        let winners = self.read_table(region, &self.generations[cut].load, is_rival);
+        let winners = self.read_tables(&[region], &self.generations[cut].load, is_rival);
         winners.into_iter().filter(is_past).map(|copy| copy.event).collect()
     }
 

@@ -22,22 +22,24 @@ impl Cluster {
         }
     }
 
-    /// The winners among the selected copies in a region's table, and those of a load.
-    pub fn read_table(
+    /// The winners among the selected copies in the tables of some regions, and those of a load.
+    pub fn read_tables(
         &self,
-        region: RegionId,
+        regions: &[RegionId],
         load: &Load,
         is_selected: impl Fn(&EventCopy) -> bool,
     ) -> Vec<EventCopy> {
         let is_hidden = |copy: &EventCopy| {
             copy.id < FIRST_LOADED_COPY && load.period.contains(&copy.event.time)
         };
-        let live = self.regions[region].table.values().map(|(copy, _)| copy);
+        let rows = regions.iter().flat_map(|region| self.regions[*region].table.values());
+        let live = rows.map(|(copy, _)| copy);
         let mut copies: Vec<_> = live.chain(&load.copies).copied().filter(is_selected).collect();
         if self.follows(Rule::HiddenEventsAreNoRivals) {
             copies.retain(|copy| !is_hidden(copy));
         }
         copies.sort_by_key(|copy| (copy.event.id, copy.rank(), copy.id));
+        copies.dedup_by_key(|copy| copy.id);
         let mut previous: Option<Event> = None;
         copies.retain(|copy| {
             let has_lost =

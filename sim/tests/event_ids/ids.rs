@@ -57,8 +57,8 @@ impl Cluster {
                     self.ledger.note(Situation::SourceLagsBeyondMaxLate);
                 }
             }
-            self.sources[region].offset += 1;
-            self.accept(region, event, Some(self.sources[region].offset));
+            self.sources[region].read.push((produced_at, self.now));
+            self.accept(region, event, Some(self.sources[region].read.len()));
         }
         Ok(())
     }
@@ -258,16 +258,17 @@ impl Cluster {
     }
 
     fn raise_cutoff(&mut self) {
-        let mut lag = 0;
+        let follows_regions = self.follows(Rule::CutoffWaitsForRegions);
+        let replicated = if follows_regions { self.complete_everywhere_before() } else { self.now };
+        let mut complete = replicated;
         if self.follows(Rule::CutoffWaitsForSources) {
-            let unread =
-                self.members.iter().filter_map(|member| self.sources[*member].records.front());
-            lag += unread.map(|(produced_at, _)| self.now - produced_at).max().unwrap_or(0);
+            let as_of =
+                if self.follows(Rule::CutoffWaitsForReadRecords) { replicated } else { Time::MAX };
+            let sources = self.members.iter().map(|member| &self.sources[*member]);
+            let unread = sources.filter_map(|source| source.oldest_unread_at(as_of));
+            complete = unread.fold(replicated, Time::min);
         }
-        if self.follows(Rule::CutoffWaitsForRegions) {
-            lag += self.now - self.complete_everywhere_before();
-        }
-        let next = self.now.saturating_sub(lag + MAX_LATE);
+        let next = complete.saturating_sub(MAX_LATE);
         if next >= self.cutoff.current + CUTOFF_STEP {
             self.cutoff = Cutoff { current: next, previous: self.cutoff.current };
         }

@@ -64,9 +64,6 @@ pub enum Limit {
     /// A copy counts beside a rival with an earlier event time, whose id has already expired. The
     /// next build removes it, but nothing starts that build.
     ExpiredRival,
-    /// A copy was older than `max_late` when it was accepted, which a slow source or region allows.
-    /// The cutoff then rose twice before the copy reached its rival, so both count until a build.
-    OverdueCopy,
     /// Of three or more copies, two are more than `max_late` apart. The later one takes the id's
     /// row, so the earlier ones miss each other, and count until a build.
     DistantCopy,
@@ -76,21 +73,13 @@ pub enum Limit {
     /// Copies differ, and the maximum or the list waits for the build that a marker has asked for.
     MaxOrListAwaitsBuild,
 
-    /// Design B: a data loss, a restore or a join has kept a winner out of the table of the loser's
-    /// region. Every build counts both.
-    TableLacksWinner,
-    /// Design B: after a restore, a copy is only in the table of another region than its origin. No
-    /// build counts it, but its id is recovered, so the event is a duplicate if it is sent again.
-    TableLacksOwnCopy,
-    /// Design B: a region was evacuated before it had counted a copy or subtracted a loser. The
-    /// event counts twice or not at all until a build, but nothing starts that build.
-    EvacuatedWithBacklog,
     /// Design B: a copy has lost to an equal one, which has lost to a different one. If the second
     /// loser has not heard of the newest build, the first one stays in that build's maximum or
     /// list.
     IndirectLoser,
-    /// Design B: an evacuated region cannot retract, so its loser waits for the marker's build.
-    LoserAwaitsBuild,
+    /// Design B: a new copy meets an id that a recovery has taken from the table. Both count until
+    /// the marker's build, which does not start if the marking region lacks the newest revision.
+    RecoveredIdAwaitsBuild,
     /// Design B: the winner precedes the cut in a region without an object store, so the generation
     /// lacks it. The loser stays in the maximum and shortens the list.
     WinnerWithoutStore,

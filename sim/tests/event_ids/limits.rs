@@ -1,11 +1,10 @@
 //! Decides whether a [`Limit`] explains a wrong result.
 
 use crate::{
-    cluster::{CUTOFF_STEP, Cluster},
-    events::{Event, EventCopy, MAX_LATE, RegionId, Revision},
+    cluster::Cluster,
+    events::{Event, EventCopy, RegionId, Revision},
     ledger::{Exemption, Limit, Record},
     rules::Design,
-    scenario::Fault,
 };
 use std::collections::BTreeMap;
 
@@ -21,16 +20,11 @@ impl Cluster {
         let others = self.ledger.list_copies(event.id).filter(|other| other.copy.id != copy.id);
         let others: Vec<_> = others.map(|other| other.copy.event).collect();
         let mut rivals = others.iter().filter(|other| other.is_rival_of(&event));
-        let is_overdue = self.scenario.has_sources
-            && event.time < dropped_before
-            && event.time + MAX_LATE + CUTOFF_STEP <= Self::accepted_time(copy);
         let has_distant_copies = others.len() > 1
             && others
                 .iter()
                 .any(|one| others.iter().chain([&event]).any(|two| !one.is_rival_of(two)));
-        let limit = if is_overdue {
-            Limit::OverdueCopy
-        } else if rivals.any(|rival| rival.time < event.time.min(dropped_before)) {
+        let limit = if rivals.any(|rival| rival.time < event.time.min(dropped_before)) {
             Limit::ExpiredRival
         } else if has_distant_copies {
             Limit::DistantCopy
@@ -38,17 +32,6 @@ impl Cluster {
             return;
         };
         self.exempt(event.id, limit, self.generations.len() - 1);
-    }
-
-    /// Exempts the ids of the copies and retractions that a region's follower has not passed.
-    pub fn note_limits_of_evacuation(&mut self, region: RegionId) {
-        for partition in self.regions[region].partitions.clone() {
-            let entries = partition.log[partition.followed..].iter().map(|entry| entry.copy);
-            let losers = partition.retractions.iter().map(|retraction| retraction.loser);
-            for copy in entries.chain(losers) {
-                self.exempt(copy.event.id, Limit::EvacuatedWithBacklog, copy.revision);
-            }
-        }
     }
 
     /// Notes which of the copies that a region should have will never be in its table.
@@ -74,15 +57,6 @@ impl Cluster {
         let load = &self.generations[generation].load;
         for record in self.ledger.records.iter().filter(|record| !record.is_destroyed) {
             let event = record.copy.event;
-            let builder = self.find_builder(generation, &record.copy);
-            if self.scenario.has_store(builder)
-                && self.ledger.list_better_rivals(record).any(|rival| rival.is_in_gap[builder])
-            {
-                ids.entry(event.id).or_insert(Limit::TableLacksWinner);
-            }
-            if record.is_in_gap[builder] && self.scenario.fault == Some(Fault::Restore) {
-                ids.insert(event.id, Limit::TableLacksOwnCopy);
-            }
             // In design A, a copy follows the cut in each region that it reaches late.
             let may_follow_cut =
                 record.copy.revision >= generation || self.design == Design::CountEverywhere;
@@ -155,9 +129,6 @@ impl Cluster {
 impl Limit {
     /// The other limits can only make an event count too often.
     fn can_hide_event(self) -> bool {
-        matches!(
-            self,
-            Self::CopiesAcrossLoadBoundary | Self::TableLacksOwnCopy | Self::EvacuatedWithBacklog
-        )
+        self == Self::CopiesAcrossLoadBoundary
     }
 }

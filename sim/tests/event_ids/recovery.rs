@@ -63,8 +63,8 @@ impl Cluster {
     pub fn evacuate(&mut self, region: RegionId) {
         self.ledger.note(Situation::Evacuation);
         self.evacuated = Some(region);
-        if self.design == Design::Retract {
-            self.note_limits_of_evacuation(region);
+        if self.design == Design::Retract && self.follows(Rule::BuildAfterEvacuation) {
+            self.replace_damaged_generations();
         }
     }
 

@@ -20,9 +20,10 @@ impl Cluster {
         if !lost.has_place || !has_chunk || is_evacuated {
             if self.follows(Rule::BuildIfNotRetracted) {
                 self.mark_leftovers(region);
-            }
-            if is_evacuated && loser.revision < self.first_unmarked {
-                self.exempt(loser.event.id, Limit::LoserAwaitsBuild, loser.revision);
+                if !lost.has_place {
+                    let last_generation = self.regions[region].revision.max(winner.revision);
+                    self.exempt(loser.event.id, Limit::RecoveredIdAwaitsBuild, last_generation);
+                }
             }
             return;
         }
@@ -104,14 +105,18 @@ impl Cluster {
         }
     }
 
-    /// The past events that a region builds, unless they lose to any event in its table.
+    /// The past events that a region builds, unless they lose to any event that it can read.
     pub fn select_own_past(&self, region: RegionId, cut: Revision) -> Vec<Event> {
         let is_own = |copy: &EventCopy| self.find_builder(cut, copy) == region;
         let is_rival = |copy: &EventCopy| {
             (is_own(copy) || self.follows(Rule::RivalsOfAllOrigins))
                 && (copy.revision < cut || self.follows(Rule::RivalsAfterCut))
         };
-        let winners = self.read_table(region, &self.generations[cut].load, is_rival).into_iter();
+        let reads_all = self.first_undamaged > 0
+            && self.scenario.has_store(region)
+            && self.follows(Rule::ReadAllTablesAfterDamage);
+        let tables = if reads_all { &self.members[..] } else { &[region] };
+        let winners = self.read_tables(tables, &self.generations[cut].load, is_rival).into_iter();
         winners.filter(|copy| is_own(copy) && copy.revision < cut).map(|copy| copy.event).collect()
     }
 }

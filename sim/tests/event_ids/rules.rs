@@ -34,6 +34,9 @@ pub enum Rule {
     CutoffWaitsForSources,
     /// The cutoff also trails the stalest region, so that rivals meet before their ids expire.
     CutoffWaitsForRegions,
+    /// The sources count with the progress that they had made when the last events to reach all
+    /// regions were written. A source that catches up can otherwise overtake its own events.
+    CutoffWaitsForReadRecords,
     /// A stream without sources rejects events that are older than `max_late` by the clock. Their
     /// ids could expire on the way to a region that is catching up.
     CutoffFollowsClock,
@@ -67,6 +70,10 @@ pub enum Rule {
     RivalsAfterCut,
     /// Design B: after a data loss or a restore, the table's recent ids are written back.
     RecoverIds,
+    /// Design B: after such a fault, builds read the tables of all regions.
+    ReadAllTablesAfterDamage,
+    /// Design B: an evacuation starts a build, because the region stops counting and retracting.
+    BuildAfterEvacuation,
 
     /// Design A: a region appends the new events of other regions to a log of its own.
     AdmitForeignEvents,
@@ -83,7 +90,7 @@ pub enum Rule {
     ReplicateOldTotals,
 }
 
-const SHARED_RULES: [Rule; 13] = [
+const SHARED_RULES: [Rule; 14] = [
     Rule::RouteById,
     Rule::IdWithEvent,
     Rule::LogOffsetsInKeys,
@@ -94,6 +101,7 @@ const SHARED_RULES: [Rule; 13] = [
     Rule::BuildIfCopiesDiffer,
     Rule::CutoffWaitsForSources,
     Rule::CutoffWaitsForRegions,
+    Rule::CutoffWaitsForReadRecords,
     Rule::CutoffFollowsClock,
     Rule::RejectBeforeCutoff,
     Rule::DropOneStepLater,
@@ -122,6 +130,8 @@ impl Design {
                 Rule::RivalsOfAllOrigins,
                 Rule::RivalsAfterCut,
                 Rule::RecoverIds,
+                Rule::ReadAllTablesAfterDamage,
+                Rule::BuildAfterEvacuation,
             ],
         };
         SHARED_RULES.into_iter().chain(own_rules.iter().copied())

@@ -5,7 +5,7 @@ use crate::{
     events::{Event, Load, MAX_LATE, RegionId, Time},
     ledger::{Limit, Violation},
     rules::{Design, Rule},
-    scenario::{Fault, History, Random, Scenario},
+    scenario::{History, Random, Scenario},
 };
 
 const THIRD: RegionId = 0;
@@ -16,7 +16,8 @@ const ALL: [RegionId; 3] = [THIRD, WINNER, LOSER];
 const EVENT: Event = Event { id: 0, key: 0, time: 2 * MAX_LATE, value: 7 };
 
 /// The rules that only these scripts show to be necessary.
-pub const SCRIPTED_RULES: [Rule; 4] = [
+pub const SCRIPTED_RULES: [Rule; 5] = [
+    Rule::CutoffWaitsForReadRecords,
     Rule::CutoffFollowsClock,
     Rule::BuildWaitsForPast,
     Rule::BuildWaitsForRivals,
@@ -39,17 +40,15 @@ fn start_without(design: Design, omitted_rule: Option<Rule>) -> Cluster {
     Cluster::new(design, omitted_rule, scenario, Random::new(1))
 }
 
-/// Two regions accept and count the same event.
-fn start_conflict() -> Cluster {
-    let mut cluster = start();
-    for region in [WINNER, LOSER] {
-        cluster.accept(region, EVENT, None);
-        cluster.follow(region, 0);
-    }
-    cluster
-}
-
 impl Cluster {
+    /// Lets two regions accept and count the same event.
+    fn begin_conflict(&mut self) {
+        for region in [WINNER, LOSER] {
+            self.accept(region, EVENT, None);
+            self.follow(region, 0);
+        }
+    }
+
     /// Lets time pass, and then lets all regions exchange their messages and read the registry.
     fn pass(&mut self, time: Time) {
         self.now += time;
@@ -131,79 +130,75 @@ fn event_that_only_the_table_has_kept_is_a_duplicate_after_the_recovery() {
 }
 
 #[test]
-fn duplicate_of_an_event_that_an_evacuated_region_has_not_counted_is_missing() {
-    let mut cluster = start();
-    cluster.accept(WINNER, EVENT, None);
-    cluster.evacuate(WINNER);
-    cluster.pass(1);
-    cluster.accept(LOSER, EVENT, None);
-    assert_eq!(cluster.count_with_limit(Limit::EvacuatedWithBacklog), 0);
-    assert_eq!(cluster.count_after_build(), 1);
-}
-
-#[test]
-fn loser_stays_if_its_region_is_evacuated_before_subtracting_it() {
-    let mut cluster = start_conflict();
-    cluster.pass(1);
-    cluster.evacuate(LOSER);
-    assert_eq!(cluster.count_with_limit(Limit::EvacuatedWithBacklog), 2);
-    assert_eq!(cluster.count_after_build(), 1);
-}
-
-#[test]
-fn every_build_counts_a_loser_whose_region_has_lost_the_winner_before_archiving_it() {
-    let mut cluster = start_conflict();
-    cluster.archive(WINNER);
-    for _ in 0..2 {
+fn duplicate_of_an_event_that_an_evacuated_region_has_not_counted_is_counted_by_a_build() {
+    expect_need_for(Design::Retract, Rule::BuildAfterEvacuation, |cluster| {
+        cluster.accept(WINNER, EVENT, None);
+        cluster.evacuate(WINNER);
         cluster.pass(1);
-        cluster.clean_up(WINNER, 0);
-    }
-    cluster.lose_data(LOSER);
-    assert_eq!(cluster.count_with_limit(Limit::TableLacksWinner), 2);
-    assert_eq!(cluster.count_after_build(), 2);
+        cluster.accept(LOSER, EVENT, None);
+    });
 }
 
 #[test]
-fn every_build_counts_a_loser_whose_winner_was_archived_but_never_replicated() {
-    let mut cluster = start_conflict();
-    cluster.archive(WINNER);
-    cluster.lose_data(WINNER);
-    assert_eq!(cluster.count_with_limit(Limit::TableLacksWinner), 2);
-    assert_eq!(cluster.count_after_build(), 2);
+fn build_removes_a_loser_whose_region_is_evacuated_before_subtracting_it() {
+    expect_need_for(Design::Retract, Rule::BuildAfterEvacuation, |cluster| {
+        cluster.begin_conflict();
+        cluster.pass(1);
+        cluster.evacuate(LOSER);
+    });
 }
 
 #[test]
-fn restore_keeps_the_id_of_an_event_that_only_another_region_has_archived() {
-    let mut cluster = start();
-    cluster.scenario.fault = Some(Fault::Restore);
-    cluster.accept(WINNER, EVENT, None);
-    cluster.pass(1);
-    cluster.archive(THIRD);
-    cluster.restore();
-    cluster.come_to_rest();
-    cluster.accept(WINNER, EVENT, None);
-    assert_eq!(cluster.count_with_limit(Limit::TableLacksOwnCopy), 0);
-    assert_eq!(cluster.count_after_build(), 0);
+fn build_finds_a_winner_that_the_region_of_the_loser_has_lost_before_archiving_it() {
+    expect_need_for(Design::Retract, Rule::ReadAllTablesAfterDamage, |cluster| {
+        cluster.begin_conflict();
+        cluster.archive(WINNER);
+        for _ in 0..2 {
+            cluster.pass(1);
+            cluster.clean_up(WINNER, 0);
+        }
+        cluster.lose_data(LOSER);
+    });
 }
 
 #[test]
-fn copies_miss_each_other_if_their_sources_catch_up_faster_than_the_links() {
-    let mut cluster = start();
-    let produced_at = cluster.now;
-    cluster.now += 3 * MAX_LATE;
-    cluster.replicate_all_messages();
-    // From here on, the links deliver nothing, and the sources read their backlog.
-    for region in [WINNER, LOSER] {
-        cluster.sources[region].records.push_back((produced_at, EVENT));
-        assert_eq!(cluster.read_source(region), Ok(()));
-    }
-    let next = (produced_at + 2 * MAX_LATE, Event { id: 1, time: 4 * MAX_LATE, ..EVENT });
-    cluster.sources[LOSER].records.push_back(next);
-    cluster.read_registry(LOSER);
-    assert_eq!(cluster.read_source(LOSER), Ok(()));
-    cluster.read_registry(LOSER);
-    assert_eq!(cluster.count_with_limit(Limit::OverdueCopy), 2);
-    assert_eq!(cluster.count_after_build(), 1);
+fn build_finds_a_winner_that_was_archived_but_never_replicated() {
+    expect_need_for(Design::Retract, Rule::ReadAllTablesAfterDamage, |cluster| {
+        cluster.begin_conflict();
+        cluster.archive(WINNER);
+        cluster.lose_data(WINNER);
+    });
+}
+
+#[test]
+fn build_after_a_restore_counts_an_event_that_only_another_region_has_archived() {
+    expect_need_for(Design::Retract, Rule::ReadAllTablesAfterDamage, |cluster| {
+        cluster.accept(WINNER, EVENT, None);
+        cluster.pass(1);
+        cluster.archive(THIRD);
+        cluster.restore();
+        cluster.come_to_rest();
+        cluster.accept(WINNER, EVENT, None);
+    });
+}
+
+#[test]
+fn copies_meet_although_their_sources_catch_up_faster_than_the_links() {
+    expect_need_for(Design::Retract, Rule::CutoffWaitsForReadRecords, |cluster| {
+        let produced_at = cluster.now;
+        cluster.now += 3 * MAX_LATE;
+        cluster.replicate_all_messages();
+        // From here on, the links deliver nothing, and the sources read their backlog.
+        for region in [WINNER, LOSER] {
+            cluster.sources[region].records.push_back((produced_at, EVENT));
+            assert_eq!(cluster.read_source(region), Ok(()));
+        }
+        let next = (produced_at + 2 * MAX_LATE, Event { id: 1, time: 4 * MAX_LATE, ..EVENT });
+        cluster.sources[LOSER].records.push_back(next);
+        cluster.read_registry(LOSER);
+        assert_eq!(cluster.read_source(LOSER), Ok(()));
+        cluster.read_registry(LOSER);
+    });
 }
 
 #[test]
@@ -219,7 +214,8 @@ fn copy_with_a_later_event_time_counts_again_once_the_id_has_expired() {
 
 #[test]
 fn distant_copy_hides_a_loser_from_its_winner() {
-    let mut cluster = start_conflict();
+    let mut cluster = start();
+    cluster.begin_conflict();
     cluster.now += MAX_LATE + 1;
     cluster.accept(THIRD, Event { time: cluster.now, ..EVENT }, None);
     cluster.replicate_messages(THIRD, LOSER, 0, 0);
@@ -244,7 +240,8 @@ fn maximum_keeps_a_copy_that_has_lost_to_an_equal_loser_from_before_the_cut() {
 /// would keep the duplicates of the others.
 #[test]
 fn third_region_lacks_an_event_while_it_has_only_the_totals_of_the_loser() {
-    let mut cluster = start_conflict();
+    let mut cluster = start();
+    cluster.begin_conflict();
     cluster.pass(1);
     cluster.replicate_totals(WINNER, LOSER, EVENT.key);
     assert_eq!(cluster.count_id(LOSER, 0, EVENT.id), 2);
