@@ -157,10 +157,8 @@ struct PartitionProgress {
     may_have_unseen_records: bool,
     /// When the topic was last seen. `None` once it is known to be deleted.
     topic_seen_at: Option<MonotonicInstant>,
-    /// Whether the reader has reached the end, and no record since.
-    is_at_end: bool,
-    /// The end that was first seen after the reader reached it. If the end is later now, the reader
-    /// lacks records.
+    /// The end that the reader has reached, unless it has got a record since. If the end is later now,
+    /// the reader lacks records.
     reached_end: Option<u64>,
     /// The timestamp of the oldest record that is being written.
     writes_since_millis: Option<u64>,
@@ -299,7 +297,6 @@ impl SourceProgress {
                 has_missed_end: false,
                 may_have_unseen_records: false,
                 topic_seen_at: Some(now),
-                is_at_end: false,
                 reached_end: None,
                 writes_since_millis: None,
                 behind_since_millis: None,
@@ -339,7 +336,7 @@ impl SourceProgress {
         timestamp_millis: Option<u64>,
     ) {
         self.update(partition, assignment, |progress| {
-            progress.is_at_end = false;
+            progress.reached_end = None;
             progress.writes_since_millis = timestamp_millis;
         });
     }
@@ -353,8 +350,7 @@ impl SourceProgress {
     ) {
         self.update(partition, assignment, |progress| {
             progress.ends.pass(position);
-            progress.is_at_end = true;
-            progress.reached_end = None;
+            progress.reached_end = Some(position);
             progress.behind_since_millis = None;
         });
     }
@@ -392,7 +388,7 @@ impl SourceProgress {
         self.update(partition, assignment, |progress| {
             progress.is_saved = false;
             progress.next_offset = Some(next_offset);
-            progress.is_at_end = false;
+            progress.reached_end = None;
         });
     }
 
@@ -479,14 +475,6 @@ impl SourceProgress {
         self.refusals.lock().retain(|refusal| refusal.refused_at_millis >= before_millis);
     }
 
-    /// Records that no reader follows the partitions. The next end that is seen may include records
-    /// that arrived during the pause, so it must not count as reached.
-    pub fn pause(&self) {
-        for progress in self.partitions.lock().values_mut() {
-            progress.reached_end = progress.reached_end.or(progress.next_offset.map(kafka_offset));
-        }
-    }
-
     /// Records the end of a partition, and its high watermark of a moment before; `None` if one is not known.
     pub fn set_end_offset(
         &self,
@@ -510,9 +498,7 @@ impl SourceProgress {
                     since_millis: known.map_or(now_millis, |open| open.since_millis),
                 });
         }
-        let is_behind = end_offset.is_none_or(|end_offset| {
-            !progress.is_at_end || end_offset > *progress.reached_end.get_or_insert(end_offset)
-        });
+        let is_behind = end_offset.is_none() || end_offset > progress.reached_end;
         progress.behind_since_millis =
             if is_behind { progress.behind_since_millis.or(Some(now_millis)) } else { None };
     }
@@ -605,8 +591,8 @@ impl SourceProgress {
     pub fn consumer_offsets(&self) -> BTreeMap<SourcePartition, u64> {
         let partitions = self.partitions.lock();
         let offsets = partitions.iter().filter_map(|(number, progress)| {
-            let reached_end = progress.reached_end.filter(|_| progress.is_at_end);
-            Some((*number, kafka_offset(progress.next_offset?).max(reached_end.unwrap_or(0))))
+            let written = kafka_offset(progress.next_offset?);
+            Some((*number, written.max(progress.reached_end.unwrap_or(0))))
         });
         offsets.collect()
     }
@@ -673,13 +659,13 @@ impl PartitionProgress {
     fn has_reached_confirmed_end(&self) -> bool {
         let next_offset = self.next_offset.map(kafka_offset);
         !self.may_have_unseen_records
-            && self.confirmed_end.map_or(self.is_at_end, |end| next_offset >= Some(end))
+            && self.confirmed_end.map_or(self.reached_end.is_some(), |end| next_offset >= Some(end))
     }
 
     fn lag_records(&self) -> Option<u64> {
         let uncommitted =
             self.open_transaction.map_or(0, |open| open.high_watermark - open.first_offset);
-        if self.is_at_end && self.behind_since_millis.is_none() {
+        if self.reached_end.is_some() && self.behind_since_millis.is_none() {
             return Some(uncommitted);
         }
         Some(self.end_offset?.saturating_sub(kafka_offset(self.next_offset?)) + uncommitted)
@@ -784,9 +770,11 @@ mod tests {
         assert_eq!(lag(17_000), (Some(3), 1.0));
         assert_eq!(progress.report(17_000).problems, []);
         assert!(progress.report(76_000).problems[0].message.contains("transaction"));
-        progress.pause();
+        // The reader stops, for example for a pause, and a record arrives before the next look at the end.
+        progress.reach_end(PARTITION, &assignment, 8);
         progress.set_end_offset(PARTITION, Some(9), Some(9), 17_000);
         assert_eq!(lag(18_000), (Some(1), 1.0));
+        assert_eq!(progress.consumer_offsets(), [(PARTITION, 8)].into());
     }
 
     #[test]

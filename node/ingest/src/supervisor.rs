@@ -327,7 +327,6 @@ impl SourceSupervisor {
             !reader.task.is_finished() || (is_wanted && reader.is_fenced)
         });
         if is_paused {
-            self.progress.pause();
             return;
         }
         for (partition, assignment) in assignments {
