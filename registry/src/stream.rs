@@ -363,6 +363,10 @@ impl Registry {
                     }
                 }
             }
+            // Without their id, the copies of an event would all count.
+            if stream.event_ids().is_some_and(|ids| blanked_fields.contains(&ids.field)) {
+                blanked_fields.extend((0..events.fields.len()).map(feature_id));
+            }
             Some(ErasureRule { list: Arc::clone(list), key_fields, blanked_fields })
         };
         let mut lists: Vec<_> =

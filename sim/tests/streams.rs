@@ -69,7 +69,7 @@ const INJECTED_ID_BUGS: [ExposedBug; 13] = [
     ("build_before_rivals", "id-build", "items:", &[REPEATED, UNWANTED]),
     ("build_ignores_ids", "loads", ":total", &[REPEATED]),
     ("chunk_deleted_before_rivals", "id-late-rival", ":total", &[REPEATED]),
-    ("recovery_without_ids", "lost-shards", "", &[ACCEPTED_AGAIN]),
+    ("recovery_without_ids", "lost-shards", "", &[REPEATED, ACCEPTED_AGAIN]),
     ("offsets_before_ids_ignored", "id-added", ":total", &[REPEATED]),
 ];
 

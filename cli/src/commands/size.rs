@@ -81,7 +81,7 @@ pub struct SizeArguments {
     pub views_per_event: u16,
 
     /// How long the ids of events are kept, such as 24h. Leave it out if no stream has an `event_id`
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "events_per_second")]
     pub max_late: Option<Duration>,
 
     /// Lookups per second in each region

@@ -96,6 +96,38 @@ def test_lookups_builds_and_training_sets_count_the_same_copies(client: atoll.Cl
     assert look_up(client, "later") == expected
 
 
+def test_lookups_and_training_sets_agree_after_max_late_has_changed(client: atoll.Client) -> None:
+    define(client, WITH_ID)
+    load(client, [pay("reused", 1, 1, START), pay("reused", 1, 10, START + 8 * HOUR)])
+    for max_late, total in [("6h", 11), ("12h", 1), ("1h", 11)]:
+        client.apply({"streams": [WITH_ID | {"max_late": max_late}]})
+        client.wait_for_builds("payments")
+        assert look_up(client) == train(client) == [total, 0]
+
+
+def test_load_whose_ids_were_rounded_does_not_empty_its_period(client: atoll.Client) -> None:
+    define(client, WITH_ID)
+    load(client, [pay(str(number), 1, 1, START) for number in range(10)])
+    with pytest.raises(atoll.AtollError, match="10 events with only about 1 different id,"):
+        load(client, [pay("1.23457E+15", 1, 1, START)] * 10)
+    assert look_up(client) == [10, 0]
+
+
+def test_copies_do_not_come_back_when_their_id_is_erased(client: atoll.Client) -> None:
+    buyer_key = {"name": "buyer_id", "type": "int64"}
+    fields = [FIELDS[0], FIELDS[1] | {"erase_with": "buyer"}, FIELDS[2], buyer_key]
+    client.apply({"entities": [{"name": "buyer", "keys": [buyer_key]}]})
+    define(client, WITH_ID | {"fields": fields})
+    copies = [pay("erased", 1, 1, START) | {"buyer_id": 7}, pay("kept", 1, 10, START) | {"buyer_id": 8}] * 3
+    load(client, copies)
+    assert look_up(client) == [11, 0]
+
+    client.erase("buyer", {"buyer_id": [7]})
+    client.apply({"views": [new_view("later")]})
+    client.wait_for_builds("payments")
+    assert look_up(client, "later") == train(client, "later") == [10, 0]
+
+
 def test_copy_loses_to_an_event_of_an_older_load_outside_its_window(client: atoll.Client) -> None:
     define(client, WITH_ID)
     load(client, [pay("copied", 1, 1, START + HOUR)], end_hour=2)

@@ -21,7 +21,7 @@ pub fn find_event_id(
     value.filter(|id| !id.is_empty()).map(EventIdHash::new).ok_or_else(|| {
         let name = &stream.written_columns()[ids.field].name;
         let message = format!(
-            "the event has no {name}, which is the event_id of {}; give each event its id",
+            "the event has no {name}, which is the event_id of {}; give each event an id that is not empty",
             stream.definition.object_name()
         );
         RequestError::for_field(ErrorReason::MissingKey, name.as_str(), message)

@@ -1,6 +1,7 @@
 //! Reads each event of a stream's table once, for builds, for recoveries and to check loads.
 
 pub(crate) mod completeness;
+mod distinct_ids;
 pub(crate) mod load_effect;
 mod recent_ids;
 mod seen_events;

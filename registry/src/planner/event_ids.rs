@@ -72,6 +72,11 @@ impl PlanDraft {
         let before = present.stream.as_ref().expect("the caller has found a stream");
         let stream = view.stream.as_mut().expect("the caller has found a stream");
         self.resolve_event_ids(stream, definition, &before.topics, object);
+        if let Some((before, ids)) = before.ids.as_ref().zip(stream.ids.as_mut())
+            && before.max_late.duration() != ids.max_late.duration()
+        {
+            ids.max_late_changed_at = self.registry.next_revision();
+        }
         let project = present.project;
         let [from, to] =
             [before, &*stream].map(|stream| stream.id_field().map_or_default(ToString::to_string));

@@ -348,11 +348,9 @@ impl View {
         let Some(input) = &aggregation.input else { return true };
         let undercounts = build.has_old_layout && input.has_unfinished_fill;
         let earliest = EventTime::saturating(now_millis * 1_000).minus(aggregation.retention);
-        let has_loaded_duplicates =
-            stream.ids.as_ref().is_some_and(|ids| build.revision < ids.since)
-                && stream.loads.iter().any(|load| load.counts_at(build.revision));
+        let ids = stream.ids.as_ref();
         build.revision >= input.erased_at
-            && !has_loaded_duplicates
+            && !ids.is_some_and(|ids| ids.has_other_rule_than(build.revision, &stream.loads))
             && !undercounts
             && !build.is_damaged(stream)
             && !stream.has_other_loads_than(build.revision, earliest)

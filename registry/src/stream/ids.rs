@@ -4,7 +4,7 @@
 //! ids may be forgotten. The ids themselves are dropped one step later, so that two regions that
 //! accept an event just before the cutoff passes it still find each other's copy.
 
-use super::Stream;
+use super::{Stream, load::Load};
 use crate::{
     duration::{DurationLimit, HumanDuration},
     state::{Entity, Feature, Registry, View},
@@ -33,6 +33,9 @@ const MIN_STEP: Duration = Duration::from_secs(1);
 pub struct EventIds {
     pub field: FeatureId,
     pub max_late: HumanDuration,
+    /// The revision that last changed `max_late`, or 0. Earlier totals may count other copies than
+    /// the history does now.
+    pub max_late_changed_at: Revision,
     /// Has a row for each id, in the shard of the id's partition.
     pub row_set: RowSetId,
     /// The revision that gave the stream its id. The Kafka records in chunks of this revision and
@@ -63,6 +66,13 @@ impl EventIds {
         let cutoff = complete_through.minus(max_late);
         let step = (max_late / STEPS_PER_MAX_LATE).max(MIN_STEP);
         (cutoff >= self.cutoff.plus(step)).then_some(cutoff)
+    }
+
+    /// Whether the history now counts other copies than a build that began at a revision.
+    pub(super) fn has_other_rule_than(&self, build: Revision, loads: &[Load]) -> bool {
+        let has_loaded_duplicates =
+            build < self.since && loads.iter().any(|load| load.counts_at(build));
+        has_loaded_duplicates || build < self.max_late_changed_at
     }
 
     pub fn awaits_offsets_in(&self, region: RegionId) -> bool {
@@ -147,6 +157,7 @@ impl Registry {
         EventIds {
             field,
             max_late: DEFAULT_MAX_LATE,
+            max_late_changed_at: Revision(0),
             row_set: self.next_ids.take_row_set(),
             since: self.next_revision(),
             since_millis: 0,

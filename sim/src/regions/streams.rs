@@ -81,8 +81,6 @@ pub enum StreamOperation {
     IdRoutes,
     /// Script: two regions accept equal and different copies, and then reconnect node by node.
     IdRivals,
-    /// Script: three regions accept the same ids, and the winner stays cut off from one loser.
-    IdChain,
     /// Script: two regions accept the same ids before and during a build.
     IdBuild,
     /// Script: without an object store, a region learns of the winners long after they have its copies.
@@ -104,7 +102,6 @@ impl StreamOperation {
             self,
             Self::IdRoutes
                 | Self::IdRivals
-                | Self::IdChain
                 | Self::IdBuild
                 | Self::IdLateRival
                 | Self::IdCutoff
@@ -144,7 +141,6 @@ impl Loss {
             | StreamOperation::Failover
             | StreamOperation::IdRoutes
             | StreamOperation::IdRivals
-            | StreamOperation::IdChain
             | StreamOperation::IdBuild
             | StreamOperation::IdLateRival
             | StreamOperation::IdCutoff

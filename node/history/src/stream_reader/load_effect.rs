@@ -1,8 +1,6 @@
 //! Counts the events of a period before and after a load, both in all and for each view.
-//!
-//! Events with the same id count separately here, as they do in the size of a load.
 
-use super::{StreamReader, VisibleEvents, summaries::EventCounts};
+use super::{StreamReader, VisibleEvents, distinct_ids::DistinctIds, summaries::EventCounts};
 use crate::{History, stream_erasure::StreamErasures};
 use aggregate::Event;
 use arrow_array::RecordBatch;
@@ -26,12 +24,13 @@ use std::{
     sync::Arc,
 };
 
-/// The events that count in a period.
+/// The events that count in a period. Events with the same id count separately, except in `ids`.
 #[derive(Debug, Default)]
 pub struct PeriodCounts {
     pub by_load: EventCounts,
     /// The events that have a view's key, and from which one of its features takes a value.
     pub by_view: BTreeMap<ViewId, u64>,
+    pub ids: DistinctIds,
 }
 
 /// Decides which views count an event. The default knows no view, and so reads no field.
@@ -40,6 +39,7 @@ pub struct ViewCounter {
     views: Vec<Arc<CatalogView>>,
     /// Each field of the stream, if it is read.
     fields: Vec<Option<EventField>>,
+    id_field: Option<FeatureId>,
     erasures: Option<StreamErasures>,
 }
 
@@ -61,10 +61,13 @@ impl ViewCounter {
             used.extend(aggregate.defined_schema.used_fields());
             used.extend(aggregate.feed.iter().flat_map(|feed| &feed.key_fields));
         }
+        let id_field = stream.definition.event_ids().map(|ids| ids.field);
+        used.extend(id_field);
         let fields = (0..).map(FeatureId).zip(&super::stream_state(stream).events.fields);
         Ok(Self {
             views,
             fields: fields.map(|(id, field)| used.contains(&id).then(|| field.clone())).collect(),
+            id_field,
             // Older files may still contain the keys that were erased from the load's events.
             erasures: Some(StreamErasures::read(history, stream, catalog).await?),
         })
@@ -74,7 +77,7 @@ impl ViewCounter {
         &self,
         mut batch: RecordBatch,
         rows: &[(usize, EventTime)],
-        counts: &mut BTreeMap<ViewId, u64>,
+        counts: &mut PeriodCounts,
     ) -> anyhow::Result<()> {
         if let Some(erasures) = &self.erasures {
             batch = erasures.blank(batch)?;
@@ -82,10 +85,13 @@ impl ViewCounter {
         let encoder_of = |field: &EventField| ColumnReader::new(&batch[field.name.as_str()]);
         let columns: Vec<_> =
             self.fields.iter().map(|field| field.as_ref().map(encoder_of)).collect();
+        if let Some(ids) = self.id_field.and_then(|id| columns[usize::from(id.0)].as_ref()) {
+            rows.iter().filter_map(|(row, _)| ids.value(*row)).for_each(|id| counts.ids.add(id));
+        }
         let mut key = EntityKey::new();
         for view in &self.views {
             let Some((aggregate, feed)) = view.as_aggregate().zip(view.feed()) else { continue };
-            let count = counts.entry(view.definition.id).or_default();
+            let count = counts.by_view.entry(view.definition.id).or_default();
             for &(row, time) in rows {
                 let values = columns.iter().map(|column| column.as_ref()?.value(row));
                 let event = Event::archived(time, values);
@@ -143,7 +149,7 @@ impl StreamReader {
             self.scan(files, &columns, PeriodCounts::default(), move |counts, batch, load| {
                 let rows: Vec<_> = visible.list_rows(&batch, load).collect();
                 *counts.by_load.entry(load).or_default() += rows.len() as u64;
-                counter.add_rows(batch, &rows, &mut counts.by_view)
+                counter.add_rows(batch, &rows, counts)
             })
             .await
         };

@@ -342,8 +342,9 @@ impl LoadCheck {
         if !request.allow_smaller {
             check_size(&load, hidden_events)?;
         }
-        if hidden.by_view.values().any(|count| *count > 0) {
+        if hidden.by_view.values().any(|count| *count > 0) || hidden.ids.estimate() > 0 {
             let loaded = reader.count_load(&load, &counter).await.map_err(unreadable)?;
+            check_ids_differ(&load, &hidden, &loaded)?;
             check_views_keep_events(&load, &hidden, &loaded, &catalog)?;
         }
         Ok(CheckedLoad { load, hidden_events: Some(hidden_events) })
@@ -464,6 +465,27 @@ fn check_size(load: &LoadRequest, hidden_events: u64) -> Result<(), ApiError> {
         "the load has {}, and would hide the {hidden_events} that Atoll has {}; check its \
          input, or accept that with --allow-smaller (allow_smaller)",
         counted(load.event_count, "event"),
+        load.period
+    );
+    Err(invalid("allow_smaller", message))
+}
+
+/// A spreadsheet that has rounded long ids turns most events into duplicates.
+fn check_ids_differ(
+    load: &LoadRequest,
+    hidden: &PeriodCounts,
+    loaded: &PeriodCounts,
+) -> Result<(), ApiError> {
+    let (before, after) = (hidden.ids.estimate(), loaded.ids.estimate());
+    if 2 * after >= before {
+        return Ok(());
+    }
+    let message = format!(
+        "the load has {} with only about {}, and would hide the events with {before} ids that Atoll \
+         has {}; check that its ids were not rounded or cut off, or accept that with \
+         --allow-smaller (allow_smaller)",
+        counted(load.event_count, "event"),
+        counted(after, "different id"),
         load.period
     );
     Err(invalid("allow_smaller", message))

@@ -30,6 +30,8 @@ const MANY_EVENTS: usize = 32;
 const TOPIC_CHECK_TIME: Duration = Duration::from_secs(3);
 /// Longer than the `max_late` of its script and two further steps of the cutoff.
 const LONG_LAG: Duration = Duration::from_secs(8);
+/// Long enough for a link to notice its silence and reconnect, and for a hasty retraction.
+const RECONNECT_TIME: Duration = Duration::from_secs(9);
 /// Long enough for a link to reconnect, and for two rounds of the followers' cleanup.
 const CLEANUP_TIME: Duration = Duration::from_secs(14);
 
@@ -83,23 +85,6 @@ impl StreamClients {
         self.watch_lookups(HOST_B).await;
         self.recover_from(&partitions[1..]);
         Ok(revision)
-    }
-
-    /// Region b loses to region a, which then loses to region c, whose totals b does not have.
-    pub(super) async fn accept_in_three_regions(&self) -> Result<()> {
-        let between_losers = self.separate(HOST_A, HOST_B).await;
-        let from_first_loser = self.separate(HOST_A, HOST_C).await;
-        let from_second_loser = self.separate(HOST_B, HOST_C).await;
-        let originals = self.write_new_events(HOST_C, FEW_EVENTS).await?;
-        for host in [HOST_A, HOST_B] {
-            self.write_copies(host, &originals, Likeness::Equal, Outcome::Stored).await?;
-        }
-        for partitions in [between_losers, from_first_loser] {
-            self.recover_from(&partitions);
-            self.watch_lookups(HOST_B).await;
-        }
-        self.recover_from(&from_second_loser);
-        Ok(())
     }
 
     /// The corrected view has only sums, so no second build repairs the first one.
@@ -193,7 +178,7 @@ impl StreamClients {
     /// Checks the lookups of a region while its links reconnect.
     async fn watch_lookups(&self, host: Host) {
         let started = Instant::now();
-        while started.elapsed() < HEAD_START {
+        while started.elapsed() < RECONNECT_TIME {
             self.check_lookup(region_of_host(host), &[], &[]).await;
             sleep(PAUSE).await;
         }

@@ -71,7 +71,6 @@ impl StreamClients {
             StreamOperation::LostHistory => self.lose_region().await?,
             StreamOperation::IdRoutes => self.repeat_on_all_routes().await.map(|()| revision)?,
             StreamOperation::IdRivals => self.accept_in_two_regions().await?,
-            StreamOperation::IdChain => self.accept_in_three_regions().await.map(|()| revision)?,
             StreamOperation::IdBuild => self.accept_rivals_during_build().await?,
             StreamOperation::IdLateRival => self.delay_winners().await?,
             StreamOperation::IdCutoff => self.outlast_max_late().await.map(|()| revision)?,

@@ -162,8 +162,9 @@ impl<'a> IdFilter<'a> {
 
     fn describe_too_old(&self, cutoff: EventTime) -> RequestError {
         let message = format!(
-            "{} keeps ids only for its max_late, and cannot tell whether it has an event from \
-             before {}; load the event's period with `atoll load` or `client.load`",
+            "{} has dropped the ids that had passed its max_late, and cannot tell whether it has an \
+             event from before {}; load the event's period, with all its other events, using \
+             `atoll load` or `client.load`",
             self.stream.definition.object_name(),
             format_micros(cutoff.micros().cast_signed())
         );
