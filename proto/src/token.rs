@@ -125,8 +125,22 @@ impl ConsistencyToken {
             self.streams.reserve(other.streams.len() + 1);
             self.streams.extend_from_slice(&other.streams);
         } else {
-            for (stream, position) in &other.streams {
-                self.advance(*stream, *position, other.hlc);
+            // Both lists are ordered, so one pass finds all streams.
+            let known_count = self.streams.len();
+            let mut index = 0;
+            for &(stream, position) in &other.streams {
+                let order = encoding_order(stream);
+                let known = &mut self.streams[..known_count];
+                while known.get(index).is_some_and(|(next, _)| encoding_order(*next) < order) {
+                    index += 1;
+                }
+                match known.get_mut(index) {
+                    Some((next, reached)) if *next == stream => *reached = position.max(*reached),
+                    Some(_) | None => self.streams.push((stream, position)),
+                }
+            }
+            if self.streams.len() > known_count {
+                self.streams.sort_by_key(|(stream, _)| encoding_order(*stream));
             }
         }
         self.hlc = self.hlc.max(other.hlc);

@@ -47,10 +47,12 @@ impl FlinkJob {
     /// Starts the job that was [built](build) in `folder`, in the form `tiles`, `fresh` or `hop`.
     pub fn start(folder: &Path, form: &str, broker: &KafkaBroker) -> Result<Self> {
         let valkey = RedisServer::start()?;
+        // A killed job leaves its temporary files behind, and the next one must not load their classes.
+        let temporary = folder.join("temporary");
+        fs::create_dir_all(&temporary)?;
         let mut child = Command::new("java")
             .args(["-Xmx2g", "-XX:+UseParallelGC", "--add-opens=java.base/java.util=ALL-UNNAMED"])
-            // A killed job leaves its temporary files behind.
-            .arg(format!("-Djava.io.tmpdir={}", folder.display()))
+            .arg(format!("-Djava.io.tmpdir={}", temporary.display()))
             .args([
                 "-cp",
                 ".:*",

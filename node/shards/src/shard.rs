@@ -26,8 +26,7 @@ pub use copy_expiry::CopyExpiry;
 pub use disk_schedule::SyncPolicy;
 pub(crate) use driver::{Origins, PrimaryEvent, step_time};
 pub use driver::{
-    Refusal, ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal, check_no_loss_since,
-    check_reader,
+    Refusal, RegionFences, ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal,
 };
 pub use event::{
     LinkReport, LogThreadEvent, NodeReport, OutboxReport, PartWriteRequest, ShardReport,

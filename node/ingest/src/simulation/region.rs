@@ -26,7 +26,7 @@ use replication::{
     FencingToken,
     write::{Copies, WriteOutcome},
 };
-use shards::shard::check_reader;
+use shards::shard::RegionFences;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -303,9 +303,10 @@ impl SimulatedRegion {
             incarnation: config.incarnation,
             epoch: config.epoch,
         };
-        let fences = placement.shards.iter().map(|(shard, config)| (*shard, fence(config)));
+        let mut fences = RegionFences::default();
+        fences.update(placement.shards.iter().map(|(shard, config)| (*shard, fence(config))));
         if self.error != Some(InjectedError::UncheckedWrites)
-            && let Err(refusal) = check_reader(&fences.collect(), batch.kind.reader().unwrap())
+            && let Err(refusal) = fences.check_reader(batch.kind.reader().unwrap())
         {
             return refused(refusal.error, refusal.retry_after);
         }

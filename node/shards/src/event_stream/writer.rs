@@ -20,7 +20,7 @@ use metadata::region_directory::RegionDirectory;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     event_stream::{StreamPartition, StreamRowKey},
-    id::{Incarnation, NodeId, Position, RegionId, RowSetId, ShardId},
+    id::{ClusterId, Incarnation, NodeId, Position, RegionId, RowSetId, ShardId},
     injected_bug::InjectedBug,
     request::RowSummary,
     token::ConsistencyToken,
@@ -52,10 +52,13 @@ struct Append {
     event_count: u32,
 }
 
-/// What a follower says about an [`Append`] that it has counted.
+/// What the followers say about the appends that they have counted.
 #[derive(Default)]
 struct Counted {
+    /// Covers the totals of the views.
     token: ConsistencyToken,
+    /// The other regions that are known to have all of that.
+    confirmed_by: BTreeSet<RegionId>,
     ignored: IgnoredEvents,
 }
 
@@ -71,13 +74,23 @@ pub struct AwaitCounted {
     is_for_primary: bool,
 }
 
+/// The form in which a [`Counted`] travels between nodes.
 #[derive(Serialize, Deserialize)]
 pub struct CountReceipt {
-    /// Also covers the totals of the views.
     token: Vec<u8>,
-    /// The other regions that are known to have all of that.
     confirmed_by: BTreeSet<RegionId>,
     ignored: IgnoredEvents,
+}
+
+impl CountReceipt {
+    fn encode(Counted { token, confirmed_by, ignored }: Counted, cluster: ClusterId) -> Self {
+        Self { token: token.encode_for_node(cluster), confirmed_by, ignored }
+    }
+
+    fn decode(self, cluster: ClusterId) -> Option<Counted> {
+        let token = ConsistencyToken::decode_from_node(&self.token, cluster).ok()?;
+        Some(Counted { token, confirmed_by: self.confirmed_by, ignored: self.ignored })
+    }
 }
 
 impl Call for AwaitCounted {
@@ -103,7 +116,9 @@ impl Handler<AwaitCounted> for CountWaiter {
         _: NodeId,
         call: AwaitCounted,
     ) -> Result<Option<CountReceipt>, PeerHandlerError> {
-        Ok(self.wait_in_own_region(&call).await)
+        let cluster = self.followers.environment.cluster;
+        let counted = self.wait_in_own_region(&call).await;
+        Ok(counted.map(|counted| CountReceipt::encode(counted, cluster)))
     }
 }
 
@@ -118,7 +133,7 @@ impl CountWaiter {
         region: RegionId,
         mut call: AwaitCounted,
         deadline: Deadline,
-    ) -> Option<CountReceipt> {
+    ) -> Option<Counted> {
         if region == self.followers.environment.region.id() {
             return self.wait_in_own_region(&call).await;
         }
@@ -127,13 +142,13 @@ impl CountWaiter {
             // The response has to travel back before the deadline.
             call.timeout = remaining * 3 / 4;
             if let Ok(receipt) = self.mesh.call(*node, &call, remaining).await {
-                return receipt;
+                return receipt?.decode(self.followers.environment.cluster);
             }
         }
         None
     }
 
-    async fn wait_in_own_region(&self, call: &AwaitCounted) -> Option<CountReceipt> {
+    async fn wait_in_own_region(&self, call: &AwaitCounted) -> Option<Counted> {
         let environment = &self.followers.environment;
         let deadline =
             Deadline(environment.clock.now().monotonic_micros() + call.timeout.as_micros() as u64);
@@ -148,8 +163,10 @@ impl CountWaiter {
         });
         let mut ignored = IgnoredEvents::default();
         for counted in timeout(call.timeout, join_all(waits)).await.ok()? {
-            let counted = counted?;
-            token.merge(&counted.token);
+            let mut counted = counted?;
+            // The follower's token is the longer one.
+            counted.token.merge(&token);
+            token = counted.token;
             ignored += counted.ignored;
         }
         let mut confirmed_by = BTreeSet::new();
@@ -157,11 +174,7 @@ impl CountWaiter {
             let entries = entries_of(&token);
             confirmed_by = environment.confirmations.wait(&entries, call.ack, deadline).await;
         }
-        Some(CountReceipt {
-            token: token.encode_for_node(environment.cluster),
-            confirmed_by,
-            ignored,
-        })
+        Some(Counted { token, confirmed_by, ignored })
     }
 
     /// Asks the partition's primary, through failovers, until the future is dropped.
@@ -194,9 +207,7 @@ impl CountWaiter {
             timeout: self.time_until(deadline),
             is_for_primary: true,
         };
-        let receipt = self.mesh.call(node, &call, call.timeout).await.ok()??;
-        let token = ConsistencyToken::decode_from_node(&receipt.token, environment.cluster).ok()?;
-        Some(Counted { token, ignored: receipt.ignored })
+        self.mesh.call(node, &call, call.timeout).await.ok()??.decode(environment.cluster)
     }
 
     /// Returns `None` if this node does not follow the partition now.
@@ -218,6 +229,7 @@ impl CountWaiter {
                 let checkpoint = progress.checkpoint.as_ref()?;
                 return Some(Counted {
                     token: checkpoint.token.clone(),
+                    confirmed_by: BTreeSet::new(),
                     ignored: checkpoint.superseded.count(append.position, append.event_count),
                 });
             }
@@ -255,8 +267,9 @@ impl ShardWriter for StreamWriter {
         let mut token = ConsistencyToken::decode(&outcome.token, environment.cluster).ok();
         for origin in origins {
             let counted = self.wait_for_parts(origin, &batch, &mut outcome.parts, &catalog).await;
-            if let Some((token, counted)) = token.as_mut().zip(counted) {
-                token.merge(&counted);
+            if let Some((token, mut counted)) = token.as_mut().zip(counted) {
+                counted.merge(token);
+                *token = counted;
             }
         }
         let region_name = |id| Some(catalog.registry().regions.get(&id)?.settings.name.to_string());
@@ -333,7 +346,7 @@ impl StreamWriter {
                 *outcome = WriteOutcome::Unknown;
             }
         }
-        ConsistencyToken::decode_from_node(&receipt?.token, environment.cluster).ok()
+        Some(receipt?.token)
     }
 }
 

@@ -10,13 +10,15 @@ mod admit;
 mod disk_batches;
 mod drain;
 mod effects;
+mod fences;
 mod housekeeping;
 mod log_requests;
 mod primaries;
 mod reports;
 mod snapshots;
 
-pub use admit::{Refusal, check_no_loss_since, check_reader};
+pub use admit::Refusal;
+pub use fences::RegionFences;
 pub use primaries::{Origins, PrimaryEvent};
 
 use super::{
@@ -47,8 +49,8 @@ use proto::{
 };
 use registry::Catalog;
 use replication::{
-    ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
-    ReplicaMessage, ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext,
+    ConfigProposal, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent, ReplicaMessage,
+    ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext,
     deduplication::RECEIPT_BYTES,
     write::{ReplyId, WriteOutcome},
 };
@@ -124,8 +126,7 @@ pub struct ShardDriver {
     has_missing_segments: bool,
     /// Whether the store was still loading indexes at the last tick.
     is_loading: bool,
-    /// The fencing tokens of all shards of the region. They decide who may read a Kafka topic.
-    fences: BTreeMap<ShardId, FencingToken>,
+    fences: RegionFences,
     catalog: Arc<Catalog>,
     peer_messages: PeerMessageBuffer,
     proposals: mpsc::UnboundedSender<ShardProposal>,
@@ -236,7 +237,7 @@ impl ShardDriver {
             replicas: BTreeMap::new(),
             has_missing_segments: shards.has_missing_segments,
             is_loading: true,
-            fences: BTreeMap::new(),
+            fences: RegionFences::default(),
             catalog: Arc::clone(&catalog),
             peer_messages,
             proposals,
@@ -362,7 +363,7 @@ impl ShardDriver {
         configurations: Vec<(ShardId, ReplicaSetConfig)>,
     ) {
         let own_node = self.host.node;
-        self.fences.extend(
+        self.fences.update(
             configurations.iter().map(|(shard, configuration)| (*shard, configuration.fence)),
         );
         for (shard, configuration) in configurations {

@@ -10,28 +10,28 @@ use crate::shard::{
 };
 use datapath::write::{
     event_ids::is_identified_event,
-    writer::{BatchKind, EventBatch, EventOrigin, ReaderToken, WritePart, WriteRow},
+    writer::{BatchKind, EventBatch, EventOrigin, WritePart, WriteRow},
 };
 use proto::{
     hlc::{Hlc, HybridClock},
-    id::{Incarnation, ShardId},
+    id::Incarnation,
     injected_bug::InjectedBug,
     reason::{CallerAction, ErrorReason, RequestError},
     request::{RequestFingerprint, RequestId},
     schema::SchemaProvider,
 };
 use replication::{
-    FencingToken, ReplicaEvent, ReplicaProtocol,
+    ReplicaEvent, ReplicaProtocol,
     deduplication::RequestKey,
     write::{ReplyId, ShardWrite, ShardWriteError, WriteOutcome},
 };
-use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
+use std::{ops::Range, time::Duration};
 
 /// How often a piece is prepared again because its write time exceeded the maximum for which it was
 /// prepared.
 const MAX_PREPARE_RETRIES: u8 = 3;
 /// How long a refused caller should wait before it retries.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A write with less time than this may not be tried again, so it waits for no repair.
 const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
@@ -77,9 +77,11 @@ impl ShardDriver {
     /// no such entry. With an entry, the request is a repeat: it needs no disk space and gets its
     /// first response, even if the store is full by now.
     fn logged_row_count(&self, write: &PartWriteRequest, piece_index: u16) -> Option<usize> {
-        let replica = self.replicas.get(&write.part().shard)?;
-        let outcome = replica.outcome_of(&self.deduplication_key(write, piece_index))?;
-        Some(outcome.row_count())
+        let key @ (request, _) = self.deduplication_key(write, piece_index);
+        if request == RequestId::NONE {
+            return None;
+        }
+        Some(self.replicas.get(&write.part().shard)?.outcome_of(&key)?.row_count())
     }
 
     /// Returns the key under which the shard deduplicates a piece. A follower needs no receipts,
@@ -98,12 +100,12 @@ impl ShardDriver {
     fn check_admission(&self, write: &PartWriteRequest) -> Result<(), Refusal> {
         self.check_not_drained()?;
         if let Some(reader) = write.batch.kind.reader() {
-            check_reader(&self.fences, reader)?;
+            self.fences.check_reader(reader)?;
         }
         if let BatchKind::Events(EventBatch { incarnations, .. }) = write.batch.kind
             && !self.injected_bug.has(InjectedBug::OldReadersAccepted)
         {
-            check_no_loss_since(&self.fences, incarnations)?;
+            self.fences.check_no_loss_since(incarnations)?;
         }
         let part = write.part();
         if !self.is_resident(part) {
@@ -474,60 +476,6 @@ impl ShardDriver {
             self.answered_parts.push((part.write.reply, response));
         }
     }
-}
-
-/// Checks that the node that read rows from a Kafka topic still reads that partition.
-///
-/// `fences` must be those that this log thread has applied: a primary that was replaced then learns
-/// both at once, and accepts no rows of the new reader (`docs/internals/streams.md`).
-pub fn check_reader(
-    fences: &BTreeMap<ShardId, FencingToken>,
-    reader: ReaderToken,
-) -> Result<(), Refusal> {
-    let order = if reader.is_for_all_shards() {
-        let fences = fences.values().map(|fence| (fence.incarnation, fence.epoch));
-        // Nobody waits until both nodes know the same, because the sender has a token for each shard too.
-        if reader == ReaderToken::for_all_shards(fences) { Ordering::Equal } else { Ordering::Less }
-    } else {
-        let fence = FencingToken { incarnation: reader.incarnation, epoch: reader.epoch };
-        fence.cmp(&fences.get(&reader.shard).copied().unwrap_or_default())
-    };
-    let (reason, message, retry_after) = match order {
-        Ordering::Equal => return Ok(()),
-        Ordering::Less => (
-            ErrorReason::RevisionChanged,
-            "another reader has taken over the partition of the topic",
-            None,
-        ),
-        Ordering::Greater => (
-            ErrorReason::NotReady,
-            "this node does not know the reader of the topic yet; try again",
-            Some(RETRY_AFTER),
-        ),
-    };
-    Err(Refusal { error: RequestError::new(reason, message), retry_after })
-}
-
-/// Checks that a sender of events began after the region's last data loss.
-pub fn check_no_loss_since(
-    fences: &BTreeMap<ShardId, FencingToken>,
-    incarnations_at_start: u64,
-) -> Result<(), Refusal> {
-    let incarnations: u64 = fences.values().map(|fence| u64::from(fence.incarnation.0)).sum();
-    let (reason, message, retry_after) = match incarnations_at_start.cmp(&incarnations) {
-        Ordering::Equal => return Ok(()),
-        Ordering::Less => (
-            ErrorReason::RevisionChanged,
-            "the region has lost data since the first of these events was sent; send them all again",
-            None,
-        ),
-        Ordering::Greater => (
-            ErrorReason::NotReady,
-            "this node does not know the newest placement yet; try again",
-            Some(RETRY_AFTER),
-        ),
-    };
-    Err(Refusal { error: RequestError::new(reason, message), retry_after })
 }
 
 /// Returns the time by which event times are admitted.

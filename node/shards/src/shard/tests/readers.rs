@@ -1,7 +1,7 @@
 //! Tests that a shard accepts rows of a Kafka topic only from the node that reads it now.
 
 use super::{cluster::TestCluster, node::SHARD};
-use crate::shard::check_no_loss_since;
+use crate::shard::RegionFences;
 use datapath::write::writer::{BatchKind, ReaderToken, WriteBatch};
 use proto::{
     id::{Epoch, Incarnation, ShardId},
@@ -42,9 +42,10 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
 fn sender_of_events_is_refused_after_a_data_loss_of_any_shard() {
     let fence =
         |incarnation| FencingToken { incarnation: Incarnation(incarnation), epoch: Epoch(1) };
-    let fences = [(ShardId(0), fence(1)), (ShardId(1), fence(2))].into();
+    let mut fences = RegionFences::default();
+    fences.update([(ShardId(0), fence(1)), (ShardId(1), fence(2))]);
     let check = |incarnations| {
-        check_no_loss_since(&fences, incarnations).err().map(|refusal| refusal.error.reason)
+        fences.check_no_loss_since(incarnations).err().map(|refusal| refusal.error.reason)
     };
     assert_eq!(
         [2, 3, 4].map(check),
