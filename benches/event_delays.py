@@ -42,7 +42,8 @@ DEFAULT_SECONDS = {"local": 40, "regions": 20}
 TRANSPORTS = ["direct", "kafka"]
 EVENTS_PER_SECOND = 500
 PARTITIONS = 4
-WARM_UP_SECONDS = 2
+# Java compiles the broker's code for this long, which takes much of the CPU.
+MAX_WARM_UP_SECONDS = 60
 # Random pauses keep the records from arriving in step with a timer of the server.
 MAX_RECORD_PAUSE_SECONDS = 0.1
 LOCAL_POLL_SECONDS = 0.001
@@ -180,7 +181,7 @@ def measure_delays(
     topic.take_acknowledgements()
     for observer in observers:
         observer.catch_up(topic)
-    observe(topic, observers, min(seconds, WARM_UP_SECONDS))
+    observe(topic, observers, min(3 * seconds, MAX_WARM_UP_SECONDS))
     for observer in observers:
         observer.millis.clear()
     observe(topic, observers, seconds)
