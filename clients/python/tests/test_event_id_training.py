@@ -108,7 +108,7 @@ def test_lookups_and_training_sets_agree_after_max_late_has_changed(client: atol
 def test_load_whose_ids_were_rounded_does_not_empty_its_period(client: atoll.Client) -> None:
     define(client, WITH_ID)
     load(client, [pay(str(number), 1, 1, START) for number in range(10)])
-    with pytest.raises(atoll.AtollError, match="10 events with only about 1 different id,"):
+    with pytest.raises(atoll.InvalidArgument, match="10 events with only about 1 different id,"):
         load(client, [pay("1.23457E+15", 1, 1, START)] * 10)
     assert look_up(client) == [10, 0]
 

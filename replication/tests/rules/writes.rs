@@ -252,7 +252,6 @@ fn refused_writes_have_no_effect() {
         ("an older epoch", changed(|write| write.fence.epoch = Epoch(1))),
         ("a newer epoch", changed(|write| write.fence.epoch = Epoch(3))),
         ("an id from the future", write(2, id_issued_at(WALL_MILLIS + 5_000), 1, 1)),
-        ("no id", write(2, RequestId::NONE, 1, 1)),
         (
             "too many bytes",
             changed(|write| {
@@ -269,6 +268,16 @@ fn refused_writes_have_no_effect() {
         let effects = harness.step(ReplicaEvent::Write(write));
         assert!(refused(&effects).is_some(), "{case}: {effects:?}");
         assert_eq!(effects.len(), 1, "{case}");
+    }
+}
+
+#[test]
+fn writes_without_a_request_id_are_not_repeats_of_each_other() {
+    let mut harness = primary(&[1]);
+    for caller in [1, 2] {
+        assert_eq!(appended_headers(&harness.write(2, RequestId::NONE, 1, caller)).len(), 1);
+        let effects = harness.complete_syncs();
+        assert!(matches!(replies(&effects)[..], [(_, WriteOutcome::Written { .. })]));
     }
 }
 
