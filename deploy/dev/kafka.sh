@@ -15,6 +15,7 @@
 #
 # Each region has a data folder in ATOLL_KAFKA_DATA (default ~/.cache/atoll/kafka). Brokers listen on
 # ATOLL_KAFKA_HOST (default 127.0.0.1). With ATOLL_KAFKA_OWNER (a process id), they end soon after that process.
+# ATOLL_KAFKA_JAVA_OPTION is a further option for Java.
 set -euo pipefail
 shopt -s extglob nullglob
 
@@ -130,8 +131,8 @@ LOGGING
 run_java() {
     local folder="$1" heap="$2"
     shift 2
-    exec java "-Xmx$heap" -XX:+UseSerialGC "-Dlog4j2.configurationFile=$folder/log4j2.properties" \
-        -cp "$jars/*" "$@"
+    exec java "-Xmx$heap" -XX:+UseSerialGC ${ATOLL_KAFKA_JAVA_OPTION:+"$ATOLL_KAFKA_JAVA_OPTION"} \
+        "-Dlog4j2.configurationFile=$folder/log4j2.properties" -cp "$jars/*" "$@"
 }
 
 is_listening() {

@@ -37,7 +37,7 @@ start)
     [[ $# -eq 2 ]] || { echo "usage: schema_registry.sh start PORT" >&2; exit 2; }
     [[ -d "$folder" ]] || { echo "the schema registry is not installed: run deploy/dev/schema_registry.sh install" >&2; exit 1; }
     export QUARKUS_HTTP_HOST=127.0.0.1 QUARKUS_HTTP_PORT="$2"
-    exec java -Xmx300m -jar "$folder/apicurio-registry-app-$version-runner.jar"
+    exec java -Xmx300m -XX:TieredStopAtLevel=1 -jar "$folder/apicurio-registry-app-$version-runner.jar"
     ;;
 *)
     sed -n '2,7s/^# \{0,1\}//p' "$0"

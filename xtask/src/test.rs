@@ -125,6 +125,8 @@ fn run_rust_tests(mut tests: Command, names: &[&str], atoll: &Path, steps: &Step
         .env("ATOLL_SKIPPED_TESTS", skipped_file.path())
         // Otherwise a test of `chaos` may build the program again while another test uses it.
         .env("CARGO_BIN_EXE_atoll", atoll)
+        // Java's optimizing compiler would occupy a whole core for as long as a test's broker runs.
+        .env("ATOLL_KAFKA_JAVA_OPTION", "-XX:TieredStopAtLevel=1")
         .env_remove(REWRITE_VARIABLE);
     let result = steps::run(&mut tests);
     let skipped = fs::read_to_string(skipped_file.path())?;

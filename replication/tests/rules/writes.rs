@@ -275,7 +275,8 @@ fn refused_writes_have_no_effect() {
 fn writes_without_a_request_id_are_not_repeats_of_each_other() {
     let mut harness = primary(&[1]);
     for caller in [1, 2] {
-        assert_eq!(appended_headers(&harness.write(2, RequestId::NONE, 1, caller)).len(), 1);
+        let headers = appended_headers(&harness.write(2, RequestId::NONE, 1, caller));
+        assert_eq!(headers.last().unwrap().kind, EntryKind::Rows);
         let effects = harness.complete_syncs();
         assert!(matches!(replies(&effects)[..], [(_, WriteOutcome::Written { .. })]));
     }
