@@ -128,6 +128,15 @@ impl Registry {
             self.given_keys(service)?;
             self.assign_rounds(service)?;
         }
-        self.compile_service(service)
+        let program = self.compile_service(service)?;
+        if !self.has_safe_defaults() && !program.iter().all(Program::is_known_to_old_release) {
+            let object = format!("service {}", service.name);
+            let message = format!(
+                "{object}: the functions or the number of its expressions need cluster format 7; \
+                 upgrade all nodes, and run `atoll upgrade finalize`"
+            );
+            return Err(RequestError::for_field(ErrorReason::IncompatibleChange, object, message));
+        }
+        Ok(program)
     }
 }

@@ -1,7 +1,7 @@
 //! Expressions, one on each line, and after the first zero byte the stored values of their inputs.
 #![no_main]
 
-use expression::{Column, Compiler, Context, Input};
+use expression::{Arena, Column, Compiler, Context, Input};
 use proto::{
     types::{ElementType, FeatureType, ScalarType},
     value::TypedValue,
@@ -28,7 +28,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         let count = if take_byte(&mut stored) < 128 { rows } else { 1 };
         Column::from_stored(input.ty, (0..count).map(|_| take_value(&mut stored, input.ty)))
     });
-    for column in program.evaluate(inputs.collect(), context) {
+    for column in program.evaluate(inputs.collect(), context, &Arena::default()) {
         assert!([1, rows].contains(&column.len()));
         if let Column::Floats(values) = column {
             let is_negative_zero = |value: f64| value == 0.0 && value.is_sign_negative();

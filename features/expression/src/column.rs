@@ -1,5 +1,6 @@
 //! Columns of values, and the loops over them from which the operators are built.
 
+use crate::Arena;
 use proto::types::{FeatureType, ScalarType};
 use std::{cmp::Ordering, hint::select_unpredictable};
 
@@ -50,6 +51,23 @@ impl<'a> Column<'a> {
         with_value_type!(column_type(ty), T => {
             T::into_column(values.map(|value| value.map_or(T::NULL, T::decode)).collect())
         })
+    }
+
+    /// The reverse of [`Self::from_stored`].
+    pub(crate) fn into_stored(self, arena: &'a Arena) -> Vec<Option<&'a [u8]>> {
+        match self {
+            Self::Bools(values) => {
+                values.into_iter().map(|value| arena.store(&[value?.into()])).collect()
+            }
+            Self::Integers(values) => {
+                values.into_iter().map(|value| arena.store(&value?.to_le_bytes())).collect()
+            }
+            Self::Floats(values) => values
+                .into_iter()
+                .map(|value| arena.store(&value.present()?.to_le_bytes()))
+                .collect(),
+            Self::Bytes(values) => values,
+        }
     }
 
     /// Replaces each value for which `is_null` yields true with null.

@@ -1,5 +1,5 @@
-//! Compiles the expressions of a service: it parses each text, resolves the names, checks the
-//! types, and adds the steps to one program.
+//! Compiles the expressions of a service or a stream: it parses each text, resolves the names,
+//! checks the types, and adds the steps to one program.
 
 mod check;
 mod error;
@@ -33,6 +33,14 @@ pub struct Compiler {
     outputs: Vec<Output>,
     /// The defaults of computed features, by the index of the output.
     defaults: BTreeMap<usize, TypedValue>,
+    scope: Scope,
+}
+
+/// What the expressions are evaluated for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Lookup,
+    Event,
 }
 
 impl Compiler {
@@ -43,7 +51,13 @@ impl Compiler {
             steps: Steps::default(),
             outputs: Vec::new(),
             defaults: BTreeMap::new(),
+            scope: Scope::Lookup,
         }
+    }
+
+    /// Like [`Self::new`], for the fields of an event.
+    pub(crate) fn for_events(available: Vec<Input>) -> Self {
+        Self { scope: Scope::Event, ..Self::new(available) }
     }
 
     /// Adds a computed feature and returns its type. An error leaves the compiler unchanged.
@@ -80,6 +94,14 @@ impl Compiler {
                 }
                 NodeKind::Literal(value, ty) => Term::literal(value, ty, span),
                 NodeKind::Name(name) => self.resolve(name, feature, span)?,
+                NodeKind::Apply { function, .. }
+                    if function.operator == Operator::Now && self.scope == Scope::Event =>
+                {
+                    return span.refuse(
+                        "a field cannot use `now()`, because each build and each training set would \
+                         compute another value; write `event_time`",
+                    );
+                }
                 NodeKind::Apply { function, operand_count } => {
                     let mut operands = stack.split_off(stack.len() - operand_count);
                     self.steps.apply(function, &mut operands, span)?
@@ -117,6 +139,9 @@ impl Compiler {
 
     /// Finds what `name` means in the expression of `feature`.
     fn resolve(&mut self, name: &str, feature: &str, span: Span) -> Result<Term, Problem> {
+        if self.scope == Scope::Event {
+            return self.resolve_field(name, span);
+        }
         let computed_name = name.strip_prefix("computed:").unwrap_or(name);
         // A request feature that is also a join key is one value, so its name is not ambiguous.
         let input = [format!("request:{name}"), name.to_owned()]
@@ -140,6 +165,23 @@ impl Compiler {
                 span.refuse(format!("{}{}", explain_unknown_name(name), self.suggest_name(name)))
             }
         }
+    }
+
+    fn resolve_field(&mut self, name: &str, span: Span) -> Result<Term, Problem> {
+        if let Some(&ty) = self.available.get(name) {
+            return self.steps.add_input(Input { name: name.to_owned(), ty }, span);
+        }
+        if let Some(index) = self.find_output(name) {
+            return self.read_output(index, span);
+        }
+        let computed = self.outputs.iter().map(|output| output.name.as_str());
+        let names = self.available.keys().map(String::as_str).chain(computed);
+        let advice = match find_similar_name(name, names) {
+            _ if name.contains(':') => "an expression field can only read its own event".to_owned(),
+            Some(similar) => format!("did you mean `{similar}`?"),
+            None => "add it to the stream's `fields`, or write a string in quotes".to_owned(),
+        };
+        span.refuse(format!("the events have no field `{name}`; {advice}"))
     }
 
     fn read_output(&mut self, index: usize, span: Span) -> Result<Term, Problem> {
@@ -168,6 +210,17 @@ impl Compiler {
         };
         suggestion.map_or_else(String::new, |name| format!("; did you mean `{name}`?"))
     }
+}
+
+/// The names in an expression, with repeats. A text that cannot be parsed has none.
+pub fn list_names(text: &str) -> Vec<&str> {
+    if text.len() > TEXT_BYTES {
+        return Vec::new();
+    }
+    let nodes = parse::parse(text).unwrap_or_default().into_iter();
+    nodes
+        .filter_map(|node| if let NodeKind::Name(name) = node.kind { Some(name) } else { None })
+        .collect()
 }
 
 fn strip_owner(name: &str) -> &str {

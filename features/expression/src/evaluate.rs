@@ -1,10 +1,12 @@
 //! Runs a program over the rows of a lookup, with one loop over the rows for each step.
 
+mod calendar;
 mod lists;
+mod texts;
 mod vectors;
 
 use crate::{
-    Column, Operator, Program, Step,
+    Arena, Column, Operator, Program, Step,
     column::{
         Value, column_type, combine, count_rows, normalize, order, value_in_row, with_value_type,
     },
@@ -14,15 +16,11 @@ use proto::{
     types::{FeatureType, ScalarType},
     value::TypedValue,
 };
-use std::{hint::select_unpredictable, iter};
+use std::{cmp::Ordering, hint::select_unpredictable, iter};
 use vectors::Vectors;
 
 /// For up to this many literals after `in`, a scan is faster than a binary search.
 const SCANNED_LITERALS: usize = 8;
-const MICROS_PER_HOUR: i64 = 3_600_000_000;
-const MICROS_PER_DAY: i64 = 24 * MICROS_PER_HOUR;
-/// The first day of 1970 was a Thursday.
-const WEEKDAY_OF_EPOCH: i64 = 3;
 const RADIANS_PER_DEGREE: f64 = 0.017_453_292_519_943_295;
 const EARTH_DIAMETER_KM: f64 = 12_742.017_6;
 
@@ -41,7 +39,12 @@ impl Program {
     ///
     /// `inputs` must have a column of the right type for each of [`Self::inputs`], and all columns
     /// that are not shared must have the same length.
-    pub fn evaluate<'a>(&'a self, inputs: Vec<Column<'a>>, context: Context) -> Vec<Column<'a>> {
+    pub fn evaluate<'a>(
+        &'a self,
+        inputs: Vec<Column<'a>>,
+        context: Context,
+        arena: &'a Arena,
+    ) -> Vec<Column<'a>> {
         let mut inputs: Vec<_> = inputs.into_iter().map(Some).collect();
         let mut remaining_uses = self.use_counts.clone();
         let mut is_last_use = |step: usize| {
@@ -50,9 +53,9 @@ impl Program {
         };
         let mut columns = Vec::with_capacity(self.steps().len());
         for step in self.steps() {
-            let operation = Operation { program: self, step, columns: &columns };
+            let operation = Operation { program: self, step, columns: &columns, arena };
             columns.push(Some(operation.run(&mut inputs, context)));
-            // Otherwise 1,024 steps over 10,000 rows would occupy up to 160 MB.
+            // Otherwise 4,096 steps over 10,000 rows would occupy up to 650 MB.
             for &operand in &step.operands {
                 if is_last_use(operand) {
                     columns[operand] = None;
@@ -75,6 +78,7 @@ struct Operation<'run, 'a> {
     program: &'a Program,
     step: &'a Step,
     columns: &'run [Option<Column<'a>>],
+    arena: &'a Arena,
 }
 
 impl<'a> Operation<'_, 'a> {
@@ -128,9 +132,35 @@ impl<'a> Operation<'_, 'a> {
             Operator::If => for_type_of!(1, choose_branch()),
             Operator::WithDefault if !context.include_defaults => self.column(0).clone(),
             Operator::Coalesce | Operator::WithDefault => for_type_of!(0, coalesce()),
-            Operator::Seconds => self.combine(seconds_between),
-            Operator::Hour => self.map(|time: Option<i64>| time.map(hour)),
-            Operator::Weekday => self.map(|time: Option<i64>| time.map(weekday)),
+            Operator::Seconds => self.combine(calendar::seconds_between),
+            Operator::Hour => self.map(|time: Option<i64>| time.map(calendar::hour)),
+            Operator::Weekday => self.map(|time: Option<i64>| time.map(calendar::weekday)),
+            Operator::Day => self.map(|time: Option<i64>| calendar::day(time?)),
+            Operator::Week => self.map(|time: Option<i64>| calendar::week(time?)),
+            Operator::Month => self.map(|time: Option<i64>| calendar::month(time?)),
+            Operator::InZone => {
+                Column::Integers(calendar::shift_to_zones(self.values(0), self.values(1)))
+            }
+            Operator::Int => self.map(truncate),
+            Operator::Sin => self.map_floats(|value| round_to_float32(libm::sin(value))),
+            Operator::Cos => self.map_floats(|value| round_to_float32(libm::cos(value))),
+            Operator::TextLength => self.map(texts::count_characters),
+            Operator::Contains => self.combine(texts::contains),
+            Operator::StartsWith => self.combine(texts::starts_with),
+            Operator::Substring => {
+                Column::Bytes(texts::substrings(self.values(0), self.values(1), self.values(2)))
+            }
+            Operator::Split => {
+                Column::Bytes(texts::split(self.values(0), self.values(1), self.arena))
+            }
+            Operator::Concat => {
+                let parts = (0..self.step.operands.len()).map(|operand| self.values(operand));
+                Column::Bytes(texts::concat(&parts.collect::<Vec<_>>(), self.arena))
+            }
+            Operator::Lower => self.map(|text| texts::lower(text, self.arena)),
+            Operator::ToText => {
+                self.map(|number: Option<i64>| self.arena.store(number?.to_string().as_bytes()))
+            }
             Operator::Dot => Column::Floats(self.vectors(0).dot(self.vectors(1))),
             Operator::Cosine => Column::Floats(self.vectors(0).cosine(self.vectors(1))),
             Operator::Length => Column::Integers(self.lists(0).lengths()),
@@ -147,6 +177,20 @@ impl<'a> Operation<'_, 'a> {
                 Column::Integers(self.lists(0).overlaps::<T>(self.lists(1)))
             }),
             Operator::Median => Column::Floats(self.lists(0).medians()),
+            Operator::Sum => Column::Floats(self.lists(0).sums()),
+            Operator::Mean => Column::Floats(self.lists(0).means()),
+            Operator::Min => with_value_type!(self.lists(0).element, T => {
+                T::into_column(self.lists(0).extremes(Ordering::Less))
+            }),
+            Operator::Max => with_value_type!(self.lists(0).element, T => {
+                T::into_column(self.lists(0).extremes(Ordering::Greater))
+            }),
+            Operator::CountDistinct => with_value_type!(self.lists(0).element, T => {
+                Column::Integers(self.lists(0).distinct_counts::<T>())
+            }),
+            Operator::Frequent => with_value_type!(self.lists(0).element, T => {
+                T::into_column(self.lists(0).frequent_values(self.values(1)))
+            }),
         }
     }
 
@@ -308,6 +352,11 @@ fn round_to_float32(value: f64) -> f64 {
     f64::from(value as f32)
 }
 
+fn truncate(value: f64) -> Option<i64> {
+    const LIMIT: f64 = -(i64::MIN as f64);
+    if (-LIMIT..LIMIT).contains(&value) { Some(value as i64) } else { None }
+}
+
 fn power(base: f64, exponent: f64) -> f64 {
     // In IEEE 754, both `pow(NaN, 0)` and `pow(1, NaN)` are 1.
     if base.is_nan() || exponent.is_nan() {
@@ -329,24 +378,4 @@ fn distance_km([from_latitude, from_longitude, to_latitude, to_longitude]: [f64;
         libm::cos(from_latitude * RADIANS_PER_DEGREE) * libm::cos(to_latitude * RADIANS_PER_DEGREE);
     let haversine = north * north + scale * east * east;
     round_to_float32(EARTH_DIAMETER_KM * libm::asin(haversine.min(1.0).sqrt()))
-}
-
-fn seconds_between(from: Option<i64>, to: Option<i64>) -> f64 {
-    let (Some(from), Some(to)) = (from, to) else {
-        return f64::NULL;
-    };
-    let micros = match to.checked_sub(from) {
-        Some(micros) => micros as f64,
-        None if to > from => to.abs_diff(from) as f64,
-        None => -(to.abs_diff(from) as f64),
-    };
-    micros / 1e6
-}
-
-fn hour(micros: i64) -> i64 {
-    micros.rem_euclid(MICROS_PER_DAY) / MICROS_PER_HOUR
-}
-
-fn weekday(micros: i64) -> i64 {
-    (micros.div_euclid(MICROS_PER_DAY) + WEEKDAY_OF_EPOCH).rem_euclid(7)
 }

@@ -1,5 +1,6 @@
 //! The compiled form of a service's expressions, which lookups and training sets share.
 
+use crate::limits::{OLD_EXPRESSIONS, OLD_STEPS};
 use proto::{
     types::{FeatureType, ScalarType},
     value::TypedValue,
@@ -20,7 +21,7 @@ pub struct Step {
     pub operator: Operator,
     /// Indexes of earlier steps.
     pub operands: Vec<usize>,
-    /// The type of the result. Only an input can be a list or a vector.
+    /// The type of the result. Only an input can be a vector.
     pub ty: FeatureType,
 }
 
@@ -80,6 +81,13 @@ impl Program {
                 FeatureType::Scalar(_) | FeatureType::List(_) => 0,
             })
             .sum()
+    }
+
+    /// Whether nodes of release 0.3.0 compile the same expressions.
+    pub fn is_known_to_old_release(&self) -> bool {
+        self.outputs.len() <= OLD_EXPRESSIONS
+            && self.steps.len() <= OLD_STEPS
+            && self.steps.iter().all(|step| step.operator.is_known_to_old_release())
     }
 }
 
@@ -159,6 +167,41 @@ pub enum Operator {
     Overlap,
     /// The median of a list's finite numbers. For an even count, it is `a / 2 + b / 2`.
     Median,
+    /// The sum of a list's finite numbers, added in the order of the elements.
+    Sum,
+    Mean,
+    Min,
+    Max,
+    CountDistinct,
+    /// The most frequent value of a list for the rank 0, and so on. The earlier value wins a tie.
+    Frequent,
+    /// Drops the fraction of a float.
+    Int,
+    /// Rounded to float32.
+    Sin,
+    /// Rounded to float32.
+    Cos,
+    /// Moves a timestamp by the offset of a zone, so that the operators for UTC give local results.
+    InZone,
+    /// The day of the month, from 1, in UTC.
+    Day,
+    /// The week of ISO 8601, in UTC.
+    Week,
+    /// From 1 to 12, in UTC.
+    Month,
+    /// The number of code points.
+    TextLength,
+    Contains,
+    StartsWith,
+    /// Takes a text, a start and a length in code points. A negative start counts from the end.
+    Substring,
+    /// Keeps empty pieces. An empty separator gives null.
+    Split,
+    /// Joins any number of texts.
+    Concat,
+    Lower,
+    /// The decimal digits of an integer.
+    ToText,
 }
 
 impl Operator {
@@ -210,6 +253,56 @@ impl Operator {
             Self::Position => "position",
             Self::Overlap => "overlap",
             Self::Median => "median",
+            Self::Sum => "sum",
+            Self::Mean => "mean",
+            Self::Min => "min",
+            Self::Max => "max",
+            Self::CountDistinct => "count_distinct",
+            Self::Frequent => "frequent",
+            Self::Int => "int",
+            Self::Sin => "sin",
+            Self::Cos => "cos",
+            Self::InZone => "in_zone",
+            Self::Day => "day",
+            Self::Week => "week",
+            Self::Month => "month",
+            Self::TextLength => "text_length",
+            Self::Contains => "contains",
+            Self::StartsWith => "starts_with",
+            Self::Substring => "substring",
+            Self::Split => "split",
+            Self::Concat => "concat",
+            Self::Lower => "lower",
+            Self::ToText => "to_text",
         }
+    }
+
+    /// Whether the results need an [`Arena`](crate::Arena).
+    pub(crate) const fn creates_text(&self) -> bool {
+        matches!(self, Self::Split | Self::Concat | Self::Lower | Self::ToText)
+    }
+
+    const fn is_known_to_old_release(&self) -> bool {
+        !self.creates_text()
+            && !matches!(
+                self,
+                Self::Sum
+                    | Self::Mean
+                    | Self::Min
+                    | Self::Max
+                    | Self::CountDistinct
+                    | Self::Frequent
+                    | Self::Int
+                    | Self::Sin
+                    | Self::Cos
+                    | Self::InZone
+                    | Self::Day
+                    | Self::Week
+                    | Self::Month
+                    | Self::TextLength
+                    | Self::Contains
+                    | Self::StartsWith
+                    | Self::Substring
+            )
     }
 }

@@ -9,7 +9,7 @@ use crate::{
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::{Field, Schema, SchemaRef};
 use columns::{ColumnBuilder, data_type};
-use expression::{Column, Context, Input, PlannedStep, Program};
+use expression::{Arena, Column, Context, Input, PlannedStep, Program};
 use proto::{
     conversion::value_text::decode_bytes,
     types::{FeatureType, ScalarType},
@@ -114,7 +114,8 @@ impl Expressions {
             let columns = inputs.iter().zip(&readers).map(|(input, reader)| {
                 Column::from_stored(input.ty, rows.clone().map(|row| reader.value(row)))
             });
-            let results = self.program.evaluate(columns.collect(), self.context);
+            let arena = Arena::default();
+            let results = self.program.evaluate(columns.collect(), self.context, &arena);
             for (output, (result, builder)) in results.iter().zip(&mut builders).enumerate() {
                 let default = self.defaults[output].as_deref();
                 for row in rows.clone() {

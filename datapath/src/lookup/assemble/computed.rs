@@ -19,8 +19,8 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use expression::{Column, Context};
-use proto::{key::EntityKey, time::EventTime, types::FeatureType, value};
+use expression::{Arena, Column, Context};
+use proto::{key::EntityKey, limits::MESSAGE_BYTES, time::EventTime, types::FeatureType, value};
 use std::sync::Arc;
 
 const PRESENT: u8 = ValueStatus::Present as u8;
@@ -205,7 +205,12 @@ impl Assembler<'_> {
             now_micros: self.now.micros().cast_signed(),
             include_defaults: self.options.include_defaults,
         };
-        let results = selected.program.evaluate(inputs, context);
+        let arena = Arena::with_limit(MESSAGE_BYTES);
+        let results = selected.program.evaluate(inputs, context, &arena);
+        if arena.is_exhausted() {
+            return Err(response_too_large_error());
+        }
+        memory.add(arena.allocated_bytes())?;
 
         let view = &self.selection.views[selected.view];
         let row_count = self.plan.row_count_of(view.group);

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::Operator;
 use proto::{
+    conversion::value_text::parse_zone,
     types::{
         FeatureType::{List, Scalar, Vector},
         ScalarType::{self, Bool, Float64, Int64, Timestamp},
@@ -79,9 +80,45 @@ impl Steps {
                     self.add_operation(operator.clone(), &[left, right.clone()], ty, span)
                 });
             }
-            Signature::Time(result) => {
-                self.convert(operands, Timestamp)?;
-                result
+            Signature::Fixed(types, result) => {
+                if operator == Operator::Contains && matches!(operands[0].ty, Some(List(_))) {
+                    return refuse_type(&operands[0], "string", "; for a list, write `x in list`");
+                }
+                for (operand, ty) in operands.iter_mut().zip(types) {
+                    self.convert(slice::from_mut(operand), *ty)?;
+                }
+                return self.add_typed_operation(operator, operands, result, span);
+            }
+            Signature::Integer => {
+                if operands[0].ty == Some(Scalar(Int64)) {
+                    return Ok(Term { span, ..operands[0].clone() });
+                }
+                self.convert_to_number(&mut operands[0])?;
+                Int64
+            }
+            Signature::Calendar => {
+                let time = self.convert_to_local_time(operands, span)?;
+                return self.add_operation(operator, &[time], Int64, span);
+            }
+            Signature::Substring => {
+                let mut operands = operands.to_vec();
+                operands.resize(3, Term::literal(TypedValue::Int64(i64::MAX), Int64, span));
+                self.convert(&mut operands[..1], ScalarType::String)?;
+                self.convert(&mut operands[1..], Int64)?;
+                return self.add_operation(operator, &operands, ScalarType::String, span);
+            }
+            Signature::Texts => {
+                for operand in &mut *operands {
+                    self.convert_to_text(operand)?;
+                }
+                ScalarType::String
+            }
+            Signature::Length => {
+                if operands[0].ty == Some(Scalar(ScalarType::String)) {
+                    return self.apply(Function::TEXT_LENGTH, operands, span);
+                }
+                element_type(&operands[0])?;
+                Int64
             }
             Signature::Vectors => {
                 require_equal_dimensions(&operands[0], &operands[1])?;
@@ -99,6 +136,13 @@ impl Steps {
                     return refuse_type(&operands[0], "a list of numbers", "");
                 }
                 Float64
+            }
+            Signature::OrderedList => {
+                let element = element_type(&operands[0])?;
+                if !matches!(element, Int64 | Float64 | Timestamp) {
+                    return refuse_type(&operands[0], "a list of numbers or timestamps", "");
+                }
+                element
             }
             Signature::ListAndIndex => {
                 let element = element_type(&operands[0])?;
@@ -159,8 +203,8 @@ impl Steps {
                 (ty, _) if ty == Scalar(wanted) => {}
                 (Scalar(Int64), Float64) => self.convert_to_number(term)?,
                 (Scalar(Float64), Int64) => {
-                    let advice = "; arithmetic always gives a float64, so use an integer feature \
-                                  or a literal (the index -1 is the last element)";
+                    let advice = "; arithmetic always gives a float64, so write `int(x)` (the \
+                                  index -1 is the last element)";
                     return refuse_type(term, "int64", advice);
                 }
                 (_, Bool) => {
@@ -171,6 +215,37 @@ impl Steps {
             }
         }
         Ok(())
+    }
+
+    /// Takes a timestamp, and optionally a zone. A zone from a feature can only be checked later.
+    fn convert_to_local_time(
+        &mut self,
+        operands: &mut [Term],
+        span: Span,
+    ) -> Result<Term, Problem> {
+        let [_, zone] = &*operands else {
+            self.convert(operands, Timestamp)?;
+            return Ok(operands[0].clone());
+        };
+        if let Source::Literal(TypedValue::String(name)) = &zone.source
+            && let Err(error) = parse_zone(name)
+        {
+            return zone.span.refuse(error.to_string());
+        }
+        self.apply(Function::IN_ZONE, operands, span)
+    }
+
+    fn convert_to_text(&mut self, term: &mut Term) -> Result<(), Problem> {
+        match *term.ty.get_or_insert(Scalar(ScalarType::String)) {
+            Scalar(ScalarType::String) => Ok(()),
+            Scalar(Int64) => {
+                let span = term.span;
+                *term = self.apply(Function::TO_TEXT, slice::from_mut(term), span)?;
+                Ok(())
+            }
+            Scalar(Float64) => refuse_type(term, "a string or an integer", "; write `int(x)`"),
+            Scalar(_) | List(_) | Vector(..) => refuse_type(term, "a string or an integer", ""),
+        }
     }
 
     /// Makes a float of an operand of arithmetic.

@@ -4,7 +4,7 @@ use super::error::{Problem, Span};
 use crate::{
     Input, Operator, Output, Program, Step,
     column::normalize,
-    limits::{CHAIN, STEPS},
+    limits::{CHAIN, STEPS, TEXT_STEPS},
 };
 use proto::{
     types::{FeatureType, ScalarType},
@@ -91,10 +91,20 @@ impl Steps {
         result: ScalarType,
         span: Span,
     ) -> Result<Term, Problem> {
+        self.add_typed_operation(operator, operands, FeatureType::Scalar(result), span)
+    }
+
+    /// Like [`Self::add_operation`], for a result that may be a list.
+    pub fn add_typed_operation(
+        &mut self,
+        operator: Operator,
+        operands: &[Term],
+        ty: FeatureType,
+        span: Span,
+    ) -> Result<Term, Problem> {
         let operands: Vec<usize> =
             operands.iter().map(|term| self.add_term(term)).collect::<Result<_, _>>()?;
         let key = StepKey::Operation(operator.name(), operands.clone());
-        let ty = FeatureType::Scalar(result);
         let step = self.add(key, Step { operator, operands, ty }, span)?;
         Ok(Term { source: Source::Step(step), ty: Some(ty), span })
     }
@@ -119,8 +129,16 @@ impl Steps {
         let index = self.steps.len();
         if index == STEPS {
             return span.refuse(format!(
-                "the service's expressions have more than {STEPS} different operators, inputs and \
-                 literals; simplify them, or split the service"
+                "the expressions have more than {STEPS} different operators, inputs and literals; \
+                 simplify them, or split their service or stream"
+            ));
+        }
+        if step.operator.creates_text()
+            && self.steps.iter().filter(|step| step.operator.creates_text()).count() == TEXT_STEPS
+        {
+            return span.refuse(format!(
+                "the expressions create more than {TEXT_STEPS} different texts and lists; simplify \
+                 them, or split their service or stream"
             ));
         }
         let chains = step.operands.iter().map(|operand| self.chain_lengths[*operand] + 1);

@@ -5,6 +5,7 @@
 
 use crate::column::{Value, combine, count_rows, normalize, order, value_in_row};
 use proto::types::ScalarType;
+use std::cmp::{Ordering, Reverse};
 
 /// Sorting a list costs about as much as this many scans of it.
 const SCANS_PER_SORT: usize = 8;
@@ -96,19 +97,71 @@ impl<'a> Lists<'_, 'a> {
     }
 
     pub fn medians(self) -> Vec<f64> {
-        let mut rows: Vec<usize> = (0..self.values.len()).collect();
-        let mut results = vec![f64::NULL; rows.len()];
-        let mut numbers = Vec::new();
+        self.summarize_numbers(find_median)
+    }
+
+    pub fn sums(self) -> Vec<f64> {
+        self.summarize_numbers(|numbers| normalize(numbers.iter().sum()))
+    }
+
+    pub fn means(self) -> Vec<f64> {
+        self.summarize_numbers(|numbers| {
+            normalize(numbers.iter().sum::<f64>() / numbers.len() as f64)
+        })
+    }
+
+    /// The element of each list that compares to all different ones as `wanted`.
+    pub fn extremes<T: Value<'a>>(self, wanted: Ordering) -> Vec<T> {
+        self.summarize(|list| {
+            let best = list
+                .present::<T>()
+                .reduce(|best, next| if order(&next.1, &best.1) == wanted { next } else { best });
+            best.and_then(|(index, _)| list.get(index)).map_or(T::NULL, T::decode)
+        })
+    }
+
+    pub fn distinct_counts<T: Value<'a>>(self) -> Vec<Option<i64>> {
+        self.summarize(|list| Some(ListIndex::<T>::new(list).0.len() as i64))
+    }
+
+    pub fn frequent_values<T: Value<'a>>(self, ranks: &[Option<i64>]) -> Vec<T> {
+        let mut rows: Vec<usize> = (0..count_rows([self.values.len(), ranks.len()])).collect();
+        let mut results = vec![T::NULL; rows.len()];
         for (list, rows) in self.group_rows(&mut rows) {
+            let ListIndex(mut ranked) = ListIndex::<T>::new(list);
+            ranked.sort_unstable_by_key(|(_, found)| (Reverse(found.count), found.first));
+            let find = |row| {
+                let rank = usize::try_from(value_in_row(ranks, row)?).ok()?;
+                list.get(ranked.get(rank)?.1.first)
+            };
+            for &mut row in rows {
+                results[row] = find(row).map_or(T::NULL, T::decode);
+            }
+        }
+        results
+    }
+
+    /// Passes the finite numbers of each list to `summarize`, in their order.
+    fn summarize_numbers(self, summarize: impl Fn(&mut [f64]) -> f64) -> Vec<f64> {
+        let mut numbers = Vec::new();
+        self.summarize(|list| {
             numbers.clear();
             if matches!(self.element, ScalarType::Int32 | ScalarType::Int64) {
                 numbers.extend(list.present::<Option<i64>>().map(|(_, number)| number as f64));
             } else {
                 numbers.extend(list.present::<f64>().map(|(_, number)| number));
             }
-            let median = find_median(&mut numbers);
+            summarize(&mut numbers)
+        })
+    }
+
+    fn summarize<R: Value<'a>>(self, mut summarize: impl FnMut(List<'a>) -> R) -> Vec<R> {
+        let mut rows: Vec<usize> = (0..self.values.len()).collect();
+        let mut results = vec![R::NULL; rows.len()];
+        for (list, rows) in self.group_rows(&mut rows) {
+            let result = summarize(list);
             for &mut row in rows {
-                results[row] = median;
+                results[row] = result;
             }
         }
         results

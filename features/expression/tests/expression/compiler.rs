@@ -97,12 +97,18 @@ fn long_sum_is_accepted_but_chains_are_limited_through_earlier_features() {
 fn size_of_a_service_is_limited() {
     let mut compiler = create_ranker();
     assert_refused(&mut compiler, &"x".repeat(limits::TEXT_BYTES + 1), "longer than");
-    let ids: Vec<usize> = (0..limits::STEPS).collect();
-    assert_refused(&mut compiler, &format!("user_id in {ids:?}"), "more than 1024");
-    for index in 0..limits::EXPRESSIONS {
+    let list_ids = |first| format!("user_id in {:?}", Vec::from_iter(first..first + 1_000));
+    for index in 0..4 {
+        compiler.add(&format!("feature_{index}"), &list_ids(index * 1_000)).unwrap();
+    }
+    assert_refused(&mut compiler, &list_ids(4_000), "more than 4096");
+    let texts = (0..=limits::TEXT_STEPS).map(|index| format!("lower('{index}')"));
+    let text = format!("coalesce({})", texts.collect::<Vec<_>>().join(", "));
+    assert_refused(&mut create_ranker(), &text, "more than 64 different texts");
+    for index in 4..limits::EXPRESSIONS {
         compiler.add(&format!("feature_{index}"), "x").unwrap();
     }
-    assert_refused(&mut compiler, "x", "at most 64");
+    assert_refused(&mut compiler, "x", "at most 256");
 }
 
 #[test]
@@ -126,6 +132,8 @@ fn syntax_errors_say_what_to_write() {
         ("9223372036854775808", "does not fit an int64"),
         ("1e999", "does not fit a float64"),
         ("pow(x)", "takes 2 arguments, but got 1"),
+        ("hour()", "takes 1 or 2 arguments, but got 0"),
+        ("min(x, 1)", "or `least(a, b)` for single values"),
     ] {
         assert_refused(&mut create_ranker(), text, expected);
     }
@@ -170,6 +178,11 @@ fn type_errors_say_what_to_write() {
         ("element(item:ids, 1 + 1)", "arithmetic always gives a float64"),
         ("overlap(item:ids, item:tags)", "expected list<int64>"),
         ("median(item:tags)", "a list of numbers"),
+        ("max(item:tags)", "a list of numbers or timestamps"),
+        ("contains(item:tags, 'a')", "write `x in list`"),
+        ("concat('a', x)", "write `int(x)`"),
+        ("split('a b', ' ')", "expected a single value"),
+        ("hour(now(), 'Berlin')", "is not a time zone"),
     ] {
         assert_refused(&mut create_ranker(), text, expected);
     }

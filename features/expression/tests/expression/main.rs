@@ -4,10 +4,11 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod compiler;
+mod events;
 mod properties;
 mod values;
 
-use expression::{Column, Compiler, Context, Input};
+use expression::{Arena, Column, Compiler, Context, Input};
 use proto::value::TypedValue;
 
 /// Thursday, 1 January 1970, at 02:00.
@@ -40,7 +41,8 @@ fn evaluate(text: &str, inputs: &[InputColumn<'_>]) -> Vec<TypedValue> {
         let find_first = |value| values.iter().find(|first| *first == value)?.as_deref();
         Column::from_stored(input.ty, values.iter().map(find_first))
     });
-    let column = program.evaluate(columns.collect(), CONTEXT).remove(0);
+    let arena = Arena::default();
+    let column = program.evaluate(columns.collect(), CONTEXT, &arena).remove(0);
     (0..column.len()).map(|row| read_value(&column, row).unwrap_or(TypedValue::Null)).collect()
 }
 

@@ -151,7 +151,7 @@ proptest! {
         let program = compiler.finish();
         let values = || stored.iter().map(|bytes| Some(bytes.as_slice()));
         let inputs = program.inputs().iter().map(|input| Column::from_stored(input.ty, values()));
-        for column in program.evaluate(inputs.collect(), CONTEXT) {
+        for column in program.evaluate(inputs.collect(), CONTEXT, &expression::Arena::default()) {
             prop_assert!([1, stored.len()].contains(&column.len()));
         }
     }

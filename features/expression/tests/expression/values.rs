@@ -1,7 +1,7 @@
 //! The results of each operator, for values that a person can check.
 
 use crate::{CONTEXT, create_compiler, evaluate, string};
-use expression::{Column, Context};
+use expression::{Arena, Column, Context};
 use half::f16;
 use proto::value::TypedValue::{
     self, Bool, Float16Vector, Float32, Float32Vector, Float64, Int8Vector, Int32, Int64, List,
@@ -207,7 +207,119 @@ fn later_expressions_see_a_default_unless_the_caller_declines_defaults() {
     let program = compiler.finish();
     let ids = Column::Integers(vec![Some(1), None]);
     for (include_defaults, seen) in [(true, Some(9)), (false, None)] {
-        let outputs = program.evaluate(vec![ids.clone()], Context { include_defaults, ..CONTEXT });
+        let arena = Arena::default();
+        let context = Context { include_defaults, ..CONTEXT };
+        let outputs = program.evaluate(vec![ids.clone()], context, &arena);
         assert_eq!(outputs, [ids.clone(), Column::Integers(vec![Some(1), seen]), ids.clone()]);
     }
+}
+
+#[test]
+fn summaries_of_lists_skip_what_is_not_finite() {
+    check(&[
+        ("sum(floats)", Float64(7.0)),
+        ("mean(floats)", Float64(1.75)),
+        ("min(floats)", Float64(0.0)),
+        ("max(floats)", Float64(3.0)),
+        ("count_distinct(floats)", Int64(3)),
+        ("sum(ids)", Float64(17.0)),
+        ("max(ids)", Int64(7)),
+        ("sum(huge)", Null),
+        ("sum(empty)", Float64(0.0)),
+        ("count_distinct(empty)", Int64(0)),
+        ("mean(empty)", Null),
+        ("min(empty)", Null),
+        ("sum(absent)", Null),
+    ]);
+}
+
+#[test]
+fn earlier_value_wins_among_equally_frequent_ones() {
+    check(&[
+        ("frequent(ids, 0)", Int64(5)),
+        ("frequent(ids, 1)", Int64(7)),
+        ("frequent(ids, 2)", Null),
+        ("frequent(ids, -1)", Null),
+        ("frequent(split('z a b b a', ' '), 0)", string("a")),
+        ("frequent(split('z b a b a', ' '), 0)", string("b")),
+        ("frequent(split('z b a b a', ' '), 2)", string("z")),
+    ]);
+}
+
+#[test]
+fn functions_of_texts_count_code_points() {
+    check(&[
+        ("length('Köln')", Int64(4)),
+        ("lower('KÖLN')", string("köln")),
+        ("substring('Köln', 1, 2)", string("öl")),
+        ("substring('Köln', -3)", string("öln")),
+        ("substring('Köln', -9, 2)", string("Kö")),
+        ("substring('Köln', 9)", string("")),
+        ("substring('Köln', 0, -1)", Null),
+        ("contains('Köln', 'öl')", Bool(true)),
+        ("contains('Köln', 'k')", Bool(false)),
+        ("starts_with('Köln', 'Kö')", Bool(true)),
+        ("starts_with('Köln', null)", Null),
+        ("length(split('a,,b,', ','))", Int64(4)),
+        ("element(split('a, b', ', '), -1)", string("b")),
+        ("length(split('ab', ''))", Null),
+        ("overlap(split('d a x', ' '), tags)", Int64(2)),
+        ("concat('card', ':', small)", string("card:-7")),
+        ("concat('card', null)", Null),
+    ]);
+}
+
+#[test]
+fn text_that_concat_makes_too_long_is_null() {
+    let half = string(&"x".repeat(expression::limits::CONCAT_BYTES / 2));
+    let inputs = [("half", "string", vec![half])];
+    assert_eq!(evaluate("length(concat(half, half))", &inputs), [Int64(4_096)]);
+    assert_eq!(evaluate("concat(half, half, 'x')", &inputs), [Null]);
+}
+
+#[test]
+fn arena_reports_results_that_did_not_fit() {
+    let mut compiler = create_compiler([]);
+    compiler.add("text", "lower('ABCD')").unwrap();
+    let program = compiler.finish();
+    for (limit, is_exhausted) in [(4, false), (3, true)] {
+        let arena = Arena::with_limit(limit);
+        program.evaluate(Vec::new(), CONTEXT, &arena);
+        assert_eq!(arena.is_exhausted(), is_exhausted);
+    }
+}
+
+#[test]
+fn int_drops_the_fraction_and_keeps_large_integers_exact() {
+    check(&[
+        ("int(-1.9)", Int64(-1)),
+        ("int(true)", Int64(1)),
+        ("int(9007199254740993)", Int64(9_007_199_254_740_993)),
+        ("int(9223372036854775808.0)", Null),
+        ("int(infinite)", Null),
+        ("element(ids, int(3 / 2))", Int64(7)),
+        ("sin(0) + cos(0)", Float64(1.0)),
+    ]);
+}
+
+#[test]
+fn functions_of_time_follow_the_zone_and_its_summer_time() {
+    // These are 23:30 UTC on 31 December 2026, and 22:30 UTC on 30 June 2027.
+    let times = [1_798_759_800_000_000, 1_814_394_600_000_000].map(Timestamp);
+    let zones = ["Asia/Kolkata", "Mars/Olympus"].map(string);
+    let inputs = [("time", "timestamp", times.into()), ("zone", "string", zones.into())];
+    for (text, expected) in [
+        ("hour(time)", [23, 22]),
+        ("hour(time, 'Europe/Berlin')", [0, 0]),
+        ("weekday(time, 'Europe/Berlin')", [4, 3]),
+        ("day(time)", [31, 30]),
+        ("day(time, 'Europe/Berlin')", [1, 1]),
+        ("month(time)", [12, 6]),
+        ("month(time, 'Europe/Berlin')", [1, 7]),
+        ("week(time, 'Europe/Berlin')", [53, 26]),
+    ] {
+        assert_eq!(evaluate(text, &inputs), expected.map(Int64), "{text}");
+    }
+    assert_eq!(evaluate("hour(time, zone)", &inputs), [Int64(5), Null]);
+    check(&[("month(before_epoch)", Int64(12)), ("day(latest)", Null)]);
 }
