@@ -6,6 +6,7 @@ mod dead_letters;
 mod event_ids;
 mod event_stream;
 mod events;
+mod expression_fields;
 mod failures;
 mod flink;
 mod formats;

@@ -13,6 +13,7 @@ use super::{
     state::{Feature, View},
     stream::{
         build::StreamInput,
+        fields::StreamField,
         inherited::{Conversion, EventLoad, RegionBuilds},
     },
 };
@@ -98,25 +99,21 @@ impl From<EventsStart> for String {
     }
 }
 
-/// One field of events.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// One field of events, with its type. [`StreamField`] describes the settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventField {
-    /// The name of the field.
-    #[schemars(schema_with = "schema::name")]
     pub name: Name,
-    /// The type, such as `int64` or `string`. Lists and vectors are not possible.
     #[serde(rename = "type")]
-    #[schemars(schema_with = "schema::scalar_type")]
     pub ty: ScalarType,
-    /// The field of a record, such as `stats.dwell_ms`; the field of the same name by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expression: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
-    /// In a stream: the entity whose erasure also blanks this field, such as the user who owns a device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "schema::optional_name")]
     pub erase_with: Option<Name>,
-    /// In a stream: what its values must be like. A load that fails the checks is refused; `{}` removes them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub keys: BTreeMap<Name, Name>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checks: Option<Checks>,
 }
@@ -126,7 +123,7 @@ pub(super) fn sources_schema(generator: &mut SchemaGenerator) -> Schema {
 }
 
 pub(super) fn fields_schema(generator: &mut SchemaGenerator) -> Schema {
-    schema::list(&generator.subschema_for::<EventField>(), 0, FIELDS)
+    schema::list(&generator.subschema_for::<StreamField>(), 0, FIELDS)
 }
 
 /// What makes a view an aggregate view.

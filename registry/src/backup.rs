@@ -185,7 +185,7 @@ impl Registry {
     }
 
     /// Whether the references between objects are valid. All readers of the registry rely on that.
-    fn is_consistent(&self) -> bool {
+    pub(crate) fn is_consistent(&self) -> bool {
         let entities = self.entities.iter().all(|(id, entity)| {
             let mut key_indexes = entity.shard_by.iter();
             *id < self.next_ids.entity
@@ -201,6 +201,7 @@ impl Registry {
                 && view.schema > SchemaVersion(0)
                 && has_valid_feature_order(view)
                 && view.aggregate_schema().is_ok()
+                && view.events().is_none_or(|events| events.compile(&events.expressions()).is_ok())
                 && self.has_stream_and_builds_of(view)
                 && view.event_ids().zip(view.events()).is_none_or(|(ids, events)| {
                     ids.row_set < self.next_ids.row_set()
@@ -248,7 +249,14 @@ impl Registry {
         let has_builds = self.generations.get(&view.id).is_some_and(|generations| {
             let mut builds =
                 generations.stored().map(|generation| generations.builds.get(&generation));
-            builds.all(|build| build.is_some_and(|build| view.stored_schema(build).is_ok()))
+            builds.all(|build| {
+                build.is_some_and(|build| {
+                    view.stored_schema(build).is_ok()
+                        && view
+                            .events()
+                            .is_some_and(|events| events.compile(&build.expressions).is_ok())
+                })
+            })
         });
         has_builds && self.views.get(&id).is_some_and(|stream| stream.stream.is_some())
     }

@@ -5,7 +5,7 @@
 
 use super::{
     access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange},
-    definition::DefinitionFile,
+    definition::{DefinitionFile, ViewDefinition},
     generation::GenerationChange,
     model::ModelChange,
     plan::RegistryPlan,
@@ -14,7 +14,7 @@ use super::{
     region::{ClusterSettings, RegionConfig, RegionState},
     restore::RestoreSource,
     source::positions::TopicFact,
-    state::Registry,
+    state::{Registry, View},
     store_change::StoreChange,
     stream::{StreamChange, StreamDefinition, build::BuildChange},
 };
@@ -423,10 +423,23 @@ fn format_of_definitions(files: &[DefinitionFile]) -> ClusterFormat {
     let mut streams = files.iter().flat_map(|file| &file.streams);
     if sources.any(|source| source.dead_letter_topic.is_some())
         || streams.any(StreamDefinition::needs_safe_defaults)
+        || files.iter().flat_map(|file| &file.views).any(ViewDefinition::needs_safe_defaults)
     {
         return ClusterFormat::SAFE_DEFAULTS;
     }
     ClusterFormat::EVENT_STREAMS
+}
+
+fn has_newer_definitions(registry: &Registry) -> bool {
+    let is_newer_view = |view: &View| {
+        registry.view_definition(view).needs_safe_defaults()
+            || registry.stream_definition(view).is_some_and(|stream| stream.needs_safe_defaults())
+            || view.stream.as_ref().is_some_and(|stream| !stream.key_roles.is_empty())
+    };
+    let services = registry.services.values();
+    let mut programs = services.filter_map(|service| registry.compile_service(service).ok()?);
+    registry.views.values().any(|view| is_newer_view(view))
+        || programs.any(|program| !program.is_known_to_old_release())
 }
 
 /// The format that a cluster needs to restore the definitions of a backup.
@@ -438,7 +451,7 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
         || registry.earlier_history.as_ref().is_some_and(|earlier| earlier.divides_by_origin)
         || builds.any(|build| !build.lists_with_long_texts.is_empty())
         || registry.views.values().any(|view| !view.feature_order.is_empty())
-        || registry.views.values().any(|view| view.event_ids().is_some())
+        || registry.is_consistent() && has_newer_definitions(registry)
         || registry.entities.values().any(|entity| entity.has_no_owner)
         || registry.erasure_lists.values().any(|list| !list.distant_owner_keys.is_empty())
         || registry.regions.values().any(|region| region.settings.has_newer_kafka_settings())

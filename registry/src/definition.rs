@@ -163,12 +163,24 @@ pub struct ViewDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::optional_name")]
     pub stream: Option<Name>,
+    /// With `stream`: the field for each join key, such as `seller_id`; the field of the same name by default.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "schema::fields")]
+    pub keys: BTreeMap<Name, Name>,
     /// The events from which all features are computed. They make the view an aggregate view.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<EventsDefinition>,
     /// The features of the view.
     #[schemars(schema_with = "features_schema")]
     pub features: Vec<FeatureDefinition>,
+}
+
+impl ViewDefinition {
+    /// Whether nodes of the previous release could not read the definition.
+    pub(crate) fn needs_safe_defaults(&self) -> bool {
+        let mut functions = self.features.iter().map(|feature| feature.aggregate);
+        !self.keys.is_empty() || functions.any(|function| function == Some(AggregateFunction::Last))
+    }
 }
 
 /// One feature of a view.

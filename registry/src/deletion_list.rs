@@ -67,8 +67,10 @@ impl Registry {
             && let Some(stream) = view.stream_id()
         {
             let list = self.deletion_list(self.stored_view(stream)?)?;
-            // A view that was added later may have another entity.
-            return self.entity_of(view)?.has_same_digests(&list.entity).then_some(list);
+            // A view that was added later may have another entity, or take its keys from other fields.
+            let has_same_keys = self.entity_of(view)?.has_same_digests(&list.entity)
+                && view.key_sources().is_empty();
+            return if has_same_keys { Some(list) } else { None };
         }
         let list = self.erasure_lists.get(&list_id(view.owner_id().unwrap_or(view.id)))?;
         // A related cluster may have given the same id to another view.
@@ -102,6 +104,7 @@ impl Registry {
         for stream in self.declared_views().filter(|view| view.stream.is_some()) {
             let views: Vec<_> = self.views_of_stream(stream.id).collect();
             if let [view] = views[..]
+                && view.key_sources().is_empty()
                 && let Some(entity) = self.entity_of(view).filter(|entity| !entity.keys.is_empty())
                 && self.deletion_list(stream).is_none()
             {
@@ -163,6 +166,7 @@ impl Registry {
         let to_rule = |list: &Arc<ErasureList>| {
             Some(ErasureRule {
                 list: Arc::clone(list),
+                label: list.entity.name.to_string(),
                 key_fields: stream.events.find_key_fields(&list.entity)?,
                 blanked_fields: (0..stream.events.fields.len()).map(feature_id).collect(),
             })

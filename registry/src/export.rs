@@ -109,7 +109,7 @@ impl Registry {
             owner,
             description,
             tags,
-            fields: events.fields,
+            fields: events.fields.into_iter().map(Into::into).collect(),
         })
     }
 
@@ -138,6 +138,7 @@ impl Registry {
             freshness: unless_default(&options.freshness, &defaults.freshness),
             source: options.source.as_ref().map(|source| source.definition.clone()),
             stream: stream.map(|stream| stream.name.clone()),
+            keys: view.renamed_keys(),
             events: self.inline_events(view),
             features: view
                 .listed_features()

@@ -14,6 +14,8 @@ mod service;
 mod service_columns;
 mod source;
 mod stream;
+mod stream_fields;
+mod stream_keys;
 mod view;
 
 use super::{
@@ -64,6 +66,7 @@ impl Registry {
             draft.check_view_sources();
             draft.check_dead_letter_topics();
             draft.check_views_of_streams();
+            draft.record_key_roles();
             draft.report_default_versions();
         }
         rules.finish_plan(&mut draft);

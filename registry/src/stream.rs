@@ -5,30 +5,34 @@
 //! `docs/internals/streams.md` has the design.
 
 pub mod build;
+mod erasure;
+pub mod fields;
 pub mod ids;
 pub mod inherited;
+pub mod keys;
 pub mod load;
 pub mod private;
 
 use self::{
+    fields::StreamField,
     ids::EventIds,
     inherited::Inheritance,
+    keys::KeyRole,
     load::{Load, LoadRequest},
 };
 use crate::{
-    aggregation::{Computation, EventField, EventsDefinition, fields_schema, sources_schema},
+    aggregation::{EventsDefinition, fields_schema, sources_schema},
     definition::ViewResidency,
     duration::{DurationLimit, HumanDuration},
-    erasure_list::ErasureList,
     region::RegionState,
     schema,
     source::EventTimeDefinition,
-    state::{Entity, Registry, View, feature_id},
+    state::{Entity, Registry, View},
 };
-use aggregate::Operand;
+pub use erasure::ErasureRule;
 use proto::{
     event_stream::KafkaOffsets,
-    id::{FeatureId, RegionId, ResidencyId, Revision, SourceId, ViewId},
+    id::{RegionId, ResidencyId, Revision, SourceId, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
     time::EventTime,
@@ -82,7 +86,7 @@ pub struct StreamDefinition {
     pub tags: Option<Vec<String>>,
     /// The fields of an event, including the join keys of its views. Each field may be null.
     #[schemars(schema_with = "fields_schema")]
-    pub fields: Vec<EventField>,
+    pub fields: Vec<StreamField>,
 }
 
 /// What only a stream has. Times are milliseconds since 1970.
@@ -123,6 +127,9 @@ pub struct Stream {
     pub lost_regions: BTreeMap<RegionId, LostPeriod>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ids: Option<EventIds>,
+    /// They stay when their views are removed, because the events still contain the keys.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub key_roles: BTreeSet<KeyRole>,
 }
 
 /// The events that a lost region accepted in this period may have reached no other region.
@@ -175,16 +182,6 @@ pub enum StreamChange {
     },
 }
 
-/// What erasing a key of one entity does to the events of a stream.
-#[derive(Debug, Clone)]
-pub struct ErasureRule {
-    pub list: Arc<ErasureList>,
-    /// The fields with the entity's join keys, in the entity's order.
-    pub key_fields: Vec<FeatureId>,
-    /// The fields that become null: the join keys, and those with `erase_with`.
-    pub blanked_fields: BTreeSet<FeatureId>,
-}
-
 impl Stream {
     /// Whether a region whose shards have lost data so many times still owes a [`Recovery`].
     pub fn needs_recovery(&self, region: RegionId, losses: u64) -> bool {
@@ -213,16 +210,6 @@ impl Stream {
         let imported = self.inherited.iter().map(|inherited| &inherited.last_offsets);
         let before_ids = self.ids.iter().map(|ids| &ids.earlier_offsets);
         recovered.chain(imported).chain(before_ids).filter_map(move |offsets| offsets.get(&source))
-    }
-}
-
-impl EventsDefinition {
-    /// The fields with the names and types of an entity's join keys. `None` if one is missing.
-    pub fn find_key_fields(&self, entity: &Entity) -> Option<Vec<FeatureId>> {
-        let find = |name: &Name, ty| {
-            self.fields.iter().position(|field| field.name == *name && field.ty == ty)
-        };
-        entity.keys.iter().map(|key| find(&key.name, key.ty).map(feature_id)).collect()
     }
 }
 
@@ -262,53 +249,6 @@ impl View {
         );
         Err(RequestError::for_field(ErrorReason::UnknownView, name.as_str(), message))
     }
-
-    /// The features whose values can change if these event fields become null, given the
-    /// computations of the view's first features.
-    pub fn list_features_reading(
-        &self,
-        fields: &BTreeSet<FeatureId>,
-        computations: &[Computation],
-        entity: &Entity,
-    ) -> BTreeSet<FeatureId> {
-        let Some(events) = self.events().filter(|_| !fields.is_empty()) else {
-            return BTreeSet::new();
-        };
-        let blanked = fields.iter().filter_map(|field| events.fields.get(usize::from(field.0)));
-        let names: BTreeSet<_> = blanked.map(|field| field.name.as_str()).collect();
-        let loses_key = entity.keys.iter().any(|key| names.contains(key.name.as_str()));
-        let schema = self.schema_of(computations).ok();
-        // Lists that are lined up all skip an event in which one of their fields is null.
-        let loses_entries = |feature: FeatureId| {
-            let mut columns = schema.iter().flat_map(|schema| schema.list_columns(feature));
-            columns.any(|column| matches!(column, Operand::Field(id) if fields.contains(&id)))
-        };
-        (0..computations.len())
-            .map(feature_id)
-            .filter(|id| {
-                loses_key || loses_entries(*id) || self.reads_any_of(*id, &names, computations)
-            })
-            .collect()
-    }
-
-    fn reads_any_of(
-        &self,
-        feature: FeatureId,
-        fields: &BTreeSet<&str>,
-        computations: &[Computation],
-    ) -> bool {
-        match computations.get(usize::from(feature.0)) {
-            Some(Computation::Window(computation)) => {
-                let filtered = computation.filters.keys().map(Name::as_str);
-                filtered.chain(computation.of.as_deref()).any(|name| fields.contains(name))
-            }
-            Some(Computation::Ratio(operands)) => operands
-                .iter()
-                .filter_map(|name| self.feature(name))
-                .any(|(operand, _)| self.reads_any_of(operand, fields, computations)),
-            None => false,
-        }
-    }
 }
 
 impl Registry {
@@ -328,88 +268,6 @@ impl Registry {
 
     pub fn views_of_stream(&self, stream: ViewId) -> impl Iterator<Item = &Arc<View>> {
         self.views.values().filter(move |view| view.stream_id() == Some(stream))
-    }
-
-    /// One rule for each entity of the project whose join keys are all fields of the stream, and
-    /// one for its deletion list. A private stream has only the rules for its owner's keys.
-    pub fn erasure_rules(&self, stream: &View) -> Vec<ErasureRule> {
-        if let Some(state) = &stream.stream
-            && let Some(entity) = &state.owner_entity
-        {
-            return self.rules_of_private_stream(stream, state, entity);
-        }
-        let to_rule = |list: &Arc<ErasureList>| {
-            let events = &stream.stream.as_ref()?.events;
-            let key_fields = events.find_key_fields(&list.entity)?;
-            let mut blanked_fields: BTreeSet<_> = key_fields.iter().copied().collect();
-            // Erasing a pair such as (user, category) blanks the user's key too. A later erasure of
-            // the user could not find these events, so the user's fields have to go now.
-            // A field with `erase_with` can in turn be the key of another entity, such as a session.
-            let loses_its_key = |name: &Name, blanked: &BTreeSet<FeatureId>| {
-                let owner = self.entity(stream.project, name.as_str());
-                let owner_fields =
-                    owner.and_then(|owner| events.find_key_fields(owner)).unwrap_or_default();
-                *name == list.entity.name
-                    || owner_fields.iter().any(|field| blanked.contains(field))
-            };
-            let mut has_grown = true;
-            while has_grown {
-                has_grown = false;
-                for (index, field) in events.fields.iter().enumerate() {
-                    if let Some(name) = &field.erase_with
-                        && loses_its_key(name, &blanked_fields)
-                    {
-                        has_grown |= blanked_fields.insert(feature_id(index));
-                    }
-                }
-            }
-            // Without their id, the copies of an event would all count.
-            if stream.event_ids().is_some_and(|ids| blanked_fields.contains(&ids.field)) {
-                blanked_fields.extend((0..events.fields.len()).map(feature_id));
-            }
-            Some(ErasureRule { list: Arc::clone(list), key_fields, blanked_fields })
-        };
-        let mut lists: Vec<_> =
-            self.entity_lists().filter(|list| list.entity.project == stream.project).collect();
-        if let Some(deletions) = self.deletion_list(stream) {
-            // Equal rules are adjacent, as they are in a private stream.
-            let of_entity = lists.iter().position(|list| list.entity.name == deletions.entity.name);
-            lists.insert(of_entity.unwrap_or(0), deletions);
-        }
-        lists.into_iter().filter_map(to_rule).collect()
-    }
-
-    /// The erasures that reach a view only through a build, because the view reads a blanked field
-    /// without being keyed by the erased entity. An example is the list of an article's last readers.
-    pub fn erasure_rules_needing_build(&self, view: &View) -> Vec<ErasureRule> {
-        if view.private_stream_id().is_some() {
-            return Vec::new();
-        }
-        let stream = view.stream_id().and_then(|id| self.stored_view(id));
-        let Some((stream, entity)) = stream.zip(self.entities.get(&view.entity)) else {
-            return Vec::new();
-        };
-        // After a correction, the stored totals may read fields that the definition does not.
-        let generations = self.generations.get(&view.id).into_iter();
-        let builds = generations.flat_map(|generations| generations.builds.values());
-        let defined = view.computations();
-        let mut variants: Vec<_> = builds.map(|build| &build.computations).collect();
-        variants.push(&defined);
-        variants.dedup();
-        let own_list = self.erasure_list(entity);
-        let deletion_lists = self.deletion_row_sets(view);
-        let mut rules = self.erasure_rules(stream);
-        rules.retain(|rule| {
-            let list = rule.list.row_set();
-            let removes_rows = own_list
-                .is_some_and(|own| own.row_set() == list || own.owner == Some(list))
-                || deletion_lists.contains(&list);
-            !removes_rows
-                && variants.iter().any(|variant| {
-                    !view.list_features_reading(&rule.blanked_fields, variant, entity).is_empty()
-                })
-        });
-        rules
     }
 
     /// Like [`View::object_name`], with the project.

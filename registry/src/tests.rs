@@ -25,6 +25,7 @@ mod rules;
 mod schema;
 mod sources;
 mod stores;
+mod stream_fields;
 mod streams;
 
 use super::{

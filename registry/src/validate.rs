@@ -5,7 +5,6 @@
 mod service;
 
 use super::{
-    aggregation::EventField,
     checks::Checks,
     definition::{
         DefinitionFile, EntityDefinition, FeatureDefinition, RemoteReads, ViewDefinition,
@@ -19,7 +18,7 @@ use super::{
     },
     source::SourceDefinition,
     state::NO_ENTITY,
-    stream::StreamDefinition,
+    stream::{StreamDefinition, fields::StreamField},
 };
 use aggregate::limits::{FIELDS, SOURCES};
 use proto::{
@@ -320,12 +319,21 @@ impl DefinitionValidator {
         }
         self.validate_object_info(&view.owner, &view.description, &view.tags);
         self.validate_regions(view.regions.as_ref());
+        if view.stream.is_none() && !view.keys.is_empty() {
+            let message = "only a view with `stream` can have `keys`; the fields of a Kafka record \
+                           belong in `from.keys` or `events.keys`";
+            self.add_error_at("keys", message);
+        }
         if view.stream.is_some() {
             self.validate_view_of_stream(view);
         } else if let Some(events) = &view.events {
             self.validate_aggregate_view(view, "events");
             self.path.push(PathSegment::Field("events"));
-            self.validate_events(&events.sources, &events.fields);
+            let fields: Vec<_> = events.fields.iter().cloned().map(StreamField::from).collect();
+            self.validate_events(&events.sources, &fields);
+            if fields.iter().any(|field| field.expression.is_some()) {
+                self.add_error_at("fields", "only the fields of a stream can have an `expression`");
+            }
             if events.fields.iter().any(|field| field.erase_with.is_some()) {
                 self.add_error_at("fields", "only the fields of a stream can have `erase_with`");
             }
@@ -391,8 +399,19 @@ impl DefinitionValidator {
         }
     }
 
-    fn validate_field(&mut self, field: &EventField) {
-        self.validate_checks(field.checks.as_ref(), FeatureType::Scalar(field.ty));
+    fn validate_field(&mut self, field: &StreamField) {
+        if field.erase_with.is_none() && !field.keys.is_empty() {
+            let message = "the `keys` of a field say whom its `erase_with` means; add `erase_with`, \
+                           or move `keys` to a view";
+            self.add_error_at("keys", message);
+        }
+        if field.expression.is_some() {
+            return self.validate_expression_field(field);
+        }
+        let Some(ty) = field.ty else {
+            return self.add_error("a field needs a `type`, or an `expression`");
+        };
+        self.validate_checks(field.checks.as_ref(), FeatureType::Scalar(ty));
         if field.checks.as_ref().is_some_and(|checks| checks.max_null_share.is_some()) {
             let message = "`max_null_share` is about the rows of a view, and a stream has none; \
                            leave it out";
@@ -400,9 +419,27 @@ impl DefinitionValidator {
         }
     }
 
+    fn validate_expression_field(&mut self, field: &StreamField) {
+        for (setting, is_set) in [
+            ("field", field.field.is_some()),
+            ("erase_with", field.erase_with.is_some()),
+            ("checks", field.checks.is_some()),
+        ] {
+            if is_set {
+                let message = format!(
+                    "an expression field is neither sent nor stored, so it cannot have `{setting}`; \
+                     move that setting to the fields that the expression reads"
+                );
+                self.add_error_at(setting, message);
+            }
+        }
+    }
+
     fn validate_stream(&mut self, stream: &StreamDefinition) {
         if stream.fields.is_empty() {
             self.add_error_at("fields", "a stream needs at least one field");
+        } else if stream.fields.iter().all(|field| field.expression.is_some()) {
+            self.add_error_at("fields", "a stream needs at least one field that writers send");
         }
         if stream.history.is_some_and(|history| history.span().is_none()) {
             let message = "views are built from a stream's history, so it must be at least as long \
@@ -463,7 +500,7 @@ impl DefinitionValidator {
         }
     }
 
-    fn validate_events(&mut self, sources: &[Name], fields: &[EventField]) {
+    fn validate_events(&mut self, sources: &[Name], fields: &[StreamField]) {
         self.validate_list("sources", sources, SOURCES, |_, _| {});
         self.check_unique("sources", "source", sources.iter().map(Name::to_string));
         self.validate_list("fields", fields, FIELDS, Self::validate_field);

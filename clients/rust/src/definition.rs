@@ -62,8 +62,22 @@ pub struct ClientEvents {
     pub since: Option<String>,
     /// The field by which a stream recognizes duplicates.
     pub event_id: Option<String>,
-    #[serde(default)]
+    /// The fields that writers send.
+    #[serde(default, deserialize_with = "read_sent_fields")]
     pub fields: Vec<ClientFeature>,
+}
+
+fn read_sent_fields<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<ClientFeature>, D::Error> {
+    #[derive(Deserialize)]
+    struct Field {
+        expression: Option<String>,
+        #[serde(flatten)]
+        column: ClientFeature,
+    }
+    let fields = Vec::<Field>::deserialize(deserializer)?.into_iter();
+    Ok(fields.filter(|field| field.expression.is_none()).map(|field| field.column).collect())
 }
 
 impl ClientView {

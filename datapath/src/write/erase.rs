@@ -167,6 +167,23 @@ impl<'a> ErasedKeys<'a> {
         Err(ApiError::for_field(ErrorReason::InvalidRequest, "entity", message))
     }
 
+    fn check_keys_are_stored(&self) -> Result<(), ApiError> {
+        let views = self.catalog.registry().views.values();
+        for stream in views.filter(|view| view.project == self.entity.project) {
+            let state = stream.stream.as_ref();
+            if let Some(field) = state.and_then(|state| state.find_computed_key(self.entity)) {
+                let message = format!(
+                    "nothing was erased, because stream {} computes the key of {} in its field \
+                     {field}, so no stored event contains that key; erase the entity whose key the \
+                     expression reads, or remove the stream",
+                    stream.name, self.entity.name
+                );
+                return Err(ApiError::for_field(ErrorReason::InvalidRequest, "entity", message));
+            }
+        }
+        Ok(())
+    }
+
     fn find_views_awaiting_build(&self) -> Vec<String> {
         let registry = self.catalog.registry();
         let views = registry.views.values();
@@ -344,6 +361,7 @@ impl WriteExecutor {
         let keys = ErasedKeys::parse(catalog, request).await?;
         keys.check_owners_are_declared()?;
         keys.check_streams_can_be_erased()?;
+        keys.check_keys_are_stored()?;
         let (lists, mut views): (Vec<_>, Vec<_>) =
             keys.find_row_sets().partition(|view| view.is_erasure_list());
         let view_ids: BTreeSet<_> = views.iter().map(|view| view.definition.id).collect();

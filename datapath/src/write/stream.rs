@@ -192,7 +192,7 @@ pub(super) fn find_destination(
         RequestError::for_field(ErrorReason::InvalidRequest, "view", message)
     })?;
     // A forgotten column would replace the field's values with nulls in the whole period.
-    let mut defined = stream.written_columns().iter();
+    let mut defined = stream.written_columns().iter().filter(|(_, field)| !field.is_computed);
     if let Some((_, field)) = defined.find(|(id, _)| fields.iter().all(|field| field.id() != *id)) {
         let message = format!(
             "the load has no column for field {} of {}; add it, with nulls if its values are unknown",

@@ -11,6 +11,7 @@ use super::{
 };
 use aggregate::{Event, limits::LIST_STRING_BYTES};
 use proto::{
+    cell_list::CellList,
     id::FeatureId,
     key::KeyError,
     reason::{ErrorReason, RequestError},
@@ -48,6 +49,7 @@ enum Obstacle {
 
 /// What one view requires of an event.
 struct Requirements<'a> {
+    stream: &'a CatalogView,
     view: &'a CatalogView,
     aggregate: &'a AggregateView,
     earliest_time: Option<EventTime>,
@@ -71,6 +73,7 @@ impl<'a> UncountedEvents<'a> {
         let mut views = catalog.views_of_stream(stream.definition.id).iter().filter_map(|view| {
             let aggregate = view.as_aggregate()?;
             Some(Requirements {
+                stream,
                 view,
                 aggregate,
                 // Training sets need the old events of a load.
@@ -79,14 +82,16 @@ impl<'a> UncountedEvents<'a> {
             })
         });
         let Some(first_view) = views.next() else { return };
-        let mut skipped: Vec<_> = rows
-            .iter()
-            .filter_map(|routed| Some((&routed.row, first_view.find_obstacle(&routed.row)?)))
-            .collect();
+        let rows: Vec<_> = rows.iter().map(|routed| &routed.row).collect();
+        let obstacles = rows.iter().zip(first_view.find_obstacles(&rows));
+        let mut skipped: Vec<_> =
+            obstacles.filter_map(|(row, obstacle)| Some((*row, obstacle?))).collect();
         while !skipped.is_empty()
             && let Some(other) = views.next()
         {
-            skipped.retain(|(row, _)| other.find_obstacle(row).is_some());
+            let rows: Vec<_> = skipped.iter().map(|(row, _)| *row).collect();
+            let mut obstacles = other.find_obstacles(&rows).into_iter();
+            skipped.retain(|_| obstacles.next().flatten().is_some());
         }
         self.0.extend(skipped.into_iter().map(|(row, obstacle)| UncountedEvent {
             write: row.write,
@@ -115,9 +120,28 @@ impl<'a> UncountedEvents<'a> {
 }
 
 impl Requirements<'_> {
-    fn find_obstacle(&self, row: &WriteRow) -> Option<Obstacle> {
-        let time = row.event_time?;
-        let fields = row.content.cells()?;
+    fn find_obstacles(&self, rows: &[&WriteRow]) -> Vec<Option<Obstacle>> {
+        let cells = rows.iter().map(|row| row.content.cells().expect("an event has fields"));
+        let find =
+            |(row, fields): (&&WriteRow, &CellList)| self.find_obstacle(row.event_time?, fields);
+        match &self.stream.field_program {
+            Some(program) if self.may_need_expressions() => {
+                let times = rows.iter().map(|row| row.event_time.unwrap_or_default());
+                let completed = program.complete_events(&times.zip(cells).collect::<Vec<_>>());
+                rows.iter().zip(&completed).map(find).collect()
+            }
+            Some(_) | None => rows.iter().zip(cells).map(find).collect(),
+        }
+    }
+
+    /// The follower computes the expression fields anyway, so the gateway avoids that work.
+    fn may_need_expressions(&self) -> bool {
+        let mut key_fields = self.view.feed().into_iter().flat_map(|feed| &feed.key_fields);
+        self.has_text_lists
+            || key_fields.any(|field| self.stream.written_columns()[*field].is_computed)
+    }
+
+    fn find_obstacle(&self, time: EventTime, fields: &CellList) -> Option<Obstacle> {
         if Some(time) < self.earliest_time {
             return Some(Obstacle::Expired);
         }

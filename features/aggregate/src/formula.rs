@@ -5,7 +5,7 @@ use crate::{
     deviation::{ExactSums, Moments},
     float_sum,
     function::Operation,
-    list::{ListEntry, merge_histograms},
+    list::{ListEntry, ListValue, merge_histograms},
     number::{from_ordered, to_float},
     schema::AggregateSchema,
     tiles::{Total, TotalKind, to_extreme, to_float_sum},
@@ -28,6 +28,10 @@ pub(crate) enum Formula {
     List {
         list: usize,
         column: usize,
+    },
+    /// The newest value of a list with one column.
+    Newest {
+        list: usize,
     },
     Length {
         list: usize,
@@ -89,6 +93,7 @@ impl Dependencies {
                     self.has_decay = true;
                 }
                 Formula::List { list, .. }
+                | Formula::Newest { list }
                 | Formula::Length { list }
                 | Formula::Percentile { list, .. } => self.lists.extend([list]),
                 Formula::Divide(operands) | Formula::StandardDeviation(operands) => {
@@ -137,12 +142,26 @@ impl<L: WindowList> KeyValues<'_, L> {
                 let entries = self.lists[list].entries();
                 self.schema.lists[list].write_column(entries, column, &mut list_bytes);
                 emit(index, Some(&list_bytes));
+            } else if let Formula::Newest { list } = *formula
+                && let Some((ListValue::Bytes(bytes), _)) = self.find_newest(list)
+            {
+                emit(index, Some(bytes));
             } else if let Some((bytes, width)) = self.evaluate(formula) {
                 emit(index, Some(&bytes[..width]));
             } else {
                 emit(index, None);
             }
         }
+    }
+
+    fn find_newest(&self, list: usize) -> Option<(&ListValue, ScalarType)> {
+        let (_, ty) = self.schema.lists[list].columns[0];
+        Some((&self.lists[list].entries().next()?.values[0], ty))
+    }
+
+    fn find_newest_number(&self, list: usize) -> Option<(i64, ScalarType)> {
+        let (ListValue::Number(number), ty) = self.find_newest(list)? else { return None };
+        Some((*number, ty))
     }
 
     /// A total over a window, and its definition.
@@ -158,6 +177,10 @@ impl<L: WindowList> KeyValues<'_, L> {
         let Formula::Total(index) = formula else {
             if let Formula::Length { list } = formula {
                 return Some(((self.lists[*list].entries().len() as i64).to_le_bytes(), 8));
+            }
+            if let Formula::Newest { list } = formula {
+                let (number, ty) = self.find_newest_number(*list)?;
+                return Some((from_ordered(ty, number), ty.width()?));
             }
             return self.to_float(formula).map(|float| (float.to_le_bytes(), 8));
         };
@@ -182,6 +205,9 @@ impl<L: WindowList> KeyValues<'_, L> {
             }
             Formula::Decayed(sum) => self.decay(sum),
             Formula::List { .. } => unreachable!("no operation takes a list"),
+            Formula::Newest { list } => {
+                self.find_newest_number(*list).map(|(number, ty)| to_float(ty, number))
+            }
             Formula::Length { list } => Some(self.lists[*list].entries().len() as f64),
             Formula::Percentile { list, fraction_bits } => {
                 self.lists[*list].percentile(f64::from_bits(*fraction_bits))

@@ -32,6 +32,7 @@ pub enum AggregateFunction {
     LastDistinct,
     Stddev,
     Percentile,
+    Last,
 }
 
 struct Definition {
@@ -133,6 +134,13 @@ const DEFINITIONS: &[Definition] = &[
         parameter: Parameter::Fraction,
         result: |_, _| Operation::Percentile.of_events(),
     },
+    Definition {
+        function: AggregateFunction::Last,
+        name: "last",
+        accepts: |_| true,
+        parameter: Parameter::None,
+        result: |_, _| Operation::Last.of_events(),
+    },
 ];
 
 fn count(aggregate: &WindowAggregate) -> Term {
@@ -199,6 +207,7 @@ pub enum Operation {
     DecayedSum,
     Min,
     Max,
+    Last,
     LastN,
     LastDistinct,
     CountDistinct,
@@ -232,7 +241,7 @@ impl Operation {
             Self::Count | Self::IntegerSum | Self::CountDistinct => {
                 FeatureType::Scalar(ScalarType::Int64)
             }
-            Self::Min | Self::Max => FeatureType::Scalar(ty),
+            Self::Min | Self::Max | Self::Last => FeatureType::Scalar(ty),
             Self::LastN | Self::LastDistinct => FeatureType::List(ty),
             Self::FloatSum
             | Self::SumOfSquares

@@ -72,13 +72,13 @@ pub(crate) struct List {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ListEntry {
     time: EventTime,
-    values: ListValues,
+    pub(crate) values: ListValues,
 }
 
 type ListValues = SmallVec<ListValue, 2>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum ListValue {
+pub(crate) enum ListValue {
     /// An ordered integer.
     Number(i64),
     Bytes(Box<[u8]>),

@@ -227,6 +227,12 @@ impl AggregateSchema {
                 let (list, column) = self.add_list(ListKind::DistinctValues, aggregate);
                 Formula::List { list, column }
             }
+            // Unlike a list of events, this one is never lined up with those of other fields.
+            Operation::Last => {
+                let aggregate = WindowAggregate { n: Some(1), ..aggregate.clone() };
+                let (list, _) = self.add_list(ListKind::DistinctValues, &aggregate);
+                Formula::Newest { list }
+            }
             Operation::CountDistinct => {
                 let (list, _) = self.add_list(ListKind::DistinctHashes, aggregate);
                 Formula::Length { list }
@@ -322,7 +328,10 @@ impl AggregateSchema {
 
     /// The `n` of a feature that is a list.
     pub fn list_length(&self, feature: FeatureId) -> Option<usize> {
-        self.list_of(feature).map(|list| list.n)
+        let (Formula::List { list, .. }, _) = self.features[usize::from(feature.0)] else {
+            return None;
+        };
+        Some(self.lists[list].n)
     }
 
     /// For a feature that is a list: the columns of the stored list. An event must have them all,
@@ -341,10 +350,9 @@ impl AggregateSchema {
     }
 
     pub(crate) fn list_of(&self, feature: FeatureId) -> Option<&List> {
-        let (Formula::List { list, .. }, _) = self.features[usize::from(feature.0)] else {
-            return None;
-        };
-        Some(&self.lists[list])
+        let (formula, _) = &self.features[usize::from(feature.0)];
+        let (Formula::List { list, .. } | Formula::Newest { list }) = formula else { return None };
+        Some(&self.lists[*list])
     }
 
     /// Whether both schemas store the same, so that the rows of one have all features of the other.

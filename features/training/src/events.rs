@@ -3,11 +3,12 @@
 mod duplicates;
 mod erasures;
 mod features;
+mod fields;
 mod select;
 mod sweep;
 
 use crate::{
-    error::{Error, Result},
+    error::Result,
     spec::{EventsEpoch, EventsSpec},
     survey::Survey,
     table::Table,
@@ -15,11 +16,12 @@ use crate::{
 };
 use aggregate::Event;
 use arrow_array::{ArrayRef, BooleanArray};
-use columns::ColumnReader;
 use duplicates::Ids;
 use erasures::ErasureRule;
+use expression::Arena;
 use features::Features;
-use proto::{time::EventTime, types::ScalarType};
+use fields::Fields;
+use proto::time::EventTime;
 use std::sync::Arc;
 pub(crate) use sweep::EventSweep;
 
@@ -42,32 +44,10 @@ pub(crate) struct EventHistory {
     ids: Option<Ids>,
 }
 
-/// The names and the types of the fields that are read.
-#[derive(Debug)]
-struct Fields(Vec<(String, ScalarType)>);
-
-impl Fields {
-    fn position(&self, name: &str) -> Option<usize> {
-        self.0.iter().position(|(own, _)| own == name)
-    }
-
-    fn find(&self, name: &str) -> Result<usize> {
-        self.position(name).ok_or_else(|| Error::plan(format!("the events have no field {name}")))
-    }
-
-    fn type_of(&self, index: usize) -> ScalarType {
-        self.0[index].1
-    }
-
-    fn read(&self, table: Table<'_>) -> Result<Vec<ColumnReader>> {
-        self.0.iter().map(|(name, ty)| table.scalars(name, *ty)).collect()
-    }
-}
-
 impl EventHistory {
     pub fn new(common: &Common, spec: EventsSpec, notices: Option<Table<'_>>) -> Result<Self> {
         check_column_count(common, spec.features.len())?;
-        let fields = Fields(spec.fields);
+        let fields = Fields::new(spec.fields, &spec.expressions)?;
         let key_fields = common.keys.iter().map(|key| fields.find(&key.column));
         let mut erasure_rules = Vec::new();
         for rule in &spec.erasure_rules {
@@ -93,7 +73,11 @@ impl EventHistory {
     }
 
     pub fn new_survey(&self) -> Survey {
-        Survey::new(self.fields.0.len(), self.features.list_filtered_steps())
+        Survey::new(self.fields.count(), self.features.list_filtered_steps())
+    }
+
+    pub fn read_field(&self, name: &str, table: Table<'_>) -> Result<ArrayRef> {
+        self.fields.read_column(name, table)
     }
 
     pub fn find_read_events(
@@ -103,9 +87,10 @@ impl EventHistory {
         table: Table<'_>,
     ) -> Result<ArrayRef> {
         let schema = self.features.schema_of_step(column, step)?;
-        let columns = self.fields.read(table)?;
+        let (stored, arena) = (self.fields.open(table)?, Arena::default());
+        let values = self.fields.read(table, &stored, &arena)?;
         let flags = (0..table.row_count()).map(|row| {
-            let fields = columns.iter().map(|column| column.value(row));
+            let fields = (0..stored.len()).map(|field| values.value(field, row));
             Some(Event::archived(EventTime::default(), fields).is_counted(&schema))
         });
         Ok(Arc::new(flags.collect::<BooleanArray>()))

@@ -53,6 +53,14 @@ impl Plan {
         }
     }
 
+    /// Returns one field of these events, which may be an expression field.
+    pub fn read_field(&self, view: usize, name: &str, events: &RecordBatch) -> Result<ArrayRef> {
+        match &self.view(view)?.history {
+            History::Events(history) => history.read_field(name, Table(events)),
+            History::Rows(_) => Err(Error::plan("the view has no events")),
+        }
+    }
+
     #[inline]
     pub(crate) fn view(&self, number: usize) -> Result<&View> {
         self.views.get(number).ok_or_else(|| Error::plan("a record belongs to an unknown view"))

@@ -8,6 +8,7 @@ use proto::{
     types::{FeatureType, ScalarType},
 };
 use serde::{Deserialize, de::DeserializeOwned};
+use std::collections::BTreeMap;
 
 /// A time after all examples.
 pub(crate) const NEVER: i64 = 1 << 62;
@@ -180,6 +181,9 @@ pub(crate) struct Baseline {
 pub(crate) struct EventsSpec {
     /// The fields that are read, including the join keys.
     pub fields: Vec<(String, ScalarType)>,
+    /// The text of each of these fields that the history lacks, because an expression computes it.
+    #[serde(default)]
+    pub expressions: BTreeMap<String, String>,
     /// The steps of each of the view's columns.
     pub features: Vec<Vec<StepSpec>>,
     /// How much older than an example an event can be, and still count.

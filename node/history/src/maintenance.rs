@@ -184,7 +184,8 @@ async fn publish(history: &History, rows: PendingRows) -> anyhow::Result<()> {
 /// The erasure lists and deletion lists that concern a view or a stream.
 fn find_erasure_lists<'a>(view: &CatalogView, catalog: &'a Catalog) -> Vec<&'a CatalogView> {
     let ids = view.list_of_owners().into_iter().chain(view.lists_of_keys());
-    let rules = catalog.registry().erasure_rules(&view.definition);
+    let mut rules = catalog.registry().erasure_rules(&view.definition);
+    rules.dedup_by_key(|rule| rule.list.row_set());
     let ids = ids.chain(rules.into_iter().map(|rule| rule.list.row_set()));
     ids.map(|id| &**catalog.view(id).expect("the registry never drops an erasure list")).collect()
 }

@@ -11,7 +11,7 @@ use crate::{
     delta::list_current_log,
     maintenance::rows::try_read_key,
     run_in_background,
-    table::{ERASED_ENTITY, STREAM_COLUMNS, stream_fields, view_path},
+    table::{ERASED_ENTITY, STREAM_COLUMNS, stream_events, view_path},
 };
 use anyhow::{Context as _, ensure};
 use arrow_array::{
@@ -52,7 +52,7 @@ pub struct StreamErasures {
 #[derive(Clone)]
 struct Rule {
     list: RowSetId,
-    entity: Name,
+    label: String,
     key_columns: Vec<Name>,
     blanked_columns: Vec<Name>,
     listed: Arc<ErasedKeys>,
@@ -176,10 +176,11 @@ impl StreamErasures {
     }
 
     pub(crate) fn without_entries(stream: &CatalogView, catalog: &Catalog) -> Self {
-        let name_of = |field: &FeatureId| stream_fields(stream)[usize::from(field.0)].name.clone();
+        let name_of =
+            |field: &FeatureId| stream_events(stream).fields[usize::from(field.0)].name.clone();
         let to_rule = |rule: &ErasureRule| Rule {
             list: rule.list.row_set(),
-            entity: rule.list.entity.name.clone(),
+            label: rule.label.clone(),
             key_columns: rule.key_fields.iter().map(name_of).collect(),
             blanked_columns: rule.blanked_fields.iter().map(name_of).collect(),
             listed: Arc::default(),
@@ -190,7 +191,7 @@ impl StreamErasures {
     }
 
     pub(crate) fn add_entries(&mut self, list: RowSetId, entries: &[(KeyDigest, Erasure)]) {
-        if let Some(rule) = self.rules.iter_mut().find(|rule| rule.list == list) {
+        for rule in self.rules.iter_mut().filter(|rule| rule.list == list) {
             rule.added.extend(entries);
         }
     }
@@ -203,7 +204,7 @@ impl StreamErasures {
             let Ok(columns) = rule.find_key_columns(batch) else { continue };
             for (row, entity) in batch[ERASED_ENTITY].as_string::<i32>().iter().enumerate() {
                 // An entity that was removed may have had the same name and other keys.
-                if entity == Some(rule.entity.as_str())
+                if entity == Some(rule.label.as_str())
                     && fields.iter().filter(|field| field.is_valid(row)).count() == columns.len()
                     && let Ok(key) = try_read_key(batch, columns.iter().copied(), row)
                 {
@@ -479,7 +480,7 @@ views:
         let stream = catalog.streams().next().unwrap();
         let schema = TableDefinition::for_view(stream, &catalog).schema;
         let mut erasures = StreamErasures::without_entries(stream, &catalog);
-        let list = erasures.rules.iter().find(|rule| rule.entity.as_str() == "user").unwrap().list;
+        let list = erasures.rules.iter().find(|rule| rule.label == "user").unwrap().list;
         let mut key = proto::key::EntityKey::new();
         key.push_string("ada").unwrap();
         let digest = KeyDigest::new(key.as_bytes(), 0);

@@ -2,6 +2,7 @@
 
 pub(crate) mod completeness;
 mod distinct_ids;
+pub(crate) mod field_columns;
 pub(crate) mod load_effect;
 mod recent_ids;
 mod seen_events;

@@ -9,7 +9,7 @@ use proto::{
 pub use raft::placement::archive::TableId;
 use registry::{
     Catalog,
-    aggregation::EventField,
+    aggregation::{EventField, EventsDefinition},
     catalog::{CatalogView, ViewKind},
     state::Feature,
 };
@@ -216,7 +216,8 @@ impl TableDefinition {
     /// Fields come last, so that a new one is added at the end.
     fn for_stream(stream: &CatalogView, catalog: &Catalog) -> Self {
         let mut columns = STREAM_COLUMNS.to_vec();
-        columns.extend(stream_fields(stream).iter().map(|field| (field.name.as_str(), field.ty)));
+        let fields = stream_events(stream).stored_fields();
+        columns.extend(fields.map(|(_, field)| (field.name.as_str(), field.ty)));
         let columns = columns.into_iter().map(|(name, ty)| (name, scalar_type(ty)));
         let id = TableId::View(stream.definition.id);
         Self {
@@ -321,8 +322,8 @@ pub fn old_event_fields(view: &CatalogView) -> &[EventField] {
     &fields[..fields.iter().position(is_key).unwrap_or(fields.len())]
 }
 
-pub(crate) fn stream_fields(stream: &CatalogView) -> &[EventField] {
-    &stream.definition.events().expect("a stream has events").fields
+pub(crate) fn stream_events(stream: &CatalogView) -> &EventsDefinition {
+    stream.definition.events().expect("a stream has events")
 }
 
 /// The project to which the table with this path belongs. The tables of gaps and delays belong to none.

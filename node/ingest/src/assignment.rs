@@ -160,9 +160,11 @@ impl FedView {
             ty: feature.ty(),
             former_names: feature.former_names().map(Name::to_string).collect(),
             is_deprecated: feature.deprecated,
+            is_computed: false,
         };
-        let field_to_feature = |field: &EventField| {
-            ViewFeature::new(field.name.as_str(), FeatureType::Scalar(field.ty))
+        let field_to_feature = |field: &EventField| ViewFeature {
+            is_computed: field.expression.is_some(),
+            ..ViewFeature::new(field.name.as_str(), FeatureType::Scalar(field.ty))
         };
         let (features, events_since) = match events {
             None => (view.definition.features.iter().map(to_feature).collect(), None),

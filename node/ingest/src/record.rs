@@ -125,12 +125,20 @@ pub struct ViewFeature {
     pub former_names: Vec<String>,
     /// A deprecated feature may lose its field without a warning.
     pub is_deprecated: bool,
+    /// An expression field takes nothing from a record.
+    pub is_computed: bool,
 }
 
 impl ViewFeature {
     /// A feature that is in use and was never renamed.
     pub fn new(name: &str, ty: FeatureType) -> Self {
-        Self { name: name.to_owned(), ty, former_names: Vec::new(), is_deprecated: false }
+        Self {
+            name: name.to_owned(),
+            ty,
+            former_names: Vec::new(),
+            is_deprecated: false,
+            is_computed: false,
+        }
     }
 }
 

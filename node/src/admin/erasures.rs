@@ -496,8 +496,14 @@ fn find_affected_build(
     let build = &view.feed()?.build;
     let definition = &view.definition;
     let rules = catalog.registry().erasure_rules_needing_build(definition);
-    let fields = &rules.iter().find(|rule| rule.list.row_set() == list)?.blanked_fields;
-    let features = definition.list_features_reading(fields, &build.computations, &view.entity);
+    let of_list = rules.into_iter().filter(|rule| rule.list.row_set() == list);
+    let fields = of_list.flat_map(|rule| rule.blanked_fields).collect();
+    let features = definition.list_features_reading(
+        &fields,
+        &build.computations,
+        &build.expressions,
+        &view.entity,
+    );
     let is_served = catalog.current_views().any(|current| current.row_set == view.row_set)
         && features.iter().any(|feature| view.is_available(*feature));
     (!features.is_empty()).then_some((build.began_at_millis, is_served))

@@ -212,6 +212,7 @@ fn find_restore_without_history(
 
 fn describe_keys(read: &FeatureSource) -> Vec<v1::TrainingKey> {
     let FeatureSource::View { view, entity, .. } = read else { return Vec::new() };
+    let renamed = view.definition.renamed_keys();
     let keys = view.entity.keys.iter().zip(&entity.keys).enumerate();
     keys.map(|(index, (key, in_lookups))| {
         let feature = read.feature_keys().and_then(|keys| keys.labels[index].as_deref());
@@ -220,6 +221,7 @@ fn describe_keys(read: &FeatureSource) -> Vec<v1::TrainingKey> {
             table_column: key.name.to_string(),
             r#type: key.ty.as_str().into(),
             feature: feature.unwrap_or_default().to_owned(),
+            event_field: renamed.get(&key.name).map_or_default(ToString::to_string),
         }
     })
     .collect()
@@ -270,6 +272,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
                 .as_ref()
                 .and_then(|load| load.known_after_micros)
                 .unwrap_or(0),
+            expressions: stream::describe_expressions(&aggregation.events).collect(),
             has_plain_float_sums: aggregation.float_sums.is_plain(),
             has_full_precision: stream::serves_full_precision(view, catalog),
         }),

@@ -49,6 +49,8 @@ pub struct CatalogFeature {
     pub has_default_for_null: bool,
     /// Whether `*` omits the feature.
     pub is_deprecated: bool,
+    /// Whether it is an expression field, which writers cannot name.
+    pub is_computed: bool,
     /// The expected values of a string, in order.
     pub categories: Vec<String>,
     pub checks: Option<Box<CompiledChecks>>,
@@ -116,6 +118,7 @@ impl FeatureTable {
         let schema = RowSchema::new(RowSetId::NONE, view.schema, columns.collect());
         let features = fields.iter().map(|field| CatalogFeature {
             checks: field.checks.as_ref().and_then(CompiledChecks::new).map(Box::new),
+            is_computed: field.expression.is_some(),
             ..CatalogFeature::new(&field.name, &[])
         });
         let table = Self::new(view.name.clone(), "event field", schema, features.collect());
@@ -161,6 +164,7 @@ impl FeatureTable {
         let ids_by_name = features
             .iter()
             .enumerate()
+            .filter(|(_, feature)| !feature.is_computed)
             .map(|(index, feature)| (feature.name.clone(), feature_id(index)))
             .collect();
         Self {
@@ -193,9 +197,22 @@ impl FeatureTable {
         self.ids_by_name.get(name).or_else(|| self.ids_by_former_name.get(name)).copied()
     }
 
+    /// Explains why a write cannot set a field, if it is an expression field.
+    pub fn refuse_computed(&self, name: &str) -> Option<RequestError> {
+        self.features.iter().find(|field| field.is_computed && field.name.as_str() == name)?;
+        let message = format!(
+            "stream {} computes the field {name} with an expression; leave it out of the events",
+            self.owner
+        );
+        Some(RequestError::for_field(ErrorReason::InvalidRequest, name, message))
+    }
+
     /// Like [`Self::find`], with an error that suggests names.
     pub fn require(&self, name: &str) -> Result<FeatureId, RequestError> {
         self.find(name).ok_or_else(|| {
+            if let Some(error) = self.refuse_computed(name) {
+                return error;
+            }
             let Self { owner, noun, .. } = self;
             let names = self.ids_by_name.keys().map(Name::as_str);
             let object = if self.is_of_stream { "stream" } else { "view" };
@@ -222,6 +239,7 @@ impl CatalogFeature {
             default: None,
             has_default_for_null: false,
             is_deprecated: false,
+            is_computed: false,
             categories: categories.to_vec(),
             checks: None,
         }

@@ -83,12 +83,14 @@ pub(super) fn index_streams(
 
 fn erases_whole_events(view: &CatalogView, registry: &Registry) -> bool {
     let Some(feed) = view.feed() else { return false };
-    let field_count = feed.stream.events().map_or(0, |events| events.fields.len());
+    let field_count = feed.stream.events().map_or(0, |events| events.stored_fields().count());
     let lists: Vec<_> = view.lists_of_keys().chain(view.list_of_owners()).collect();
     let mut rules = registry.erasure_rules(&feed.stream);
     rules.retain(|rule| lists.contains(&rule.list.row_set()));
     // A view without keys would count an event without fields.
-    !feed.key_fields.is_empty() && rules.iter().all(|rule| rule.blanked_fields.len() == field_count)
+    !feed.key_fields.is_empty()
+        && view.definition.key_sources().is_empty()
+        && rules.iter().all(|rule| rule.blanked_fields.len() == field_count)
 }
 
 impl Catalog {

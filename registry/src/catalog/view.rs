@@ -8,11 +8,13 @@ use crate::{
     generation::{Generations, being_replaced_error},
     state::{Entity, Registry, View},
     stream::{
+        Stream,
         build::{Build, overlay_of},
         load::LoadTimeline,
     },
 };
 use aggregate::AggregateSchema;
+use expression::EventProgram;
 use proto::{
     id::{FeatureId, RegionId, RowSetId, SchemaVersion},
     key::EntityKey,
@@ -44,6 +46,8 @@ pub struct CatalogView {
     pub deletion_lists: Vec<RowSetId>,
     /// The periods that loads supply now. Empty unless this is a stream.
     pub stream_loads: LoadTimeline,
+    /// For a stream with expression fields: computes them as they are defined now.
+    pub field_program: Option<Arc<EventProgram>>,
     /// If this row set contains the ids of a stream's events, the row set of that stream.
     pub ids_of_stream: Option<RowSetId>,
     /// The stored schemas of all versions; version 1 has index 0.
@@ -86,6 +90,8 @@ pub struct StreamFeed {
     pub loads: LoadTimeline,
     /// The fields with the view's join keys.
     pub key_fields: Vec<FeatureId>,
+    /// Computes the fields of [`Build::expressions`], if there are any.
+    pub field_program: Option<Arc<EventProgram>>,
     /// The features that read one of [`Build::overdue_fields`].
     pub withheld_features: BTreeSet<FeatureId>,
 }
@@ -144,6 +150,9 @@ impl CatalogView {
                 .stream
                 .as_ref()
                 .map_or_default(|stream| stream.timeline_at(registry.revision)),
+            field_program: definition.stream.as_ref().and_then(|Stream { events, .. }| {
+                events.compile(&events.expressions()).expect("the planner has checked it")
+            }),
             ids_of_stream: None,
             schemas: definition.row_schemas(row_set).collect(),
         }
@@ -336,7 +345,7 @@ impl CatalogView {
     /// Whether this is a converted view whose stream still lacks the events of its old table.
     pub fn is_importing(&self) -> bool {
         let stream = self.feed().and_then(|feed| feed.stream.stream.as_ref());
-        stream.is_some_and(crate::stream::Stream::is_importing)
+        stream.is_some_and(Stream::is_importing)
     }
 
     /// The maximum age of the values that lookups return.
@@ -412,10 +421,15 @@ impl AggregateView {
                 stream: Arc::clone(stream),
                 build: build.clone(),
                 loads: stream.stream.as_ref()?.timeline_at(build.revision),
-                key_fields: aggregation.events.find_key_fields(entity)?,
+                key_fields: view.find_key_fields(entity)?,
+                field_program: aggregation
+                    .events
+                    .compile(&build.expressions)
+                    .expect("the planner has checked it"),
                 withheld_features: view.list_features_reading(
                     &build.overdue_fields,
                     &build.computations,
+                    &build.expressions,
                     entity,
                 ),
             })

@@ -6,6 +6,7 @@ use super::{
         stream::Stream,
     },
     draft::PlanDraft,
+    stream_keys::list_key_sources,
 };
 use aggregate::FloatSums;
 use proto::{
@@ -37,9 +38,14 @@ impl PlanDraft {
         };
         let overlay = self.registry.next_ids.take_row_set();
         view.order_by = OrderBy::WriteTime;
+        let mut input = self.find_input(view.project, definition);
+        if let Some(input) = &mut input {
+            let entity = &self.registry.entities[&view.entity];
+            input.keys = list_key_sources(&events, entity, &definition.keys);
+        }
         view.aggregation = Some(Aggregation {
             events,
-            input: self.find_input(view.project, definition),
+            input,
             conversion: None,
             float_sums: FloatSums::Reproducible,
             overlay,

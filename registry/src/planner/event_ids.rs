@@ -93,6 +93,11 @@ fn find_id_field(fields: &[EventField], name: &Name) -> Result<FeatureId, String
         let hint = suggest_names(name.as_str(), names, "fields");
         return Err(format!("its event_id {name} is none of its fields; {hint}"));
     };
+    if fields[index].expression.is_some() {
+        return Err(format!(
+            "its event_id {name} is an expression field, but writers must send the id of an event"
+        ));
+    }
     match fields[index].ty {
         ScalarType::String | ScalarType::Bytes | ScalarType::Int32 | ScalarType::Int64 => {
             Ok(feature_id(index))

@@ -1,12 +1,12 @@
 //! Streams, and the views that read them. A stream can gain fields, and a view's features can be
 //! corrected, because a [build](crate::stream::build) computes the view again.
 
-use super::draft::PlanDraft;
+use super::{draft::PlanDraft, stream_keys::describe_unfit_keys};
 use crate::{
-    aggregation::{Computation, EventField, EventsDefinition},
+    aggregation::{Computation, EventsDefinition},
     definition::{DefinitionFile, ViewDefinition},
     plan::{COMPUTATION_FIELD, DefinitionAction, HISTORY_FIELD},
-    state::{ALL_REGIONS, Entity, JoinKey, View, ViewOptions, feature_id},
+    state::{ALL_REGIONS, Entity, View, ViewOptions, feature_id},
     stream::{Stream, StreamDefinition, build::StreamInput},
     validate,
 };
@@ -31,8 +31,9 @@ impl PlanDraft {
             }
             if definition.needs_safe_defaults() && !self.registry.has_safe_defaults() {
                 let message = format!(
-                    "{object}: event_id, max_late and freshness need cluster format 7; upgrade all \
-                     nodes, and run `atoll upgrade finalize`"
+                    "{object}: event_id, max_late and freshness need cluster format 7, and so do the \
+                     `expression` and the `keys` of a field; upgrade all nodes, and run `atoll \
+                     upgrade finalize`"
                 );
                 self.refuse(ErrorReason::IncompatibleChange, &object, message);
                 continue;
@@ -78,13 +79,16 @@ impl PlanDraft {
         residency: ResidencyId,
         object: &str,
     ) {
+        let Some(events) = self.resolve_events(definition, &EventsDefinition::default()) else {
+            return;
+        };
         let entity = self.registry.find_or_create_no_entity(project);
         let id = self.registry.next_ids.view;
         self.registry.next_ids.take_row_set();
         let mut stream = self.registry.new_stream(residency);
-        stream.events.fields.clone_from(&definition.fields);
+        stream.events.fields.clone_from(&events.fields);
         self.resolve_event_ids(&mut stream, definition, &BTreeMap::new(), object);
-        self.resolve_stream_sources(project, &mut stream, &definition.events(), object);
+        self.resolve_stream_sources(project, &mut stream, &events, object);
         self.check_erased_fields(project, &stream.events, &[], object);
         let view = View {
             stream: Some(stream),
@@ -100,18 +104,21 @@ impl PlanDraft {
             summary = format!("{summary}; event_id {name}; max_late {}", ids.max_late);
         }
         self.add_change(project, DefinitionAction::Create, object.to_owned()).to = Some(summary);
+        self.show_expression_fields(project, &events, object);
         self.add_view(view);
     }
 
     fn alter_stream(&mut self, present: &View, definition: &StreamDefinition, object: &str) {
         let project = present.project;
+        let present_events = present.events().expect("a stream has events");
+        let Some(wanted) = self.resolve_events(definition, present_events) else { return };
         let mut view = present.clone();
         view.settings = self.resolve_stream_settings(definition, &present.settings);
         self.alter_settings(project, object, &present.settings, &view.settings);
         if view.settings.history.span() < present.settings.history.span() {
             self.mark_as_breaking(present, object, HISTORY_FIELD);
         }
-        self.alter_stream_events(&mut view, &definition.events(), FIELDS, object);
+        self.alter_stream_events(&mut view, &wanted, FIELDS, object);
         self.alter_event_ids(&mut view, present, definition, object);
         if let Some(events) = view.events() {
             let readers = self.registry.views.values_mut();
@@ -123,6 +130,7 @@ impl PlanDraft {
                 }
             }
         }
+        self.plan_expression_corrections(present);
         if view != *present {
             self.registry.views.insert(view.id, Arc::new(view));
         }
@@ -180,72 +188,6 @@ impl PlanDraft {
         self.add_setting_change(project, object, "event_time", from, to);
         let [from, to] = [&before, wanted].map(|events| json!(events.keys).to_string());
         self.add_setting_change(project, object, "keys", from, to);
-    }
-
-    /// Fields are never removed, because events contain them by position.
-    fn alter_field(
-        &mut self,
-        project: ProjectId,
-        fields: &mut Vec<EventField>,
-        wanted: &EventField,
-        object: &str,
-    ) {
-        let name = &wanted.name;
-        let setting = format!("field {name}");
-        let Some(present) = fields.iter_mut().find(|field| field.name == *name) else {
-            self.add_setting_change(
-                project,
-                object,
-                &setting,
-                String::new(),
-                describe_field(wanted),
-            );
-            return fields.push(wanted.clone());
-        };
-        let problem = if present.ty != wanted.ty {
-            format!(
-                "is {} in the stored events, and cannot become {}",
-                present.ty.as_str(),
-                wanted.ty.as_str()
-            )
-        } else if present.erase_with != wanted.erase_with {
-            "cannot change its `erase_with`, because the events of erased people can no longer be found"
-                .to_owned()
-        } else {
-            let given = wanted.checks.clone().map(Some);
-            let checks = self.resolve_setting(given.as_ref(), &present.checks, None);
-            let wanted = EventField { checks, ..wanted.clone() };
-            let from = describe_field(present);
-            self.add_setting_change(project, object, &setting, from, describe_field(&wanted));
-            *present = wanted;
-            return;
-        };
-        let message = format!("{object}: field {name} {problem}; add a field with another name");
-        self.refuse(ErrorReason::IncompatibleChange, object, message);
-    }
-
-    /// An erasure finds the events of a person by the join keys, so the stream must have those.
-    fn check_erased_fields(
-        &mut self,
-        project: ProjectId,
-        events: &EventsDefinition,
-        earlier_fields: &[EventField],
-        object: &str,
-    ) {
-        for field in &events.fields[earlier_fields.len()..] {
-            let Some(name) = &field.erase_with else { continue };
-            let entity = self.registry.entity(project, name.as_str());
-            let problem = match entity.filter(|entity| !entity.keys.is_empty()) {
-                None => "that entity does not exist; define it".to_owned(),
-                Some(entity) => match describe_missing_key(events, entity) {
-                    Some(problem) => problem,
-                    None => continue,
-                },
-            };
-            let message =
-                format!("{object}: field {} is erased with {name}, but {problem}", field.name);
-            self.refuse(ErrorReason::InvalidDefinition, object, message);
-        }
     }
 
     fn resolve_stream_sources(
@@ -328,7 +270,7 @@ impl PlanDraft {
             ..definition.clone()
         };
         let mut problems = validate::validate_computed_features(&expanded);
-        problems.extend(describe_missing_key(&stream.events, entity));
+        problems.extend(describe_unfit_keys(&stream.events, entity, &definition.keys));
         for problem in &problems {
             self.refuse(ErrorReason::InvalidDefinition, object, format!("{object}: {problem}"));
         }
@@ -476,36 +418,10 @@ impl PlanDraft {
 
 impl StreamDefinition {
     /// Whether nodes of the previous release could not read the definition.
-    pub(crate) const fn needs_safe_defaults(&self) -> bool {
-        self.event_id.is_some() || self.max_late.is_some() || self.freshness.is_some()
+    pub(crate) fn needs_safe_defaults(&self) -> bool {
+        self.event_id.is_some()
+            || self.max_late.is_some()
+            || self.freshness.is_some()
+            || self.fields.iter().any(|field| field.expression.is_some() || !field.keys.is_empty())
     }
-
-    fn events(&self) -> EventsDefinition {
-        EventsDefinition {
-            sources: self.sources.clone(),
-            event_time: self.event_time.clone(),
-            fields: self.fields.clone(),
-            ..EventsDefinition::default()
-        }
-    }
-}
-
-fn describe_field(field: &EventField) -> String {
-    let path = field.field.as_ref().map(|path| format!(" from {path}"));
-    let owner = field.erase_with.as_ref().map(|entity| format!(", erased with {entity}"));
-    let checks = field.checks.as_ref().filter(|checks| !checks.is_empty());
-    let checks = checks.map(|checks| format!(", checks {{ {checks} }}"));
-    [Some(field.ty.as_str().to_owned()), path, owner, checks].into_iter().flatten().collect()
-}
-
-fn describe_missing_key(events: &EventsDefinition, entity: &Entity) -> Option<String> {
-    let is_field = |key: &JoinKey| {
-        events.fields.iter().any(|field| field.name == key.name && field.ty == key.ty)
-    };
-    let JoinKey { name, ty } = entity.keys.iter().find(|key| !is_field(key))?;
-    Some(format!(
-        "the stream has no field {name} of type {}, which is a join key of {}; add it to the stream's `fields`",
-        ty.as_str(),
-        entity.name
-    ))
 }

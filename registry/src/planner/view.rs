@@ -35,6 +35,14 @@ impl PlanDraft {
             if !self.register_object(project, &object) {
                 continue;
             }
+            if definition.needs_safe_defaults() && !self.registry.has_safe_defaults() {
+                let message = format!(
+                    "{object}: `keys` and the function `last` need cluster format 7; upgrade all \
+                     nodes, and run `atoll upgrade finalize`"
+                );
+                self.refuse(ErrorReason::IncompatibleChange, &object, message);
+                continue;
+            }
             let Some(entity) = self.resolve_entity(project, definition, &object) else {
                 continue;
             };
@@ -179,7 +187,10 @@ impl PlanDraft {
         let kind = match (&definition.stream, &view.aggregation) {
             (Some(stream), _) => {
                 let warning = self.warn_of_missing_owner(entity).unwrap_or_default();
-                format!("computed from stream {stream}{warning}")
+                let renamed = view.renamed_keys().into_iter();
+                let keys: Vec<_> =
+                    renamed.map(|(key, field)| format!(", {key} from {field}")).collect();
+                format!("computed from stream {stream}{}{warning}", keys.concat())
             }
             (None, Some(_)) => "computed from events".to_owned(),
             (None, None) => format!("ttl {}", view.settings.ttl),
@@ -206,6 +217,7 @@ impl PlanDraft {
         }
         let mut view = View::clone(present);
         self.check_fixed_settings(present, definition, entity, residency, object);
+        self.check_same_keys(present, definition, object);
         let mut settings = self.resolve_settings(definition, &present.settings);
         let present_source = present.settings.source.as_ref();
         settings.source =

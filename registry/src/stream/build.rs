@@ -4,7 +4,7 @@
 //! definition and with its stream's loads, and begins a build if they differ. New views, corrections,
 //! loads, undos and data losses therefore all take the same path.
 
-use super::Stream;
+use super::{Stream, fields::FieldExpressions, keys::KeySources};
 use crate::{
     aggregation::{Aggregation, Computation, ComputationError},
     generation::{Generations, Replacement, Switch},
@@ -41,6 +41,9 @@ pub struct StreamInput {
     pub stream: ViewId,
     /// Whether the view declares its `events` itself, and [owns the stream](super::private).
     pub(crate) is_private: bool,
+    /// See [`View::key_sources`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) keys: KeySources,
 
     /// The features before their last correction, for an undo. Empty if there is nothing to undo.
     pub before_correction: Vec<Computation>,
@@ -57,6 +60,7 @@ impl StreamInput {
         Self {
             stream,
             is_private: false,
+            keys: BTreeMap::new(),
             before_correction: Vec::new(),
             corrected_at: BTreeMap::new(),
             erased_at: Revision(0),
@@ -75,6 +79,9 @@ pub struct Build {
     pub began_at_millis: u64,
     /// The first features of the view. Lookups of further features are `UNAVAILABLE`.
     pub computations: Vec<Computation>,
+    /// How the generation computes the stream's expression fields.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub expressions: FieldExpressions,
     /// For each region that may have accepted events, the slices that still lack those events.
     pub pending_slices: BTreeMap<RegionId, BTreeSet<u8>>,
     /// Why the last attempt failed, unless a slice has been finished since.
@@ -325,6 +332,9 @@ impl View {
     /// Whether totals that were built for some features can serve all that the view defines. A new
     /// ratio of two existing counts, for example, needs no build.
     pub fn can_be_served_by(&self, build: &Build) -> bool {
+        if !self.has_same_expressions(&build.computations, &build.expressions) {
+            return false;
+        }
         let defined = self.computations();
         if defined == build.computations {
             return true;
@@ -452,7 +462,9 @@ impl Registry {
                 generations.switch_to_build(Switch { at_millis: now_millis, revision, ..switch });
             }
             let served = generations.builds.get_mut(&switch.generation);
-            served.expect("each generation has a build").computations = view.computations();
+            let served = served.expect("each generation has a build");
+            served.computations = view.computations();
+            served.expressions = view.expressions();
             if needs_precision && generations.replacement.is_none() {
                 self.begin_build(view, &mut generations, now_millis);
             }
@@ -487,6 +499,7 @@ impl Registry {
             revision: self.next_revision(),
             began_at_millis: now_millis,
             computations: view.computations(),
+            expressions: view.expressions(),
             pending_slices: BTreeMap::new(),
             problem: None,
             ready_at_millis: 0,

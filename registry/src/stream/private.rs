@@ -11,7 +11,7 @@ use crate::{
     state::{Registry, View, ViewOptions},
 };
 use proto::{id::ViewId, reason::RequestError, version::OrderBy};
-use std::{mem, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 impl View {
     /// The stream of a view with inline `events`.
@@ -76,8 +76,10 @@ impl Registry {
         events.fields.extend(self.entities[&view.entity].keys.iter().map(|key| EventField {
             name: key.name.clone(),
             ty: key.ty,
+            expression: None,
             field: None,
             erase_with: None,
+            keys: BTreeMap::new(),
             checks: None,
         }));
         aggregation.events.fields.clone_from(&events.fields);

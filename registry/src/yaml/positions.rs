@@ -73,6 +73,12 @@ fn list_objects(file: &PortableFile) -> Vec<(String, Vec<PathSegment>)> {
             objects.push((feature.object_name(&service.name), path));
         }
     }
+    for (stream_index, stream) in file.streams.iter().enumerate() {
+        for (index, field) in stream.fields.iter().enumerate() {
+            let path = vec![Field("streams"), Index(stream_index), Field("fields"), Index(index)];
+            objects.push((field.object_name(&stream.name), path));
+        }
+    }
     objects
 }
 

@@ -46,6 +46,16 @@ impl Plan {
         run(py, || self.0.merge_surveys(&surveys))
     }
 
+    fn read_field<'py>(
+        &self,
+        py: Python<'py>,
+        view: usize,
+        name: &str,
+        events: Batch,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        to_python(py, &run(py, || self.0.read_field(view, name, &events.0))?)
+    }
+
     fn find_read_events<'py>(
         &self,
         py: Python<'py>,

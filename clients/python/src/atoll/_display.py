@@ -75,7 +75,7 @@ def describe_view(view: dict[str, Any]) -> Description:
 
 def describe_stream(stream: dict[str, Any]) -> Description:
     rows = [
-        {"field": field["name"], "type": field["type"], "erase_with": field.get("erase_with")}
+        {"field": field["name"]} | {name: field.get(name) for name in ("type", "expression", "erase_with")}
         for field in stream["fields"]
     ]
     return Description(_to_title("stream", stream, "event_id", "max_late", "freshness", "history"), rows)

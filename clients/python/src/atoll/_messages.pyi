@@ -81,6 +81,7 @@ class PlanOperation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     PLAN_OPERATION_STANDARD_DEVIATION: _ClassVar[PlanOperation]
     PLAN_OPERATION_DECAYED_COUNT: _ClassVar[PlanOperation]
     PLAN_OPERATION_DECAYED_SUM: _ClassVar[PlanOperation]
+    PLAN_OPERATION_LAST: _ClassVar[PlanOperation]
 
 class EventComparison(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -150,6 +151,7 @@ PLAN_OPERATION_SUM_OF_SQUARES: PlanOperation
 PLAN_OPERATION_STANDARD_DEVIATION: PlanOperation
 PLAN_OPERATION_DECAYED_COUNT: PlanOperation
 PLAN_OPERATION_DECAYED_SUM: PlanOperation
+PLAN_OPERATION_LAST: PlanOperation
 EVENT_COMPARISON_UNSPECIFIED: EventComparison
 EVENT_COMPARISON_NONE_OF: EventComparison
 EVENT_COMPARISON_LESS: EventComparison
@@ -2102,7 +2104,7 @@ class TrainingPeriod(_message.Message):
     def __init__(self, since_us: _Optional[int] = ..., until_us: _Optional[int] = ...) -> None: ...
 
 class TrainingEvents(_message.Message):
-    __slots__ = ("fields", "max_future_us", "known_after_us", "has_plain_float_sums", "has_full_precision")
+    __slots__ = ("fields", "max_future_us", "known_after_us", "has_plain_float_sums", "has_full_precision", "expressions")
     class FieldsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -2110,17 +2112,34 @@ class TrainingEvents(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class ExpressionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: FieldExpression
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[FieldExpression, _Mapping]] = ...) -> None: ...
     FIELDS_FIELD_NUMBER: _ClassVar[int]
     MAX_FUTURE_US_FIELD_NUMBER: _ClassVar[int]
     KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
     HAS_PLAIN_FLOAT_SUMS_FIELD_NUMBER: _ClassVar[int]
     HAS_FULL_PRECISION_FIELD_NUMBER: _ClassVar[int]
+    EXPRESSIONS_FIELD_NUMBER: _ClassVar[int]
     fields: _containers.ScalarMap[str, str]
     max_future_us: int
     known_after_us: int
     has_plain_float_sums: bool
     has_full_precision: bool
-    def __init__(self, fields: _Optional[_Mapping[str, str]] = ..., max_future_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., has_plain_float_sums: _Optional[bool] = ..., has_full_precision: _Optional[bool] = ...) -> None: ...
+    expressions: _containers.MessageMap[str, FieldExpression]
+    def __init__(self, fields: _Optional[_Mapping[str, str]] = ..., max_future_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., has_plain_float_sums: _Optional[bool] = ..., has_full_precision: _Optional[bool] = ..., expressions: _Optional[_Mapping[str, FieldExpression]] = ...) -> None: ...
+
+class FieldExpression(_message.Message):
+    __slots__ = ("text", "inputs")
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    INPUTS_FIELD_NUMBER: _ClassVar[int]
+    text: str
+    inputs: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, text: _Optional[str] = ..., inputs: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PlanStep(_message.Message):
     __slots__ = ("operation", "operands", "events")
@@ -2255,16 +2274,18 @@ class ReplacementResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ...) -> None: ...
 
 class TrainingKey(_message.Message):
-    __slots__ = ("name", "type", "table_column", "feature")
+    __slots__ = ("name", "type", "table_column", "feature", "event_field")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
     FEATURE_FIELD_NUMBER: _ClassVar[int]
+    EVENT_FIELD_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: str
     table_column: str
     feature: str
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ..., feature: _Optional[str] = ...) -> None: ...
+    event_field: str
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ..., feature: _Optional[str] = ..., event_field: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
     __slots__ = ("name", "view", "table_column", "type", "stored_type", "default_json", "default_for_null", "categories", "feature", "steps", "other_defaults", "lacks_inherited_events", "is_hidden", "expression_step")

@@ -103,6 +103,7 @@ class Feature:
             "avg",
             "min",
             "max",
+            "last",
             "last_n",
             "count_distinct",
             "last_distinct",
@@ -123,13 +124,21 @@ class Feature:
 
 @dataclass(frozen=True)
 class EventField:
-    """A field that events can carry, such as an order's amount."""
+    """A field that events can carry, such as an order's amount.
+
+    In a stream, a field can have an `expression` instead of a `type`, such as "quantity * price". Atoll
+    computes that field from the others, so writers do not send it.
+    """
 
     name: str
-    type: Literal["bool", "int32", "int64", "float32", "float64", "string", "bytes", "timestamp"]
+    type: Literal["bool", "int32", "int64", "float32", "float64", "string", "bytes", "timestamp"] | None = (
+        None
+    )
     field: str | None = None
     erase_with: str | Entity | None = None
     checks: Checks | None = None
+    expression: str | None = None
+    keys: Mapping[str, str] | None = None
 
 
 @dataclass(frozen=True)
@@ -244,7 +253,8 @@ class View(_Described):
     """A group of features that are written together, or computed from the same events.
 
     Pass `entity=None` for a view with a single row that applies to everybody. The argument `from_` stands for
-    the YAML setting `from`, which is a reserved word in Python.
+    the YAML setting `from`, which is a reserved word in Python. In a view of a stream, `keys` takes join keys
+    from fields with other names, as in `{"customer_id": "seller_id"}`.
     """
 
     name: str
@@ -262,6 +272,7 @@ class View(_Described):
     from_: ViewSource | _Null | None = None
     events: Events | None = None
     stream: str | Stream | None = None
+    keys: Mapping[str, str] | None = None
 
     def _repr_html_(self) -> str:
         return describe_view(_to_content(self))._repr_html_()

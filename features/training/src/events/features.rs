@@ -39,7 +39,7 @@ impl Features {
         let plan =
             |steps: &Vec<StepSpec>| steps.iter().map(|step| plan_step(step, fields)).collect();
         let steps: Vec<Vec<_>> = specs.iter().map(plan).collect::<Result<_>>()?;
-        let types: Vec<_> = fields.0.iter().map(|(_, ty)| *ty).collect();
+        let types: Vec<_> = (0..fields.count()).map(|field| fields.type_of(field)).collect();
         let create_schema = |precision| {
             let mut schema = AggregateSchema::new(types.clone()).with_precision(precision);
             for (steps, column) in steps.iter().zip(columns) {

@@ -11,6 +11,7 @@ use crate::{
 };
 use aggregate::Event;
 use columns::{put_value, read_value};
+use expression::Arena;
 use proto::{
     codec::{ByteReader, put_varint},
     key::EntityKey,
@@ -92,8 +93,16 @@ impl<'a> EventCopy<'a> {
 
     pub fn read_fields(&self, history: &EventHistory) -> Result<SmallVec<Option<&'a [u8]>, 8>> {
         let mut reader = read_payload(self.encoded_fields);
-        history.fields.0.iter().map(|_| read_value(&mut reader).map_err(Error::from)).collect()
+        (0..history.fields.count()).map(|_| read_value(&mut reader).map_err(Error::from)).collect()
     }
+}
+
+/// An event to which the erasures are not applied yet.
+struct ReadEvent<'event, 'a> {
+    event: Provenance,
+    fields: &'event mut [Option<&'a [u8]>],
+    /// Takes the expression fields if they must be computed again.
+    arena: &'a Arena,
 }
 
 /// An event that counts in one epoch.
@@ -143,8 +152,9 @@ impl EventHistory {
         };
         // The copies of an id must reach their merge together, so none of them skips the first one.
         let merges_all_places = self.copied.is_some() && self.ids.is_some();
-        let columns = self.fields.read(table)?;
-        let mut fields = vec![None; columns.len()];
+        let (stored, arena) = (self.fields.open(table)?, Arena::default());
+        let values = self.fields.read(table, &stored, &arena)?;
+        let mut fields = vec![None; stored.len()];
         let mut key = EntityKey::new();
         for row in 0..table.row_count() {
             let (time, known) = (times[row], known_times[row]);
@@ -170,8 +180,8 @@ impl EventHistory {
                 load: loads.get(row).unwrap_or(NONE),
                 load_part: load_parts.get(row).unwrap_or(NONE),
             };
-            for (field, column) in fields.iter_mut().zip(&columns) {
-                *field = column.value(row);
+            for (index, field) in fields.iter_mut().enumerate() {
+                *field = values.value(index, row);
             }
             if may_repeat || merges_all_places {
                 let place = [log, offset].map(i64::to_le_bytes);
@@ -184,7 +194,8 @@ impl EventHistory {
                     sink,
                 )?;
             } else {
-                self.route_event(view, event, &mut fields, &mut key, survey, sink)?;
+                let event = ReadEvent { event, fields: &mut fields, arena: &arena };
+                self.route_event(view, event, &mut key, survey, sink)?;
             }
         }
         Ok(())
@@ -215,11 +226,14 @@ impl EventHistory {
         survey: &mut Survey,
         sink: &mut impl Sink,
     ) -> Result {
+        let arena = Arena::default();
+        let mut have_equal_fields = true;
         let mut merged: Option<(Provenance, SmallVec<_, 8>)> = None;
         for copy in copies {
             let copy = EventCopy::decode(copy)?;
             let event = copy.event;
             let fields = copy.read_fields(self)?;
+            have_equal_fields &= merged.as_ref().is_none_or(|(_, known)| *known == fields);
             merged = Some(match merged {
                 None => (event, fields),
                 // `None` is the smallest value.
@@ -230,23 +244,26 @@ impl EventHistory {
             });
         }
         let Some((event, mut fields)) = merged else { return Ok(()) };
-        self.route_event(view, event, &mut fields, &mut EntityKey::new(), survey, sink)
+        if !have_equal_fields {
+            self.fields.compute_again(event.time, &mut fields, &arena);
+        }
+        let event = ReadEvent { event, fields: &mut fields, arena: &arena };
+        self.route_event(view, event, &mut EntityKey::new(), survey, sink)
     }
 
     /// Adds an event, unless it must first be compared with the others of its id.
     #[inline]
-    fn route_event(
-        &self,
+    fn route_event<'a>(
+        &'a self,
         view: &Common,
-        event: Provenance,
-        fields: &mut [Option<&[u8]>],
+        ReadEvent { event, fields, arena }: ReadEvent<'_, 'a>,
         key: &mut EntityKey,
         survey: &mut Survey,
         sink: &mut impl Sink,
     ) -> Result {
         if let Some(ids) = &self.ids {
             // An erased id is null, whether or not the maintenance has rewritten its file yet.
-            if !self.apply_erasures(event, fields) {
+            if !self.apply_erasures(event, fields, arena) {
                 return Ok(());
             }
             if let Some(id) = ids.find_id(event, fields) {
@@ -256,22 +273,21 @@ impl EventHistory {
                 return Ok(());
             }
         }
-        self.add_event(view, event, fields, key, survey, sink)
+        self.add_event(view, ReadEvent { event, fields, arena }, key, survey, sink)
     }
 
     /// Adds an event to the timeline of its key, in each epoch in which it counts.
     #[inline]
-    fn add_event(
-        &self,
+    fn add_event<'a>(
+        &'a self,
         view: &Common,
-        event: Provenance,
-        fields: &mut [Option<&[u8]>],
+        ReadEvent { event, fields, arena }: ReadEvent<'_, 'a>,
         key: &mut EntityKey,
         survey: &mut Survey,
         sink: &mut impl Sink,
     ) -> Result {
         self.survey(view, event, fields, survey);
-        if !self.erasure_rules.is_empty() && !self.apply_erasures(event, fields) {
+        if !self.erasure_rules.is_empty() && !self.apply_erasures(event, fields, arena) {
             return Ok(());
         }
         if !self.fill_key(key, fields) {
@@ -383,13 +399,21 @@ impl EventHistory {
     }
 
     /// Blanks the erased fields. Returns `false` if the whole event is erased.
-    fn apply_erasures(&self, event: Provenance, fields: &mut [Option<&[u8]>]) -> bool {
+    fn apply_erasures<'a>(
+        &'a self,
+        event: Provenance,
+        fields: &mut [Option<&'a [u8]>],
+        arena: &'a Arena,
+    ) -> bool {
         // One rule may blank the key by which another one finds the event.
         let rules = self.erasure_rules.iter();
         let rules: SmallVec<_, 4> =
             rules.filter(|rule| rule.covers(fields, event.time, event.known)).collect();
         for field in rules.iter().flat_map(|rule| &rule.blanked_fields) {
             fields[*field] = None;
+        }
+        if !rules.is_empty() {
+            self.fields.compute_again(event.time, fields, arena);
         }
         !rules.iter().any(|rule| rule.removes_events())
     }

@@ -81,7 +81,7 @@ impl EventSweep {
         (self.is_started, self.precision) = (true, precision);
         sweep.advance(to_event_time(time));
         let mut reader = read_payload(&self.waiting);
-        let mut fields: SmallVec<_, 8> = repeat_n(None, history.fields.0.len()).collect();
+        let mut fields: SmallVec<_, 8> = repeat_n(None, history.fields.count()).collect();
         while !reader.rest().is_empty() {
             let event_time = to_event_time(reader.u64()?.cast_signed());
             for index in &history.features.used_fields {

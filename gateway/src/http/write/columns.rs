@@ -217,6 +217,9 @@ impl<'a> ViewRowsBuilder<'a> {
 
     fn find_feature(&self, name: &str) -> Result<FeatureId, RequestError> {
         self.view.written_columns().find(name).ok_or_else(|| {
+            if let Some(error) = self.view.written_columns().refuse_computed(name) {
+                return error;
+            }
             let keys = self.view.entity.keys.iter().map(|key| key.name.as_str());
             let names = self
                 .view

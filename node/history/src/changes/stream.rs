@@ -7,7 +7,7 @@ use super::{Change, ChangeSource};
 use crate::{
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName, FileTag},
     stream_erasure::StreamErasures,
-    table::{STREAM_COLUMNS, TableDefinition, stream_fields},
+    table::{STREAM_COLUMNS, TableDefinition, stream_events},
 };
 use anyhow::{Context as _, ensure};
 use columns::ColumnBuilder;
@@ -15,7 +15,7 @@ use proto::{
     event_stream::{
         Chunk, ChunkOrigin, LoadId, LogId, StreamEvent, StreamRowKey, StreamRowKind, read_cell,
     },
-    id::{RegionId, Revision},
+    id::{FeatureId, RegionId, Revision},
     key::EntityKey,
     record::RecordView,
     types::FeatureType,
@@ -84,10 +84,11 @@ pub(super) fn encode(
                 .add_chunk(&chunk, log, version)?;
         } else if let StreamRowKind::Erasure { list, key } = kind
             && record.is_erasure()
-            && let Some(rule) = rules.iter().find(|rule| rule.list.row_set() == list)
         {
-            let builder = builders.entry(FileClass::Notices).or_insert_with_key(new_builder);
-            builder.add_notice(rule, &key, version)?;
+            for rule in rules.iter().filter(|rule| rule.list.row_set() == list) {
+                let builder = builders.entry(FileClass::Notices).or_insert_with_key(new_builder);
+                builder.add_notice(rule, &key, version)?;
+            }
         }
     }
     builders.into_values().filter_map(|builder| builder.finish(name.take()).transpose()).collect()
@@ -100,7 +101,9 @@ struct FileBuilder<'a> {
     erasures: Option<&'a StreamErasures>,
     writer: DataFileWriter,
     own: [ColumnBuilder; STREAM_COLUMNS.len()],
+    /// The stored fields, and their ids.
     fields: Vec<ColumnBuilder>,
+    field_ids: Vec<FeatureId>,
     /// The number of rows in the columns, and the size of their fields.
     row_count: usize,
     field_bytes: usize,
@@ -115,6 +118,8 @@ impl<'a> FileBuilder<'a> {
         erasures: Option<&'a StreamErasures>,
     ) -> Self {
         let new_column = |ty| ColumnBuilder::new(FeatureType::Scalar(ty));
+        let stored = stream_events(stream).stored_fields();
+        let (field_ids, fields) = stored.map(|(id, field)| (id, new_column(field.ty))).unzip();
         Self {
             class,
             archiver,
@@ -122,7 +127,8 @@ impl<'a> FileBuilder<'a> {
             erasures: erasures.filter(|_| class != FileClass::Notices),
             writer: DataFileWriter::for_new_changes(table),
             own: STREAM_COLUMNS.map(|(_, ty)| new_column(ty)),
-            fields: stream_fields(stream).iter().map(|field| new_column(field.ty)).collect(),
+            fields,
+            field_ids,
             row_count: 0,
             field_bytes: 0,
         }
@@ -165,7 +171,7 @@ impl<'a> FileBuilder<'a> {
                 kafka_partitions.push(&partition.0.to_le_bytes())?;
                 kafka_offsets.push(&offset.to_le_bytes())?;
             }
-            push_fields(event, &mut self.fields)?;
+            push_fields(event, &self.field_ids, &mut self.fields)?;
             self.field_bytes += event.fields.value_bytes();
         }
         self.complete_rows(count, version)
@@ -180,10 +186,11 @@ impl<'a> FileBuilder<'a> {
         let entity = &rule.list.entity;
         let [times, .., entities] = &mut self.own;
         times.push(&version.event_time.micros().to_le_bytes())?;
-        entities.push(entity.name.as_str().as_bytes())?;
+        entities.push(rule.label.as_bytes())?;
         let types: Vec<_> = entity.keys.iter().map(|key| key.ty).collect();
         for (field, value) in rule.key_fields.iter().zip(key.values(&types)?) {
-            let column = &mut self.fields[usize::from(field.0)];
+            let index = self.field_ids.binary_search(field).expect("erasures read stored fields");
+            let column = &mut self.fields[index];
             column.push(&value.encode(column.ty)?)?;
         }
         self.field_bytes += key.as_bytes().len();
@@ -228,10 +235,14 @@ impl<'a> FileBuilder<'a> {
     }
 }
 
-fn push_fields(event: &StreamEvent, columns: &mut [ColumnBuilder]) -> anyhow::Result<()> {
+fn push_fields(
+    event: &StreamEvent,
+    ids: &[FeatureId],
+    columns: &mut [ColumnBuilder],
+) -> anyhow::Result<()> {
     let mut cells = event.fields.iter().peekable();
-    for (index, column) in columns.iter_mut().enumerate() {
-        let cell = cells.next_if(|(field, _)| usize::from(field.0) == index);
+    for (id, column) in ids.iter().zip(columns) {
+        let cell = cells.next_if(|(field, _)| field == id);
         column.push_optional(cell.and_then(|(_, value)| value))?;
     }
     ensure!(cells.next().is_none(), "this node does not have the newest definitions yet");

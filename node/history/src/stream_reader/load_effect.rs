@@ -1,10 +1,10 @@
 //! Counts the events of a period before and after a load, both in all and for each view.
 
+use super::field_columns::{FieldReader, FieldValues};
 use super::{StreamReader, VisibleEvents, distinct_ids::DistinctIds, summaries::EventCounts};
 use crate::{History, stream_erasure::StreamErasures};
 use aggregate::Event;
 use arrow_array::RecordBatch;
-use columns::ColumnReader;
 use proto::{
     id::{FeatureId, Revision, ViewId},
     key::EntityKey,
@@ -12,7 +12,6 @@ use proto::{
 };
 use registry::{
     Catalog,
-    aggregation::EventField,
     catalog::CatalogView,
     stream::{
         Stream,
@@ -37,8 +36,7 @@ pub struct PeriodCounts {
 #[derive(Default)]
 pub struct ViewCounter {
     views: Vec<Arc<CatalogView>>,
-    /// Each field of the stream, if it is read.
-    fields: Vec<Option<EventField>>,
+    fields: FieldReader,
     id_field: Option<FeatureId>,
     erasures: Option<StreamErasures>,
 }
@@ -63,10 +61,10 @@ impl ViewCounter {
         }
         let id_field = stream.definition.event_ids().map(|ids| ids.field);
         used.extend(id_field);
-        let fields = (0..).map(FeatureId).zip(&super::stream_state(stream).events.fields);
+        let events = &super::stream_state(stream).events;
         Ok(Self {
             views,
-            fields: fields.map(|(id, field)| used.contains(&id).then(|| field.clone())).collect(),
+            fields: FieldReader::new(events, used, &events.expressions()),
             id_field,
             // Older files may still contain the keys that were erased from the load's events.
             erasures: Some(StreamErasures::read(history, stream, catalog).await?),
@@ -82,19 +80,26 @@ impl ViewCounter {
         if let Some(erasures) = &self.erasures {
             batch = erasures.blank(batch)?;
         }
-        let encoder_of = |field: &EventField| ColumnReader::new(&batch[field.name.as_str()]);
-        let columns: Vec<_> =
-            self.fields.iter().map(|field| field.as_ref().map(encoder_of)).collect();
-        if let Some(ids) = self.id_field.and_then(|id| columns[usize::from(id.0)].as_ref()) {
-            rows.iter().filter_map(|(row, _)| ids.value(*row)).for_each(|id| counts.ids.add(id));
+        self.fields.read(&batch, |fields| self.add_events(fields, rows, counts));
+        Ok(())
+    }
+
+    fn add_events(
+        &self,
+        fields: &FieldValues<'_>,
+        rows: &[(usize, EventTime)],
+        counts: &mut PeriodCounts,
+    ) {
+        if let Some(field) = self.id_field {
+            let ids = rows.iter().filter_map(|(row, _)| fields.value(field, *row));
+            ids.for_each(|id| counts.ids.add(id));
         }
         let mut key = EntityKey::new();
         for view in &self.views {
             let Some((aggregate, feed)) = view.as_aggregate().zip(view.feed()) else { continue };
             let count = counts.by_view.entry(view.definition.id).or_default();
             for &(row, time) in rows {
-                let values = columns.iter().map(|column| column.as_ref()?.value(row));
-                let event = Event::archived(time, values);
+                let event = Event::archived(time, fields.list_row(row));
                 key.clear();
                 let has_key =
                     view.entity.keys.iter().zip(&feed.key_fields).all(|(join_key, id)| {
@@ -104,7 +109,6 @@ impl ViewCounter {
                 *count += u64::from(has_key && event.is_counted(&aggregate.defined_schema));
             }
         }
-        Ok(())
     }
 }
 
@@ -140,7 +144,7 @@ impl StreamReader {
     ) -> anyhow::Result<PeriodCounts> {
         let visible = Arc::new(visible);
         let mut columns = VisibleEvents::COLUMNS.map(str::to_owned).to_vec();
-        columns.extend(counter.fields.iter().flatten().map(|field| field.name.to_string()));
+        columns.extend(counter.fields.list_columns());
         let scan = || async {
             let mut files = self.list_files().await?;
             files.retain(|file| visible.may_be_in(file));

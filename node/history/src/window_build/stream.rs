@@ -10,24 +10,27 @@ use crate::{
     reading::read_gaps,
     stream_erasure::StreamErasures,
     stream_reader::{
-        EventFile, StreamReader, VisibleEvents, completeness::Completeness, numbers, stream_state,
+        EventFile, StreamReader, VisibleEvents,
+        completeness::Completeness,
+        field_columns::{FieldReader, FieldValues},
+        numbers, stream_state,
     },
     table::{LOG, OFFSET, ORIGIN, REVISION},
 };
 use aggregate::{AggregateSchema, WindowBuild};
 use anyhow::{Context as _, ensure};
 use arrow_array::{Array as _, RecordBatch};
-use columns::{ColumnReader, put_value};
+use columns::put_value;
 use proto::{
     event_stream::LoadId,
     id::{FeatureId, RegionId, Revision, SchemaVersion},
     injected_bug::{BugInjection, InjectedBug},
     key::EntityKey,
     time::EventTime,
+    types::ScalarType,
 };
 use registry::{
     Catalog,
-    aggregation::EventField,
     catalog::CatalogView,
     stream::{build::SLICE_COUNT, load::Period},
 };
@@ -63,8 +66,9 @@ pub(super) struct StreamSelection {
     /// One bit for each slice to compute.
     slices: u16,
     columns: Vec<String>,
-    key_fields: Vec<EventField>,
-    value_fields: Vec<EventField>,
+    fields: FieldReader,
+    key_fields: Vec<(FeatureId, ScalarType)>,
+    value_fields: Vec<FeatureId>,
     /// Only an injected bug skips the events in which one of these columns is null.
     required_columns: Vec<String>,
 }
@@ -158,7 +162,7 @@ impl StreamSelection {
     ) -> anyhow::Result<Self> {
         let feed = share.view.feed().context("the view has no stream")?;
         let stream = stream_state(find_stream(&share.view, catalog)?);
-        let field_of = |id: &FeatureId| stream.events.fields[usize::from(id.0)].clone();
+        let field_of = |id: &FeatureId| &stream.events.fields[usize::from(id.0)];
         let value_fields = schema_of(&share.view).used_fields();
         let mut used: BTreeSet<_> = value_fields.iter().chain(&feed.key_fields).copied().collect();
         let mut columns = VisibleEvents::COLUMNS.map(str::to_owned).to_vec();
@@ -167,9 +171,10 @@ impl StreamSelection {
             used.insert(ids.field);
             columns.extend([ORIGIN, LOG, OFFSET].map(str::to_owned));
         }
-        columns.extend(used.iter().map(|id| field_of(id).name.to_string()));
+        let fields = FieldReader::new(&stream.events, used, &feed.build.expressions);
+        columns.extend(fields.list_columns());
         for rule in catalog.registry().erasure_rules(&feed.stream) {
-            if !rule.blanked_fields.is_disjoint(&used) {
+            if !rule.blanked_fields.is_disjoint(fields.stored_fields()) {
                 columns.extend(rule.key_fields.iter().map(|id| field_of(id).name.to_string()));
             }
         }
@@ -183,8 +188,9 @@ impl StreamSelection {
             last_gap_end: None,
             slices: share.slices.iter().fold(0, |bits, slice| bits | (1_u16 << *slice)),
             columns,
-            key_fields: feed.key_fields.iter().map(field_of).collect(),
-            value_fields: value_fields.iter().map(field_of).collect(),
+            fields,
+            key_fields: feed.key_fields.iter().map(|id| (*id, field_of(id).ty)).collect(),
+            value_fields: value_fields.into_iter().collect(),
             required_columns: Vec::new(),
         })
     }
@@ -282,10 +288,15 @@ impl StreamSelection {
 
     /// Takes a blanked batch from the origin of the build.
     fn encode_events(&self, batch: &RecordBatch, load: Option<LoadId>) -> EncodedEvents {
-        let encoder_of = |field: &EventField| ColumnReader::new(&batch[field.name.as_str()]);
-        let keys: Vec<_> =
-            self.key_fields.iter().map(|field| (field.ty, encoder_of(field))).collect();
-        let values: Vec<_> = self.value_fields.iter().map(encoder_of).collect();
+        self.fields.read(batch, |fields| self.encode_fields(batch, fields, load))
+    }
+
+    fn encode_fields(
+        &self,
+        batch: &RecordBatch,
+        fields: &FieldValues<'_>,
+        load: Option<LoadId>,
+    ) -> EncodedEvents {
         let revisions = numbers(batch, REVISION);
         let mut key = EntityKey::new();
         let mut records = Vec::new();
@@ -299,8 +310,8 @@ impl StreamSelection {
             }
             key.clear();
             // A follower also skips the events whose key is null or too long.
-            let has_key = keys.iter().all(|(ty, column)| {
-                column.value(row).is_some_and(|bytes| key.push_stored(*ty, bytes).is_ok())
+            let has_key = self.key_fields.iter().all(|(field, ty)| {
+                fields.value(*field, row).is_some_and(|bytes| key.push_stored(*ty, bytes).is_ok())
             });
             let hash = xxh3_128(key.as_bytes());
             if !has_key || !self.has_slice(slice_of(hash)) {
@@ -308,8 +319,8 @@ impl StreamSelection {
             }
             let start = records.len();
             EventHeader { key: key.as_bytes(), time }.encode(&mut records);
-            for column in &values {
-                put_value(column.value(row), &mut records);
+            for field in &self.value_fields {
+                put_value(fields.value(*field, row), &mut records);
             }
             places.push(EventPlace { row, key_hash: hash, bytes: start..records.len() });
         }

@@ -192,7 +192,8 @@ impl RecordDecoder {
     fn describe_row(&self, row: &RecordRow) -> Map<String, Json> {
         let mut fields = self.describe_key(&row.key, row.event_time);
         for (id, cell) in row.cells.iter() {
-            let feature = &self.mapping.features[usize::from(id.0)];
+            let feature = self.mapping.features.iter().find(|feature| feature.id == id);
+            let feature = feature.expect("the mapping has created the cell");
             let value = cell.and_then(|bytes| TypedValue::decode(feature.ty, bytes).ok());
             let value = value.map_or(Json::Null, |value| value_json::render(&value));
             fields.insert(feature.name.clone(), value);

@@ -232,7 +232,8 @@ impl CompiledMapping {
             let (path, rules) = path_of(&mapping.keys, name, FeatureType::Scalar(*ty));
             MappedKey { name: name.clone(), ty: *ty, path, rules }
         });
-        let features = (0..).zip(&view.features).map(|(id, feature)| {
+        let sent = (0..).zip(&view.features).filter(|(_, feature)| !feature.is_computed);
+        let features = sent.map(|(id, feature)| {
             let (path, rules) = path_of(&mapping.features, &feature.name, feature.ty);
             let is_explicitly_mapped = mapping.features.contains_key(&feature.name);
             let former_names = feature.former_names.iter().filter(|_| !is_explicitly_mapped);

@@ -109,10 +109,10 @@ impl TopicObservations {
         &self,
         mapping: &'m CompiledMapping,
     ) -> impl Iterator<Item = &'m MappedFeature> {
-        mapping.features.iter().filter(|feature| {
-            let index = usize::from(feature.id.0);
-            let is_expected = feature.is_explicitly_mapped || self.is_seen[index].load(Relaxed);
-            self.is_missing[index].load(Relaxed) && is_expected && !feature.is_deprecated
-        })
+        let is_lost = |(index, feature): &(usize, &MappedFeature)| {
+            let is_expected = feature.is_explicitly_mapped || self.is_seen[*index].load(Relaxed);
+            self.is_missing[*index].load(Relaxed) && is_expected && !feature.is_deprecated
+        };
+        mapping.features.iter().enumerate().filter(is_lost).map(|(_, feature)| feature)
     }
 }

@@ -7,6 +7,7 @@ use datapath::write::{
     writer::{EventOffset, EventTopic, EventWrite, WriteContent, WritePart},
 };
 use proto::{
+    cell_list::CellList,
     event_stream::{Chunk, ChunkOrigin, KafkaOffset, LogId, StreamPartition},
     id::{Incarnation, RegionId, SourcePartition},
     injected_bug::{BugInjection, InjectedBug},
@@ -14,7 +15,13 @@ use proto::{
     shard::Sharding,
     time::EventTime,
 };
-use registry::{Catalog, catalog::CatalogView, state::View};
+use registry::{
+    Catalog,
+    catalog::{CatalogView, StreamFeed},
+    state::View,
+    stream::fields::FieldExpressions,
+};
+use std::collections::BTreeMap;
 
 /// A chunk, and where it is.
 pub(super) struct LogChunk {
@@ -44,6 +51,8 @@ impl FanOut<'_> {
     /// The number of each row is the index of its chunk, and that of its write is the event's index in the chunk.
     pub fn to_batches(&self, chunks: &[LogChunk]) -> Vec<(EventTopic, Vec<WritePart>)> {
         let mut batches = Vec::<(EventTopic, Vec<WritePart>)>::new();
+        // The generations have the same expressions, except while a correction is built.
+        let mut fields_by_expressions = BTreeMap::<&FieldExpressions, Vec<CellList>>::new();
         for topic in chunks.iter().filter_map(|chunk| self.topic_of(chunk)) {
             if batches.iter().any(|(earlier, _)| *earlier == topic) {
                 continue;
@@ -51,10 +60,16 @@ impl FanOut<'_> {
             let mut rows = Vec::new();
             // Newer generations come first, so a switch never takes back an event that a lookup has seen.
             for view in self.catalog.generations_fed_by(self.stream.id) {
+                let Some(feed) = view.feed() else { continue };
+                let mut completed = fields_by_expressions
+                    .entry(&feed.build.expressions)
+                    .or_insert_with(|| complete_events(chunks, feed))
+                    .as_slice();
                 let first = rows.len();
                 for (chunk, index) in chunks.iter().zip(0..) {
+                    let fields = completed.split_off(..chunk.chunk.events.len());
                     if self.topic_of(chunk) == Some(topic) {
-                        self.add_events(chunk, index, view, &mut rows);
+                        self.add_events(chunk, fields, index, view, &mut rows);
                     }
                 }
                 // The events of a key become adjacent, and keep their order.
@@ -92,9 +107,11 @@ impl FanOut<'_> {
             && !self.injected_bug.has(InjectedBug::KafkaOffsetsWithIds)
     }
 
+    /// If the stream has expression fields, `completed` has all fields of each event.
     fn add_events(
         &self,
         &LogChunk { ref chunk, accepted_at, partition, incarnation, .. }: &LogChunk,
+        completed: Option<&[CellList]>,
         index: u32,
         view: &CatalogView,
         rows: &mut Vec<RoutedRow>,
@@ -137,7 +154,9 @@ impl FanOut<'_> {
             {
                 continue;
             }
-            let Ok(Some(key)) = find_key(view, &event.fields) else { continue };
+            let number = (own_offset - chunk.first_offset) as usize;
+            let fields = completed.map_or(&event.fields, |completed| &completed[number]);
+            let Ok(Some(key)) = find_key(view, fields) else { continue };
             let shard_of = |key| self.sharding.shard_of(entity.project, key, entity.distribution);
             let shard_key =
                 (!entity.is_sharded_by_whole_key()).then(|| entity.shard_key(key.as_bytes()));
@@ -157,16 +176,24 @@ impl FanOut<'_> {
                 accepted_at
             };
             let content = WriteContent::Event(EventWrite {
-                fields: event.fields.clone(),
+                fields: fields.clone(),
                 offset: Some(place),
                 accepted_at: (can_send_times && accepted_at < event.time).then_some(accepted_at),
                 blanking: None,
             });
             let mut routed = route_row(view, shard, key, content);
             routed.row.row = index;
-            routed.row.write = (own_offset - chunk.first_offset) as u32;
+            routed.row.write = number as u32;
             routed.row.event_time = Some(event.time);
             rows.push(routed);
         }
     }
+}
+
+/// Returns the cells of all events with those of their expression fields, or nothing if the generation
+/// has no such fields. One call for all chunks lets single events share the cost of an evaluation.
+fn complete_events(chunks: &[LogChunk], feed: &StreamFeed) -> Vec<CellList> {
+    let Some(program) = &feed.field_program else { return Vec::new() };
+    let events = chunks.iter().flat_map(|chunk| &chunk.chunk.events);
+    program.complete_events(&events.map(|event| (event.time, &event.fields)).collect::<Vec<_>>())
 }

@@ -11,7 +11,12 @@ use proto::{
     name::Name,
     reason::{ErrorReason, RequestError},
 };
-use registry::{Registry, RegistryPlan, aggregation::Computation, plan::shorten_list, state::View};
+use registry::{
+    Registry, RegistryPlan,
+    aggregation::{Computation, EventField},
+    plan::shorten_list,
+    state::View,
+};
 use std::collections::BTreeSet;
 use wire::v1;
 
@@ -108,8 +113,12 @@ impl StreamReview {
             return;
         }
         let defined = view.computations();
-        let is_changed =
-            present.views.get(&view.id).is_none_or(|old| old.computations() != defined);
+        let is_changed = present.views.get(&view.id).is_none_or(|old| {
+            old.computations() != defined
+                || !view.has_same_expressions(&defined, &old.expressions())
+        });
+        let is_corrected = !defined.starts_with(built)
+            || served.is_some_and(|build| !view.has_same_expressions(built, &build.expressions));
         let label = view.label();
         let added = view.features.iter().skip(built.len());
         let added: Vec<_> = added.map(|feature| feature.name.as_str()).collect();
@@ -119,7 +128,7 @@ impl StreamReview {
                     "view {label} will start empty, without the earlier events of region {region}, \
                      because that region has no object store and thus no history"
                 ));
-            } else if defined.starts_with(built) {
+            } else if !is_corrected {
                 self.warnings.push(format!(
                     "view {label} will report {} as UNAVAILABLE until its longest window has \
                      passed, because region {region} has no object store and thus no history",
@@ -135,7 +144,7 @@ impl StreamReview {
         if !added.is_empty() {
             effects.push(format!("report {} as UNAVAILABLE", shorten_list(&added.join(", "))));
         }
-        if !defined.starts_with(built) {
+        if is_corrected {
             effects.push("return the corrected features as they were defined before".to_owned());
         }
         let verb = if is_changed { "will be" } else { "is still being" };
@@ -223,8 +232,14 @@ fn describe_surviving_fields(registry: &Registry, stream: &View) -> Vec<String> 
     let names: BTreeSet<_> = fields.iter().filter_map(|field| field.erase_with.as_ref()).collect();
     let describe = |name: &Name| {
         let keys = &registry.entity(stream.project, name.as_str())?.keys;
+        let is_erased_with = |field: &&EventField| field.erase_with.as_ref() == Some(name);
+        let is_key = |field: &Name| {
+            fields.iter().filter(is_erased_with).any(|erased| {
+                keys.iter().any(|key| erased.keys.get(&key.name).unwrap_or(&key.name) == field)
+            })
+        };
         let surviving = fields.iter().filter(|field| {
-            field.erase_with.as_ref() != Some(name) && keys.iter().all(|key| key.name != field.name)
+            field.expression.is_none() && !is_erased_with(field) && !is_key(&field.name)
         });
         let surviving: Vec<_> =
             ["event_time"].into_iter().chain(surviving.map(|field| field.name.as_str())).collect();

@@ -233,9 +233,11 @@ fn find_complete_from(view: &CatalogView, catalog: &Catalog) -> Option<EventTime
     let to_time = |millis: u64| EventTime::saturating(millis * 1_000);
     let feed = view.feed().filter(|feed| !feed.build.computations.is_empty())?;
     let stream = feed.stream.stream.as_ref()?;
-    let used_fields = view.as_aggregate()?.stored.schema.used_fields();
+    let mut used_fields = view.as_aggregate()?.stored.schema.used_fields();
+    used_fields.extend(&feed.key_fields);
+    let stored_fields = stream.events.list_stored_inputs(used_fields, &feed.build.expressions);
     // Fields are added at the end, and the first one is as old as the stream.
-    let newest_field = used_fields.iter().chain(&feed.key_fields).map(|field| field.0).max();
+    let newest_field = stored_fields.last().map(|field| field.0);
     let has_fields_since =
         to_time(*stream.fields_added_at_millis.get(usize::from(newest_field.unwrap_or(0)))?);
     // A source may have read older records, but nothing tells which ones its topic still had.

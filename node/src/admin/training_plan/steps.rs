@@ -86,6 +86,7 @@ const fn to_plan_operation(operation: Operation) -> PlanOperation {
         Operation::DecayedSum => PlanOperation::DecayedSum,
         Operation::Min => PlanOperation::Min,
         Operation::Max => PlanOperation::Max,
+        Operation::Last => PlanOperation::Last,
         Operation::LastN => PlanOperation::LastN,
         Operation::LastDistinct => PlanOperation::LastDistinct,
         Operation::CountDistinct => PlanOperation::CountDistinct,

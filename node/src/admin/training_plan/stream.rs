@@ -7,7 +7,7 @@ use history::table::lookups_path;
 use proto::{id::FeatureId, reason::ErrorReason};
 use registry::{
     Catalog,
-    aggregation::WindowComputation,
+    aggregation::{EventsDefinition, WindowComputation},
     catalog::CatalogView,
     generation::Switch,
     stream::{ErasureRule, Stream, load::Load},
@@ -65,7 +65,7 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
     let stream = definition.stream.as_ref()?;
     let fields = &stream.events.fields;
     let name_of = |field: &FeatureId| fields[usize::from(field.0)].name.to_string();
-    let own_keys = stream.events.find_key_fields(&view.entity).unwrap_or_default();
+    let own_keys = view.definition.find_key_fields(&view.entity).unwrap_or_default();
     let ids = stream.ids.as_ref();
     let describe_rule = |rule: &ErasureRule| {
         let mut blanked_fields = rule.blanked_fields.clone();
@@ -77,7 +77,7 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
             });
         }
         v1::TrainingErasureRule {
-            entity: rule.list.entity.name.to_string(),
+            entity: rule.label.clone(),
             key_fields: rule.key_fields.iter().map(name_of).collect(),
             blanked_fields: blanked_fields.iter().map(name_of).collect(),
         }
@@ -104,6 +104,16 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
             i64::try_from(ids.max_late.duration().as_micros()).unwrap_or(i64::MAX)
         }),
         ids_since_us: ids.map_or(0, |ids| ids.since_millis.cast_signed() * 1_000),
+    })
+}
+
+pub(super) fn describe_expressions(
+    events: &EventsDefinition,
+) -> impl Iterator<Item = (String, v1::FieldExpression)> {
+    let name_of = |field: FeatureId| events.fields[usize::from(field.0)].name.to_string();
+    events.expressions().into_iter().map(move |(field, text)| {
+        let inputs = events.list_inputs(&text).into_iter().map(name_of).collect();
+        (name_of(field), v1::FieldExpression { text, inputs })
     })
 }
 
@@ -150,7 +160,10 @@ fn describe_builds(view: &CatalogView, stream: &Stream) -> Vec<v1::TrainingBuild
     let list_corrected_features = |switch: &Switch| {
         // After an undo, an older generation can match the definitions again.
         let stored = generations.builds.get(&switch.generation);
-        if stored.is_some_and(|build| defined.starts_with(&build.computations)) {
+        if stored.is_some_and(|build| {
+            defined.starts_with(&build.computations)
+                && definition.has_same_expressions(&build.computations, &build.expressions)
+        }) {
             return Vec::new();
         }
         let corrections = input.into_iter().flat_map(|input| &input.corrected_at);

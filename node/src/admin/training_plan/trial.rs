@@ -3,7 +3,7 @@
 use super::stream::find_stream;
 use crate::admin::definitions::responses::{parse_files, refusals_to_error};
 use datapath::error::ApiError;
-use proto::{id::FeatureId, name::Name, reason::ErrorReason, time::EventTime};
+use proto::{id::FeatureId, reason::ErrorReason, time::EventTime};
 use registry::{Catalog, OmittedObjects, catalog::CatalogView};
 use wire::v1;
 
@@ -54,7 +54,7 @@ pub(super) fn check_has_history(
     let index = usize::from(feature.0);
     let name = &view.definition.features[index].name;
     let problem = if view.definition.stream_id().is_some() {
-        describe_missing_events(view, name, applied, drafted)
+        describe_missing_events(view, feature, applied, drafted)
     } else {
         let is_archived = applied.current_view(view.definition.id).is_some_and(|present| {
             present.history().is_some() && index < present.definition.features.len()
@@ -72,7 +72,7 @@ pub(super) fn check_has_history(
 
 fn describe_missing_events(
     view: &CatalogView,
-    feature: &Name,
+    feature: FeatureId,
     applied: &Catalog,
     drafted: &Catalog,
 ) -> Option<String> {
@@ -83,16 +83,16 @@ fn describe_missing_events(
     if applied.registry().training_history(&stream.definition).is_none() {
         return Some(format!("its {kind} has `history: none`; apply a longer `history` first"));
     }
-    let windows = view.definition.window_computations(feature);
-    let is_read = |field: &Name| {
-        view.entity.keys.iter().any(|key| key.name == *field)
-            || windows.iter().any(|window| {
-                window.of.as_deref() == Some(field.as_str()) || window.filters.contains_key(field)
-            })
+    let definition = &view.definition;
+    let (computations, expressions) = (definition.computations(), definition.expressions());
+    let is_read = |field: FeatureId| {
+        definition
+            .list_features_reading(&[field].into(), &computations, &expressions, &view.entity)
+            .contains(&feature)
     };
     let applied_count = stream.definition.events()?.fields.len();
-    let mut new_fields = view.definition.events()?.fields.iter().skip(applied_count);
-    let field = new_fields.find(|field| is_read(&field.name))?;
+    let mut fields = definition.events()?.stored_fields();
+    let (_, field) = fields.find(|(id, _)| usize::from(id.0) >= applied_count && is_read(*id))?;
     Some(format!(
         "no event of {kind} {} contains the new field {}; apply the field and load events with \
          it first",

@@ -224,7 +224,7 @@ class ViewSchema:
         def find_finite(items: list[dict[str, Any]]) -> frozenset[str]:
             return frozenset(item["name"] for item in items if item.get("checks", {}).get("finite"))
 
-        if fields := json.loads(view).get("fields"):
+        if fields := [field for field in json.loads(view).get("fields", []) if "expression" not in field]:
             return cls(
                 name,
                 {},

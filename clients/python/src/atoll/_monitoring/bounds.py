@@ -111,6 +111,17 @@ class Extreme(WindowFunction):
         return Range(-math.inf if certain is None else certain, reached.high, certain is None)
 
 
+class Last(WindowFunction):
+    result_type = "{}"
+
+    def bound(self, events: messages.WindowEvents, step: StepEvidence) -> Container[Any]:
+        # Without the newest events, any older one can have been the last.
+        if step.value in step.counted:
+            return ANY_VALUE
+        values = [step.value, *step.uncounted]
+        return values if any(isinstance(value, (str, bytes)) for value in values) else Range.of(values)
+
+
 class LastN(WindowFunction):
     result_type = "list<{}>"
 
@@ -235,5 +246,6 @@ WINDOW_FUNCTIONS: dict[int, WindowFunction] = {
     15: SumOfSquares(),
     17: DecayedCount(),
     18: DecayedSum(),
+    19: Last(),
 }
 FORMULAS: dict[int, Formula] = {11: Divide(), 16: StandardDeviation()}

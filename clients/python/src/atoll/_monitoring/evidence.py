@@ -30,7 +30,9 @@ class Range:
         return cls(min(numbers, default=math.inf), max(numbers, default=-math.inf), None in values)
 
     def __contains__(self, value: Any) -> bool:
-        return self.may_be_null if value is None else self == ANY_VALUE or self.low <= value <= self.high
+        if value is None:
+            return self.may_be_null
+        return self == ANY_VALUE or (not isinstance(value, (str, bytes)) and self.low <= value <= self.high)
 
     def widen(self, margin: float) -> Range:
         return Range(self.low - margin, self.high + margin, self.may_be_null, max(self.gap - margin, 0))

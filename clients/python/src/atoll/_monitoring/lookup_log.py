@@ -16,11 +16,14 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from .. import _messages as messages
+from .._data.features import FeatureType
+from .._data.frames import to_arrow_type
 from .._history.tables import to_lookups_path
+from .._plan.primitives import name_key_field
 from .._scans.database import open_database
 from .._scans.source import Source
 from .._scans.stream_timeline import Period, list_build_periods, list_erasure_rules, merge_periods
-from .._scans.view_history import ViewHistory, new_changes_schema, to_stored_type
+from .._scans.view_history import ViewHistory, to_stored_type
 from .._scans.view_read import ViewRead
 from .._training.job import note_stream_files
 from .skew_rows import Flags, keep_rows, to_flags
@@ -65,8 +68,7 @@ class LookupLog:
 
         erasures = self._read_erasures(read, regions)
         tables = self._open(read.view, regions)
-        stored = new_changes_schema(read)
-        keys = {key.name: stored.field(key.name).type for key in read.view.keys}
+        keys = {key.name: to_arrow_type(FeatureType(key.type)) for key in read.view.keys}
         copied = keys | dict.fromkeys(["_region", "_revision", "_ttl_us"], pa.int64())
         if is_joined:
             copied |= dict.fromkeys(["_lookup_id", "_row", "_row_count", "_column_count"], pa.int64())
@@ -186,10 +188,10 @@ def _find_erased(logged: pyarrow.Table, read: ViewRead, erasures: pyarrow.Table 
 
 def _list_erasure_conditions(read: ViewRead) -> list[str]:
     """Returns the conditions under which the notice `e` erases the key that a row of `logged` has read."""
-    keys = [key.table_column for key in read.view.keys]
+    keys = {name_key_field(key): key.table_column for key in read.view.keys}
 
-    def list_equal(names: Iterable[str]) -> list[str]:
-        return [f'e."{name}" = logged."{name}"' for name in names]
+    def list_equal(fields: Iterable[str]) -> list[str]:
+        return [f'e."{field}" = logged."{keys[field]}"' for field in fields]
 
     if read.has_events:
         rules = (rule for rule in list_erasure_rules(read) if set(rule.key_fields) <= set(keys))
@@ -249,7 +251,7 @@ def _list_rules_of_other_keys(read: ViewRead) -> list[messages.TrainingErasureRu
 
     An example is the list of an article's last readers. The log does not say whose values it has.
     """
-    keys = {key.table_column for key in read.view.keys}
+    keys = set(map(name_key_field, read.view.keys))
     return [rule for rule in list_erasure_rules(read) if not keys.issuperset(rule.key_fields)]
 
 

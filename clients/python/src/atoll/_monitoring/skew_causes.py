@@ -9,12 +9,15 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from .. import _kernel
 from .. import _messages as messages
+from .._data.features import FeatureType
+from .._data.frames import to_arrow_type
 from .._history.tables import Gap
-from .._plan.primitives import Primitive, list_fields
+from .._plan.primitives import Primitive, list_fields, name_key_field
 from .._scans.database import open_database
 from .._scans.source import Source, conform
-from .._scans.stream_timeline import Period, list_erasure_rules, list_stream_fields
+from .._scans.stream_timeline import Period, list_erasure_rules, list_stored_fields, list_stream_fields
 from .._scans.view_history import ViewHistory, new_changes_schema
 from .._scans.view_read import ViewRead
 from .._training.kernel import explain_kernel_errors
@@ -59,8 +62,10 @@ class CauseFinder:
         self._gaps = gaps
         self._period = period
         self._revision = revision
-        keys = [f'"{key.name}"' for key in self._view.keys]
-        self._is_same_key = " AND ".join(f"c.{key} = d.{key}" for key in keys) or "TRUE"
+        # The join key that each column of the changes has.
+        self._keys = {name_key_field(key): key.name for key in self._view.keys}
+        matches = [f'c."{field}" = d."{key}"' for field, key in self._keys.items()]
+        self._is_same_key = " AND ".join(matches) or "TRUE"
 
     def explain(self, differing: pyarrow.Table, region: str) -> list[pyarrow.Table]:
         """Returns the differences of each column. `skew` has added all values that can explain them."""
@@ -76,9 +81,8 @@ class CauseFinder:
             ]
 
     def _read_rows(self) -> pyarrow.Table:
-        return self._read_changes_of_keys(
-            Source(self._history.tables, new_changes_schema(self._read)), "FROM history"
-        )
+        changes = Source(self._history.tables, new_changes_schema(self._read))
+        return self._read_changes_of_keys(changes.to_stream(), "FROM history")
 
     def _read_events(self) -> pyarrow.Table:
         """Returns each event once, with a flag for each step that reads it. Also fills `erased_keys`."""
@@ -92,15 +96,16 @@ class CauseFinder:
         if "_offset" in source.schema.names:
             # Of an event's copies, the one with the most erased fields is the most recent.
             nulls = " + ".join(
-                f'("{name}" IS NULL)::INT' for name in ["_load", *list_stream_fields(self._read)]
+                f'("{name}" IS NULL)::INT' for name in ["_load", *list_stored_fields(self._read)]
             )
             events += f" QUALIFY row_number() OVER (PARTITION BY _log, _offset ORDER BY {nulls} DESC) = 1"
         # A loaded event is never in flight, because a build switches to all of them at once.
         known = "if(_load IS NULL, _known_time, make_timestamptz(-1)) AS _known_time"
-        events = self._read_changes_of_keys(
-            source, f"SELECT * REPLACE ({known}), FALSE AS _backfill FROM ({events})"
-        )
         plan = open_plan_without_history(self._read)
+        events = self._read_changes_of_keys(
+            self._add_expression_fields(source, plan),
+            f"SELECT * REPLACE ({known}), FALSE AS _backfill FROM ({events})",
+        )
         batches = [conform(batch, source.schema) for batch in events.to_batches()]
         with explain_kernel_errors():
             for number, column in enumerate(self._columns):
@@ -111,8 +116,23 @@ class CauseFinder:
                     )
         return events
 
-    def _read_changes_of_keys(self, history: Source, query: str) -> pyarrow.Table:
-        self._database.register("history", history.to_stream())
+    def _add_expression_fields(self, source: Source, plan: _kernel.Plan) -> pyarrow.RecordBatchReader:
+        import pyarrow as pa
+
+        events = self._view.events
+        names = [name for name in list_stream_fields(self._read) if name in events.expressions]
+        added = [pa.field(name, to_arrow_type(FeatureType(events.fields[name]))) for name in names]
+        schema = pa.schema([*source.schema, *added])
+
+        def complete(batch: pyarrow.RecordBatch) -> pyarrow.RecordBatch:
+            with explain_kernel_errors():
+                computed = [plan.read_field(0, field.name, batch).cast(field.type) for field in added]
+            return pa.record_batch([*batch.columns, *computed], schema=schema)
+
+        return pa.RecordBatchReader.from_batches(schema, map(complete, source.to_stream()))
+
+    def _read_changes_of_keys(self, history: pyarrow.RecordBatchReader, query: str) -> pyarrow.Table:
+        self._database.register("history", history)
         return self._select(f"FROM ({query}) AS c SEMI JOIN differing AS d ON {self._is_same_key}")
 
     def _collect_in_flight(self, number: int, results: list[str]) -> Iterator[dict[str, Any]]:
@@ -289,12 +309,12 @@ class CauseFinder:
 
     def _may_be_blanked(self, number: int) -> str:
         """The condition under which an erasure in a stream can have changed a column of the lookup `d`."""
-        keys = {key.name for key in self._view.keys}
+        keys = self._keys
         conditions = [f"_is_blanked{number}"]
         for rule in list_erasure_rules(replace(self._read, columns={number: self._columns[number]})):
             matches = [f"_erased_entity = '{rule.entity}'"]
-            matches += [f'c."{name}" = d."{name}"' for name in rule.key_fields if name in keys]
-            if keys.issuperset(rule.key_fields):
+            matches += [f'c."{name}" = d."{keys[name]}"' for name in rule.key_fields if name in keys]
+            if keys.keys() >= set(rule.key_fields):
                 matches.append("epoch_us(c.event_time) >= _settled")
             conditions.append(f"EXISTS (FROM erased_keys AS c WHERE {' AND '.join(matches)})")
         return " OR ".join(conditions)

@@ -142,3 +142,19 @@ def list_fields(view: messages.TrainingView, columns: Iterable[messages.Training
     names = list_field_names(columns)
     fields = {name: kind for name, kind in sorted(view.events.fields.items()) if name in names}
     return {"event_time": "timestamp"} | fields
+
+
+def name_key_field(key: messages.TrainingKey) -> str:
+    """Returns the field in which the events of an aggregate view have a join key."""
+    return key.event_field or key.table_column
+
+
+def add_inputs(view: messages.TrainingView, fields: Iterable[str]) -> set[str]:
+    """Returns some fields together with all those from which expressions compute them."""
+    found = set(fields)
+    unread = list(found)
+    while unread:
+        if expression := view.events.expressions.get(unread.pop()):
+            unread += set(expression.inputs) - found
+            found.update(expression.inputs)
+    return found

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from .. import _messages as messages
 from .._data.features import NEVER
-from .._plan.primitives import list_fields, list_window_steps, reach_micros
+from .._plan.primitives import add_inputs, list_fields, list_window_steps, name_key_field, reach_micros
 from .view_read import ViewRead
 
 # Stands for the live events where the id of a load is expected.
@@ -100,8 +100,8 @@ def list_timelines(read: ViewRead, earliest: int, latest: int) -> list[Timeline]
 
 
 def list_used_fields(view: messages.TrainingView, columns: Iterable[messages.TrainingColumn]) -> set[str]:
-    """Returns the fields that some columns depend on, including the join keys."""
-    return {*list_fields(view, columns), *(key.table_column for key in view.keys)} - {"event_time"}
+    """Returns the fields that some columns depend on, including the join keys and all inputs."""
+    return add_inputs(view, [*list_fields(view, columns), *map(name_key_field, view.keys)]) - {"event_time"}
 
 
 def _list_deciding_fields(read: ViewRead) -> set[str]:
@@ -122,6 +122,11 @@ def list_stream_fields(read: ViewRead) -> list[str]:
     """Returns the fields that are read, including the join keys by which erasures find events."""
     erased_keys = {name for rule in list_erasure_rules(read) for name in rule.key_fields}
     return sorted(_list_deciding_fields(read) | erased_keys)
+
+
+def list_stored_fields(read: ViewRead) -> list[str]:
+    """Like `list_stream_fields`, without the expression fields, which the history lacks."""
+    return [name for name in list_stream_fields(read) if name not in read.view.events.expressions]
 
 
 def find_creation_time(stream: messages.TrainingStream) -> int:
@@ -163,7 +168,8 @@ def find_holes(
     """Returns the periods for which neither a load nor the live events have what a column needs."""
     stream = view.stream
     created_at = find_creation_time(stream)
-    added_at = max((stream.fields_added_at_us[name] for name in list_used_fields(view, [column])), default=0)
+    stored_fields = list_used_fields(view, [column]) - set(view.events.expressions)
+    added_at = max((stream.fields_added_at_us[name] for name in stored_fields), default=0)
     live_since = _find_start_of_live_events(stream, first_live_event)
     if added_at > created_at:
         live_since = max(live_since, added_at)

@@ -11,7 +11,7 @@ from .._data.frames import to_arrow_type
 from .._plan.primitives import reach_micros, to_history_type
 from .source import Source
 from .stream_history import StreamFile, plan_scan
-from .stream_timeline import Period, list_erasure_rules, list_stream_fields
+from .stream_timeline import Period, list_erasure_rules, list_stored_fields
 from .view_read import EXPECTED_DELAY_MICROS, ViewRead
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ def new_changes_schema(read: ViewRead) -> pyarrow.Schema:
     time = pa.timestamp("us", tz="UTC")
     if read.has_events:
         kinds = read.view.events.fields
-        fields = {name: to_arrow_type(FeatureType(kinds[name])) for name in list_stream_fields(read)}
+        fields = {name: to_arrow_type(FeatureType(kinds[name])) for name in list_stored_fields(read)}
         fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_is_copy": pa.bool_()}
         return pa.schema(fields | {"_load": pa.int64(), "_load_part": pa.int64(), "_erased": pa.bool_()})
     fields = {key.table_column: to_arrow_type(FeatureType(key.type)) for key in read.view.keys}

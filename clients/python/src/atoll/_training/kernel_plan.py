@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .. import _messages as messages
 from .._data.features import NEVER, FeatureType
-from .._plan.primitives import OPERATIONS, Primitive, reach_micros
+from .._plan.primitives import OPERATIONS, Primitive, name_key_field, reach_micros
 from .._scans import view_read
 from .._scans.stream_history import StreamScan
 from .._scans.stream_timeline import (
@@ -82,7 +82,7 @@ def describe_view(
     return {
         "keys": [
             {
-                "column": key.table_column,
+                "column": name_key_field(key),
                 "input": name_key(read, index),
                 "type": key.type,
                 "supplier": earlier.reasons[key.feature] if key.feature else None,
@@ -186,8 +186,10 @@ def _list_row_epochs(read: ViewRead, examples: Period) -> list[Json]:
 def describe_events(read: ViewRead, scan: StreamScan) -> Json:
     types = read.view.events.fields
     loads = {load.id: load for load in read.view.stream.loads}
+    fields, expressions = list_stream_fields(read), read.view.events.expressions
     return {
-        "fields": [(name, types[name]) for name in list_stream_fields(read)],
+        "fields": [(name, types[name]) for name in fields],
+        "expressions": {name: expressions[name].text for name in fields if name in expressions},
         "features": [
             [_describe_step(step, types) for step in column.steps] for column in read.columns.values()
         ],

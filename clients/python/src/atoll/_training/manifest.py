@@ -12,7 +12,7 @@ from google.protobuf import json_format
 
 from .. import _messages as messages
 from .._data.features import format_micros, parse_micros
-from .._plan.primitives import check_plan, list_field_names
+from .._plan.primitives import check_plan, list_field_names, name_key_field
 from .._scans.stream_timeline import INHERITED_LOAD, list_supplies
 from .._scans.view_read import Known
 from ..errors import InvalidArgument, require_type
@@ -185,6 +185,8 @@ class Manifest:
             view.MergeFrom(messages.TrainingView(keys=pinned.keys, ttl_us=ttl, role=pinned.role))
             if view.HasField("events"):
                 view.events.has_full_precision = pinned.events.has_full_precision
+                for name, expression in pinned.events.expressions.items():
+                    view.events.expressions[name].CopyFrom(expression)
             # No later load changes what was served.
             if view.HasField("stream") and self.known != "served":
                 view.stream.ClearField("loads")
@@ -207,5 +209,5 @@ def _has_fields(view: messages.TrainingView, column: messages.TrainingColumn) ->
     return view.HasField("stream") and list_field_names([column]) <= {"event_time", *view.events.fields}
 
 
-def _list_table_keys(view: messages.TrainingView) -> list[tuple[str, str]]:
-    return [(key.table_column, key.type) for key in view.keys]
+def _list_table_keys(view: messages.TrainingView) -> list[tuple[str, str, str]]:
+    return [(key.table_column, name_key_field(key), key.type) for key in view.keys]

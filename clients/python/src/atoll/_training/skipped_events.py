@@ -42,7 +42,7 @@ def warn_of_unmatched_filters(view: RoundView, events: Source, read: Read) -> No
     rules = list_erasure_rules(view.read) if view.erasures is not None else []
     erased_fields = {field for rule in rules for field in rule.blanked_fields}
     for where, names in features.items():
-        named = sorted(fields[where] - erased_fields)
+        named = sorted(fields[where] - erased_fields - set(view.read.view.events.expressions))
         seen = "".join(f" In those events, {_describe_values(events, field, read)}." for field in named)
         warn(
             f"the `where` of {', '.join(dict.fromkeys(names))} matches no event in the windows of this"

@@ -46,9 +46,12 @@ def list_field_surveys(read: ViewRead, survey: Json) -> dict[str, Json]:
 
 
 def find_new_fields(read: ViewRead, survey: Json) -> dict[str, int]:
-    """Returns the fields that seem to begin after the first event, each with the time of its first value."""
-    fields = list_field_surveys(read, survey).items()
-    return {name: field["first_value"] for name, field in fields if _seems_new(read, survey, name, field)}
+    """Returns the stored fields that seem to begin after the first event, with their first values' times."""
+    return {
+        name: field["first_value"]
+        for name, field in list_field_surveys(read, survey).items()
+        if name not in read.view.events.expressions and _seems_new(read, survey, name, field)
+    }
 
 
 def _seems_new(read: ViewRead, survey: Json, name: str, field: Json) -> bool:

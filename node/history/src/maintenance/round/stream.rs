@@ -102,7 +102,7 @@ impl Round<'_> {
             let list = list.expect("the registry never drops an erasure list");
             let files = self.list_own_files_of(list).await?.iter();
             let last_erasure = files.map(|entries| archived_at(&entries.file)).max();
-            let app_id = format!("atoll/region-{region}/last-erasure/{}", rule.list.entity.name);
+            let app_id = format!("atoll/region-{region}/last-erasure/{}", rule.label);
             let recorded = table.table.snapshot.transactions.get(&app_id).copied();
             if let Some(version) = last_erasure.filter(|_| last_erasure > recorded) {
                 actions.push(Action::Txn(Transaction { app_id, version }));

@@ -130,7 +130,9 @@ fn describe_columns(plan: &Plan) -> Option<Vec<(&str, Vec<Aspect>)>> {
     let mut columns = Vec::new();
     for column in plan.columns.iter().filter(is_used) {
         let mut aspects = describe_computation(column)?;
-        aspects.extend(describe_rows(plan.views.get(column.view as usize)?));
+        let view = plan.views.get(column.view as usize)?;
+        aspects.extend(describe_rows(view));
+        aspects.push(("expression fields", describe_expression_fields(column, view)));
         columns.push((column, aspects));
     }
     columns.extend(plan.request.iter().filter(is_used).map(|column| (column, Vec::new())));
@@ -164,7 +166,11 @@ fn describe_rows(view: &v1::TrainingView) -> Vec<Aspect> {
         let source = if key.feature.is_empty() { &key.name } else { &key.feature };
         let origin =
             if *source == key.table_column { String::new() } else { format!(" from {source}") };
-        format!("{} ({}){origin}", key.table_column, key.r#type)
+        let field = match key.event_field.as_str() {
+            "" => String::new(),
+            field => format!(" in the field {field}"),
+        };
+        format!("{} ({}){field}{origin}", key.table_column, key.r#type)
     };
     let name = view.name.split_once('@').map_or(view.name.as_str(), |(name, _)| name);
     let mut aspects = vec![
@@ -177,6 +183,29 @@ fn describe_rows(view: &v1::TrainingView) -> Vec<Aspect> {
         aspects.push(("stream", Meaning::new(stream.name.clone())));
     }
     aspects
+}
+
+/// The expression fields that a column or its keys read, also indirectly.
+fn describe_expression_fields(column: &TrainingColumn, view: &v1::TrainingView) -> Meaning {
+    let keys = view.keys.iter();
+    let mut unread: Vec<&String> = keys
+        .map(|key| if key.event_field.is_empty() { &key.table_column } else { &key.event_field })
+        .collect();
+    for events in column.steps.iter().filter_map(|step| step.events.as_ref()) {
+        unread.push(&events.field);
+        unread.extend(&events.list_fields);
+        unread.extend(events.conditions.iter().map(|condition| &condition.field));
+    }
+    let mut texts = BTreeMap::new();
+    while let Some(name) = unread.pop() {
+        if let Some(expression) =
+            view.events.as_ref().and_then(|events| events.expressions.get(name))
+            && texts.insert(name, &expression.text).is_none()
+        {
+            unread.extend(&expression.inputs);
+        }
+    }
+    Meaning::new(describe_set(texts.iter().map(|(name, text)| format!("{name} = {text}"))))
 }
 
 fn describe_computation(column: &TrainingColumn) -> Option<Vec<Aspect>> {

@@ -1,0 +1,235 @@
+"""Expression fields, renamed keys and `last` give the same values in lookups, builds and training sets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from itertools import count
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import atoll
+
+pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+
+HOUR = timedelta(hours=1)
+START = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - 96 * HOUR
+ACCOUNTS = list(range(1, 7))
+ACCOUNT = {"name": "account", "keys": [{"name": "account_id", "type": "int64"}]}
+PROJECT_NUMBERS = count()
+
+
+def new_stream(total: str = "quantity * price", *more_fields: dict[str, Any]) -> dict[str, Any]:
+    fields = [
+        {"name": "total", "expression": total},
+        {"name": "payer", "type": "int64"},
+        {"name": "payee", "type": "int64"},
+        {"name": "quantity", "type": "int32"},
+        {"name": "price", "type": "float64"},
+        {"name": "memo", "type": "string", "erase_with": "account", "keys": {"account_id": "payer"}},
+        {"name": "is_rent", "expression": "contains(lower(memo), 'rent')"},
+        {"name": "is_night", "expression": "hour(event_time, 'Asia/Kolkata') < 6"},
+        {"name": "word", "expression": "coalesce(element(split(memo, ' '), 0), 'none')"},
+        {"name": "bucket", "expression": "int(total / 100)"},
+    ]
+    return {"name": "transfers", "fields": [*fields, *more_fields]}
+
+
+def new_view(name: str, key: str, *features: dict[str, Any]) -> dict[str, Any]:
+    return {
+        "name": name,
+        "entity": "account",
+        "stream": "transfers",
+        "keys": {"account_id": key},
+        "features": [{"window": "30d"} | feature for feature in features],
+    }
+
+
+VIEWS = [
+    new_view(
+        "sent",
+        "payer",
+        {"name": "total", "aggregate": "sum", "of": "total"},
+        {"name": "rents", "aggregate": "count", "where": {"is_rent": True}},
+        {"name": "at_night", "aggregate": "count", "where": {"is_night": True}},
+        {"name": "last_payee", "aggregate": "last", "of": "payee"},
+        {"name": "totals", "aggregate": "last_n", "of": "total", "n": 5},
+    ),
+    new_view(
+        "received",
+        "payee",
+        {"name": "count", "aggregate": "count"},
+        {"name": "last_word", "aggregate": "last", "of": "word"},
+    ),
+    new_view("priced", "bucket", {"name": "count", "aggregate": "count"})
+    | {"entity": "band"}
+    | {"keys": {"band_id": "bucket"}},
+]
+SERVICE = {
+    "name": "risk",
+    "log": "100%",
+    "features": [
+        *(f"sent:{name}" for name in ("total", "rents", "at_night", "last_payee")),
+        "received:*",
+        {"features": "received:count", "as": "partner", "keys": {"account_id": "sent:last_payee"}},
+        "priced:count",
+    ],
+    "inputs": ["sent:totals"],
+    "computed": [{"name": "usual", "expression": "mean(sent:totals)"}],
+}
+KEYS = {"account_id": ACCOUNTS, "band_id": [account - 1 for account in ACCOUNTS]}
+
+
+def draw_transfers(seed: int, start: datetime, step: timedelta, size: int = 200) -> pd.DataFrame:
+    """Account 6 only receives. All sums are exact in floats."""
+    random = np.random.default_rng(seed)
+    return pd.DataFrame(
+        {
+            "payer": random.integers(1, 6, size),
+            "payee": random.integers(1, 7, size),
+            "quantity": pd.array(random.choice([1, 2, 3, 4, None], size), "Int32"),
+            "price": random.integers(1, 400, size) / 4,
+            "memo": random.choice(["RENT for May", "café au lait", "Parents", None], size),
+            "ts": [start + number * step for number in range(size)],
+        }
+    )
+
+
+PAST = draw_transfers(1, START, timedelta(minutes=17))
+
+
+def compute_with_pandas(events: pd.DataFrame, surcharge: float = 0) -> dict[str, list[Any]]:
+    events = events.sort_values("ts").assign(
+        total=lambda frame: frame.quantity.astype(float) * frame.price + surcharge,
+        is_rent=lambda frame: frame.memo.str.lower().str.contains("rent", na=False),
+        is_night=lambda frame: frame.ts.dt.tz_convert("Asia/Kolkata").dt.hour < 6,
+        word=lambda frame: frame.memo.str.split(" ").str[0].fillna("none"),
+    )
+    sent, received = events.groupby("payer"), events.groupby("payee")
+    last_payees = sent.payee.last().reindex(ACCOUNTS)
+    columns = {
+        "sent:total": sent.total.sum().reindex(ACCOUNTS, fill_value=0),
+        "sent:rents": sent.is_rent.sum().reindex(ACCOUNTS, fill_value=0),
+        "sent:at_night": sent.is_night.sum().reindex(ACCOUNTS, fill_value=0),
+        "sent:last_payee": last_payees,
+        "received:count": received.size().reindex(ACCOUNTS, fill_value=0),
+        "received:last_word": received.word.last().reindex(ACCOUNTS),
+        "partner:count": last_payees.map(received.size()),
+        "priced:count": (events.total // 100).value_counts().reindex(KEYS["band_id"], fill_value=0),
+        "computed:usual": sent.total.apply(lambda totals: totals.dropna().tail(5).mean()).reindex(ACCOUNTS),
+    }
+    return {name: [None if pd.isna(value) else value for value in values] for name, values in columns.items()}
+
+
+def look_up(client: atoll.Client) -> dict[str, list[Any]]:
+    client.wait_for_builds("transfers")
+    return client.lookup("risk", rows=KEYS, timeout=30).to_dict()
+
+
+def new_training_set(client: atoll.Client, time: datetime | None = None, **options: Any) -> atoll.TrainingSet:
+    examples = pd.DataFrame(KEYS | {"event_time": time or datetime.now(UTC)})
+    return client.training_set(examples, **options or {"service": "risk"})
+
+
+def train(client: atoll.Client, time: datetime | None = None, **options: Any) -> dict[str, list[Any]]:
+    columns = new_training_set(client, time, **options).to_arrow().to_pydict()
+    return {name: values for name, values in columns.items() if ":" in name}
+
+
+@pytest.fixture
+def client(address: str) -> Iterator[atoll.Client]:
+    band = {"name": "band", "keys": [{"name": "band_id", "type": "int64"}]}
+    with atoll.Client(address, project=f"derived_fields_{next(PROJECT_NUMBERS)}") as client:
+        client.apply(
+            {"entities": [ACCOUNT, band], "streams": [new_stream()], "views": VIEWS, "services": [SERVICE]}
+        )
+        client.load("transfers", PAST, event_time="ts")
+        yield client
+
+
+def write_live(client: atoll.Client, seed: int) -> pd.DataFrame:
+    events = draw_transfers(seed, datetime.now(UTC) - timedelta(seconds=1), timedelta(microseconds=7), 40)
+    assert client.write("transfers", events, event_time="ts").accepted == len(events)
+    return events
+
+
+def test_loaded_and_live_events_give_what_pandas_computes(client: atoll.Client) -> None:
+    events = pd.concat([PAST, write_live(client, 2)])
+    assert look_up(client) == train(client) == compute_with_pandas(events)
+    earlier = START + 20 * HOUR
+    assert train(client, earlier) == compute_with_pandas(events[events.ts < earlier])
+
+
+def test_correction_changes_the_past_but_not_a_manifest(client: atoll.Client) -> None:
+    before = compute_with_pandas(PAST)
+    assert look_up(client) == before
+    trained_at = datetime.now(UTC)
+    manifest = new_training_set(client, trained_at).manifest
+    corrected = {"streams": [new_stream("quantity * price + 50")]}
+    assert train(client, service="risk", definitions=corrected) == compute_with_pandas(PAST, 50)
+
+    with pytest.raises(atoll.Error, match="sent@1:total"):
+        client.apply(corrected)
+    client.apply(corrected, break_readers=True)
+    events = pd.concat([PAST, write_live(client, 3)])
+    assert look_up(client) == train(client) == compute_with_pandas(events, 50)
+    assert train(client, trained_at, manifest=manifest) == before
+    with pytest.raises(atoll.Error, match="expression fields"):
+        client.check_manifest(manifest)
+    report = client.skew_report("risk")
+    assert report.unexplained == 0
+    assert "definitions" in report.differences["cause"].to_pylist()
+
+
+def test_new_field_covers_the_past_at_once(client: atoll.Client) -> None:
+    view = new_view("doubled", "payer", {"name": "total", "aggregate": "sum", "of": "twice"})
+    added = {"streams": [new_stream("quantity * price", {"name": "twice", "expression": "2 * total"})]}
+    added["views"] = [view]
+    expected = {"doubled:total": [2 * total for total in compute_with_pandas(PAST)["sent:total"]]}
+    assert train(client, features=list(expected), definitions=added) == expected
+    client.apply(added)
+    client.wait_for_builds("transfers")
+    assert client.lookup(features=list(expected), rows={"account_id": ACCOUNTS}).to_dict() == expected
+
+
+def test_one_erasure_reaches_payer_and_payee_and_what_is_computed_from_them(client: atoll.Client) -> None:
+    events = pd.concat([PAST, write_live(client, 4)], ignore_index=True)
+    # The payer of the last transfer is the one whose memo some payee shows.
+    erased = int(events.payer.iloc[-1])
+    assert look_up(client) == compute_with_pandas(events)
+    receipt = client.erase("account", {"account_id": [erased]})
+    assert sorted(receipt.views_awaiting_build) == ["received@1", "sent@1"]
+    events = pd.concat([events, write_live_despite_erasure(client)], ignore_index=True)
+    events.loc[events.payer == erased, "memo"] = None
+    blanked = events.assign(
+        **{name: events[name].where(events[name] != erased) for name in ("payer", "payee")}
+    )
+    expected = compute_with_pandas(blanked)
+    assert train(client) == expected
+    report = client.skew_report("risk")
+    differences = report.differences.to_pandas()
+    assert report.unexplained == 0
+    assert f"account_id={erased}" not in set(differences.key)
+    assert differences.served[differences.feature == "sent:last_payee"].isna().all()
+
+    # This correction changes no value, and starts the builds without waiting for the erasure's deadline.
+    stream = new_stream("price * quantity")
+    stream["fields"][8]["expression"] = "coalesce(element(split(memo, ' '), 0), lower('NONE'))"
+    client.apply({"streams": [stream]}, break_readers=True)
+    assert look_up(client) == expected
+
+
+def write_live_despite_erasure(client: atoll.Client) -> pd.DataFrame:
+    events = draw_transfers(5, datetime.now(UTC), timedelta(microseconds=1), 40)
+    client.write("transfers", events, event_time="ts", on_rejected="skip")
+    return events
+
+
+def test_computed_field_can_be_neither_written_nor_erased(client: atoll.Client) -> None:
+    with pytest.raises(atoll.Error, match="total"):
+        client.write("transfers", PAST.assign(total=1.0), event_time="ts")
+    with pytest.raises(atoll.InvalidArgument, match="computes the key of band in its field bucket"):
+        client.erase("band", {"band_id": [1]})
