@@ -73,3 +73,27 @@ fn each_route_leaves_the_field_to_its_expression() {
     node.atoll(&load).expect_success();
     wait_for_total(543.0);
 }
+
+#[test]
+fn restored_cluster_computes_the_field_from_the_old_history() {
+    let definitions = DEFINITIONS
+        .replace("sources: [{ name: feed, topic: orders, brokers: lab }]\n", "")
+        .replace("    sources: [feed]\n", "");
+    let node = SingleNode::start();
+    node.apply(&definitions);
+    let now = Timestamp::now().to_string();
+    let event = json!({ "order": 1, "buyer": 1, "quantity": 4, "price": 10, "event_time": now });
+    node.write("orders", json!([event]));
+    node.atoll(&["history", "flush"]).expect_success();
+    let backup = node.file("backup");
+    node.atoll(&["backup", "--to", backup.to_str().unwrap()]).expect_success();
+
+    let restored = SingleNode::start();
+    restored.atoll(&["restore", "--from", backup.to_str().unwrap()]).expect_success();
+    restored.apply(&definitions.replace("name: spending", "name: rebuilt"));
+    let lookup = json!({ "project": "lab", "features": ["rebuilt:total"], "rows": { "id": [1] } });
+    wait_for("the total of the old event", || {
+        let (_, response) = restored.post("/v1/lookup", &lookup);
+        (response["features"][0]["values"] == json!([40.0])).then_some(())
+    });
+}

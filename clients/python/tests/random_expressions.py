@@ -5,9 +5,12 @@ from __future__ import annotations
 import math
 import operator
 import random
+from collections import Counter
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from functools import reduce
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pyarrow as pa
@@ -33,6 +36,7 @@ EDGES: dict[str, list[Any]] = {
     "bytes": [b"", b"a", b"\0", b"\xff'"],
     "timestamp": [0, -1, HOUR, -24 * HOUR, 1_700_000_000_123_457, 2**53 + 1, 2**63 - 1, 1 - 2**63, -(2**63)],
 }
+ZONES = ["America/New_York", "Asia/Kathmandu", "Pacific/Auckland"]
 SCALARS = ["bool", "int64", "float64", "string", "bytes", "timestamp"]
 STORED_TYPES = [
     *(form.format(kind) for form in ("{}", "list<{}>") for kind in [*SCALARS, "int32", "float32"]),
@@ -98,8 +102,28 @@ def dot(left: list[Any], right: list[Any]) -> float:
     )
 
 
+def present(items: list[Any]) -> list[Any]:
+    return [item for item in items if item is not None]
+
+
+def total(items: list[Any]) -> float:
+    return reduce(operator.add, present(items), 0.0)
+
+
+def frequent(items: list[Any], rank: int) -> Any:
+    return Counter(present(items)).most_common()[rank][0] if rank >= 0 else None
+
+
+def to_datetime(time: int) -> datetime:
+    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=time)
+
+
+def in_zone(time: int, zone: str) -> int:
+    return time + to_datetime(time).astimezone(ZoneInfo(zone)).utcoffset() // timedelta(microseconds=1)
+
+
 def median(items: list[Any]) -> float:
-    numbers = sorted(float(item) for item in items if item is not None)
+    numbers = sorted(map(float, present(items)))
     middle = len(numbers) // 2
     return numbers[middle] if len(numbers) % 2 else numbers[middle - 1] / 2 + numbers[middle] / 2
 
@@ -116,6 +140,15 @@ UNARY = ["float64 float64"]
 BINARY = ["float64 float64 float64"]
 EXTREME = for_types("T T T", ["int64", "float64", "timestamp"])
 ORDERING = for_types("T T bool", ["int64", "float64", "timestamp", "string"])
+CALENDAR = ["timestamp int64", "local_time int64"]
+NUMBER_LIST = for_types("list<T> float64", ["int64", "float64"])
+ORDERED_LIST = for_types("list<T> T", ["int64", "float64", "timestamp"])
+# The operands that come from a step which cannot be a feature of its own.
+INNER_CALLS = {
+    "local_time": ("in_zone", ["timestamp", "zone", "timestamp"]),
+    "pieces": ("split", ["string", "string", "list<string>"]),
+    "digits": ("to_text", ["int64", "string"]),
+}
 ACCEPT_NULLS = {"and", "or", "is_null", "if", "coalesce", "with_default"}
 
 # For each operator: its text unless it is a call, the types of its operands and its result, and its meaning.
@@ -152,20 +185,45 @@ RULES: dict[str, tuple[str, list[str], Callable[..., Any]]] = {
     "coalesce": ("", for_types("T T T"), coalesce),
     "with_default": ("", [], coalesce),
     "seconds": ("", ["timestamp timestamp float64"], lambda start, end: float(end - start) / 1e6),
-    "hour": ("", ["timestamp int64"], lambda time: time // HOUR % 24),
-    "weekday": ("", ["timestamp int64"], lambda time: (time // (24 * HOUR) + 3) % 7),
+    "hour": ("", CALENDAR, lambda time: time // HOUR % 24),
+    "weekday": ("", CALENDAR, lambda time: (time // (24 * HOUR) + 3) % 7),
+    "day": ("", CALENDAR, lambda time: to_datetime(time).day),
+    "week": ("", CALENDAR, lambda time: to_datetime(time).isocalendar().week),
+    "month": ("", CALENDAR, lambda time: to_datetime(time).month),
+    "in_zone": ("{}, {}", [], in_zone),
+    "int": ("", ["float64 int64"], lambda number: int(number) if -(2**63) <= number < 2**63 else None),
+    "sin": ("", UNARY, lambda number: rounded(math.sin(number))),
+    "cos": ("", UNARY, lambda number: rounded(math.cos(number))),
+    "text_length": ("length({})", ["string int64"], len),
+    "contains": ("", ["string string bool"], operator.contains),
+    "starts_with": ("", ["string string bool"], str.startswith),
+    "lower": ("", ["string string"], str.lower),
+    "substring": (
+        "",
+        ["string int64 int64 string"],
+        lambda text, start, length: text[start:][:length] if length >= 0 else None,
+    ),
+    "split": ("", [], str.split),
+    "concat": ("", ["string digits string"], operator.add),
+    "to_text": ("{}", [], str),
     "dot": ("", ["vector vector float64"], dot),
     "cosine": (
         "",
         ["vector vector float64"],
         lambda left, right: dot(left, right) / (math.sqrt(dot(left, left)) * math.sqrt(dot(right, right))),
     ),
-    "length": ("", for_types("list<T> int64"), len),
-    "element": ("", for_types("list<T> int64 T"), operator.getitem),
+    "length": ("", [*for_types("list<T> int64"), "pieces int64"], len),
+    "element": ("", [*for_types("list<T> int64 T"), "pieces int64 string"], operator.getitem),
     "count_of": ("", for_types("list<T> T int64"), list.count),
     "position": ("", for_types("list<T> T int64"), list.index),
     "overlap": ("", for_types("list<T> list<T> int64"), lambda left, right: len({*left} & {*right} - {None})),
-    "median": ("", for_types("list<T> float64", ["int64", "float64"]), median),
+    "median": ("", NUMBER_LIST, median),
+    "sum": ("", NUMBER_LIST, total),
+    "mean": ("", NUMBER_LIST, lambda items: total(items) / len(present(items))),
+    "min": ("", ORDERED_LIST, lambda items: min(present(items))),
+    "max": ("", ORDERED_LIST, lambda items: max(present(items))),
+    "count_distinct": ("", for_types("list<T> int64"), lambda items: len({*present(items)})),
+    "frequent": ("", for_types("list<T> int64 T"), frequent),
 }
 SIGNATURES = [(name, text.split()) for name, (_, texts, _) in RULES.items() for text in texts]
 LITERAL_FIELDS = dict(zip(SCALARS, ["bool_value", "integer_value", "float_value", "string_value"]))
@@ -230,12 +288,17 @@ class Program:
     def add_call(self, name: str, kinds: list[str], depth: int) -> int:
         operands = [self._add_operand(kind, depth - 1) for kind in kinds[:-1]]
         texts = [self._texts[operand] for operand in operands]
-        text = f"({RULES[name][0].format(*texts)})" if RULES[name][0] else f"{name}({', '.join(texts)})"
-        return self.add_step(name, kinds[-1], text, operands=operands)
+        text = RULES[name][0].format(*texts) or f"{name}({', '.join(texts)})"
+        is_operator = RULES[name][0] and RULES[name][1]
+        return self.add_step(name, kinds[-1], f"({text})" if is_operator else text, operands=operands)
 
     def _add_operand(self, kind: str, depth: int) -> int:
         """A type that begins with "=" asks for a literal."""
         draw = self._draw
+        if kind in INNER_CALLS:
+            return self.add_call(*INNER_CALLS[kind], depth + 1)
+        if kind == "zone":
+            return self.add_literal("string", draw.choice(ZONES))
         if kind.startswith("=") or (depth and kind in LITERAL_FIELDS and draw.random() < 0.25):
             kind = kind.removeprefix("=")
             return self.add_literal(

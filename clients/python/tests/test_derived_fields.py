@@ -19,6 +19,7 @@ HOUR = timedelta(hours=1)
 START = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - 96 * HOUR
 ACCOUNTS = list(range(1, 7))
 ACCOUNT = {"name": "account", "keys": [{"name": "account_id", "type": "int64"}]}
+BAND = {"name": "band", "keys": [{"name": "band_id", "type": "int64"}]}
 PROJECT_NUMBERS = count()
 
 
@@ -141,10 +142,9 @@ def train(client: atoll.Client, time: datetime | None = None, **options: Any) ->
 
 @pytest.fixture
 def client(address: str) -> Iterator[atoll.Client]:
-    band = {"name": "band", "keys": [{"name": "band_id", "type": "int64"}]}
     with atoll.Client(address, project=f"derived_fields_{next(PROJECT_NUMBERS)}") as client:
         client.apply(
-            {"entities": [ACCOUNT, band], "streams": [new_stream()], "views": VIEWS, "services": [SERVICE]}
+            {"entities": [ACCOUNT, BAND], "streams": [new_stream()], "views": VIEWS, "services": [SERVICE]}
         )
         client.load("transfers", PAST, event_time="ts")
         yield client
@@ -231,5 +231,22 @@ def write_live_despite_erasure(client: atoll.Client) -> pd.DataFrame:
 def test_computed_field_can_be_neither_written_nor_erased(client: atoll.Client) -> None:
     with pytest.raises(atoll.Error, match="total"):
         client.write("transfers", PAST.assign(total=1.0), event_time="ts")
-    with pytest.raises(atoll.InvalidArgument, match="computes the key of band in its field bucket"):
+    with pytest.raises(atoll.InvalidArgument, match="priced@1 computes the key of band in the field bucket"):
         client.erase("band", {"band_id": [1]})
+    without_view = {"entities": [ACCOUNT, BAND], "streams": [new_stream()], "views": VIEWS[:2]}
+    client.apply(without_view, prune=True, break_readers=True)
+    assert not client.erase("band", {"band_id": [1]}).views_awaiting_build
+
+
+def test_erasure_reaches_a_field_that_a_view_names_later(address: str) -> None:
+    with atoll.Client(address, project="key_named_later") as client:
+        client.apply({"entities": [ACCOUNT], "streams": [new_stream()], "views": VIEWS[:1]})
+        events = write_live(client, 6)
+        client.erase("account", {"account_id": [1]})
+        client.apply({"views": VIEWS[1:2]})
+        client.wait_for_builds("transfers")
+        counts = compute_with_pandas(events)["received:count"]
+        assert counts[0] > 0
+        expected = {"received:count": [0, *counts[1:]]}
+        found = client.lookup(features=list(expected), rows={"account_id": ACCOUNTS}, timeout=30)
+        assert found.to_dict() == train(client, features=list(expected)) == expected

@@ -79,7 +79,7 @@ def test_rows_keep_their_order_across_passes() -> None:
 
 @pytest.mark.parametrize(
     ("operator", "kind", "operands"),
-    [("month", "int64", [0]), ("dot", "float64", [0, 0]), ("hour", "int64", []), ("hour", "string", [0])],
+    [("year", "int64", [0]), ("dot", "float64", [0, 0]), ("hour", "int64", []), ("hour", "string", [0])],
 )
 def test_step_that_no_expression_can_have_says_to_upgrade(
     operator: str, kind: str, operands: list[int]

@@ -168,15 +168,18 @@ impl<'a> ErasedKeys<'a> {
     }
 
     fn check_keys_are_stored(&self) -> Result<(), ApiError> {
-        let views = self.catalog.registry().views.values();
-        for stream in views.filter(|view| view.project == self.entity.project) {
-            let state = stream.stream.as_ref();
-            if let Some(field) = state.and_then(|state| state.find_computed_key(self.entity)) {
+        let registry = self.catalog.registry();
+        let name = &self.entity.name;
+        for view in registry.views.values().filter(|view| view.project == self.entity.project) {
+            let has_erased_rows = registry.entities.get(&view.entity).is_some_and(|entity| {
+                entity.name == *name || entity.part_of.as_ref() == Some(name)
+            });
+            if has_erased_rows && let Some(field) = view.find_computed_key(self.entity) {
                 let message = format!(
-                    "nothing was erased, because stream {} computes the key of {} in its field \
+                    "nothing was erased, because view {} computes the key of {name} in the field \
                      {field}, so no stored event contains that key; erase the entity whose key the \
-                     expression reads, or remove the stream",
-                    stream.name, self.entity.name
+                     expression reads, or remove the view",
+                    view.label()
                 );
                 return Err(ApiError::for_field(ErrorReason::InvalidRequest, "entity", message));
             }

@@ -58,14 +58,6 @@ impl Stream {
         sets
     }
 
-    /// An expression field with a join key of the entity. An erasure cannot find such a key,
-    /// because no event stores it.
-    pub fn find_computed_key(&self, entity: &Entity) -> Option<&Name> {
-        let mut fields = self.list_key_fields(entity).into_iter().flatten();
-        let computed = fields.find(|field| self.events.is_computed(*field))?;
-        Some(&self.events.fields[usize::from(computed.0)].name)
-    }
-
     /// Notes that events have keys of an entity in these fields, unless the keys have their own names.
     pub(crate) fn add_key_role(&mut self, entity: &Entity, sources: &KeySources) {
         let mut keys = sources.clone();
@@ -94,5 +86,14 @@ impl View {
     /// The fields in which an aggregate view finds the join keys of its entity, or of that entity's owner.
     pub fn find_key_fields(&self, entity: &Entity) -> Option<Vec<FeatureId>> {
         self.events()?.find_renamed_key_fields(entity, self.key_sources())
+    }
+
+    /// An expression field from which the view takes a join key of the entity. An erasure cannot
+    /// find such a key, because no event stores it.
+    pub fn find_computed_key(&self, entity: &Entity) -> Option<&Name> {
+        let events = self.events()?;
+        let computed =
+            self.find_key_fields(entity)?.into_iter().find(|id| events.is_computed(*id))?;
+        Some(&events.fields[usize::from(computed.0)].name)
     }
 }

@@ -101,6 +101,9 @@ impl EarlierEvents {
     ) -> anyhow::Result<Self> {
         let origin = share.origin;
         let stream = find_stream(&share.view, catalog)?;
+        if share.slices.contains(&0) && may_add_key_role(&share.view) {
+            history.blank_erased_events(stream, catalog).await?;
+        }
         let time = EventTime::saturating(history.clock.now().wall_micros);
         let mut completeness = Completeness::new(&share.view, time);
         let mut reader = StreamReader::open(history, stream, catalog).await?;
@@ -338,6 +341,14 @@ fn schema_of(view: &CatalogView) -> &Arc<AggregateSchema> {
 
 fn window_start(view: &CatalogView, time: EventTime) -> EventTime {
     WindowBuild::new(schema_of(view), STREAM_BUILD_VERSION, time).earliest_event_time()
+}
+
+/// Whether this is the first build of a view that takes a key from another field. Earlier erasures
+/// did not know that field, so no notice hides its values from training sets.
+fn may_add_key_role(view: &CatalogView) -> bool {
+    let served = view.generations.as_ref().and_then(|generations| generations.served_build());
+    served.is_none_or(|build| build.computations.is_empty())
+        && !view.definition.renamed_keys().is_empty()
 }
 
 fn find_stream<'a>(
