@@ -266,6 +266,10 @@ fn check_corrections(cluster: &MultiRegionCluster, broker: &KafkaBroker) {
     apply("t");
     run(cluster, 0, &["ingest", "resume", "taps"]);
     wait_for_counts([76, 75, 0]);
+    // A source stops for lost records if its topic is deleted before it knows that it has read all.
+    wait_for("the committed offset", || {
+        (topic.committed_offsets("taps", 2)[1] == Some(151)).then_some(())
+    });
 
     // The old reader of partition 0 waits at offset 0. Only a new one finds the last record.
     topic.delete();
