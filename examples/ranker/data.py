@@ -9,7 +9,7 @@ FILE = Path(__file__).parents[1] / "data" / "online_retail.parquet"
 CANDIDATES = 20
 
 
-def read_purchases(customers=None):
+def read_purchases(customers: int | None = None) -> pd.DataFrame:
     """Returns the purchases of four months, moved in time so that the last one was yesterday."""
     lines = pd.read_parquet(FILE).query("quantity > 0 and customer_id.notna()")
     lines = lines.rename(columns={"stock_code": "item_id"}).astype({"customer_id": "int64"})
@@ -19,12 +19,18 @@ def read_purchases(customers=None):
     lines["time"] += yesterday - lines.time.max().floor("D")
     lines = lines[lines.time > yesterday - pd.Timedelta(days=120)]
     lines = lines[lines.customer_id.isin(lines.customer_id.unique()[:customers])]
-    # The data has no categories, but the shop gives neighbouring codes to related items.
-    lines["category"] = lines.item_id.str[:4]
-    return lines[["customer_id", "item_id", "category", "time"]].drop_duplicates()
+    # An order can list an item several times, which counts as one purchase.
+    purchases = lines.groupby(["customer_id", "item_id", "time"], sort=False, as_index=False)
+    return purchases.agg(quantity=("quantity", "sum"), price=("unit_price", "mean"))
 
 
-def pick_examples(purchases, items):
+def read_catalog() -> pd.DataFrame:
+    """The data has no categories, but the shop gives neighbouring codes to related items."""
+    codes = pd.read_parquet(FILE, columns=["stock_code"]).stock_code.drop_duplicates()
+    return pd.DataFrame({"item_id": codes, "category": codes.str[:4]})
+
+
+def pick_examples(purchases: pd.DataFrame, items: pd.Index) -> pd.DataFrame:
     """Hides one item of each order among random items that are not in the order."""
     random = np.random.default_rng(0)
     rows = []

@@ -11,19 +11,27 @@ streams:
     fields:
       - { name: customer_id, type: int64 }
       - { name: item_id, type: string }
-      - { name: category, type: string }
+      - { name: quantity, type: int64 }
+      - { name: price, type: float64 }
+      # Writers do not send these two fields. Atoll adds them to each purchase.
+      - { name: category, lookup: "catalog:category" }
+      - { name: value, expression: "quantity * price" }
 
 views:
-  # The output of the embedding model, and the shop's catalog.
+  - name: catalog
+    entity: item
+    features:
+      - { name: category, type: string }
+
+  # The output of the embedding model.
   - name: taste
     entity: customer
     features:
       - { name: embedding, type: "vector<float32, 16>" }
-  - name: catalog
+  - name: style
     entity: item
     features:
       - { name: embedding, type: "vector<float32, 16>" }
-      - { name: category, type: string }
 
   # Atoll computes these views from the purchases.
   - name: sales
@@ -37,11 +45,13 @@ views:
     stream: purchases
     features:
       - { name: items, aggregate: last_n, of: item_id, n: 100, window: 60d }
+      - { name: spending, aggregate: sum, of: value, window: 60d, half_life: 14d }
   - name: interest
     entity: customer_category
     stream: purchases
     features:
       - { name: purchases, aggregate: count, window: 60d, half_life: 14d }
+      - { name: spending, aggregate: sum, of: value, window: 60d, half_life: 14d }
 
 services:
   - name: ranker
@@ -49,8 +59,9 @@ services:
       - sales:*
       # The customer's interest in the category of each candidate.
       - { features: "interest:*", as: affinity, keys: { category: "catalog:category" } }
-    inputs: ["taste:embedding", "recent:items", "catalog:*"]  # read, but not returned
+    inputs: ["taste:embedding", "style:embedding", "recent:*", "catalog:*"]  # read, but not returned
     computed:
-      - { name: similarity, expression: "cosine(taste:embedding, catalog:embedding)" }
+      - { name: similarity, expression: "cosine(taste:embedding, style:embedding)" }
+      - { name: spending_share, expression: "affinity:spending / recent:spending" }
       - { name: times_bought, expression: "count_of(recent:items, item_id)", default: 0 }
       - { name: trend, expression: "(sales:week + 1) / (sales:month + 4)" }

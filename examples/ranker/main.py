@@ -6,27 +6,29 @@ from pathlib import Path
 import atoll
 import pandas as pd
 import uvicorn
-from data import CANDIDATES, pick_examples, read_purchases
+from data import CANDIDATES, pick_examples, read_catalog, read_purchases
 from fastapi import FastAPI
 from pydantic import BaseModel
 from sklearn.decomposition import TruncatedSVD
 from sklearn.ensemble import HistGradientBoostingClassifier
 
 
-def publish_embeddings(client, purchases):
+def publish(client: atoll.Client, view: str, rows: object, time: pd.Timestamp) -> None:
+    client.backfill(view, rows, event_time=time, known_after="1h")  # for training and loads
+    client.write(view, rows, event_time=time)  # for serving and live purchases
+
+
+def publish_embeddings(client: atoll.Client, purchases: pd.DataFrame) -> None:
     """Learns embeddings from who bought what, and stores them as a nightly job would."""
     bought = purchases.value_counts(["customer_id", "item_id"]).unstack(fill_value=0) > 0
     svd = TruncatedSVD(16, random_state=0).fit(bought)
     taste = {"customer_id": bought.index, "embedding": svd.transform(bought)}
-    categories = purchases.groupby("item_id").category.first()[bought.columns]
-    catalog = {"item_id": bought.columns, "category": categories, "embedding": svd.components_.T}
-    learned_at = purchases.time.max()
-    for view, rows in ("taste", taste), ("catalog", catalog):
-        client.backfill(view, rows, event_time=learned_at, known_after="1h")  # for training
-        client.write(view, rows, event_time=learned_at)  # for serving
+    style = {"item_id": bought.columns, "embedding": svd.components_.T}
+    publish(client, "taste", taste, purchases.time.max())
+    publish(client, "style", style, purchases.time.max())
 
 
-def train(client, purchases):
+def train(client: atoll.Client, purchases: pd.DataFrame) -> HistGradientBoostingClassifier:
     train_from = purchases.time.max() - pd.Timedelta(days=42)
     test_from = purchases.time.max() - pd.Timedelta(days=14)
     # Embeddings that had seen the later purchases would leak the labels.
@@ -57,7 +59,7 @@ class Candidates(BaseModel):
     items: list[str]
 
 
-def create_app(client, model):
+def create_app(client: atoll.Client, model: HistGradientBoostingClassifier) -> FastAPI:
     app = FastAPI()
 
     @app.post("/rank")
@@ -81,6 +83,8 @@ if __name__ == "__main__":
     purchases = read_purchases(options.customers)
     with atoll.local() as client:
         client.apply(Path(__file__).parent / "features.yaml")
+        # Each purchase gets the category that the catalog had at the time of that purchase.
+        publish(client, "catalog", read_catalog(), purchases.time.min() - pd.Timedelta(days=1))
         client.load("purchases", purchases, event_time="time")
         model = train(client, purchases)
         client.wait_for_builds()

@@ -84,6 +84,14 @@ def test_ranker_serves_the_features_that_it_was_trained_on() -> None:
             assert post(f"{url}/rank", customer_id=customer, items=["unsold", "22423"]) == ["22423", "unsold"]
         assert post(f"{url}/rank", customer_id=REGULAR_CUSTOMER, items=[]) == []
 
+        # A purchase names no category. Item 22424 is in the same category as item 22423.
+        order = {"item_id": ["22423", "23084"], "quantity": [3, 1], "price": [10.0, 10.0]}
+        order["customer_id"] = [UNKNOWN_CUSTOMER] * 2
+        client.write("purchases", order, event_time=pd.Timestamp.now("UTC"))
+        candidates = {"item_id": ["22423", "22424", "23084"]}
+        found = client.lookup("ranker", shared={"customer_id": UNKNOWN_CUSTOMER}, rows=candidates).to_dict()
+        assert found["computed:spending_share"] == pytest.approx([0.75, 0.75, 0.25])
+
 
 @pytest.mark.slow
 def test_fraud_model_serves_the_features_that_it_was_trained_on() -> None:
