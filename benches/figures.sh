@@ -31,6 +31,7 @@ run benches/events.py build "$ATOLL_BINARY" --events 10000000
 run benches/event_costs.py single "$ATOLL_BINARY"
 run benches/event_costs.py ids "$ATOLL_BINARY"
 run benches/event_costs.py memory "$ATOLL_BINARY"
+run benches/derived_fields.py "$ATOLL_BINARY"
 run benches/event_delays.py local "$ATOLL_BINARY"
 run benches/event_delays.py regions "$ATOLL_BINARY"
 run benches/history.py "$ATOLL_BINARY" query
