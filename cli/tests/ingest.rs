@@ -11,6 +11,7 @@ mod failures;
 mod flink;
 mod formats;
 mod how_to;
+mod lookup_fields;
 mod one_node;
 mod processors;
 mod producers;

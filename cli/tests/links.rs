@@ -8,6 +8,7 @@ mod backups;
 mod concurrent_faults;
 mod consistency_check;
 mod deletions;
+mod derived_fields;
 mod event_ids;
 mod failpoints;
 mod foreign_records;

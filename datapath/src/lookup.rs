@@ -5,6 +5,7 @@
 
 pub mod assemble;
 pub mod cache_counts;
+pub mod event_fields;
 pub mod fetch;
 pub mod log;
 pub mod plan;
@@ -209,7 +210,7 @@ impl LookupExecutor {
             profile: LookupProfile { row_count: plan.row_count, ..LookupProfile::default() },
         };
         let (mut assembler, mut fetch_response) =
-            reader.read_all(start.monotonic_micros(), age_sample).await?;
+            reader.read_all(start.monotonic_micros(), age_sample, request_rows).await?;
         let RoundReader { mut profile, logged_keys, .. } = reader;
         staleness::add_lag_of_sources(
             &self.source_watermarks,
@@ -222,7 +223,6 @@ impl LookupExecutor {
             fetch_response.token.record_switch(switch.revision);
         }
 
-        assembler.add_request_features(request_rows)?;
         let logged_group_count = assembler.groups.len();
         if let Some(program) = &selection.program {
             guard(|| assembler.add_computed_features(program, &memory))?;

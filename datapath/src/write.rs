@@ -10,6 +10,7 @@ pub mod erase;
 pub mod event_ids;
 pub mod event_time_limits;
 pub mod group;
+pub mod known_time;
 pub mod merge;
 pub mod primaries;
 pub mod rows;
@@ -20,6 +21,7 @@ pub mod writer;
 use crate::{
     deadline::{Deadline, MonotonicInstant},
     error::ApiError,
+    lookup::event_fields::{FieldFiller, UnfilledEvents},
     switches,
     trace::TraceContext,
 };
@@ -38,7 +40,7 @@ use registry::{
     Catalog,
     catalog::{CatalogProject, CatalogView},
 };
-use rows::{ParsedRows, RowParser, count_deleted_rows, count_written_rows};
+use rows::{ParsedRows, RoutedRow, RowParser, count_deleted_rows, count_written_rows};
 use std::{sync::Arc, time::Duration};
 use uncounted::UncountedEvents;
 use wire::packed::{self, delete_request::What as DeleteTarget};
@@ -47,6 +49,7 @@ use writer::{AckLevel, BatchKind, ShardWriter, SlowestShard, WriteBatch, WriteBa
 /// Executes writes.
 pub struct WriteExecutor {
     writer: Arc<dyn ShardWriter>,
+    filler: Arc<dyn FieldFiller>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     region: String,
@@ -81,11 +84,12 @@ impl WriteExecutor {
     /// Creates an executor in `region` that writes through `writer`.
     pub fn new(
         writer: Arc<dyn ShardWriter>,
+        filler: Arc<dyn FieldFiller>,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
         region: String,
     ) -> Self {
-        Self { writer, clock, entropy, region, violations: Arc::default() }
+        Self { writer, filler, clock, entropy, region, violations: Arc::default() }
     }
 
     /// Counts the values that fail their checks there.
@@ -124,7 +128,11 @@ impl WriteExecutor {
             let first = rows.rows.len();
             let parse = parser.parse_writes(Some(context.id), write_index, view_rows, &mut rows);
             catch_async_decoder_panic(parse).await??;
-            let parsed = &rows.rows[first..];
+            let parsed = &mut rows.rows[first..];
+            if let Some(stream) = find_stream_to_fill(catalog, &view_rows.view, parsed) {
+                let (rows, token) = (parsed.iter_mut().collect(), context.token.clone());
+                self.filler.fill(UnfilledEvents { catalog, stream, rows, token, deadline }).await?;
+            }
             uncounted.add_write(catalog, &view_rows.view, parsed, &context.row_counts, now);
         }
         self.violations.add(&rows.violations);
@@ -224,6 +232,19 @@ impl WriteExecutor {
         let response = merge::build_response(request, outcome)?;
         Ok(CompletedWrite { response, slowest, replication_time, clock_wait: Duration::ZERO })
     }
+}
+
+/// Returns the stream of some live events if it has lookup fields. A load brings its own values.
+fn find_stream_to_fill<'a>(
+    catalog: &'a Catalog,
+    target: &str,
+    rows: &[RoutedRow],
+) -> Option<&'a CatalogView> {
+    let stream = rows.first()?.row.row_set;
+    if catalog.lookups_of_stream(stream).is_empty() || target.contains('#') {
+        return None;
+    }
+    Some(catalog.view(stream)?)
 }
 
 fn empty_outcome() -> WriteBatchOutcome {

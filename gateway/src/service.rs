@@ -19,6 +19,7 @@ use datapath::{
     call_log::SlowLog,
     deadline::Deadline,
     error::ApiError,
+    lookup::event_fields::FieldFiller,
     lookup::{
         CompletedLookup, EncodedResponse, FeatureSelection, LookupCounts, LookupExecutor,
         fetch::ReplicaReader, log::LookupLog, samples::LookupSamples,
@@ -212,7 +213,7 @@ pub struct GatewayDependencies {
 /// One gateway.
 pub struct Gateway {
     catalogs: watch::Receiver<Arc<Catalog>>,
-    lookups: LookupExecutor,
+    lookups: Arc<LookupExecutor>,
     writes: WriteExecutor,
     scanner: Arc<dyn ViewScanner>,
     registry: Arc<dyn RegistryBackend>,
@@ -270,11 +271,19 @@ impl Gateway {
         .with_samples(dependencies.observers.samples)
         .with_counts(dependencies.lookup_counts)
         .with_source_watermarks(dependencies.source_watermarks);
+        let lookups = Arc::new(lookups);
+        let writes = WriteExecutor::new(
+            writer,
+            Arc::clone(&lookups) as _,
+            Arc::clone(&clock),
+            entropy,
+            region,
+        )
+        .with_violation_counts(dependencies.observers.violations);
         Self {
             catalogs,
             lookups,
-            writes: WriteExecutor::new(writer, Arc::clone(&clock), entropy, region)
-                .with_violation_counts(dependencies.observers.violations),
+            writes,
             scanner,
             registry,
             cluster,
@@ -292,6 +301,11 @@ impl Gateway {
             all_metrics,
             settings,
         }
+    }
+
+    /// Fills lookup fields as this gateway's writes do, for the readers of Kafka.
+    pub fn field_filler(&self) -> Arc<dyn FieldFiller> {
+        Arc::clone(&self.lookups) as _
     }
 
     /// The newest definitions, for clients' lookups and writes. Fails if this process does not

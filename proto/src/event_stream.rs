@@ -41,6 +41,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const PARTITION_COUNT: u8 = 16;
 /// The largest size of the fields of one event.
 pub const EVENT_BYTES: usize = 64 << 10;
+/// The last cell of a loaded event has this id if the load says when the event became known.
+pub const KNOWN_TIME_FIELD: FeatureId = FeatureId(u16::MAX);
 /// The most events in one chunk.
 pub const CHUNK_EVENTS: usize = 1_024;
 
@@ -444,6 +446,12 @@ pub struct StreamEvent {
     pub record: Option<(SourcePartition, u64)>,
     /// The id of each cell is the index of its field. A missing field is null.
     pub fields: CellList,
+}
+
+/// Reads the [`KNOWN_TIME_FIELD`] of an event, in microseconds since 1970.
+pub fn find_known_time(fields: &CellList) -> Option<i64> {
+    let (_, value) = fields.iter().find(|(field, _)| *field == KNOWN_TIME_FIELD)?;
+    Some(i64::from_le_bytes(*value?.first_chunk()?))
 }
 
 impl Chunk {

@@ -15,6 +15,7 @@ use super::{
         build::StreamInput,
         fields::StreamField,
         inherited::{Conversion, EventLoad, RegionBuilds},
+        lookups::FieldLookup,
     },
 };
 use aggregate::{
@@ -108,6 +109,8 @@ pub struct EventField {
     pub ty: ScalarType,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expression: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lookup: Option<FieldLookup>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -4,6 +4,7 @@
 //! the row set that a record names. The catalog of a new revision shares all unchanged views with
 //! the previous one.
 
+mod event_lookups;
 mod features;
 mod project;
 mod service;
@@ -14,6 +15,7 @@ use super::{
     region::ClusterSettings,
     state::{ALL_REGIONS, Entity, PreviousObject, Registry, View},
 };
+pub use event_lookups::EventLookup;
 pub use features::{CatalogColumn, CatalogFeature, FeatureKeys, FeatureSource, FeatureTable};
 pub use project::CatalogProject;
 use proto::{
@@ -46,6 +48,7 @@ pub struct Catalog {
     /// The view of each generation that was served earlier.
     owners: BTreeMap<RowSetId, ViewId>,
     streams: BTreeMap<ViewId, stream::StreamViews>,
+    event_lookups: BTreeMap<RowSetId, Vec<EventLookup>>,
     last_switches: BTreeMap<ProjectId, LastSwitch>,
     /// Oldest first, as far back as the registry's history goes.
     version_switches: Vec<VersionSwitch>,
@@ -176,6 +179,7 @@ impl Catalog {
         Self {
             projects,
             streams: stream::index_streams(registry, &views),
+            event_lookups: event_lookups::index_lookups(registry),
             views,
             owners,
             last_switches,

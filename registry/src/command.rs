@@ -403,6 +403,11 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 change: BuildChange::FinishSlices { lists_with_long_texts, .. },
                 ..
             } if !lists_with_long_texts.is_empty() => ClusterFormat::SAFE_DEFAULTS,
+            RegistryRequest::ChangeStream { change: StreamChange::CompleteLoad(load), .. }
+                if load.has_known_times || load.first_pass.is_some() =>
+            {
+                ClusterFormat::SAFE_DEFAULTS
+            }
             _ => ClusterFormat::EVENT_STREAMS,
         }
     }
@@ -436,9 +441,11 @@ fn has_newer_definitions(registry: &Registry) -> bool {
             || registry.stream_definition(view).is_some_and(|stream| stream.needs_safe_defaults())
             || view.stream.as_ref().is_some_and(|stream| !stream.key_roles.is_empty())
     };
-    let services = registry.services.values();
-    let mut programs = services.filter_map(|service| registry.compile_service(service).ok()?);
+    let mut services = registry.services.values();
+    let mut programs =
+        services.clone().filter_map(|service| registry.compile_service(service).ok()?);
     registry.views.values().any(|view| is_newer_view(view))
+        || services.any(|service| service.has_computed_key())
         || programs.any(|program| !program.is_known_to_old_release())
 }
 

@@ -46,6 +46,11 @@ impl ComputedFeature {
         format!("{}:{}", Self::PREFIX, self.name)
     }
 
+    /// Returns the name of the computed feature that a column's name stands for, if it does.
+    pub fn strip_prefix(label: &str) -> Option<&str> {
+        label.strip_prefix(Self::PREFIX)?.strip_prefix(':')
+    }
+
     pub fn categories(&self) -> &[String] {
         self.categories.as_deref().unwrap_or_default()
     }
@@ -129,10 +134,11 @@ impl Registry {
             self.assign_rounds(service)?;
         }
         let program = self.compile_service(service)?;
-        if !self.has_safe_defaults() && !program.iter().all(Program::is_known_to_old_release) {
+        let is_known = program.iter().all(Program::is_known_to_old_release);
+        if !self.has_safe_defaults() && (!is_known || service.has_computed_key()) {
             let object = format!("service {}", service.name);
             let message = format!(
-                "{object}: the functions or the number of its expressions need cluster format 7; \
+                "{object}: its expressions, or its keys from them, need cluster format 7; \
                  upgrade all nodes, and run `atoll upgrade finalize`"
             );
             return Err(RequestError::for_field(ErrorReason::IncompatibleChange, object, message));

@@ -164,10 +164,12 @@ impl Registry {
         let owner = of_entity.and_then(|list| list.owner);
         let of_owner = self.entity_lists().find(|list| Some(list.row_set()) == owner);
         let to_rule = |list: &Arc<ErasureList>| {
+            let key_fields = stream.events.find_key_fields(&list.entity)?;
             Some(ErasureRule {
                 list: Arc::clone(list),
                 label: list.entity.name.to_string(),
-                key_fields: stream.events.find_key_fields(&list.entity)?,
+                key_inputs: key_fields.iter().copied().collect(),
+                key_fields,
                 blanked_fields: (0..stream.events.fields.len()).map(feature_id).collect(),
             })
         };

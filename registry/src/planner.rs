@@ -9,6 +9,8 @@ pub(crate) mod draft;
 mod entity;
 mod event_ids;
 mod feature;
+mod lookup_checks;
+mod lookup_types;
 mod omitted;
 mod service;
 mod service_columns;
@@ -56,7 +58,7 @@ impl Registry {
             files.iter().for_each(|file| draft.plan_entities(file));
             files.iter().for_each(|file| draft.plan_parts(file));
             files.iter().for_each(|file| draft.plan_sources(file));
-            files.iter().for_each(|file| draft.plan_streams(file));
+            files.iter().for_each(|file| draft.plan_streams(file, files));
             files.iter().for_each(|file| draft.plan_views(file));
             files.iter().for_each(|file| draft.plan_services(file));
             for service in self.services.values() {
@@ -67,6 +69,7 @@ impl Registry {
             draft.check_dead_letter_topics();
             draft.check_views_of_streams();
             draft.record_key_roles();
+            draft.check_lookup_fields();
             draft.report_default_versions();
         }
         rules.finish_plan(&mut draft);

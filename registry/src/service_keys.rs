@@ -9,6 +9,7 @@ use super::{
     reference::Role,
     state::{JoinKey, Registry, Service, ServiceColumn},
 };
+use expression::Program;
 use proto::{
     name::Name,
     reason::{ErrorReason, RequestError},
@@ -100,26 +101,67 @@ impl Registry {
             .typed_columns()
             .map(|(column, ty)| (self.column_name(column), (column, ty)))
             .collect();
+        let program = self.compile_service(service)?;
         let mut suppliers = Suppliers::new();
         for column in service.read_columns() {
             let Some(role) = &column.role else { continue };
             for key in self.entity_keys_of(column) {
                 let Some(label) = role.key_feature(&key.name) else { continue };
-                let found = columns.get(label).filter(|(_, ty)| *ty == FeatureType::Scalar(key.ty));
-                let Some(&(supplier, _)) = found else {
-                    let problem = format!(
-                        "role {} takes its key {} from {label}, but {}",
-                        role.name,
-                        key.name,
-                        explain_unfit_feature(label, key, &columns)
-                    );
-                    return Err(to_refusal(service, &problem));
+                let found = match program.as_ref().zip(ComputedFeature::strip_prefix(label)) {
+                    Some((program, name)) => find_inputs(program, name, key, &columns),
+                    None => match columns.get(label) {
+                        Some(&(supplier, ty)) if ty == FeatureType::Scalar(key.ty) => {
+                            Ok(vec![supplier])
+                        }
+                        Some(_) | None => Err(explain_unfit_feature(label, key, &columns)),
+                    },
                 };
-                suppliers.entry(&role.name).or_default().insert(self.column_prefix(supplier));
+                let found = found.map_err(|cause| {
+                    let Role { name, .. } = role;
+                    let problem =
+                        format!("role {name} takes its key {} from {label}, but {cause}", key.name);
+                    to_refusal(service, &problem)
+                })?;
+                let prefixes = found.into_iter().map(|supplier| self.column_prefix(supplier));
+                suppliers.entry(&role.name).or_default().extend(prefixes);
             }
         }
         Ok(suppliers)
     }
+}
+
+impl Service {
+    pub(super) fn has_computed_key(&self) -> bool {
+        let roles = self.read_columns().filter_map(|column| column.role.as_ref());
+        let mut sources = roles.flat_map(|role| role.keys.values());
+        !self.computed.is_empty()
+            && sources.any(|source| ComputedFeature::strip_prefix(source.as_str()).is_some())
+    }
+}
+
+/// Returns the stored columns from which the computed feature with this name gives a key.
+fn find_inputs<'a>(
+    program: &Program,
+    name: &str,
+    key: &JoinKey,
+    columns: &ColumnsByName<'a>,
+) -> Result<Vec<&'a ServiceColumn>, String> {
+    let outputs = program.outputs();
+    let Some(output) = outputs.iter().find(|output| output.name == name) else {
+        let names = outputs.iter().map(|output| output.name.as_str());
+        let hint = suggest_names(name, names, "its computed features");
+        return Err(format!("the service does not compute that feature; {hint}"));
+    };
+    if output.ty != key.ty {
+        return Err(format!(
+            "that feature is {} and the key is {}; an expression can give int64 with `int`, and a \
+             string with `concat`",
+            output.ty.as_str(),
+            key.ty.as_str()
+        ));
+    }
+    let names = output.inputs.iter().map(|input| &program.inputs()[*input].name);
+    Ok(names.filter_map(|name| Some(columns.get(name)?.0)).collect())
 }
 
 fn explain_unfit_feature(label: &str, key: &JoinKey, columns: &ColumnsByName<'_>) -> String {
@@ -137,9 +179,7 @@ fn explain_unfit_feature(label: &str, key: &JoinKey, columns: &ColumnsByName<'_>
             key.name
         ),
         (None, Some((ComputedFeature::PREFIX, _))) => {
-            "a computed feature cannot be a key; store the value as a feature of a view, or let \
-             the caller send the key"
-                .to_owned()
+            "the service has no computed features; define it in `computed`".to_owned()
         }
         (None, _) => {
             let hint = suggest_names(label, columns.keys().map(String::as_str), "its columns");

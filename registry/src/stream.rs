@@ -10,7 +10,9 @@ pub mod fields;
 pub mod ids;
 pub mod inherited;
 pub mod keys;
+pub mod lineage;
 pub mod load;
+pub mod lookups;
 pub mod private;
 
 use self::{
@@ -193,9 +195,12 @@ impl Stream {
 
     /// Whether a region passes repeated Kafka records on to the views. It does so after a recovery
     /// without a history, because only Kafka can then give the views their lost events back. The keys
-    /// of a stream with ids store no Kafka offsets, and could not recognize the repeats.
+    /// of a stream with ids store no Kafka offsets, and could not recognize the repeats. With a lookup
+    /// field, a repeat could reach another key than the original.
     pub fn replays_kafka_in(&self, region: RegionId) -> bool {
-        self.ids.is_none() && self.has_recovered_without_history(region)
+        self.ids.is_none()
+            && !self.has_lookup_fields()
+            && self.has_recovered_without_history(region)
     }
 
     pub fn has_recovered_without_history(&self, region: RegionId) -> bool {

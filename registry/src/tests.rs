@@ -13,6 +13,7 @@ mod export;
 mod feature_order;
 mod generations;
 mod history;
+mod lookup_fields;
 mod private_streams;
 mod proposals;
 mod quota;

@@ -334,6 +334,9 @@ impl DefinitionValidator {
             if fields.iter().any(|field| field.expression.is_some()) {
                 self.add_error_at("fields", "only the fields of a stream can have an `expression`");
             }
+            if fields.iter().any(|field| field.lookup.is_some()) {
+                self.add_error_at("fields", "only the fields of a stream can have a `lookup`");
+            }
             if events.fields.iter().any(|field| field.erase_with.is_some()) {
                 self.add_error_at("fields", "only the fields of a stream can have `erase_with`");
             }
@@ -400,6 +403,9 @@ impl DefinitionValidator {
     }
 
     fn validate_field(&mut self, field: &StreamField) {
+        if field.lookup.is_some() {
+            return self.validate_lookup_field(field);
+        }
         if field.erase_with.is_none() && !field.keys.is_empty() {
             let message = "the `keys` of a field say whom its `erase_with` means; add `erase_with`, \
                            or move `keys` to a view";
@@ -409,13 +415,28 @@ impl DefinitionValidator {
             return self.validate_expression_field(field);
         }
         let Some(ty) = field.ty else {
-            return self.add_error("a field needs a `type`, or an `expression`");
+            return self.add_error("a field needs a `type`, an `expression` or a `lookup`");
         };
         self.validate_checks(field.checks.as_ref(), FeatureType::Scalar(ty));
         if field.checks.as_ref().is_some_and(|checks| checks.max_null_share.is_some()) {
             let message = "`max_null_share` is about the rows of a view, and a stream has none; \
                            leave it out";
             self.add_error_at("checks", message);
+        }
+    }
+
+    fn validate_lookup_field(&mut self, field: &StreamField) {
+        for (setting, is_set) in [
+            ("expression", field.expression.is_some()),
+            ("field", field.field.is_some()),
+            ("checks", field.checks.as_ref().is_some_and(|checks| !checks.is_empty())),
+        ] {
+            if is_set {
+                let message = format!(
+                    "a lookup field gets its values from a view, so it cannot have `{setting}`; remove one of the two"
+                );
+                self.add_error_at(setting, message);
+            }
         }
     }
 
@@ -438,7 +459,11 @@ impl DefinitionValidator {
     fn validate_stream(&mut self, stream: &StreamDefinition) {
         if stream.fields.is_empty() {
             self.add_error_at("fields", "a stream needs at least one field");
-        } else if stream.fields.iter().all(|field| field.expression.is_some()) {
+        } else if stream
+            .fields
+            .iter()
+            .all(|field| field.expression.is_some() || field.lookup.is_some())
+        {
             self.add_error_at("fields", "a stream needs at least one field that writers send");
         }
         if stream.history.is_some_and(|history| history.span().is_none()) {

@@ -1,6 +1,7 @@
 //! `atoll explain`: the values of a row on each replica of each region, with the versions that
 //! decide which write wins. With `--service`, the command explains a lookup instead.
 
+mod fields;
 mod service;
 
 use super::{
@@ -52,6 +53,7 @@ pub async fn run(context: &CommandContext, arguments: ExplainArguments) -> anyho
         .keys
         .iter()
         .map(|key| key_values::single_value_column(key, &schema.keys, &context.time_zone));
+    let derived = fields::trace(context, &arguments.project, &view, |_| true).await?;
     let request = ExplainRequest {
         project: arguments.project,
         view,
@@ -59,8 +61,16 @@ pub async fn run(context: &CommandContext, arguments: ExplainArguments) -> anyho
         ..Default::default()
     };
     let response = context.gateways.explain(request, COMMAND_DEADLINE).await?;
-    let text = || format_explanation(&response, schema.view.has_totals());
-    context.output.print_result(text, || to_json(&response))?;
+    let text =
+        || format_explanation(&response, schema.view.has_totals()) + &fields::to_text(&derived);
+    let json = || {
+        let mut json = to_json(&response);
+        if !derived.is_empty() {
+            json["derived_fields"] = serde_json::json!(derived);
+        }
+        json
+    };
+    context.output.print_result(text, json)?;
     if response.replicas.iter().all(|replica| !replica.error.is_empty()) {
         bail!("no replica could read the row; `atoll status` shows which nodes are reachable");
     }

@@ -125,9 +125,9 @@ pub struct LoadArguments {
     #[arg(long, requires = "known")]
     pub backfill: bool,
 
-    /// Column that says when each row would first have been available to lookups. --backfill uses
-    /// this time to keep training sets point-in-time correct
-    #[arg(long, value_name = "COLUMN", group = "known", requires = "backfill")]
+    /// Column that says when each row would first have been available to lookups. Training sets
+    /// use this time to stay point-in-time correct. Applies to --backfill and to events
+    #[arg(long, value_name = "COLUMN", group = "known", conflicts_with = "replace")]
     pub known_time: Option<String>,
 
     /// Typical delay between an event and its availability to lookups, such as 5s for a stream or
@@ -224,6 +224,8 @@ pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::
 fn check_arguments_for_rows(arguments: &LoadArguments) -> Result<(), UsageError> {
     let problem = if arguments.known_after.is_some() && !arguments.backfill {
         "--known-after needs --backfill; leave it out to load current rows"
+    } else if arguments.known_time.is_some() && !arguments.backfill {
+        "--known-time needs --backfill; leave it out to load current rows"
     } else if arguments.period.is_some() || arguments.no_wait {
         "leave out --period and --no-wait, which apply only to events"
     } else if (arguments.allow_smaller || arguments.wait.is_some()) && !arguments.replace {
@@ -414,10 +416,17 @@ async fn build_load_options(
     let name = arguments.name().to_owned();
     let mut schema =
         definition::load_write_schema(&context.gateways, &arguments.project, &name).await?;
+    let columns = match &mut schema.view.events {
+        Some(events) => {
+            events.fields.append(&mut events.lookup_fields);
+            &mut events.fields
+        }
+        None => &mut schema.view.features,
+    };
     if let Some(column) = arguments.known_time {
         // It is read and sent like a feature.
         let ty = FeatureType::Scalar(ScalarType::Timestamp);
-        schema.view.features.push(ClientFeature {
+        columns.push(ClientFeature {
             combine: Default::default(),
             name: KNOWN_TIME.into(),
             renamed_from: Vec::new(),

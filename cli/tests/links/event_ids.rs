@@ -31,7 +31,7 @@ views:
 ";
 
 /// All regions replicate through one broker, so freezing it cuts all their links.
-fn start_cluster(broker: &KafkaBroker, region_settings: &str) -> MultiRegionCluster {
+pub fn start_cluster(broker: &KafkaBroker, region_settings: &str) -> MultiRegionCluster {
     let address = broker.address();
     let kafka = format!(
         "brokers = [\"{address}\"]\npartitions = 4\nreplication = 1\nsecurity = \"plaintext\""

@@ -228,14 +228,87 @@ def write_live_despite_erasure(client: atoll.Client) -> pd.DataFrame:
     return events
 
 
-def test_computed_field_can_be_neither_written_nor_erased(client: atoll.Client) -> None:
-    with pytest.raises(atoll.Error, match="total"):
-        client.write("transfers", PAST.assign(total=1.0), event_time="ts")
-    with pytest.raises(atoll.InvalidArgument, match="priced@1 computes the key of band in the field bucket"):
-        client.erase("band", {"band_id": [1]})
-    without_view = {"entities": [ACCOUNT, BAND], "streams": [new_stream()], "views": VIEWS[:2]}
-    client.apply(without_view, prune=True, break_readers=True)
-    assert not client.erase("band", {"band_id": [1]}).views_awaiting_build
+def test_expression_field_cannot_be_written(client: atoll.Client) -> None:
+    for send in client.write, client.load:
+        with pytest.raises(atoll.InvalidArgument, match="computes the field total"):
+            send("transfers", PAST.assign(total=1.0), event_time="ts")
+
+
+def test_erasure_of_a_computed_key_blanks_its_inputs(client: atoll.Client) -> None:
+    client.wait_for_builds("transfers")
+    assert client.lookup("risk", rows=KEYS, timeout=30).to_dict()["priced:count"][1] > 0
+    client.erase("band", {"band_id": [1]})
+    events = pd.concat([PAST, write_live_despite_erasure(client)], ignore_index=True)
+    events.loc[events.quantity.astype(float) * events.price // 100 == 1, "price"] = None
+    expected = compute_with_pandas(events)
+    assert expected["priced:count"][1] == 0
+    assert train(client) == expected
+    assert train(client, features=["sent:at_night"]) == {"sent:at_night": expected["sent:at_night"]}
+    amounts = new_view("amounts", "payer", {"name": "sum", "aggregate": "sum", "of": "price"})
+    tried = train(client, features=["amounts:sum"], definitions={"views": [amounts]})
+    assert tried["amounts:sum"] == list(events.groupby("payer").price.sum().reindex(ACCOUNTS, fill_value=0))
+    assert client.skew_report("risk").unexplained == 0
+
+    # With another expression, the events of the erased key would come back under other keys.
+    corrected = {"streams": [new_stream("quantity * price + 50")]}
+    with pytest.raises(atoll.Error, match="gives the key of band, which has erased keys"):
+        client.apply(corrected, break_readers=True)
+    with pytest.raises(atoll.Error, match="gives the key of band, which has erased keys"):
+        train(client, features=["sent:total"], definitions=corrected)
+
+    view = new_view("again", "payer", {"name": "total", "aggregate": "sum", "of": "total"})
+    client.apply({"views": [view]})
+    client.wait_for_builds("transfers")
+    built = client.lookup(features=["again:total"], rows={"account_id": ACCOUNTS}).to_dict()
+    assert built["again:total"] == expected["sent:total"]
+
+
+def test_role_takes_its_key_from_a_computed_feature(client: atoll.Client) -> None:
+    def new_role(feature: str, name: str, key: str) -> dict[str, Any]:
+        return {"features": feature, "as": name, "keys": {key: f"computed:{name}"}}
+
+    service = {
+        "name": "computed_keys",
+        "log": "100%",
+        "request": [{"name": "amount", "type": "float64"}],
+        "features": [
+            new_role("received:count", "next", "account_id"),
+            new_role("priced:count", "offered", "band_id"),
+            new_role("priced:count", "chained", "band_id"),
+        ],
+        "inputs": ["sent:last_payee"],
+        "computed": [
+            {"name": "unused", "expression": "sent:last_payee / request:amount"},
+            {"name": "next", "expression": "int(sent:last_payee + 1)"},
+            {"name": "offered", "expression": "int(request:amount / 100)", "default": 2},
+            {"name": "chained", "expression": "int(next:count / 10)"},
+        ],
+    }
+    client.apply({"services": [service]})
+    client.wait_for_builds("transfers")
+    known = compute_with_pandas(PAST)
+    received = PAST.payee.value_counts()
+    bands = (PAST.quantity.astype(float) * PAST.price // 100).value_counts()
+    amounts = [50.0, 150.0, None, 350.0, 10_000.0, 99.0]
+    following = [None if payee is None else received.get(payee + 1, 0) for payee in known["sent:last_payee"]]
+    expected = {
+        "next:count": following,
+        "offered:count": [bands.get(2 if amount is None else amount // 100, 0) for amount in amounts],
+        "chained:count": [None if count is None else bands.get(count // 10, 0) for count in following],
+    }
+    rows = {"account_id": ACCOUNTS, "amount": amounts}
+    served = client.lookup("computed_keys", rows=rows, timeout=30).to_dict()
+    examples = pd.DataFrame(rows | {"event_time": datetime.now(UTC)})
+    trained = client.training_set(examples, "computed_keys").to_arrow().to_pydict()
+    for name, values in expected.items():
+        assert served[name] == trained[name] == values, name
+
+    for offered in [50.0, 150.0], []:
+        shared = client.lookup("computed_keys", shared={"account_id": 1}, rows={"amount": offered})
+        assert shared.to_dict()["offered:count"] == expected["offered:count"][: len(offered)]
+        assert shared.to_dict()["next:count"] == following[:1] * len(offered)
+    report = client.skew_report("computed_keys")
+    assert (report.unexplained, len(report.differences)) == (0, 0)
 
 
 def test_erasure_reaches_a_field_that_a_view_names_later(address: str) -> None:
@@ -243,6 +316,8 @@ def test_erasure_reaches_a_field_that_a_view_names_later(address: str) -> None:
         client.apply({"entities": [ACCOUNT], "streams": [new_stream()], "views": VIEWS[:1]})
         events = write_live(client, 6)
         client.erase("account", {"account_id": [1]})
+        with pytest.raises(atoll.InvalidArgument, match="earlier erasures of account have not reached"):
+            train(client, features=["received:count"], definitions={"views": VIEWS[1:2]})
         client.apply({"views": VIEWS[1:2]})
         client.wait_for_builds("transfers")
         counts = compute_with_pandas(events)["received:count"]

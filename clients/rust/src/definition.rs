@@ -57,27 +57,48 @@ pub struct ClientView {
 
 /// The events of a stream or of an aggregate view.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(from = "DefinedEvents")]
 pub struct ClientEvents {
     /// In RFC 3339.
     pub since: Option<String>,
     /// The field by which a stream recognizes duplicates.
     pub event_id: Option<String>,
     /// The fields that writers send.
-    #[serde(default, deserialize_with = "read_sent_fields")]
     pub fields: Vec<ClientFeature>,
+    /// The fields that only loads send, because Atoll looks them up for live events.
+    pub lookup_fields: Vec<ClientFeature>,
+    pub expression_fields: Vec<ClientFeature>,
 }
 
-fn read_sent_fields<'de, D: serde::Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Vec<ClientFeature>, D::Error> {
-    #[derive(Deserialize)]
-    struct Field {
-        expression: Option<String>,
-        #[serde(flatten)]
-        column: ClientFeature,
+#[derive(Deserialize)]
+struct DefinedEvents {
+    since: Option<String>,
+    event_id: Option<String>,
+    #[serde(default)]
+    fields: Vec<DefinedField>,
+}
+
+#[derive(Deserialize)]
+struct DefinedField {
+    expression: Option<String>,
+    lookup: Option<String>,
+    #[serde(flatten)]
+    column: ClientFeature,
+}
+
+impl From<DefinedEvents> for ClientEvents {
+    fn from(DefinedEvents { since, event_id, fields: defined }: DefinedEvents) -> Self {
+        let [mut fields, mut lookup_fields, mut expression_fields] = Default::default();
+        for field in defined {
+            let list: &mut Vec<_> = match (field.expression, field.lookup) {
+                (Some(_), _) => &mut expression_fields,
+                (None, Some(_)) => &mut lookup_fields,
+                (None, None) => &mut fields,
+            };
+            list.push(field.column);
+        }
+        Self { since, event_id, fields, lookup_fields, expression_fields }
     }
-    let fields = Vec::<Field>::deserialize(deserializer)?.into_iter();
-    Ok(fields.filter(|field| field.expression.is_none()).map(|field| field.column).collect())
 }
 
 impl ClientView {

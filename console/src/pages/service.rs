@@ -211,6 +211,7 @@ fn list_derivations<'a>(
         let mut columns = described.columns.iter().chain(&described.request);
         match columns.find(|column| column.name == name) {
             Some(column) => link_to_column(&object.project, described, column),
+            None if name.contains(':') => Link { kind: "column", name, url: None },
             None => Link { kind: "join key", name, url: None },
         }
     };

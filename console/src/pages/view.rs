@@ -11,6 +11,7 @@ use crate::{
 use askama::Template;
 use datapath::error::ApiError;
 use proto::types::{FeatureType, ScalarType};
+use registry::stream::lineage::{Derivation, DerivedField};
 use registry::{
     definition::{
         EntityDefinition, FeatureDefinition, KeyDefinition, ViewDefinition, ViewResidency,
@@ -42,6 +43,7 @@ struct ViewPage<'a> {
     regions: String,
     keys: &'a [KeyDefinition],
     sources: Vec<SourceDefinition>,
+    derived_fields: Vec<DerivedField>,
     /// One for an aggregate view, and otherwise none.
     builds: Result<Vec<v1::ViewBuildStatus>, ApiError>,
     drawn_services: &'a [String],
@@ -101,12 +103,12 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         return Ok(Page::Redirect(object_url(project, "stream", &stream.name)));
     }
     let (object, view): (_, ViewDefinition) = request.get_object(project, "view", name).await?;
-    let (regions, builds) = match &view.stream {
-        Some(name) => {
-            let (_, stream): (_, StreamDefinition) =
-                request.get_object(project, "stream", name.as_str()).await?;
-            (stream.regions, list_builds(&request, &object).await)
-        }
+    let stream: Option<StreamDefinition> = match &view.stream {
+        Some(name) => Some(request.get_object(project, "stream", name.as_str()).await?.1),
+        None => None,
+    };
+    let (regions, builds) = match &stream {
+        Some(stream) => (stream.regions.clone(), list_builds(&request, &object).await),
         None if view.events.is_some() => {
             (view.regions.clone(), list_builds(&request, &object).await)
         }
@@ -181,6 +183,9 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         builds,
         keys: &keys,
         sources,
+        derived_fields: stream.map_or_default(|stream| {
+            stream.trace_fields(&view, keys.iter().map(|key| key.name.as_str()), &view.features)
+        }),
         drawn_services,
         other_services,
         features: features.iter().enumerate().map(describe).collect(),

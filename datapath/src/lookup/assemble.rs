@@ -31,7 +31,7 @@ use registry::{
 use resolve::ViewResolver;
 use statuses::{ArrayIndexes, ResponseArrays};
 pub use statuses::{DEFAULTED, StatusCounts, ValueCounts, ValueStatus, has_value};
-use std::{mem, time::Duration};
+use std::{iter, mem, time::Duration};
 use wire::packed;
 
 /// What a response contains in addition to the values.
@@ -88,7 +88,7 @@ impl EventTimeLimits {
 }
 
 /// The rows of one entity group.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct GroupRows {
     /// For each view of the group, one row for each distinct key.
     pub views: Vec<StagedRows>,
@@ -104,14 +104,14 @@ impl GroupRows {
     }
 }
 
-/// Collects the entity groups of one lookup in their order, and then encodes the columns.
+/// Collects the entity groups of one lookup, and then encodes the columns.
 pub(super) struct Assembler<'a> {
     catalog: &'a Catalog,
     selection: &'a FeatureSelection,
     plan: &'a LookupPlan<'a>,
     options: LookupOptions,
     pub now: EventTime,
-    /// The rows of each group so far, with their final values.
+    /// The rows of each group, with their final values. A group is empty until it is added.
     pub groups: Vec<GroupRows>,
     arrays: ResponseArrays,
     /// The [`ResolvedView::array_indexes`] of each view.
@@ -131,6 +131,7 @@ impl<'a> Assembler<'a> {
         now: EventTime,
         age_sample: Option<usize>,
     ) -> Self {
+        let read_group_count = selection.groups.len() - usize::from(selection.program.is_some());
         Self {
             catalog,
             selection,
@@ -141,7 +142,7 @@ impl<'a> Assembler<'a> {
                 include_names: !request.omit_names,
             },
             now,
-            groups: Vec::with_capacity(selection.groups.len()),
+            groups: iter::repeat_with(GroupRows::default).take(read_group_count).collect(),
             arrays: ResponseArrays::default(),
             array_indexes: vec![Vec::new(); selection.views.len()],
             age_sample,
@@ -149,13 +150,14 @@ impl<'a> Assembler<'a> {
         }
     }
 
-    /// Adds the next groups of the selection, and determines their final values and statuses.
+    /// Adds the groups from index `first` on, and determines their final values and statuses.
     pub fn add_groups(
         &mut self,
+        first: usize,
         groups: impl IntoIterator<Item = GroupRows>,
     ) -> Result<(), ApiError> {
-        for mut rows in groups {
-            let group = &self.selection.groups[self.groups.len()];
+        for (number, mut rows) in (first..).zip(groups) {
+            let group = &self.selection.groups[number];
             for (index, staged) in group.views.iter().zip(&mut rows.views) {
                 let view = &self.selection.views[*index];
                 let limits = EventTimeLimits::for_source(self.catalog, &view.source, self.now);
@@ -171,14 +173,15 @@ impl<'a> Assembler<'a> {
                 };
                 self.array_indexes[*index] = resolver.resolve(&mut self.arrays)?;
             }
-            self.groups.push(rows);
+            self.groups[number] = rows;
         }
         Ok(())
     }
 
     /// Adds the groups of request features, which follow those of the views.
     pub fn add_request_features(&mut self, groups: Vec<StagedRows>) -> Result<(), ApiError> {
-        self.add_groups(groups.into_iter().map(GroupRows::in_order))
+        let first = self.groups.len() - groups.len();
+        self.add_groups(first, groups.into_iter().map(GroupRows::in_order))
     }
 
     fn sample_age(&self, staged: &StagedRows, limits: EventTimeLimits) -> Option<Duration> {

@@ -11,7 +11,7 @@ mod request_features;
 mod round;
 
 use super::{
-    select::{CategoryCodes, FeatureSelection, SelectedColumn},
+    select::{CategoryCodes, FeatureSelection, SelectedColumn, SelectedProgram, ValueOrigin},
     staging::{StagedColumn, StagedRows},
 };
 use crate::{
@@ -31,7 +31,11 @@ use registry::{catalog::FeatureSource, state::JoinKey};
 use request_features::RequestFeatures;
 pub use request_features::as_request_feature_error;
 pub(super) use round::RoundPlan;
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
 use wire::packed;
 
 /// Where a request gives a join key.
@@ -195,6 +199,8 @@ pub struct LookupPlan<'a> {
     pub request_rows: Vec<StagedRows>,
     /// For each entity group, whether all rows of the response share its one row.
     pub is_shared: Vec<bool>,
+    /// The indexes of the computed features that supply one key for all rows.
+    pub(super) shared_keys: BTreeSet<usize>,
     /// The number of rows in the response.
     pub row_count: usize,
     /// The layout of the matrix, if the request asks for one.
@@ -238,6 +244,36 @@ impl LookupPlan<'_> {
         bytes_per_row * self.row_count + row_bytes + matrix_bytes
     }
 
+    /// Returns whether the key is the same in all rows. The views that it reads are planned already.
+    fn add_computed_key(
+        &mut self,
+        selection: &FeatureSelection,
+        key: &SelectedProgram,
+        request_keys: &RequestKeys<'_>,
+    ) -> Result<bool, ApiError> {
+        let mut is_shared = true;
+        for input in &key.inputs {
+            is_shared &= match *input {
+                ValueOrigin::Request(index) => {
+                    let given = request_keys.get(key.join_keys[index].name.as_str());
+                    given.is_some_and(|(_, source)| source == KeySource::Shared)
+                }
+                ValueOrigin::Feature(index) => {
+                    let selected = &selection.views[selection.read_column(index).view];
+                    if selected.source.is_request() {
+                        RequestFeatures::find(selected, request_keys)?.is_shared()
+                    } else {
+                        self.is_shared[selected.group]
+                    }
+                }
+            };
+        }
+        if is_shared {
+            self.shared_keys.insert(key.first_column);
+        }
+        Ok(is_shared)
+    }
+
     /// Whether all of these [read columns](FeatureSelection::read_column) are shared.
     fn are_shared(
         &self,
@@ -263,6 +299,7 @@ pub fn plan<'a>(
         expression_keys: RequestColumns::default(),
         request_rows: Vec::new(),
         is_shared: Vec::with_capacity(selection.groups.len()),
+        shared_keys: BTreeSet::new(),
         row_count,
         matrix: MatrixLayout::for_request(request, selection, row_count)?,
     };
@@ -277,8 +314,13 @@ pub fn plan<'a>(
                 if group.key_features().next().is_some() {
                     keys.check_values(row_count)?;
                 }
-                let is_shared =
-                    keys.is_shared() && plan.are_shared(selection, group.key_features());
+                let mut is_shared = keys.is_shared();
+                for index in group.key_features() {
+                    is_shared &= match selection.key_programs.get(&index) {
+                        Some(program) => plan.add_computed_key(selection, program, request_keys)?,
+                        None => plan.are_shared(selection, [index].into_iter()),
+                    };
+                }
                 plan.given_keys.push(keys);
                 is_shared
             }

@@ -5,12 +5,13 @@
 //! staleness limit. The rounds read at different moments, so they do not form a snapshot.
 
 use super::{
-    FeatureSelection, LookupProfile,
+    EntityGroup, FeatureSelection, LookupProfile,
     assemble::{Assembler, GroupRows, ServedColumn},
     fetch::{self, FetchRequest, FetchResponse, ReplicaReader},
     log::LoggedKeys,
     plan::{LookupPlan, RoundPlan},
     replicas::merge_fetch_responses,
+    staging::StagedRows,
 };
 use crate::{
     admission::LookupMemory,
@@ -20,7 +21,12 @@ use crate::{
 };
 use proto::{environment::Clock, time::EventTime};
 use registry::Catalog;
-use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 use wire::packed;
 
 /// Reads the stored rows of one lookup.
@@ -49,6 +55,7 @@ impl<'a> RoundReader<'a> {
         &mut self,
         started_micros: u64,
         age_sample: Option<usize>,
+        request_rows: Vec<StagedRows>,
     ) -> Result<(Assembler<'a>, FetchResponse), ApiError> {
         let (groups, mut response) = self.read(0, BTreeMap::new(), started_micros).await?;
         let mut assembler = Assembler::new(
@@ -59,18 +66,25 @@ impl<'a> RoundReader<'a> {
             self.time,
             age_sample,
         );
-        assembler.add_groups(groups)?;
+        assembler.add_groups(0, groups)?;
+        assembler.add_request_features(request_rows)?;
         for (round, groups) in self.selection.rounds.iter().enumerate().skip(1) {
             let started_micros = self.clock.now().monotonic_micros();
-            let mut key_columns = BTreeMap::new();
-            for group in &self.selection.groups[groups.clone()] {
-                for index in group.key_features() {
-                    let read = || assembler.read_column(self.selection.read_column(index));
-                    key_columns.entry(index).or_insert_with(read);
+            let readers = self.selection.groups[groups.clone()].iter();
+            let suppliers: BTreeSet<_> = readers.flat_map(EntityGroup::key_features).collect();
+            let mut computed = BTreeMap::new();
+            for index in &suppliers {
+                if let Some(program) = self.selection.key_programs.get(index) {
+                    computed.insert(*index, guard(|| assembler.compute_key(program, self.memory))?);
                 }
             }
-            let (groups, later_response) = self.read(round, key_columns, started_micros).await?;
-            assembler.add_groups(groups)?;
+            let read_key = |index: usize| match computed.get(&index) {
+                Some(key) => (index, key.as_column()),
+                None => (index, assembler.read_column(self.selection.read_column(index))),
+            };
+            let key_columns = suppliers.into_iter().map(read_key).collect();
+            let (rows, later_response) = self.read(round, key_columns, started_micros).await?;
+            assembler.add_groups(groups.start, rows)?;
             response = merge_fetch_responses(vec![response, later_response]);
         }
         Ok((assembler, response))

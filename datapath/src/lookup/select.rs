@@ -55,6 +55,8 @@ pub struct FeatureSelection {
     /// The columns that a service reads, but does not return.
     pub inputs: Vec<SelectedColumn>,
     pub(super) program: Option<SelectedProgram>,
+    /// For each column that is computed and supplies a key, the part of the program that it needs.
+    pub(super) key_programs: BTreeMap<usize, SelectedProgram>,
     /// The columns of the response in order.
     pub columns: Vec<SelectedColumn>,
     /// The share of its lookups that the history keeps. Zero unless it is a service with `log`.
@@ -142,6 +144,8 @@ pub(super) struct SelectedProgram {
     pub join_keys: Vec<JoinKey>,
     /// The index of the computed features in [`FeatureSelection::views`].
     pub view: usize,
+    /// The index of the program's first output among the computed features.
+    pub first_column: usize,
 }
 
 impl ValueOrigin {
@@ -164,6 +168,17 @@ impl SelectedProgram {
     /// The [read columns](FeatureSelection::read_column) that the expressions name.
     pub fn features(&self) -> impl Iterator<Item = usize> {
         self.inputs.iter().copied().filter_map(ValueOrigin::feature)
+    }
+
+    fn for_output(&self, index: usize) -> Self {
+        let inputs = self.program.outputs()[index].inputs.iter();
+        Self {
+            program: Arc::new(self.program.for_output(index)),
+            inputs: inputs.map(|input| self.inputs[*input]).collect(),
+            join_keys: self.join_keys.clone(),
+            view: self.view,
+            first_column: index,
+        }
     }
 }
 
@@ -218,7 +233,14 @@ impl FeatureSelection {
         selection.log = service.log;
         selection.sampler = Some(ServiceSampler::new(service.id));
         if let Some(program) = &service.program {
-            selection.program = Some(selection.select_program(program)?);
+            let selected = selection.select_program(program)?;
+            for index in selection.groups.iter().flat_map(EntityGroup::key_features) {
+                let SelectedColumn { view, column, .. } = selection.columns[index];
+                if view == selected.view {
+                    selection.key_programs.insert(index, selected.for_output(column));
+                }
+            }
+            selection.program = Some(selected);
         }
         let returned_count = service.columns.len();
         selection.inputs = selection.columns.split_off(returned_count);
@@ -262,6 +284,7 @@ impl FeatureSelection {
             columns: vec![],
             inputs: vec![],
             program: None,
+            key_programs: BTreeMap::new(),
             log: Percentage::default(),
             lookup_counts: vec![],
             served_counts: vec![],
@@ -391,7 +414,13 @@ impl FeatureSelection {
             }
         }
         let view = self.views.len() - 1;
-        Ok(SelectedProgram { program: Arc::clone(program), inputs, join_keys, view })
+        Ok(SelectedProgram {
+            program: Arc::clone(program),
+            inputs,
+            join_keys,
+            view,
+            first_column: 0,
+        })
     }
 
     fn add_view(&mut self, source: &FeatureSource, columns: &[CatalogColumn]) {

@@ -128,7 +128,10 @@ fn format_staleness(staleness: Option<Duration>) -> String {
 
 /// The error for a stale response. It names the shards that could not be read, or the origins whose
 /// data is too stale.
-fn stale_error(stale_origins: &[String], failed_shards: &[(ShardId, RequestError)]) -> ApiError {
+pub(super) fn stale_error(
+    stale_origins: &[String],
+    failed_shards: &[(ShardId, RequestError)],
+) -> ApiError {
     if let Some((shard, error)) = failed_shards.first() {
         let count = failed_shards.len();
         let message = format!(

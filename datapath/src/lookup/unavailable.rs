@@ -18,14 +18,22 @@ pub(super) fn unavailable_error(
     fetch_response: &FetchResponse,
 ) -> ApiError {
     let label = &selection.columns[first.column].label;
-    let cause = find_build(selection)
-        .or_else(|| find_misfit(selection, assembler))
-        .unwrap_or_else(|| describe_failed_read(fetch_response));
+    let cause = describe_cause(selection, assembler, fetch_response);
     let message = format!(
         "{label} is unavailable in row {}: {cause}, or use on_unavailable: serve to get the other values",
         first.row
     );
     ApiError::new(ErrorReason::ValueUnavailable, message)
+}
+
+pub(super) fn describe_cause(
+    selection: &FeatureSelection,
+    assembler: &Assembler<'_>,
+    fetch_response: &FetchResponse,
+) -> String {
+    find_build(selection)
+        .or_else(|| find_misfit(selection, assembler))
+        .unwrap_or_else(|| describe_failed_read(fetch_response))
 }
 
 fn find_build(selection: &FeatureSelection) -> Option<String> {

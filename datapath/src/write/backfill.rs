@@ -3,6 +3,7 @@
 
 use super::{
     CompletedWrite, WriteExecutor, count_rows_of_writes,
+    known_time::{check_known_time, read_known_times},
     merge::encode_rejection,
     rows::{ParsedRows, RoutedRow, RowParser, count_written_rows},
 };
@@ -18,7 +19,7 @@ use proto::{
 };
 use registry::Catalog;
 use std::time::Duration;
-use wire::{codec::concat_pieces, packed};
+use wire::packed;
 
 /// The valid rows of one request, in their order.
 #[derive(Debug)]
@@ -130,13 +131,7 @@ fn take_known_times(
             return Err(refuse("a backfill needs either known_after_us or the column _known_time"));
         }
     };
-    let times = concat_pieces(&column.i64);
-    let has_value = |row| column.cells.get(row).is_none_or(|cell| *cell == 1);
-    if times.len() != 8 * row_count && (0..row_count).any(has_value) {
-        return Err(refuse("the column _known_time needs one timestamp for each row"));
-    }
-    let time = |row| has_value(row).then(|| i64::from_le_bytes(times.as_chunks().0[row]));
-    Ok(KnownTimes::Each((0..row_count).map(time).collect()))
+    Ok(KnownTimes::Each(read_known_times(&column, row_count)?))
 }
 
 impl KnownTimes {
@@ -151,22 +146,6 @@ impl KnownTimes {
             Self::AfterEvent(delay) => Some(event_time.plus(*delay)),
             Self::Each(times) => times[routed.row.row as usize].and_then(EventTime::from_micros),
         };
-        match known_time.filter(|time| *time >= EventTime::FIRST_ACCEPTED) {
-            None => Err(refuse(
-                KNOWN_TIME,
-                "the known time is null or before 1971; give the time at which the row could first be looked up",
-            )),
-            Some(time) if time > now => Err(refuse(
-                KNOWN_TIME,
-                "the known time is in the future; a backfill is for the past, so leave this row out, and write or delete it as usual when it is due",
-            )),
-            // No write would have been accepted then, and an erasure would not hide it.
-            Some(time) if event_time > time.plus(MAX_FUTURE) => Err(refuse(
-                KNOWN_TIME,
-                "the known time is before the event time, which would leak future values into \
-                 training sets; check that the columns are not swapped",
-            )),
-            Some(time) => Ok(time),
-        }
+        check_known_time(known_time, event_time, now)
     }
 }

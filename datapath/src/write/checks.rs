@@ -3,6 +3,7 @@
 use parking_lot::Mutex;
 use proto::{
     cell_list::CellList,
+    event_stream::KNOWN_TIME_FIELD,
     id::{FeatureId, ViewId},
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
@@ -54,7 +55,7 @@ impl Violations {
     ) -> Result<(), RequestError> {
         let columns = view.written_columns();
         let mut result = Ok(());
-        for (id, value) in cells.iter() {
+        for (id, value) in cells.iter().take_while(|(id, _)| *id != KNOWN_TIME_FIELD) {
             let Some((checks, value)) = columns[id].checks.as_ref().zip(value) else { continue };
             let ty = match view.kind {
                 ViewKind::Rows => schema.columns()[usize::from(id.0)].ty,

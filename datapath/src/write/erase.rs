@@ -167,26 +167,6 @@ impl<'a> ErasedKeys<'a> {
         Err(ApiError::for_field(ErrorReason::InvalidRequest, "entity", message))
     }
 
-    fn check_keys_are_stored(&self) -> Result<(), ApiError> {
-        let registry = self.catalog.registry();
-        let name = &self.entity.name;
-        for view in registry.views.values().filter(|view| view.project == self.entity.project) {
-            let has_erased_rows = registry.entities.get(&view.entity).is_some_and(|entity| {
-                entity.name == *name || entity.part_of.as_ref() == Some(name)
-            });
-            if has_erased_rows && let Some(field) = view.find_computed_key(self.entity) {
-                let message = format!(
-                    "nothing was erased, because view {} computes the key of {name} in the field \
-                     {field}, so no stored event contains that key; erase the entity whose key the \
-                     expression reads, or remove the view",
-                    view.label()
-                );
-                return Err(ApiError::for_field(ErrorReason::InvalidRequest, "entity", message));
-            }
-        }
-        Ok(())
-    }
-
     fn find_views_awaiting_build(&self) -> Vec<String> {
         let registry = self.catalog.registry();
         let views = registry.views.values();
@@ -364,7 +344,6 @@ impl WriteExecutor {
         let keys = ErasedKeys::parse(catalog, request).await?;
         keys.check_owners_are_declared()?;
         keys.check_streams_can_be_erased()?;
-        keys.check_keys_are_stored()?;
         let (lists, mut views): (Vec<_>, Vec<_>) =
             keys.find_row_sets().partition(|view| view.is_erasure_list());
         let view_ids: BTreeSet<_> = views.iter().map(|view| view.definition.id).collect();

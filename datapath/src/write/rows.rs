@@ -5,6 +5,7 @@ use super::{
     checks::{Enforcement, Violations},
     column::{self, FeatureValues},
     event_ids::IdentifiedWrite,
+    known_time::read_known_times,
     stream::{self, FieldValues},
     writer::{EventWrite, RowChange, WriteContent, WriteRow},
 };
@@ -109,9 +110,12 @@ impl RowParser<'_> {
     ) -> Result<(), ApiError> {
         let view = self.project.view_to_write(&rows.view)?;
         let count = count_written_rows(self.project, rows)?;
+        let is_known_time =
+            |column: &&packed::Column| view.is_stream() && column.feature == KNOWN_TIME;
         let mut columns = rows
             .features
             .iter()
+            .filter(|column| !is_known_time(column))
             .map(|column| column::parse(column, view, count))
             .collect::<Result<Vec<_>, _>>()?;
         columns.sort_unstable_by_key(|column| column.feature);
@@ -124,7 +128,10 @@ impl RowParser<'_> {
             self.apply_checks(view, &rows.view, first, out);
             return Ok(());
         }
-        let fields = stream::collect_fields(view, columns, &rows.keys)?;
+        let mut fields = stream::collect_fields(view, columns, &rows.keys)?;
+        if let Some(column) = rows.features.iter().find(is_known_time) {
+            fields.push(FieldValues::KnownTimes(read_known_times(column, count)?));
+        }
         let destination =
             stream::find_destination(view, &rows.view, &fields, request, self.catalog)?;
         self.parse_rows(write, view, &[], &times, &RowChanges::Add(fields, count), out).await?;

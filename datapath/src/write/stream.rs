@@ -9,9 +9,12 @@ use crate::keys::{self, KeyValues};
 use aggregate::EventError;
 use proto::{
     cell_list::{CellList, CellListBuilder},
-    event_stream::{EVENT_BYTES, LoadPart, StreamPartition, StreamRowKey, StreamRowKind},
+    event_stream::{
+        EVENT_BYTES, KNOWN_TIME_FIELD, LoadPart, StreamPartition, StreamRowKey, StreamRowKind,
+    },
     id::{FeatureId, ShardId},
     key::{EntityKey, KeyError},
+    name::KNOWN_TIME,
     reason::{ErrorReason, RequestError},
     request::RequestId,
     shard::Sharding,
@@ -62,6 +65,8 @@ pub(super) enum FieldValues<'a> {
     Column(FeatureValues),
     /// A writer may send a join key as it does for a view, apart from the other fields.
     Key(FeatureId, KeyValues<'a>),
+    /// When each event of a load became known.
+    KnownTimes(Vec<Option<i64>>),
 }
 
 impl FieldValues<'_> {
@@ -69,6 +74,7 @@ impl FieldValues<'_> {
         match self {
             Self::Column(column) => column.feature,
             Self::Key(id, _) => *id,
+            Self::KnownTimes(_) => KNOWN_TIME_FIELD,
         }
     }
 
@@ -82,6 +88,11 @@ impl FieldValues<'_> {
             Self::Key(id, values) => {
                 values.append_to_key(row, &mut EntityKey::new())?;
                 cells.push(*id, values.stored_value(row));
+                Ok(())
+            }
+            Self::KnownTimes(times) => {
+                // The primary refuses the time 0, like any other that is too early.
+                cells.push_number(KNOWN_TIME_FIELD, times[row].unwrap_or(0).to_le_bytes());
                 Ok(())
             }
         }
@@ -183,7 +194,16 @@ pub(super) fn find_destination(
     })?;
     check_request_age(stream, request, catalog)?;
     let partition = StreamPartition::for_request(request);
+    let has_known_times = fields.iter().any(|field| field.id() == KNOWN_TIME_FIELD);
+    let refuse_known_times =
+        |message| Err(RequestError::for_field(ErrorReason::InvalidRequest, KNOWN_TIME, message));
     let Some((_, load)) = target.split_once('#') else {
+        if has_known_times {
+            return refuse_known_times(
+                "a live event is known when it arrives; leave out _known_time, or use a load",
+            );
+        }
+        check_no_lookup_fields(stream, fields)?;
         return Ok(StreamRowKey { partition, kind: StreamRowKind::LiveEvent });
     };
     let part = LoadPart::parse(load).ok_or_else(|| {
@@ -191,11 +211,21 @@ pub(super) fn find_destination(
             format!("{target} is not the target of a load; use the one that BeginLoad returned");
         RequestError::for_field(ErrorReason::InvalidRequest, "view", message)
     })?;
+    if has_known_times && !catalog.registry().has_safe_defaults() {
+        return refuse_known_times(
+            "a load can have known times only after `atoll upgrade finalize`",
+        );
+    }
     // A forgotten column would replace the field's values with nulls in the whole period.
     let mut defined = stream.written_columns().iter().filter(|(_, field)| !field.is_computed);
     if let Some((_, field)) = defined.find(|(id, _)| fields.iter().all(|field| field.id() != *id)) {
+        let advice = if field.is_looked_up {
+            "load the events with the Python client, which looks up the past values, or add the column"
+        } else {
+            "add it, with nulls if its values are unknown"
+        };
         let message = format!(
-            "the load has no column for field {} of {}; add it, with nulls if its values are unknown",
+            "the load has no column for field {} of {}; {advice}",
             field.name,
             stream.definition.object_name()
         );
@@ -206,6 +236,20 @@ pub(super) fn find_destination(
         ));
     }
     Ok(StreamRowKey { partition, kind: StreamRowKind::LoadedEvent(part) })
+}
+
+fn check_no_lookup_fields(
+    stream: &CatalogView,
+    fields: &[FieldValues<'_>],
+) -> Result<(), RequestError> {
+    let mut sent = fields.iter().map(|field| &stream.written_columns()[field.id()]);
+    let Some(field) = sent.find(|field| field.is_looked_up) else { return Ok(()) };
+    let name = field.name.as_str();
+    let message = format!(
+        "stream {} looks up the field {name} itself; leave it out of the events",
+        stream.definition.name
+    );
+    Err(RequestError::for_field(ErrorReason::InvalidRequest, name, message))
 }
 
 /// Checks the fields of an event before its stream accepts it, and returns the fields to store.
@@ -236,6 +280,9 @@ pub fn check_event(stream: &CatalogView, fields: &CellList) -> Result<CellList, 
 }
 
 fn check_value(stream: &CatalogView, field: FeatureId, value: &[u8]) -> Result<(), EventError> {
+    if field == KNOWN_TIME_FIELD && value.len() == size_of::<i64>() {
+        return Ok(());
+    }
     let column = stream.written_columns().schema.column(field);
     let ty = column
         .map(|column| column.ty)

@@ -71,6 +71,38 @@ impl Program {
         &self.outputs
     }
 
+    /// A program with only one of the outputs, and only the steps and inputs that this one needs.
+    pub fn for_output(&self, index: usize) -> Self {
+        let output = &self.outputs[index];
+        let mut is_needed = vec![false; output.step + 1];
+        is_needed[output.step] = true;
+        for step in (0..=output.step).rev() {
+            if is_needed[step] {
+                self.steps[step].operands.iter().for_each(|operand| is_needed[*operand] = true);
+            }
+        }
+        let kept: Vec<_> = (0..=output.step).filter(|step| is_needed[*step]).collect();
+        let renumber = |kept: &[usize], old: &usize| kept.binary_search(old).expect("it is kept");
+        let steps = kept.iter().map(|step| {
+            let Step { operator, operands, ty } = &self.steps[*step];
+            let operator = if let Operator::Input(input) = operator {
+                Operator::Input(renumber(&output.inputs, input))
+            } else {
+                operator.clone()
+            };
+            Step {
+                operator,
+                operands: operands.iter().map(|old| renumber(&kept, old)).collect(),
+                ty: *ty,
+            }
+        });
+        let inputs: Vec<_> =
+            output.inputs.iter().map(|input| self.inputs[*input].clone()).collect();
+        let only =
+            Output { step: kept.len() - 1, inputs: (0..inputs.len()).collect(), ..output.clone() };
+        Self::new(inputs, steps.collect(), vec![only])
+    }
+
     /// The vector elements to multiply for one row: the dimension of each `dot` and `cosine`.
     pub fn work_per_row(&self) -> usize {
         self.steps

@@ -41,8 +41,8 @@ pub(crate) struct KeySpec {
     pub input: String,
     #[serde(rename = "type")]
     pub ty: ScalarType,
-    /// Set if a feature supplies the key.
-    pub supplier: Option<ReasonPlace>,
+    /// Set if a feature supplies the key: its reasons, or those of the features that it is computed from.
+    pub supplier: Option<Vec<ReasonPlace>>,
 }
 
 /// Where the reasons of a feature are: the name of a column, and the index of a byte in its values.

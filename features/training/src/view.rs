@@ -129,7 +129,7 @@ impl View {
         let columns = keys.iter().map(|key| examples.scalars(&key.input, key.ty));
         let columns = columns.collect::<Result<Vec<_>>>()?;
         let is_unavailable =
-            examples.find_unavailable(keys.iter().flat_map(|key| &key.supplier))?;
+            examples.find_unavailable(keys.iter().flat_map(|key| &key.supplier).flatten())?;
         let mut key = EntityKey::new();
         for index in 0..examples.row_count() {
             let values =

@@ -50,14 +50,23 @@ struct CompletedLoadJson {
     end_us: i64,
     events: u64,
     known_after_us: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_known_times: bool,
     state: String,
 }
 
 impl CompletedLoadJson {
     fn new(load: &v1::CompletedLoad) -> Self {
-        let v1::CompletedLoad { revision, start_us, end_us, events, known_after_us, state } =
-            load.clone();
-        Self { revision, start_us, end_us, events, known_after_us, state }
+        let v1::CompletedLoad {
+            revision,
+            start_us,
+            end_us,
+            events,
+            known_after_us,
+            has_known_times,
+            state,
+        } = load.clone();
+        Self { revision, start_us, end_us, events, known_after_us, has_known_times, state }
     }
 }
 

@@ -254,3 +254,17 @@ async fn feast_endpoint_takes_vectors_and_returns_no_hidden_inputs() {
     );
     assert_eq!(response["results"][2]["values"], json!([14.0, null]));
 }
+
+#[tokio::test]
+async fn role_with_a_computed_key_is_unavailable_where_an_input_of_the_key_is() {
+    let service = r#"inputs: ["content:writer"],
+        features: [{ features: "fame:fans", as: author, keys: { writer_id: "computed:name" } }],
+        computed: [{ name: name, expression: "coalesce(content:writer, 'bo')" }]"#;
+    let harness = with_service(service).await;
+    let response = harness.look_up_model(articles(&[1, 3])).await;
+    assert_eq!(response["features"][0]["values"], json!([50, 7]), "{response}");
+    harness.rows.fail((0..8).map(ShardId));
+    let response = harness.look_up_incomplete_model(articles(&[1, 3]), "no replica").await;
+    let expected = ["author:fans UNAVAILABLE UNAVAILABLE", "computed:name UNAVAILABLE UNAVAILABLE"];
+    check_columns(&response, &expected);
+}

@@ -116,3 +116,23 @@ async fn staleness_is_unknown_until_the_stream_has_recovered_and_the_view_is_bui
     assert!(!is_known_after(|stream| stream.disrupted_at = Revision(9)).await);
     assert!(!is_known_after(|stream| stream.damaged_at = Revision(9)).await);
 }
+
+#[tokio::test]
+async fn write_fails_while_a_lookup_field_is_unavailable() {
+    let with_lookup = FIRST.replace(
+        "type: int64 }] }]\nviews",
+        "type: int64 }, { name: top, lookup: 'sold:top_price' }] }]\nviews",
+    );
+    let harness =
+        with_counts(&after_applying(&[FIRST.to_owned(), format!("{with_lookup}{ADDED}")]));
+    let event = json!({ "id": 1, "price": 5, "event_time": "2026-11-20T12:00:00Z" });
+    let write = json!({ "project": "shop", "view": "sales", "rows": [event] });
+    let (status, response) = harness.post("/v1/write", &write.to_string()).await;
+    assert_eq!(
+        (status, &response["error"]["reason"]),
+        (503, &json!("VALUE_UNAVAILABLE")),
+        "{response}"
+    );
+    let message = response["error"]["message"].as_str().unwrap();
+    assert!(message.contains("cannot look up its fields in view sold@1"), "{message}");
+}

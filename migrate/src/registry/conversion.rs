@@ -296,6 +296,8 @@ fn finish_import(
         id: INHERITED_LOAD,
         period: Period { start, end: since.event_time() },
         known_after_micros: old_load.and_then(|load| load.known_after_micros).unwrap_or(0),
+        has_known_times: false,
+        first_pass: None,
         event_count: import.loaded_event_count,
         region: import.origin,
         written_before: EventTime::saturating(now_millis * 1_000),

@@ -32,6 +32,7 @@ use proto::{
     value::{TypedValue, widen},
 };
 use raft::placement::Placement;
+use registry::catalog::FeatureKeys;
 use registry::{
     Catalog,
     catalog::{CatalogColumn, CatalogView},
@@ -285,14 +286,16 @@ impl ViewLookup<'_> {
             .map(move |(column, statuses)| (&staged[column.column], statuses))
     }
 
-    /// Whether one of the view's features is the key with which the lookup read another view.
+    /// Whether one of the view's features is the key with which the lookup read another view. A
+    /// computed key can tell of any view.
     fn supplies_key(&self) -> bool {
         let selection = &self.lookup.selection;
         let keys = selection.views.iter().filter_map(|selected| selected.source.feature_keys());
-        keys.flat_map(|keys| keys.labels.iter().flatten()).any(|label| {
-            let mut columns = selection.columns.iter().chain(&selection.inputs);
-            columns.any(|column| column.view == self.index && column.label == *label)
-        })
+        keys.clone().any(FeatureKeys::has_computed_key)
+            || keys.flat_map(|keys| keys.labels.iter().flatten()).any(|label| {
+                let mut columns = selection.columns.iter().chain(&selection.inputs);
+                columns.any(|column| column.view == self.index && column.label == *label)
+            })
     }
 
     /// The rows whose key is blocked, or belongs to a blocked owner.

@@ -11,6 +11,7 @@ use crate::{
     delta::list_current_log,
     maintenance::rows::try_read_key,
     run_in_background,
+    stream_reader::field_columns::{FieldReader, FieldValues},
     table::{ERASED_ENTITY, STREAM_COLUMNS, stream_events, view_path},
 };
 use anyhow::{Context as _, ensure};
@@ -23,9 +24,10 @@ use hashbrown::HashTable;
 use proto::{
     erasure::{Erasure, ErasureKind, KeyDigest},
     id::{FeatureId, RowSetId},
-    key::KeyHash,
+    key::{EntityKey, KeyHash},
     name::{EVENT_TIME, KNOWN_TIME, Name},
     time::EventTime,
+    types::ScalarType,
 };
 use registry::{Catalog, catalog::CatalogView, stream::ErasureRule};
 use std::{
@@ -54,6 +56,8 @@ struct Rule {
     list: RowSetId,
     label: String,
     key_columns: Vec<Name>,
+    key_fields: Vec<(FeatureId, ScalarType)>,
+    key_reader: Arc<FieldReader>,
     blanked_columns: Vec<Name>,
     listed: Arc<ErasedKeys>,
     /// From notices, and from the lists of other clusters.
@@ -176,12 +180,20 @@ impl StreamErasures {
     }
 
     pub(crate) fn without_entries(stream: &CatalogView, catalog: &Catalog) -> Self {
-        let name_of =
-            |field: &FeatureId| stream_events(stream).fields[usize::from(field.0)].name.clone();
+        let events = stream_events(stream);
+        let expressions = events.expressions();
+        let field_of = |id: &FeatureId| &events.fields[usize::from(id.0)];
+        let name_of = |id: &FeatureId| field_of(id).name.clone();
         let to_rule = |rule: &ErasureRule| Rule {
             list: rule.list.row_set(),
             label: rule.label.clone(),
             key_columns: rule.key_fields.iter().map(name_of).collect(),
+            key_fields: rule.key_fields.iter().map(|id| (*id, field_of(id).ty)).collect(),
+            key_reader: Arc::new(FieldReader::new(
+                events,
+                rule.key_fields.iter().copied().collect(),
+                &expressions,
+            )),
             blanked_columns: rule.blanked_fields.iter().map(name_of).collect(),
             listed: Arc::default(),
             added: ErasedKeys::default(),
@@ -233,7 +245,7 @@ impl StreamErasures {
     }
 
     /// Blanks the events of erased keys. The batch may have only some of the table's columns, but
-    /// it needs `event_time`, `_known_time`, and the join keys of each entity that blanks one of its
+    /// it needs `event_time`, `_known_time`, and the key inputs of each rule that blanks one of its
     /// columns.
     pub fn blank(&self, batch: RecordBatch) -> anyhow::Result<RecordBatch> {
         Ok(self.blank_if_erased(&batch)?.unwrap_or(batch))
@@ -301,26 +313,29 @@ impl Rule {
     }
 
     fn find_erased_rows(&self, batch: &RecordBatch) -> anyhow::Result<BooleanArray> {
-        let columns = self.find_key_columns(batch)?;
+        for name in self.key_reader.list_columns() {
+            ensure!(batch.column_by_name(&name).is_some(), "erasures need the column {name}");
+        }
         let event_times = times(batch, EVENT_TIME).context("erasures need the event times")?;
         let known_times =
             batch.column_by_name(KNOWN_TIME).context("erasures need the known times")?;
         let known_times: &TimestampMicrosecondArray = known_times.as_primitive();
-        let is_erased = |row: usize| {
+        let mut key = EntityKey::new();
+        let mut is_erased = |fields: &FieldValues<'_>, row: usize| {
             // An event that was accepted before the erasure is covered, even if it is dated later.
             let mut micros = event_times[row];
             if known_times.is_valid(row) {
                 micros = micros.min(known_times.value(row));
             }
             let time = EventTime::saturating(micros.cast_unsigned());
-            // A field can be longer than any key.
-            columns.iter().all(|index| batch.column(*index).is_valid(row))
-                && (event_times[row] != DELETED_MICROS || !columns.is_empty())
-                && try_read_key(batch, columns.iter().copied(), row).is_ok_and(|key| {
-                    self.find(key.as_bytes()).is_some_and(|erasure| erasure.covers(time))
-                })
+            fields.fill_key(&mut key, &self.key_fields, row)
+                && (event_times[row] != DELETED_MICROS || !self.key_fields.is_empty())
+                && self.find(key.as_bytes()).is_some_and(|erasure| erasure.covers(time))
         };
-        Ok(BooleanBuffer::collect_bool(batch.num_rows(), is_erased).into())
+        let flags = self.key_reader.read(batch, |fields| {
+            BooleanBuffer::collect_bool(batch.num_rows(), |row| is_erased(fields, row))
+        });
+        Ok(flags.into())
     }
 }
 
@@ -481,7 +496,7 @@ views:
         let schema = TableDefinition::for_view(stream, &catalog).schema;
         let mut erasures = StreamErasures::without_entries(stream, &catalog);
         let list = erasures.rules.iter().find(|rule| rule.label == "user").unwrap().list;
-        let mut key = proto::key::EntityKey::new();
+        let mut key = EntityKey::new();
         key.push_string("ada").unwrap();
         let digest = KeyDigest::new(key.as_bytes(), 0);
         let kind = ErasureKind::Blocking;

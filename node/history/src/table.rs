@@ -54,10 +54,11 @@ pub const KAFKA_PARTITION: &str = "_kafka_partition";
 pub const KAFKA_OFFSET: &str = "_kafka_offset";
 pub const LOAD: &str = "_load";
 pub const LOAD_PART: &str = "_load_part";
+const LOAD_KNOWN_TIME: &str = "_load_known_time";
 pub(crate) const ERASED_ENTITY: &str = "_erased_entity";
 
 /// What the table of a stream has before its fields.
-pub(crate) const STREAM_COLUMNS: [(&str, ScalarType); 16] = [
+pub(crate) const STREAM_COLUMNS: [(&str, ScalarType); 17] = [
     (EVENT_TIME, ScalarType::Timestamp),
     (KNOWN_TIME, ScalarType::Timestamp),
     (ORIGIN, ScalarType::Int32),
@@ -72,6 +73,7 @@ pub(crate) const STREAM_COLUMNS: [(&str, ScalarType); 16] = [
     (KAFKA_OFFSET, ScalarType::Int64),
     (LOAD, ScalarType::Int64),
     (LOAD_PART, ScalarType::Int64),
+    (LOAD_KNOWN_TIME, ScalarType::Timestamp),
     (ERASED, ScalarType::Bool),
     (ERASED_ENTITY, ScalarType::String),
 ];
@@ -213,11 +215,12 @@ impl TableDefinition {
         }
     }
 
-    /// Fields come last, so that a new one is added at the end.
+    /// Fields come last, so that a new one is added at the end. An expression field has a value only
+    /// in the notice of an erased key.
     fn for_stream(stream: &CatalogView, catalog: &Catalog) -> Self {
         let mut columns = STREAM_COLUMNS.to_vec();
-        let fields = stream_events(stream).stored_fields();
-        columns.extend(fields.map(|(_, field)| (field.name.as_str(), field.ty)));
+        let fields = stream_events(stream).fields.iter();
+        columns.extend(fields.map(|field| (field.name.as_str(), field.ty)));
         let columns = columns.into_iter().map(|(name, ty)| (name, scalar_type(ty)));
         let id = TableId::View(stream.definition.id);
         Self {

@@ -126,13 +126,14 @@ impl SourceReadPlan {
     }
 
     /// Whether a reader continues at its checkpoint after a data loss. Without a history, a stream with
-    /// ids cannot tell which records it has lost, and would count others twice if it read them again.
+    /// ids or lookup fields could count records twice if it read them again.
     pub fn skips_replay(&self, catalog: &Catalog) -> bool {
         self.views.iter().all(|view| {
             let stream = catalog.view(view.id).and_then(|view| view.definition.stream.as_ref());
-            view.has_event_ids
-                && stream
-                    .is_some_and(|stream| stream.has_recovered_without_history(self.source.region))
+            let region = self.source.region;
+            stream.is_some_and(|stream| {
+                stream.has_recovered_without_history(region) && !stream.replays_kafka_in(region)
+            })
         })
     }
 
@@ -163,7 +164,7 @@ impl FedView {
             is_computed: false,
         };
         let field_to_feature = |field: &EventField| ViewFeature {
-            is_computed: field.expression.is_some(),
+            is_computed: field.is_derived(),
             ..ViewFeature::new(field.name.as_str(), FeatureType::Scalar(field.ty))
         };
         let (features, events_since) = match events {

@@ -5,6 +5,7 @@
 //! records. It retries transient failures indefinitely, and never skips a record.
 
 mod fetch;
+mod lookup_fields;
 
 use super::{
     FactRecorder,
@@ -27,6 +28,7 @@ use bytes::Bytes;
 use datapath::{
     admission::{AdmissionController, AdmissionPermit, RequestClass},
     deadline::Deadline,
+    lookup::event_fields::FieldFiller,
     traffic::TrafficLog,
     write::{
         checks::ViolationCounts,
@@ -93,6 +95,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// What all readers of a node share.
 pub struct ReaderEnvironment {
     pub writer: Arc<dyn ShardWriter>,
+    pub filler: Arc<dyn FieldFiller>,
     pub admission: Arc<AdmissionController>,
     /// Counts the written rows.
     pub traffic: Arc<TrafficLog>,
@@ -245,6 +248,11 @@ impl PartitionReader {
                 biased;
                 () = &mut stopped => return ReaderExit::Stopped,
                 () = self.wait_for_checkpoint(&position, |saved| saved.bound() >= bound) => {}
+            }
+            tokio::select! {
+                biased;
+                () = &mut stopped => return ReaderExit::Stopped,
+                () = self.fill_lookup_fields(&mut batch) => {}
             }
             if self.is_paused() || !self.is_plan_current(&mut checked_revision) {
                 // Until the supervisor knows of the change, it would start this reader again.

@@ -17,6 +17,7 @@ use anyhow::bail;
 use datapath::{
     admission::{AdmissionController, RejectionMetrics},
     error::ApiError,
+    lookup::event_fields::{FieldFiller, UnfilledEvents},
     write::writer::RowChange,
 };
 use kafka::{BrokerConfig, settings::KafkaSettings};
@@ -145,6 +146,7 @@ fn start_node(
         traffic: Arc::default(),
         violations: Arc::default(),
         writer: Arc::new(SimulatedWriter { region: Arc::clone(region), node }),
+        filler: Arc::new(WithoutLookups),
         admission: AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default()),
         catalogs: catalogs.subscribe(),
         clock,
@@ -356,4 +358,13 @@ async fn removed_source_is_no_longer_read() {
     quiet.publish(new_record(1, 2)).await;
     quiet.assert_last_record(1);
     assert!(quiet.table.sources().is_empty());
+}
+
+struct WithoutLookups;
+
+#[async_trait::async_trait]
+impl FieldFiller for WithoutLookups {
+    async fn fill(&self, _: UnfilledEvents<'_>) -> Result<(), ApiError> {
+        unreachable!("no simulated stream has a lookup field")
+    }
 }

@@ -2,11 +2,14 @@
 //! pass the steps to the crate `training`, so they need to know nothing about definitions.
 
 mod computed;
+mod erased_keys;
 mod steps;
 mod stream;
 mod trial;
 
-use crate::endpoints::catalog_feed::CatalogFeed;
+use crate::{
+    admin::monitoring::view_stats::ViewStatsHandler, endpoints::catalog_feed::CatalogFeed,
+};
 use datapath::error::ApiError;
 use gateway::{
     access::Permission,
@@ -27,6 +30,7 @@ use wire::{TRAINING_PLAN_VERSION, v1};
 
 /// Plans training sets.
 pub struct TrainingPlanner {
+    pub view_stats: Arc<ViewStatsHandler>,
     pub catalog_feed: Arc<CatalogFeed>,
 }
 
@@ -37,14 +41,35 @@ impl AdminCallHandler<v1::DescribeTrainingSetRequest> for TrainingPlanner {
         request: v1::DescribeTrainingSetRequest,
     ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
         context.caller.require_in_project(Permission::See, &request.project)?;
-        self.describe_training_set(&request)
+        let applied = self.catalog_feed.current();
+        let drafted = trial::draft_catalog(&applied, &request)?;
+        let response = Self::describe(&request, &applied, drafted.as_ref())?;
+        if let Some(drafted) = &drafted {
+            self.view_stats.check_corrected_keys(applied.registry(), drafted.registry()).await?;
+        }
+        let project = drafted.as_ref().unwrap_or(&applied).project(&request.project)?;
+        for described in &response.views {
+            let view = project.view(&described.name)?;
+            erased_keys::check_are_blanked(&self.view_stats, view, &applied, drafted.as_ref())
+                .await?;
+        }
+        Ok(response)
     }
 }
 
 impl TrainingPlanner {
+    /// Plans a request without definitions, for a caller that reads no history.
     pub(super) fn describe_training_set(
         &self,
         request: &v1::DescribeTrainingSetRequest,
+    ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
+        Self::describe(request, &self.catalog_feed.current(), None)
+    }
+
+    fn describe(
+        request: &v1::DescribeTrainingSetRequest,
+        applied: &Catalog,
+        drafted: Option<&Catalog>,
     ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
         if request.plan_version < TRAINING_PLAN_VERSION {
             let message = format!(
@@ -53,9 +78,7 @@ impl TrainingPlanner {
             );
             return Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message));
         }
-        let applied = self.catalog_feed.current();
-        let drafted = trial::draft_catalog(&applied, request)?;
-        let catalog = drafted.as_ref().unwrap_or(&applied);
+        let catalog = drafted.unwrap_or(applied);
         let project = catalog.project(&request.project)?;
         if let Some(progress) = &catalog.registry().restore_progress {
             return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
@@ -104,7 +127,7 @@ impl TrainingPlanner {
                 }
             };
             if drafted.is_some() {
-                trial::check_has_history(view, column.feature, &applied, catalog)?;
+                trial::check_has_history(view, column.feature, applied, catalog)?;
             }
             let known = reads.iter().position(|read| read.is_same_read(&column.source));
             let index = known.unwrap_or(reads.len());
@@ -112,7 +135,7 @@ impl TrainingPlanner {
                 stream::check_is_not_importing(view, catalog)?;
                 reads.push(&column.source);
                 let mut described = describe_view(view, &column.source, catalog);
-                trial::postpone_new_ids(&mut described, view, &applied);
+                trial::postpone_new_ids(&mut described, view, applied);
                 response.views.push(described);
             }
             response.columns.push(v1::TrainingColumn {

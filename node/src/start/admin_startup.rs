@@ -159,7 +159,10 @@ pub(super) fn start(
         liveness.clone(),
         components,
     ));
-    let training = Arc::new(TrainingPlanner { catalog_feed: Arc::clone(catalog_feed) });
+    let training = Arc::new(TrainingPlanner {
+        view_stats: Arc::clone(&view_stats),
+        catalog_feed: Arc::clone(catalog_feed),
+    });
     let regions = Arc::new(RegionHandler {
         node: Arc::clone(node),
         members: members.clone(),

@@ -366,6 +366,7 @@ fn start_sources(
             inner: BlankingWriter::wrap(node, Arc::new(new_regional_write_router(node))),
             waiter,
         }),
+        filler: gateway.field_filler(),
         admission: Arc::clone(gateway.admission()),
         traffic: Arc::clone(&shared.traffic),
         violations: Arc::clone(&observers.violations),

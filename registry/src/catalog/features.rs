@@ -51,6 +51,8 @@ pub struct CatalogFeature {
     pub is_deprecated: bool,
     /// Whether it is an expression field, which writers cannot name.
     pub is_computed: bool,
+    /// Whether it is a lookup field, which only loads can name.
+    pub is_looked_up: bool,
     /// The expected values of a string, in order.
     pub categories: Vec<String>,
     pub checks: Option<Box<CompiledChecks>>,
@@ -119,6 +121,7 @@ impl FeatureTable {
         let features = fields.iter().map(|field| CatalogFeature {
             checks: field.checks.as_ref().and_then(CompiledChecks::new).map(Box::new),
             is_computed: field.expression.is_some(),
+            is_looked_up: field.lookup.is_some(),
             ..CatalogFeature::new(&field.name, &[])
         });
         let table = Self::new(view.name.clone(), "event field", schema, features.collect());
@@ -240,6 +243,7 @@ impl CatalogFeature {
             has_default_for_null: false,
             is_deprecated: false,
             is_computed: false,
+            is_looked_up: false,
             categories: categories.to_vec(),
             checks: None,
         }
@@ -255,6 +259,12 @@ impl CatalogFeature {
             checks: CompiledChecks::new(&feature.checks).map(Box::new),
             ..Self::new(&feature.name, &feature.categories)
         }
+    }
+}
+
+impl FeatureKeys {
+    pub fn has_computed_key(&self) -> bool {
+        self.labels.iter().flatten().any(|label| ComputedFeature::strip_prefix(label).is_some())
     }
 }
 

@@ -127,6 +127,10 @@ impl Catalog {
                 format!(
                     "view {name} shares stream {stream} with other views, so its events cannot be deleted by key"
                 )
+            } else if !view.definition.key_sources().is_empty() {
+                format!(
+                    "view {name} takes its key from a renamed or computed field of stream {stream}, so its events cannot be deleted by key"
+                )
             } else if self.registry.has_safe_defaults() {
                 format!("the events of view {name} in stream {stream} cannot be deleted by key")
             } else {

@@ -93,9 +93,9 @@ fn find_id_field(fields: &[EventField], name: &Name) -> Result<FeatureId, String
         let hint = suggest_names(name.as_str(), names, "fields");
         return Err(format!("its event_id {name} is none of its fields; {hint}"));
     };
-    if fields[index].expression.is_some() {
+    if fields[index].is_derived() {
         return Err(format!(
-            "its event_id {name} is an expression field, but writers must send the id of an event"
+            "its event_id {name} is a derived field, but writers must send the id of an event"
         ));
     }
     match fields[index].ty {

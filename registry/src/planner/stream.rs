@@ -7,7 +7,7 @@ use crate::{
     definition::{DefinitionFile, ViewDefinition},
     plan::{COMPUTATION_FIELD, DefinitionAction, HISTORY_FIELD},
     state::{ALL_REGIONS, Entity, View, ViewOptions, feature_id},
-    stream::{Stream, StreamDefinition, build::StreamInput},
+    stream::{Stream, StreamDefinition, build::StreamInput, fields::name_field},
     validate,
 };
 use aggregate::limits::FIELDS;
@@ -22,7 +22,7 @@ use serde_json::json;
 use std::{collections::BTreeMap, sync::Arc};
 
 impl PlanDraft {
-    pub(super) fn plan_streams(&mut self, file: &DefinitionFile) {
+    pub(super) fn plan_streams(&mut self, file: &DefinitionFile, files: &[DefinitionFile]) {
         let project = self.find_or_create_project(&file.project);
         for definition in &file.streams {
             let object = format!("stream {}", definition.name);
@@ -32,12 +32,15 @@ impl PlanDraft {
             if definition.needs_safe_defaults() && !self.registry.has_safe_defaults() {
                 let message = format!(
                     "{object}: event_id, max_late and freshness need cluster format 7, and so do the \
-                     `expression` and the `keys` of a field; upgrade all nodes, and run `atoll \
+                     `expression`, `lookup` and `keys` of a field; upgrade all nodes, and run `atoll \
                      upgrade finalize`"
                 );
                 self.refuse(ErrorReason::IncompatibleChange, &object, message);
                 continue;
             }
+            let Some(definition) = &self.resolve_lookups(project, definition, files) else {
+                continue;
+            };
             let residency = match self.resolve_residency(definition.regions.as_ref(), &object) {
                 Ok(residency) => residency,
                 Err(error) => {
@@ -89,7 +92,7 @@ impl PlanDraft {
         stream.events.fields.clone_from(&events.fields);
         self.resolve_event_ids(&mut stream, definition, &BTreeMap::new(), object);
         self.resolve_stream_sources(project, &mut stream, &events, object);
-        self.check_erased_fields(project, &stream.events, &[], object);
+        self.check_erased_fields(project, &definition.name, &stream.events, &[]);
         let view = View {
             stream: Some(stream),
             order_by: OrderBy::WriteTime,
@@ -104,7 +107,7 @@ impl PlanDraft {
             summary = format!("{summary}; event_id {name}; max_late {}", ids.max_late);
         }
         self.add_change(project, DefinitionAction::Create, object.to_owned()).to = Some(summary);
-        self.show_expression_fields(project, &events, object);
+        self.show_derived_fields(project, &events, object);
         self.add_view(view);
     }
 
@@ -166,7 +169,11 @@ impl PlanDraft {
         let stream = view.stream.as_mut().expect("the caller has found a stream");
         let before = stream.events.clone();
         for field in &wanted.fields {
-            self.alter_field(project, &mut stream.events.fields, field, object);
+            let place = match stream.owner {
+                None => name_field(&field.name, &view.name),
+                Some(_) => object.to_owned(),
+            };
+            self.alter_field(project, &mut stream.events.fields, field, object, &place);
         }
         if stream.events.fields.len() > max_fields {
             let message = format!(
@@ -178,7 +185,7 @@ impl PlanDraft {
             view.schema = SchemaVersion(view.schema.0 + 1);
         }
         self.resolve_stream_sources(project, stream, wanted, object);
-        self.check_erased_fields(project, &stream.events, &before.fields, object);
+        self.check_erased_fields(project, &view.name, &stream.events, &before.fields);
         let describe_sources = |events: &EventsDefinition| {
             events.sources.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
         };
@@ -242,6 +249,10 @@ impl PlanDraft {
             return Some(definition.clone());
         };
         let found = self.find_view(project, name, None).cloned();
+        if found.is_none() && self.is_defined(project, &format!("stream {name}")) {
+            // The stream's own refusal says what is wrong.
+            return None;
+        }
         let Some((view, stream)) =
             found.as_ref().and_then(|view| Some((view, view.stream.as_ref()?)))
         else {
@@ -422,6 +433,8 @@ impl StreamDefinition {
         self.event_id.is_some()
             || self.max_late.is_some()
             || self.freshness.is_some()
-            || self.fields.iter().any(|field| field.expression.is_some() || !field.keys.is_empty())
+            || self.fields.iter().any(|field| {
+                field.expression.is_some() || field.lookup.is_some() || !field.keys.is_empty()
+            })
     }
 }

@@ -8,12 +8,13 @@ use crate::{
     state::{View, feature_id},
     stream::{
         StreamDefinition,
-        fields::{FieldExpressions, StreamField},
+        fields::{FieldExpressions, StreamField, name_field},
     },
 };
 use expression::{EventProgram, FieldSource};
 use proto::{
     id::{FeatureId, ProjectId},
+    name::Name,
     reason::ErrorReason,
     types::ScalarType,
 };
@@ -54,27 +55,28 @@ impl PlanDraft {
         })
     }
 
-    /// Adds a line for each expression field of a new stream.
-    pub(super) fn show_expression_fields(
+    /// Adds a line for each derived field of a new stream.
+    pub(super) fn show_derived_fields(
         &mut self,
         project: ProjectId,
         events: &EventsDefinition,
         object: &str,
     ) {
-        for field in events.fields.iter().filter(|field| field.expression.is_some()) {
+        for field in events.fields.iter().filter(|field| field.is_derived()) {
             let change = self.add_change(project, DefinitionAction::Create, object.to_owned());
             change.field = format!("field {}", field.name);
             change.to = Some(describe_field(field));
         }
     }
 
-    /// Fields are never removed, because events contain them by position.
+    /// Fields are never removed, because events contain them by position. A refusal points to `place`.
     pub(super) fn alter_field(
         &mut self,
         project: ProjectId,
         fields: &mut Vec<EventField>,
         wanted: &EventField,
         object: &str,
+        place: &str,
     ) {
         let name = &wanted.name;
         let setting = format!("field {name}");
@@ -86,10 +88,13 @@ impl PlanDraft {
         if let Some(problem) = describe_impossible_change(present, wanted) {
             let message =
                 format!("{object}: field {name} {problem}; add a field with another name");
-            return self.refuse(ErrorReason::IncompatibleChange, object, message);
+            return self.refuse(ErrorReason::IncompatibleChange, place, message);
         }
         let given = wanted.checks.clone().map(Some);
-        let checks = self.resolve_setting(given.as_ref(), &present.checks, None);
+        let checks = match wanted.lookup {
+            Some(_) => None,
+            None => self.resolve_setting(given.as_ref(), &present.checks, None),
+        };
         let wanted = EventField { checks, ..wanted.clone() };
         let from = describe_field(present);
         self.add_setting_change(project, object, &setting, from, describe_field(&wanted));
@@ -100,9 +105,9 @@ impl PlanDraft {
     pub(super) fn check_erased_fields(
         &mut self,
         project: ProjectId,
+        stream: &Name,
         events: &EventsDefinition,
         earlier_fields: &[EventField],
-        object: &str,
     ) {
         for field in &events.fields[earlier_fields.len()..] {
             let Some(name) = &field.erase_with else { continue };
@@ -112,13 +117,24 @@ impl PlanDraft {
                 Some(entity) => describe_unfit_keys(events, entity, &field.keys).or_else(|| {
                     let key_fields = events.find_renamed_key_fields(entity, &field.keys)?;
                     key_fields.iter().find(|key_field| events.is_computed(**key_field))?;
-                    Some("an expression computes its key, which no erasure can find".to_owned())
+                    Some(
+                        "an expression computes its key, which must be a field that writers send"
+                            .to_owned(),
+                    )
                 }),
             };
             if let Some(problem) = problem {
+                let relation = match &field.lookup {
+                    Some(lookup) => format!("looks up {lookup}"),
+                    None => format!("is erased with {name}"),
+                };
                 let message =
-                    format!("{object}: field {} is erased with {name}, but {problem}", field.name);
-                self.refuse(ErrorReason::InvalidDefinition, object, message);
+                    format!("stream {stream}: field {} {relation}, but {problem}", field.name);
+                self.refuse(
+                    ErrorReason::InvalidDefinition,
+                    &name_field(&field.name, stream),
+                    message,
+                );
             }
         }
     }
@@ -213,6 +229,12 @@ fn keep_spelling(wanted: &mut EventField, present: &EventsDefinition) {
 
 fn describe_impossible_change(present: &EventField, wanted: &EventField) -> Option<String> {
     let [from, to] = [present.ty, wanted.ty].map(ScalarType::as_str);
+    let find_owner = |field: &EventField| {
+        let mut keys = field.keys.clone();
+        keys.retain(|key, source| key != source);
+        (field.erase_with.clone(), keys)
+    };
+    let has_other_owner = find_owner(present) != find_owner(wanted);
     Some(match (&present.expression, &wanted.expression) {
         (None, Some(_)) => "is stored in the events, and cannot get an `expression`".to_owned(),
         (Some(_), None) => "is missing in the stored events, and needs its `expression`".to_owned(),
@@ -220,7 +242,13 @@ fn describe_impossible_change(present: &EventField, wanted: &EventField) -> Opti
         (None, None) if from != to => {
             format!("is {from} in the stored events, and cannot become {to}")
         }
-        _ if (&present.erase_with, &present.keys) != (&wanted.erase_with, &wanted.keys) => {
+        _ if has_other_owner && wanted.lookup.is_some() => {
+            "can look up only the entity and the keys with which it is erased".to_owned()
+        }
+        _ if has_other_owner && present.lookup.is_some() => {
+            "keeps the values that were looked up, and therefore needs the `erase_with` and the `keys` that `atoll registry show` prints".to_owned()
+        }
+        _ if has_other_owner => {
             "cannot change its `erase_with`, because the events of erased people can no longer be found"
                 .to_owned()
         }
@@ -230,12 +258,14 @@ fn describe_impossible_change(present: &EventField, wanted: &EventField) -> Opti
 
 fn describe_field(field: &EventField) -> String {
     let expression = field.expression.as_ref().map(|text| format!(", {}", to_one_line(text)));
+    let lookup = field.lookup.as_ref().map(|lookup| format!(", looked up in {lookup}"));
     let path = field.field.as_ref().map(|path| format!(" from {path}"));
     let owner = field.erase_with.as_ref().map(|entity| format!(", erased with {entity}"));
     let keys = field.keys.values().map(|key_field| format!(" in {key_field}"));
     let checks = field.checks.as_ref().filter(|checks| !checks.is_empty());
     let checks = checks.map(|checks| format!(", checks {{ {checks} }}"));
-    let parts = [Some(field.ty.as_str().to_owned()), expression, path, owner].into_iter().flatten();
+    let parts =
+        [Some(field.ty.as_str().to_owned()), expression, lookup, path, owner].into_iter().flatten();
     parts.chain(keys).chain(checks).collect()
 }
 

@@ -4,10 +4,10 @@ use super::draft::PlanDraft;
 use crate::{
     aggregation::EventsDefinition,
     definition::ViewDefinition,
-    state::{Entity, JoinKey, View},
-    stream::keys::KeySources,
+    state::{Entity, JoinKey, Registry, View},
+    stream::{Stream, keys::KeySources},
 };
-use proto::suggestion::suggest_names;
+use proto::{name::Name, suggestion::suggest_names};
 use std::{collections::BTreeSet, sync::Arc};
 
 impl PlanDraft {
@@ -27,30 +27,49 @@ impl PlanDraft {
 
     /// Tells each stream which of its fields have the keys of an entity, so that erasures reach them.
     pub(super) fn record_key_roles(&mut self) {
-        let registry = self.registry.clone();
-        for view in registry.views.values() {
-            let Some(state) = &view.stream else { continue };
-            let mut changed = state.clone();
-            let find_entity = |name: &str| registry.entity(view.project, name);
-            for field in &state.events.fields {
-                let owner = field.erase_with.as_ref().and_then(|name| find_entity(name.as_str()));
-                if let Some(owner) = owner {
-                    changed.add_key_role(owner, &field.keys);
+        // A lookup field can hand a key on from one stream to the next.
+        let mut has_changed = true;
+        while has_changed {
+            has_changed = false;
+            let registry = self.registry.clone();
+            for view in registry.views.values() {
+                let Some(state) = &view.stream else { continue };
+                let changed = add_key_roles(&registry, view, state.clone());
+                if changed.key_roles != state.key_roles {
+                    let view = View { stream: Some(changed), ..View::clone(view) };
+                    self.registry.views.insert(view.id, Arc::new(view));
+                    has_changed = true;
                 }
-            }
-            for reader in registry.views_of_stream(view.id) {
-                let Some(entity) = registry.entities.get(&reader.entity) else { continue };
-                let owner = entity.part_of.as_ref().and_then(|name| find_entity(name.as_str()));
-                for entity in [entity].into_iter().chain(owner) {
-                    changed.add_key_role(entity, reader.key_sources());
-                }
-            }
-            if changed.key_roles != state.key_roles {
-                let view = View { stream: Some(changed), ..View::clone(view) };
-                self.registry.views.insert(view.id, Arc::new(view));
             }
         }
     }
+}
+
+fn add_key_roles(registry: &Registry, stream: &View, mut state: Stream) -> Stream {
+    let find_entity = |name: &Name| registry.entity(stream.project, name.as_str());
+    let mut add = |entity: &Entity, keys: &KeySources| {
+        state.add_key_role(entity, keys);
+        if let Some(owner) = entity.part_of.as_ref().and_then(find_entity) {
+            state.add_key_role(owner, keys);
+        }
+    };
+    for field in stream.events().iter().flat_map(|events| &events.fields) {
+        if let Some(owner) = field.erase_with.as_ref().and_then(find_entity) {
+            add(owner, &field.keys);
+        }
+        let read =
+            field.lookup.as_ref().and_then(|own| registry.find_looked_up(stream.project, own));
+        let copied = read.and_then(|(view, feature)| registry.find_copied_data(view, feature));
+        for entity in copied.unwrap_or_default().keys_of {
+            add(entity, &[(entity.keys[0].name.clone(), field.name.clone())].into());
+        }
+    }
+    for reader in registry.views_of_stream(stream.id) {
+        if let Some(entity) = registry.entities.get(&reader.entity) {
+            add(entity, reader.key_sources());
+        }
+    }
+    state
 }
 
 /// The [`View::key_sources`] of a new view, whose `keys` are valid.

@@ -1,13 +1,20 @@
 //! What the erasure of a key does to the events of a stream, and to the features that read them.
 
-use super::{Stream, fields::FieldExpressions};
+use super::{
+    Stream,
+    fields::{FieldExpressions, name_field},
+};
 use crate::{
     aggregation::{Computation, EventField},
     erasure_list::ErasureList,
     state::{Entity, Registry, View, feature_id},
 };
 use aggregate::Operand;
-use proto::{id::FeatureId, name::Name};
+use proto::{
+    id::{FeatureId, RowSetId},
+    name::Name,
+    reason::{ErrorReason, RequestError},
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// What erasing a key of one entity does to the events that have the key in certain fields.
@@ -19,8 +26,16 @@ pub struct ErasureRule {
     pub label: String,
     /// The fields with the entity's join keys, in the entity's order.
     pub key_fields: Vec<FeatureId>,
-    /// The stored fields that become null: the join keys, and those with `erase_with`.
+    /// The stored fields that contain the key, or from which expressions compute it.
+    pub key_inputs: BTreeSet<FeatureId>,
+    /// The stored fields that become null: the inputs of the key, and those with `erase_with`.
     pub blanked_fields: BTreeSet<FeatureId>,
+}
+
+impl ErasureRule {
+    pub fn has_computed_key(&self) -> bool {
+        !self.key_fields.iter().all(|field| self.key_inputs.contains(field))
+    }
 }
 
 impl View {
@@ -75,7 +90,7 @@ impl View {
 }
 
 impl Registry {
-    /// One rule for each set of stored fields that has the join keys of an entity of the project, and
+    /// One rule for each set of fields that has the join keys of an entity of the project, and
     /// one for the stream's deletion list. The rules of one list are adjacent. A private stream has
     /// only the rules for its owner's keys.
     pub fn erasure_rules(&self, stream: &View) -> Vec<ErasureRule> {
@@ -97,11 +112,7 @@ impl Registry {
                 Some(_) => Vec::from_iter(state.events.find_key_fields(&list.entity)),
                 None => state.list_key_fields(&list.entity),
             };
-            for key_fields in sets {
-                if !key_fields.iter().any(|field| state.events.is_computed(*field)) {
-                    rules.push(self.new_rule(state, list, key_fields));
-                }
-            }
+            rules.extend(sets.into_iter().map(|fields| self.new_rule(state, list, fields)));
         }
         rules
     }
@@ -125,7 +136,9 @@ impl Registry {
                 owners.filter_map(|owner| events.find_renamed_key_fields(owner, &field.keys));
             sets.flatten().any(|key_field| blanked.contains(&key_field))
         };
-        let mut blanked_fields: BTreeSet<_> = key_fields.iter().copied().collect();
+        let key_inputs =
+            events.list_stored_inputs(key_fields.iter().copied().collect(), &events.expressions());
+        let mut blanked_fields = key_inputs.clone();
         let mut has_grown = true;
         while has_grown {
             has_grown = false;
@@ -146,7 +159,40 @@ impl Registry {
             let names: Vec<_> = key_fields.iter().map(name_of).collect();
             format!("{}({})", entity.name, names.join(","))
         };
-        ErasureRule { list: Arc::clone(list), label, key_fields, blanked_fields }
+        ErasureRule { list: Arc::clone(list), label, key_fields, key_inputs, blanked_fields }
+    }
+
+    /// The lists whose keys an expression computes that `next` corrects, each with the refusal that
+    /// is due if the list has entries. Their events could no longer be found and blanked.
+    pub fn list_corrected_keys(&self, next: &Self) -> Vec<(RowSetId, RequestError)> {
+        let mut found = Vec::new();
+        for stream in self.views.values() {
+            let Some(state) = &stream.stream else { continue };
+            let expressions = state.events.expressions();
+            let corrected = next
+                .views
+                .get(&stream.id)
+                .map_or_default(|new| new.list_corrected_fields(&expressions));
+            if corrected.is_empty() {
+                continue;
+            }
+            for rule in self.erasure_rules(stream) {
+                let read = state
+                    .events
+                    .with_inputs(rule.key_fields.iter().copied().collect(), &expressions);
+                let Some(id) = read.intersection(&corrected).next() else { continue };
+                let object = name_field(&state.events.fields[usize::from(id.0)].name, &stream.name);
+                let message = format!(
+                    "{object} gives the key of {}, which has erased keys that another expression \
+                     would not find; add a field with another name",
+                    rule.list.entity.name
+                );
+                let refusal =
+                    RequestError::for_field(ErrorReason::IncompatibleChange, object, message);
+                found.push((rule.list.row_set(), refusal));
+            }
+        }
+        found
     }
 
     /// The erasures that reach a view only through a build, because the view reads a blanked field
@@ -174,7 +220,9 @@ impl Registry {
             let is_own_list = own_list
                 .is_some_and(|own| own.row_set() == list || own.owner == Some(list))
                 || deletion_lists.contains(&list);
+            // Without its inputs, an expression may give another key, as `coalesce` does.
             is_own_list
+                && !rule.has_computed_key()
                 && view.find_key_fields(&rule.list.entity).as_ref() == Some(&rule.key_fields)
         };
         let is_read = |rule: &ErasureRule| {

@@ -1,9 +1,10 @@
 //! The fields of a stream: those that events store, and those that expressions compute.
 //!
-//! An expression field has an id like any other, but neither chunks nor the history contain it. So a
+//! An expression field has an id like any other, but no event stores its value. So a
 //! corrected expression changes the past too, and each generation of a view keeps the expressions
 //! that it was built with.
 
+use super::lookups::FieldLookup;
 use crate::{
     aggregation::{Computation, EventField, EventsDefinition},
     checks::Checks,
@@ -22,18 +23,22 @@ use std::{
 /// One field of events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "EventField", extend("anyOf" = [{ "required": ["type"] }, { "required": ["expression"] }]))]
+#[schemars(rename = "EventField", extend("anyOf" = [{ "required": ["type"] }, { "required": ["expression"] }, { "required": ["lookup"] }]))]
 pub struct StreamField {
     /// The name of the field.
     #[schemars(schema_with = "schema::name")]
     pub name: Name,
-    /// The type, such as `int64` or `string`. Lists and vectors are not possible. An expression field needs none.
+    /// The type, such as `int64` or `string`. Lists and vectors are not possible. An expression field or a lookup field needs none.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::scalar_type")]
     pub ty: Option<ScalarType>,
     /// In a stream: computes the field from `event_time` and the other fields, as in `quantity * price`. Writers do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expression: Option<String>,
+    /// In a stream: the feature that Atoll reads for each event that it accepts, as in `article:department`. Writers do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub lookup: Option<FieldLookup>,
     /// The field of a record, such as `stats.dwell_ms`; the field of the same name by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
@@ -41,7 +46,7 @@ pub struct StreamField {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::optional_name")]
     pub erase_with: Option<Name>,
-    /// The field for each join key of `erase_with`; the field of the same name by default.
+    /// The field for each join key of `erase_with` or `lookup`; the field of the same name by default.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::fields")]
     pub keys: BTreeMap<Name, Name>,
@@ -50,22 +55,33 @@ pub struct StreamField {
     pub checks: Option<Checks>,
 }
 
+/// How a refusal names a field, so that its line in the file can be found.
+pub(crate) fn name_field(field: &Name, stream: &Name) -> String {
+    format!("field {field} of stream {stream}")
+}
+
 impl StreamField {
-    /// How a refusal names the field, so that its line in the file can be found.
     pub(crate) fn object_name(&self, stream: &Name) -> String {
-        format!("field {} of stream {stream}", self.name)
+        name_field(&self.name, stream)
     }
 
     pub(crate) fn with_type(self, ty: ScalarType) -> EventField {
-        let Self { name, expression, field, erase_with, keys, checks, .. } = self;
-        EventField { name, ty, expression, field, erase_with, keys, checks }
+        let Self { name, expression, lookup, field, erase_with, keys, checks, .. } = self;
+        EventField { name, ty, expression, lookup, field, erase_with, keys, checks }
     }
 }
 
 impl From<EventField> for StreamField {
     fn from(stored: EventField) -> Self {
-        let EventField { name, ty, expression, field, erase_with, keys, checks } = stored;
-        Self { name, ty: Some(ty), expression, field, erase_with, keys, checks }
+        let EventField { name, ty, expression, lookup, field, erase_with, keys, checks } = stored;
+        Self { name, ty: Some(ty), expression, lookup, field, erase_with, keys, checks }
+    }
+}
+
+impl EventField {
+    /// Whether Atoll supplies the values of live events, so that writers do not send them.
+    pub const fn is_derived(&self) -> bool {
+        self.expression.is_some() || self.lookup.is_some()
     }
 }
 
@@ -77,7 +93,7 @@ impl EventsDefinition {
         self.fields.iter().enumerate().map(|(index, field)| (feature_id(index), field))
     }
 
-    /// The fields that writers send, and that the history contains.
+    /// The fields that events store: those that writers send, and the lookup fields.
     pub fn stored_fields(&self) -> impl Iterator<Item = (FeatureId, &EventField)> {
         self.fields_with_ids().filter(|(_, field)| field.expression.is_none())
     }

@@ -6,11 +6,11 @@
 use super::Stream;
 use crate::{
     aggregation::EventsDefinition,
-    state::{Entity, JoinKey, View, feature_id},
+    state::{Entity, JoinKey, Registry, View, feature_id},
 };
 use proto::{id::FeatureId, name::Name};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The field for each join key. A key that is not listed is in the field of its own name.
 pub type KeySources = BTreeMap<Name, Name>;
@@ -87,13 +87,18 @@ impl View {
     pub fn find_key_fields(&self, entity: &Entity) -> Option<Vec<FeatureId>> {
         self.events()?.find_renamed_key_fields(entity, self.key_sources())
     }
+}
 
-    /// An expression field from which the view takes a join key of the entity. An erasure cannot
-    /// find such a key, because no event stores it.
-    pub fn find_computed_key(&self, entity: &Entity) -> Option<&Name> {
-        let events = self.events()?;
-        let computed =
-            self.find_key_fields(entity)?.into_iter().find(|id| events.is_computed(*id))?;
-        Some(&events.fields[usize::from(computed.0)].name)
+impl Registry {
+    /// Whether erased keys can still be in the fields from which a view takes its keys. Erasures reach
+    /// such a field only once a view names it, and that view's build then applies the earlier ones.
+    pub fn has_unblanked_keys(&self, view: &View) -> bool {
+        let is_built = |other: &Arc<View>| {
+            let served = self.generations.get(&other.id).and_then(|all| all.served_build());
+            (other.entity, other.key_sources()) == (view.entity, view.key_sources())
+                && served.is_some_and(|build| !build.computations.is_empty())
+        };
+        !view.key_sources().is_empty()
+            && view.stream_id().is_some_and(|stream| !self.views_of_stream(stream).any(is_built))
     }
 }

@@ -63,6 +63,12 @@ pub struct LoadRequest {
     pub period: Period,
     /// How long after its own time each event counts in training sets.
     pub known_after_micros: u64,
+    /// Whether each event says itself when it became known, in place of that delay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_known_times: bool,
+    /// The first pass of this load, which ceases to count, so that one undo takes both back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_pass: Option<LoadId>,
     pub event_count: u64,
     /// The region that completed the load.
     pub region: RegionId,
@@ -185,6 +191,11 @@ impl Registry {
         self.views[&id].check_load_period(request.period, now_millis)?;
         let revision = self.next_revision();
         let stream = self.stream_mut(id)?;
+        for load in
+            stream.loads.iter_mut().filter(|load| Some(load.request.id) == request.first_pass)
+        {
+            load.undone_at.get_or_insert(revision);
+        }
         stream.loads.push(Load { request, completed_at: revision, undone_at: None });
         if stream.loads.len() <= MAX_LOADS {
             return Ok(());

@@ -77,6 +77,7 @@ impl Registry {
             name: key.name.clone(),
             ty: key.ty,
             expression: None,
+            lookup: None,
             field: None,
             erase_with: None,
             keys: BTreeMap::new(),

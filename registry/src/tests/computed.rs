@@ -139,7 +139,7 @@ fn keys_that_cannot_be_read_are_refused_with_advice() {
         (chain.join(", "), "role c ends a chain of more than 3 views"),
         (role("a", "content:words"), "is int32 and the key is int64"),
         (role("a", "content:readers"), "a list cannot be a key"),
-        (role("a", "computed:one"), "a computed feature cannot be a key"),
+        (role("a", "computed:on"), "does not compute that feature; did you mean"),
         (role("a", "request:buyer"), "write keys: { user_id: buyer }"),
         (role("a", "profile:friend"), "add it to inputs"),
         (role("a", "url"), "url is string for content, but int64 for a"),
@@ -234,4 +234,27 @@ fn catalog_compiles_a_service_once_and_survives_one_that_does_not_compile() {
     let project = third.project("news").unwrap();
     assert!(project.service("feed").unwrap_err().message.contains("computed:score"));
     assert!(project.service("other").is_ok());
+}
+
+#[test]
+fn computed_key_follows_the_round_of_its_inputs_and_needs_the_type_of_the_key() {
+    let define = |expression: &str| {
+        let roles = [role("a", "content:author"), role("b", "computed:key")].join(", ");
+        with_service(&format!(
+            "inputs: ['content:*', {roles}], computed: [{{ name: key, expression: '{expression}' }}]"
+        ))
+    };
+    let registry = &mut registry_with(VIEWS);
+    for (expression, message) in
+        [("b:friend", "cycle (b → b)"), ("a:friend / 2", "is float64 and the key is int64")]
+    {
+        check_refused(registry, &define(expression), ErrorReason::InvalidDefinition, &[message]);
+    }
+    for (expression, round) in [("7", 1), ("content:author", 1), ("coalesce(a:friend, 0)", 2)] {
+        let mut registry = registry.clone();
+        registry.format = ClusterFormat::SAFE_DEFAULTS;
+        apply(&mut registry, &define(expression)).unwrap();
+        let service = registry.services.values().last().unwrap();
+        assert_eq!(registry.assign_rounds(service).unwrap()["b"], round, "{expression}");
+    }
 }

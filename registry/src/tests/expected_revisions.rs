@@ -51,6 +51,8 @@ fn load_clicks(registry: &mut Registry) {
         id: LoadId(10),
         period: Period { start: days_ago(2), end: days_ago(1) },
         known_after_micros: 0,
+        has_known_times: false,
+        first_pass: None,
         event_count: 1,
         region: RegionId(1),
         written_before: days_ago(0),

@@ -101,6 +101,8 @@ fn undo_takes_back_only_the_later_of_a_correction_and_a_load() {
         id: LoadId(77),
         period: Period { start: EventTime::default(), end: now },
         known_after_micros: 0,
+        has_known_times: false,
+        first_pass: None,
         event_count: 1,
         region: RegionId(1),
         written_before: now,

@@ -72,7 +72,7 @@ fn mistakes_are_refused_with_their_cause() {
         ("{ account_id: payee }", "{ account_id: amount }", &["its field amount is float64"]),
         ("{ account_id: payee }", "{ account_id: paye }", &["no field \"paye\""]),
         (", keys: { account_id: payer } }", " }", &["fee is erased with account", "`keys`"]),
-        ("payer, type: int64", "payer, expression: payee", &["no erasure can find"]),
+        ("payer, type: int64", "payer, expression: payee", &["must be a field that writers send"]),
     ] {
         check_refused(&mut new_registry(), &BANK.replace(old, new), InvalidDefinition, words);
     }
@@ -159,4 +159,26 @@ fn exported_definitions_change_nothing() {
     let views = ["sent", "received"].map(|name| registry.view_definition(find(&registry, name)));
     let file = serde_json::json!({ "project": "bank", "streams": [stream], "views": views });
     assert_eq!(apply(&mut bank(), &file.to_string()).unwrap(), Vec::<String>::new());
+}
+
+#[test]
+fn erasure_of_a_computed_key_blanks_its_inputs() {
+    let mut registry = new_registry();
+    let with_key = BANK
+        .replace("{ account_id: payee }", "{ account_id: owner }")
+        .replace("views:", "      - { name: owner, expression: \"int(payee / 10)\" }\nviews:");
+    apply(&mut registry, &with_key).unwrap();
+    let expected = [("account(owner)", vec![2]), ("account(payer)", vec![0, 4])];
+    assert_eq!(describe(&registry.erasure_rules(find(&registry, "transfers"))), expected);
+    assert!(!registry.has_unblanked_keys(find(&registry, "received")));
+
+    for (old, new, count) in [("payee / 10", "payee / 100", 1), ("amount + fee", "amount - fee", 0)]
+    {
+        let mut next = registry.clone();
+        apply(&mut next, &with_key.replace(old, new)).unwrap();
+        assert_eq!(registry.list_corrected_keys(&next).len(), count, "{new}");
+    }
+
+    apply(&mut registry, &BANK.replace("name: received", "name: later")).unwrap();
+    assert!(registry.has_unblanked_keys(find(&registry, "later")));
 }

@@ -3,6 +3,7 @@
 //! A response does not contain the service's hidden inputs. So the command looks up the service
 //! first, and then reads those inputs view by view, in the order of the rounds.
 
+use super::fields;
 use crate::{
     commands::{
         context::CommandContext,
@@ -15,6 +16,7 @@ use client::{
     calls::COMMAND_DEADLINE, definition, key_column::KeyColumnBuilder, table_text, value_json,
 };
 use proto::{key::EntityKey, types::FeatureType, value::TypedValue};
+use registry::stream::lineage::DerivedField;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use wire::v1::{self, lookup_request::Select};
@@ -39,6 +41,9 @@ struct ExplainedRead {
     /// For each join key of the view, the argument or feature that supplies it.
     keys: BTreeMap<String, ExplainedValue>,
     features: Vec<ExplainedValue>,
+    /// The expression fields and lookup fields on which these features depend.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    derived_fields: Vec<DerivedField>,
     /// Why no row could be read with these keys.
     reason: Option<String>,
 }
@@ -90,8 +95,9 @@ pub(super) async fn run(
     let mut explainer = ServiceExplainer { context, project, plan: &plan, values: BTreeMap::new() };
     explainer.look_up_service(service, arguments).await?;
 
-    let mut rounds: Vec<_> =
-        (0..plan.views.len()).map(|view| (find_round(&plan, view), view)).collect();
+    let mut rounds: Vec<_> = (0..plan.views.len())
+        .map(|view| (find_round(&plan, &object.computed, view), view))
+        .collect();
     rounds.sort_unstable();
     let mut reads = Vec::new();
     for (round, view) in rounds {
@@ -104,11 +110,23 @@ pub(super) async fn run(
 }
 
 /// The recursion ends because the registry refuses cycles of keys.
-fn find_round(plan: &v1::DescribeTrainingSetResponse, view: usize) -> usize {
-    let keys = &plan.views[view].keys;
-    let suppliers =
-        plan.columns.iter().filter(|column| keys.iter().any(|key| key.feature == column.name));
-    1 + suppliers.map(|column| find_round(plan, column.view as usize)).max().unwrap_or(0)
+fn find_round(
+    plan: &v1::DescribeTrainingSetResponse,
+    computed: &[v1::ComputedColumn],
+    view: usize,
+) -> usize {
+    let features = plan.views[view].keys.iter().map(|key| &key.feature);
+    let mut names: Vec<_> = features.filter(|name| !name.is_empty()).collect();
+    if names.is_empty() {
+        return 1;
+    }
+    for column in computed {
+        if names.contains(&&format!("computed:{}", column.name)) {
+            names.extend(&column.inputs);
+        }
+    }
+    let suppliers = plan.columns.iter().filter(|column| names.contains(&&column.name));
+    1 + suppliers.map(|column| find_round(plan, computed, column.view as usize)).max().unwrap_or(1)
 }
 
 impl ServiceExplainer<'_> {
@@ -185,7 +203,9 @@ impl ServiceExplainer<'_> {
                 });
             }
         }
+        let is_read = |name: &str| columns().any(|column| column.feature == name);
         Ok(ExplainedRead {
+            derived_fields: fields::trace(self.context, self.project, &view.name, is_read).await?,
             round,
             view: view.name.clone(),
             role: (!view.role.is_empty()).then(|| view.role.clone()),
@@ -332,7 +352,11 @@ impl ExplainedRead {
         if let Some(reason) = &self.reason {
             text += &format!("\nNo row was read: {reason}.");
         }
-        format!("{text}\n{}", format_values(self.features.iter()))
+        format!(
+            "{text}\n{}{}",
+            format_values(self.features.iter()),
+            fields::to_text(&self.derived_fields)
+        )
     }
 }
 

@@ -2,10 +2,10 @@
 
 use super::{LoadArguments, build_load_options, load_all, print_summary};
 use crate::commands::{context::CommandContext, exit_status::UsageError, view::builds};
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use client::{
     calls::{CHANGE_DEADLINE, retry_for},
-    definition::{ClientView, fetch_object},
+    definition::{ClientFeature, ClientView, fetch_object},
     load::{event_check, input_files::InputFile, load_run::LoadError},
     time_zone::DeclaredZone,
     value_text::format_micros,
@@ -63,7 +63,8 @@ pub(super) async fn run(
         arguments.period.as_deref().map(|text| parse_period(text, &context.time_zone));
     let given_period =
         given_period.transpose().map_err(|error| UsageError(format!("--period: {error}")))?;
-    let of_events = check_events(context, &arguments, definition, files).await?;
+    let of_events = check_events(context, &arguments, definition, files).await;
+    let of_events = of_events.map_err(|error| explain_missing_lookup(error, definition))?;
     let since = definition.events.as_ref().and_then(|events| events.since.as_deref());
     let period = if let Some(since) = since.filter(|_| arguments.period.is_none()) {
         end_at_since(context, &mut arguments, since, of_events).await?;
@@ -91,6 +92,13 @@ pub(super) async fn run(
 
     let accepted = load.summary.counts.accepted;
     let completed = complete_load(&one_gateway, &arguments, target, given_period, accepted).await?;
+    if completed.lost_arrival_times > 0 {
+        context.output.print_note(&format!(
+            "warning: the load has replaced {} with their own arrival times, so training sets may \
+             now see late events too early; repeat it with --known-time",
+            counted(completed.lost_arrival_times, "event")
+        ));
+    }
     let (text, result) = describe_result(&object, &arguments, &completed);
     let name = if definition.is_stream {
         context.output.print_result(|| text, || result)?;
@@ -118,7 +126,7 @@ fn check_arguments(
     } else if arguments.backfill {
         format!(
             "the events of {object} count both in lookups and in training sets; load them without \
-             --backfill and --known-time"
+             --backfill"
         )
     } else if definition.is_stream && arguments.stream.is_none() {
         format!("{name} is a stream and not a view; load it with --stream {name}")
@@ -139,8 +147,9 @@ async fn check_events(
     let mut oldest = i64::MAX;
     let mut newest: Option<i64> = None;
     // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
-    let mut unseen_fields: Vec<_> =
-        definition.written_columns().iter().map(|field| field.name.clone()).collect();
+    let fields = definition.written_columns().iter().chain(list_lookup_fields(definition));
+    let mut unseen_fields: Vec<_> = fields.map(|field| field.name.clone()).collect();
+    let says_when_known = arguments.known_after.is_some() || arguments.known_time.is_some();
     let mut is_all_at_midnight = true;
     let mut has_one_time_of_day = true;
     for file in files {
@@ -154,7 +163,7 @@ async fn check_events(
         .await?;
         let summary = event_check::check_events(&options)
             .with_context(|| format!("load {}", file.display_name()))?;
-        if summary.has_only_dates && arguments.known_after.is_none() {
+        if summary.has_only_dates && !says_when_known {
             let message =
                 format!("the events in {} have only dates. {DATES_ADVICE}", file.display_name());
             return Err(UsageError(message).into());
@@ -169,21 +178,39 @@ async fn check_events(
         return Ok(None);
     };
     if !unseen_fields.is_empty() {
-        return Err(LoadError::MissingEventFields { fields: unseen_fields.join(", ") }.into());
+        return Err(LoadError::MissingEventFields { fields: unseen_fields }.into());
     }
-    if is_all_at_midnight && arguments.known_after.is_none() {
+    if is_all_at_midnight && !says_when_known {
         let message = format!(
             "all events are at midnight, so their times seem to be only dates. {DATES_ADVICE}"
         );
         return Err(UsageError(message).into());
     }
-    if has_one_time_of_day && arguments.known_after.is_none() {
+    if has_one_time_of_day && !says_when_known {
         let note = format!(
             "all events have the same time of day, so their times may be only dates. {DATES_ADVICE}"
         );
         context.output.print_note(&note);
     }
     Ok(Some(EventPeriod { start_us: oldest, end_us: newest.saturating_add(1) }))
+}
+
+fn list_lookup_fields(definition: &ClientView) -> impl Iterator<Item = &ClientFeature> {
+    definition.events.iter().flat_map(|events| &events.lookup_fields)
+}
+
+/// Past values come from a training set, which only the Python client can compute.
+fn explain_missing_lookup(error: anyhow::Error, definition: &ClientView) -> anyhow::Error {
+    let Some(LoadError::MissingEventFields { fields }) = error.downcast_ref() else { return error };
+    let Some(field) = list_lookup_fields(definition).find(|field| fields.contains(&field.name))
+    else {
+        return error;
+    };
+    anyhow!(
+        "there is no column for the lookup field {}, and `atoll load` cannot look up past values. \
+         Nothing was loaded, so use `client.load` in Python, which fills the field, or add the column",
+        field.name
+    )
 }
 
 /// Completes the arguments of a load that ends at the view's `events.since`.
@@ -206,7 +233,7 @@ async fn end_at_since(
          leave out such events, or add --period to replace later events too",
         format_micros(events.end_us - 1)
     );
-    if arguments.known_after.is_none() {
+    if arguments.known_after.is_none() && arguments.known_time.is_none() {
         // A repeat keeps the delay, because training would otherwise see the events too early.
         let view =
             fetch_object(&context.gateways, &arguments.project, "view", arguments.name()).await?;
@@ -251,6 +278,8 @@ async fn complete_load(
         target,
         period,
         known_after_us: arguments.known_after.unwrap_or_default().as_micros() as u64,
+        has_known_times: arguments.known_time.is_some(),
+        first_pass: String::new(),
         allow_smaller: arguments.allow_smaller,
         parts: vec![LoadedPart { part: 0, events }],
     };

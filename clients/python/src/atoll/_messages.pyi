@@ -737,20 +737,22 @@ class ComputedColumn(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., expression: _Optional[str] = ..., inputs: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CompletedLoad(_message.Message):
-    __slots__ = ("revision", "start_us", "end_us", "events", "known_after_us", "state")
+    __slots__ = ("revision", "start_us", "end_us", "events", "known_after_us", "state", "has_known_times")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     START_US_FIELD_NUMBER: _ClassVar[int]
     END_US_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
+    HAS_KNOWN_TIMES_FIELD_NUMBER: _ClassVar[int]
     revision: int
     start_us: int
     end_us: int
     events: int
     known_after_us: int
     state: str
-    def __init__(self, revision: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., events: _Optional[int] = ..., known_after_us: _Optional[int] = ..., state: _Optional[str] = ...) -> None: ...
+    has_known_times: bool
+    def __init__(self, revision: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., events: _Optional[int] = ..., known_after_us: _Optional[int] = ..., state: _Optional[str] = ..., has_known_times: _Optional[bool] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("project", "object", "at_revision", "include_streams")
@@ -2028,7 +2030,7 @@ class TrainingStream(_message.Message):
     def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ..., since_us: _Optional[int] = ..., inherited_before_us: _Optional[int] = ..., event_id: _Optional[str] = ..., max_late_us: _Optional[int] = ..., ids_since_us: _Optional[int] = ...) -> None: ...
 
 class TrainingLoad(_message.Message):
-    __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at")
+    __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at", "has_known_times")
     ID_FIELD_NUMBER: _ClassVar[int]
     START_US_FIELD_NUMBER: _ClassVar[int]
     END_US_FIELD_NUMBER: _ClassVar[int]
@@ -2038,6 +2040,7 @@ class TrainingLoad(_message.Message):
     ABANDONED_PARTS_FIELD_NUMBER: _ClassVar[int]
     COMPLETED_AT_FIELD_NUMBER: _ClassVar[int]
     UNDONE_AT_FIELD_NUMBER: _ClassVar[int]
+    HAS_KNOWN_TIMES_FIELD_NUMBER: _ClassVar[int]
     id: int
     start_us: int
     end_us: int
@@ -2047,7 +2050,8 @@ class TrainingLoad(_message.Message):
     abandoned_parts: _containers.RepeatedScalarFieldContainer[int]
     completed_at: int
     undone_at: int
-    def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ...) -> None: ...
+    has_known_times: bool
+    def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ..., has_known_times: _Optional[bool] = ...) -> None: ...
 
 class TrainingBuild(_message.Message):
     __slots__ = ("at_us", "revision", "built_from", "corrected_features", "may_have_erased_values", "may_lack_events", "began_at_us", "has_full_precision")
@@ -3533,20 +3537,24 @@ class BeginLoadResponse(_message.Message):
     def __init__(self, target: _Optional[str] = ...) -> None: ...
 
 class CompleteLoadRequest(_message.Message):
-    __slots__ = ("project", "target", "period", "known_after_us", "allow_smaller", "parts")
+    __slots__ = ("project", "target", "period", "known_after_us", "allow_smaller", "parts", "has_known_times", "first_pass")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     TARGET_FIELD_NUMBER: _ClassVar[int]
     PERIOD_FIELD_NUMBER: _ClassVar[int]
     KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
     ALLOW_SMALLER_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
+    HAS_KNOWN_TIMES_FIELD_NUMBER: _ClassVar[int]
+    FIRST_PASS_FIELD_NUMBER: _ClassVar[int]
     project: str
     target: str
     period: EventPeriod
     known_after_us: int
     allow_smaller: bool
     parts: _containers.RepeatedCompositeFieldContainer[LoadedPart]
-    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., known_after_us: _Optional[int] = ..., allow_smaller: _Optional[bool] = ..., parts: _Optional[_Iterable[_Union[LoadedPart, _Mapping]]] = ...) -> None: ...
+    has_known_times: bool
+    first_pass: str
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., known_after_us: _Optional[int] = ..., allow_smaller: _Optional[bool] = ..., parts: _Optional[_Iterable[_Union[LoadedPart, _Mapping]]] = ..., has_known_times: _Optional[bool] = ..., first_pass: _Optional[str] = ...) -> None: ...
 
 class LoadedPart(_message.Message):
     __slots__ = ("part", "events")
@@ -3557,16 +3565,18 @@ class LoadedPart(_message.Message):
     def __init__(self, part: _Optional[int] = ..., events: _Optional[int] = ...) -> None: ...
 
 class CompleteLoadResponse(_message.Message):
-    __slots__ = ("revision", "period", "events", "hidden_events")
+    __slots__ = ("revision", "period", "events", "hidden_events", "lost_arrival_times")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     PERIOD_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     HIDDEN_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    LOST_ARRIVAL_TIMES_FIELD_NUMBER: _ClassVar[int]
     revision: int
     period: EventPeriod
     events: int
     hidden_events: int
-    def __init__(self, revision: _Optional[int] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., events: _Optional[int] = ..., hidden_events: _Optional[int] = ...) -> None: ...
+    lost_arrival_times: int
+    def __init__(self, revision: _Optional[int] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., events: _Optional[int] = ..., hidden_events: _Optional[int] = ..., lost_arrival_times: _Optional[int] = ...) -> None: ...
 
 class ListBuildsRequest(_message.Message):
     __slots__ = ("project", "name", "min_revision", "confirm_completion")

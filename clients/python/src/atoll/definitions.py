@@ -126,8 +126,8 @@ class Feature:
 class EventField:
     """A field that events can carry, such as an order's amount.
 
-    In a stream, a field can have an `expression` instead of a `type`, such as "quantity * price". Atoll
-    computes that field from the others, so writers do not send it.
+    In a stream, a field can have an `expression` instead of a `type`, such as "quantity * price", or a
+    `lookup`, such as "article:department". Atoll then supplies its values, so writers do not send it.
     """
 
     name: str
@@ -139,6 +139,7 @@ class EventField:
     checks: Checks | None = None
     expression: str | None = None
     keys: Mapping[str, str] | None = None
+    lookup: str | None = None
 
 
 @dataclass(frozen=True)

@@ -56,7 +56,15 @@ CLIENT_OPTIONS = (
 )
 LOAD_OPTIONS = ("view", "event_time", "ack", "nulls", "value_region", "timeout")
 OPTIONS = (*CLIENT_OPTIONS, *LOAD_OPTIONS, "on_rejected", "allow_smaller")
-EVENT_OPTIONS = (*CLIENT_OPTIONS, "event_time", "period", "known_after", "allow_smaller", "timeout")
+EVENT_OPTIONS = (
+    *CLIENT_OPTIONS,
+    "event_time",
+    "period",
+    "known_after",
+    "known_time",
+    "allow_smaller",
+    "timeout",
+)
 REQUIRED_OPTIONS = ("project", "view", "event_time")
 
 # Spark passes these on, in lower case as all others.
@@ -314,6 +322,7 @@ class _PeriodWriter(DataSourceArrowWriter):
                 event_time=options["event_time"],
                 period=options.get("period"),
                 known_after=options.get("known_after"),
+                known_time=options.get("known_time"),
                 allow_smaller=_read_allow_smaller(options),
                 timeout=timeout,
                 zone=client._core.zone,

@@ -85,6 +85,8 @@ pub struct ColumnBinding {
     pub time_zone: DeclaredZone,
     /// The decimal mark in a CSV file. `None` until an option or the file's numbers decide it.
     pub decimal_mark: Option<DecimalMark>,
+    /// The fields that the stream computes or looks up, and that the file therefore must not have.
+    derived_fields: Vec<String>,
     subject: Subject,
     pub(super) has_events: bool,
     mappings: Vec<ColumnMapping>,
@@ -103,10 +105,14 @@ impl ColumnBinding {
         } else {
             (Subject::View, "view")
         };
+        let events = view_schema.view.events.iter();
+        let derived =
+            events.flat_map(|events| events.expression_fields.iter().chain(&events.lookup_fields));
         let mut binding = Self {
             view: format!("{kind} {}", view_schema.view.name),
             subject,
             features: view_schema.view.written_columns().to_vec(),
+            derived_fields: derived.map(|field| field.name.clone()).collect(),
             has_events: view_schema.view.events.is_some(),
             mappings,
             ..Self::for_keys(view_schema.keys.clone())
@@ -145,6 +151,7 @@ impl ColumnBinding {
             has_other_regions: false,
             time_zone: DeclaredZone::default(),
             decimal_mark: None,
+            derived_fields: Vec::new(),
             has_events: false,
             mappings: Vec::new(),
             partition: Vec::new(),
@@ -207,6 +214,13 @@ impl ColumnBinding {
         Some(ColumnTarget { feature_time, ..target })
     }
 
+    pub(super) fn check_is_not_derived(&self, column: &str) -> Result<(), ColumnBindingError> {
+        if self.derived_fields.iter().all(|field| field != column) {
+            return Ok(());
+        }
+        Err(ColumnBindingError::DerivedField { column: column.to_owned(), view: self.view.clone() })
+    }
+
     /// The type of a join key or feature.
     pub fn type_of(&self, field: RowField) -> FeatureType {
         match field {
@@ -241,6 +255,8 @@ impl ColumnBinding {
         let columns_and_partition: Vec<String> = columns.iter().chain(partition).cloned().collect();
         let all = &columns_and_partition;
         self.check_named(all)?;
+        let mut unbound = all.iter().filter(|column| self.target_of(column).is_none());
+        unbound.try_for_each(|column| self.check_is_not_derived(column))?;
         let targets = self.resolve_targets(all)?;
         let is_present = |field: RowField| targets.iter().any(|target| target.value == Some(field));
         let keys = (0..self.keys.len()).filter(|index| !is_present(RowField::Key(*index)));

@@ -38,7 +38,7 @@ pub struct EventFileSummary {
 pub fn check_events(options: &LoadOptions) -> Result<EventFileSummary, LoadError> {
     let source = RowSource::open(&options.file, options.binding.clone(), 0, options.limits.rows)?;
     if let fields @ [_, ..] = &source.binding().absent_features[..] {
-        return Err(LoadError::MissingEventFields { fields: fields.join(", ") });
+        return Err(LoadError::MissingEventFields { fields: fields.to_vec() });
     }
     let binding = source.binding().clone();
     let mut reader =

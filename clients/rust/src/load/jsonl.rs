@@ -178,6 +178,9 @@ impl<R: BufRead> JsonlSource<R> {
     }
 
     fn unknown_field_error(&self, name: &str, json: &str) -> RowError {
+        if let Err(error) = self.binding.check_is_not_derived(name) {
+            return RowError::new(ErrorReason::InvalidRequest, name, error.to_string());
+        }
         let has_time = unquote(json).is_some_and(|text| value_text::is_time(&text));
         let is_time = has_time || is_named_like_a_time(name);
         let advice = if is_time && !self.binding.event_time_required {

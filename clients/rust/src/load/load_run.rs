@@ -149,11 +149,12 @@ pub enum LoadError {
     },
     /// A file of events lacks some of their fields.
     #[error(
-        "there is no column for {fields}; name it with --map, or add one, with nulls if the past events lack it. Nothing was loaded, so correct this and load again"
+        "there is no column for {}; name it with --map, or add one, with nulls if the past events lack it. Nothing was loaded, so correct this and load again",
+        .fields.join(", ")
     )]
     MissingEventFields {
-        /// Their names, separated by commas.
-        fields: String,
+        /// Their names.
+        fields: Vec<String>,
     },
     /// The state file cannot be used.
     #[error(transparent)]

@@ -40,6 +40,28 @@ pub struct ServedColumn<'a> {
     pub(super) statuses: Bytes,
 }
 
+/// A computed feature that supplies a join key, and is therefore evaluated before the others.
+pub struct ComputedKey {
+    rows: GroupRows,
+    /// The index in the layout of the computed features.
+    column: usize,
+    statuses: Bytes,
+}
+
+impl ComputedKey {
+    pub fn as_column(&self) -> ServedColumn<'_> {
+        let staged = &self.rows.views[0];
+        ServedColumn {
+            staged,
+            column: &staged.layout().columns()[self.column],
+            staged_rows: &self.rows.staged_rows,
+            is_narrowed: false,
+            is_shared: staged.row_count() == 1,
+            statuses: self.statuses.clone(),
+        }
+    }
+}
+
 impl<'a> ServedColumn<'a> {
     const fn index_of(&self, row: usize) -> usize {
         if self.is_shared { 0 } else { row }
@@ -70,6 +92,15 @@ impl<'a> ServedColumn<'a> {
         Some((self.statuses.get(index).copied().unwrap_or(PRESENT), self.value(index)))
     }
 
+    /// The value in a row of the response.
+    pub fn value_in_row(&self, row: usize) -> Option<&'a [u8]> {
+        self.value(self.index_of(row))
+    }
+
+    pub fn has_unavailable_values(&self) -> bool {
+        self.statuses.contains(&UNAVAILABLE)
+    }
+
     pub fn is_unavailable(&self, row: usize) -> bool {
         self.statuses.get(self.index_of(row)) == Some(&UNAVAILABLE)
     }
@@ -79,7 +110,7 @@ impl<'a> ServedColumn<'a> {
         let FeatureType::Scalar(scalar) = self.column.ty else {
             unreachable!("the registry accepts only scalars as keys");
         };
-        self.value(self.index_of(row)).is_some_and(|value| key.push_stored(scalar, value).is_ok())
+        self.value_in_row(row).is_some_and(|value| key.push_stored(scalar, value).is_ok())
     }
 
     fn to_expression_input(&self) -> Column<'a> {
@@ -109,7 +140,7 @@ impl Assembler<'_> {
 
     /// Whether a value does not fit the narrower type in which a service serves the column.
     pub fn has_misfit(&self, column: &SelectedColumn) -> bool {
-        self.read_with_statuses(column, Bytes::new()).statuses.contains(&UNAVAILABLE)
+        self.read_with_statuses(column, Bytes::new()).has_unavailable_values()
     }
 
     fn read_with_statuses(&self, column: &SelectedColumn, statuses: Bytes) -> ServedColumn<'_> {
@@ -157,7 +188,8 @@ impl Assembler<'_> {
         selected: &SelectedProgram,
         memory: &LookupMemory,
     ) -> Result<(), ApiError> {
-        let (staged, statuses_by_column) = self.evaluate(selected, memory)?;
+        let row_count = self.plan.row_count_of(self.selection.views[selected.view].group);
+        let (staged, statuses_by_column) = self.evaluate(selected, row_count, memory)?;
         let mut table = SharedArrayTable::default();
         for statuses in &statuses_by_column {
             let mut indexes = ArrayIndexes::default();
@@ -178,10 +210,27 @@ impl Assembler<'_> {
         Ok(())
     }
 
+    /// Evaluates one of the [key programs](super::FeatureSelection::key_programs).
+    pub fn compute_key(
+        &self,
+        selected: &SelectedProgram,
+        memory: &LookupMemory,
+    ) -> Result<ComputedKey, ApiError> {
+        let is_shared = self.plan.shared_keys.contains(&selected.first_column);
+        let row_count = if is_shared { 1 } else { self.plan.row_count };
+        let (staged, mut statuses) = self.evaluate(selected, row_count, memory)?;
+        Ok(ComputedKey {
+            rows: GroupRows::in_order(staged),
+            column: selected.first_column,
+            statuses: statuses.swap_remove(0).into(),
+        })
+    }
+
     /// Returns the results with their defaults, and the statuses of each computed feature.
     fn evaluate(
         &self,
         selected: &SelectedProgram,
+        row_count: usize,
         memory: &LookupMemory,
     ) -> Result<(StagedRows, Vec<Vec<u8>>), ApiError> {
         let mut inputs = Vec::with_capacity(selected.inputs.len());
@@ -191,7 +240,7 @@ impl Assembler<'_> {
                 ValueOrigin::Feature(column) => {
                     let column = self.read_column(self.selection.read_column(*column));
                     inputs.push(column.to_expression_input());
-                    if column.statuses.contains(&UNAVAILABLE) {
+                    if column.has_unavailable_values() {
                         failed_inputs.push((index, column));
                     }
                 }
@@ -213,12 +262,10 @@ impl Assembler<'_> {
         memory.add(arena.allocated_bytes())?;
 
         let view = &self.selection.views[selected.view];
-        let row_count = self.plan.row_count_of(view.group);
         let mut staged = StagedRows::unfilled(Arc::clone(&view.layout), row_count);
         let mut statuses_by_column = Vec::with_capacity(results.len());
-        for (index, (result, output)) in
-            results.into_iter().zip(selected.program.outputs()).enumerate()
-        {
+        let results = results.into_iter().zip(selected.program.outputs());
+        for (index, (result, output)) in (selected.first_column..).zip(results) {
             let column = &view.layout.columns()[index];
             let earlier_bytes = staged.unplanned_bytes();
             let mut statuses = stage_result(result, column, &mut staged);

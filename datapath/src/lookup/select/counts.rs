@@ -113,8 +113,13 @@ impl LookupCounts {
 }
 
 impl FeatureSelection {
-    pub(crate) fn count_lookup(&self, values: &ValueCounts, now_millis: u64) {
+    /// Notes that the views are being read.
+    pub(crate) fn count_use(&self, now_millis: u64) {
         self.lookup_counts.iter().for_each(|count| count.add(1, now_millis));
+    }
+
+    pub(crate) fn count_lookup(&self, values: &ValueCounts, now_millis: u64) {
+        self.count_use(now_millis);
         for (index, counts) in self.served_counts.iter().enumerate() {
             counts.lookups.add(1, now_millis);
             counts.values.add(values.values_by_view[index], now_millis);

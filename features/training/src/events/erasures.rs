@@ -27,13 +27,14 @@ impl ErasureRule {
     ) -> Result<Option<Self>> {
         let find = |name: &String| fields.find(name).map(|index| (index, fields.type_of(index)));
         let key_fields = spec.key_fields.iter().map(find).collect::<Result<Vec<_>>>()?;
-        let columns = fields.open(notices)?;
+        let open = |name: &String| notices.scalars(name, fields.type_of(fields.find(name)?));
+        let columns = spec.key_fields.iter().map(open).collect::<Result<Vec<_>>>()?;
         let entities = notices.scalars("_erased_entity", ScalarType::String)?;
         let mut erased = HashMap::new();
         let mut key = EntityKey::new();
         for (row, time) in notices.times(EVENT_TIME)?.iter().enumerate() {
-            let value_of = |field: usize| columns[field].as_ref()?.value(row);
-            let values = key_fields.iter().map(|(field, ty)| (*ty, value_of(*field)));
+            let values =
+                key_fields.iter().zip(&columns).map(|((_, ty), column)| (*ty, column.value(row)));
             if entities.value(row) == Some(spec.entity.as_bytes()) && fill_key(&mut key, values) {
                 let through = erased.entry(key.clone()).or_insert(*time);
                 *through = *time.max(through);

@@ -22,6 +22,8 @@ use smallvec::SmallVec;
 
 /// Stands for a missing load or part in a record. No load has this id.
 const NONE: i64 = 0;
+/// This column is read only if a load has it.
+const LOAD_KNOWN_TIME: &str = "_load_known_time";
 
 /// What the rows of one merge have in common. Each of their records has this byte after the view.
 #[derive(Clone, Copy)]
@@ -43,6 +45,8 @@ pub(super) struct Provenance {
     offset: i64,
     load: i64,
     load_part: i64,
+    /// When a loaded event became known, if its load says so.
+    declared: i64,
 }
 
 impl Provenance {
@@ -51,8 +55,8 @@ impl Provenance {
     }
 
     fn encode(self, out: &mut Vec<u8>) {
-        let Self { time, known, origin, log, offset, load, load_part } = self;
-        for number in [time, known, origin, log, offset, load, load_part] {
+        let Self { time, known, origin, log, offset, load, load_part, declared } = self;
+        for number in [time, known, origin, log, offset, load, load_part, declared] {
             put_number(number, 0, out);
         }
     }
@@ -67,6 +71,7 @@ impl Provenance {
             offset: next()?,
             load: next()?,
             load_part: next()?,
+            declared: next()?,
         })
     }
 
@@ -145,6 +150,8 @@ impl EventHistory {
         let (notices, copies) = (table.flags("_erased")?, table.flags("_is_copy")?);
         let origins = table.numbers("_origin")?;
         let (loads, load_parts) = (table.numbers("_load")?, table.numbers("_load_part")?);
+        let declared_times =
+            if table.has(LOAD_KNOWN_TIME) { Some(table.numbers(LOAD_KNOWN_TIME)?) } else { None };
         let log_places = if self.needs_merge() {
             Some([table.numbers("_log")?, table.numbers("_offset")?])
         } else {
@@ -179,6 +186,7 @@ impl EventHistory {
                 offset,
                 load: loads.get(row).unwrap_or(NONE),
                 load_part: load_parts.get(row).unwrap_or(NONE),
+                declared: declared_times.as_ref().and_then(|times| times.get(row)).unwrap_or(NONE),
             };
             for (index, field) in fields.iter_mut().enumerate() {
                 *field = values.value(index, row);
@@ -461,7 +469,9 @@ pub(super) fn find_visible_time(
     match (view.arrivals.known, supply.load) {
         (Known::Event, _) => event.time + 1,
         (Known::Available, None) => arrival().max(event.time + 1),
-        (Known::Available, Some(_)) => event.time.saturating_add(supply.known_after.max(1)),
+        (Known::Available, Some(_)) => {
+            event.time.saturating_add(supply.known_after.max(1)).max(event.declared)
+        }
         (Known::Served, None) => arrival(),
         // A build contains its loads from the moment at which it is served. But a view's first build also stands
         // for the time before the view existed, when its loads may not have been written yet.

@@ -13,7 +13,8 @@ use anyhow::{Context as _, ensure};
 use columns::ColumnBuilder;
 use proto::{
     event_stream::{
-        Chunk, ChunkOrigin, LoadId, LogId, StreamEvent, StreamRowKey, StreamRowKind, read_cell,
+        Chunk, ChunkOrigin, KNOWN_TIME_FIELD, LoadId, LogId, StreamEvent, StreamRowKey,
+        StreamRowKind, read_cell,
     },
     id::{FeatureId, RegionId, Revision},
     key::EntityKey,
@@ -101,9 +102,7 @@ struct FileBuilder<'a> {
     erasures: Option<&'a StreamErasures>,
     writer: DataFileWriter,
     own: [ColumnBuilder; STREAM_COLUMNS.len()],
-    /// The stored fields, and their ids.
     fields: Vec<ColumnBuilder>,
-    field_ids: Vec<FeatureId>,
     /// The number of rows in the columns, and the size of their fields.
     row_count: usize,
     field_bytes: usize,
@@ -118,8 +117,6 @@ impl<'a> FileBuilder<'a> {
         erasures: Option<&'a StreamErasures>,
     ) -> Self {
         let new_column = |ty| ColumnBuilder::new(FeatureType::Scalar(ty));
-        let stored = stream_events(stream).stored_fields();
-        let (field_ids, fields) = stored.map(|(id, field)| (id, new_column(field.ty))).unzip();
         Self {
             class,
             archiver,
@@ -127,8 +124,7 @@ impl<'a> FileBuilder<'a> {
             erasures: erasures.filter(|_| class != FileClass::Notices),
             writer: DataFileWriter::for_new_changes(table),
             own: STREAM_COLUMNS.map(|(_, ty)| new_column(ty)),
-            fields,
-            field_ids,
+            fields: stream_events(stream).fields.iter().map(|field| new_column(field.ty)).collect(),
             row_count: 0,
             field_bytes: 0,
         }
@@ -148,6 +144,7 @@ impl<'a> FileBuilder<'a> {
             kafka_offsets,
             loads,
             load_parts,
+            known_times,
             _,
             _,
         ] = &mut self.own;
@@ -171,7 +168,7 @@ impl<'a> FileBuilder<'a> {
                 kafka_partitions.push(&partition.0.to_le_bytes())?;
                 kafka_offsets.push(&offset.to_le_bytes())?;
             }
-            push_fields(event, &self.field_ids, &mut self.fields)?;
+            push_fields(event, &mut self.fields, known_times)?;
             self.field_bytes += event.fields.value_bytes();
         }
         self.complete_rows(count, version)
@@ -189,8 +186,7 @@ impl<'a> FileBuilder<'a> {
         entities.push(rule.label.as_bytes())?;
         let types: Vec<_> = entity.keys.iter().map(|key| key.ty).collect();
         for (field, value) in rule.key_fields.iter().zip(key.values(&types)?) {
-            let index = self.field_ids.binary_search(field).expect("erasures read stored fields");
-            let column = &mut self.fields[index];
+            let column = &mut self.fields[usize::from(field.0)];
             column.push(&value.encode(column.ty)?)?;
         }
         self.field_bytes += key.as_bytes().len();
@@ -237,12 +233,13 @@ impl<'a> FileBuilder<'a> {
 
 fn push_fields(
     event: &StreamEvent,
-    ids: &[FeatureId],
     columns: &mut [ColumnBuilder],
+    known_times: &mut ColumnBuilder,
 ) -> anyhow::Result<()> {
     let mut cells = event.fields.iter().peekable();
-    for (id, column) in ids.iter().zip(columns) {
-        let cell = cells.next_if(|(field, _)| field == id);
+    let fields = (0..).map(FeatureId).zip(columns);
+    for (id, column) in fields.chain([(KNOWN_TIME_FIELD, known_times)]) {
+        let cell = cells.next_if(|(field, _)| *field == id);
         column.push_optional(cell.and_then(|(_, value)| value))?;
     }
     ensure!(cells.next().is_none(), "this node does not have the newest definitions yet");

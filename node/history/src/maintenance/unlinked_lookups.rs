@@ -22,7 +22,7 @@ use proto::{
 };
 use registry::{
     Catalog,
-    catalog::{CatalogColumn, CatalogView, FeatureSource},
+    catalog::{CatalogColumn, CatalogView, FeatureKeys, FeatureSource},
     erasure_list::ErasureList,
 };
 use runtime::BlockingExecutor;
@@ -227,11 +227,16 @@ fn may_identify(column: &CatalogColumn, list: &ErasureList) -> bool {
     is_free_form || list.entity.keys.iter().any(|key| key.name == feature.name)
 }
 
-/// The views with a feature that a service uses as the key of another view.
+/// The views with a feature that a service uses as the key of another view. A computed key can
+/// tell of any view.
 fn list_key_suppliers<'a>(columns: &[&'a CatalogColumn]) -> Vec<&'a CatalogView> {
     let keys = columns.iter().filter_map(|column| column.source.feature_keys());
+    let has_computed_key = keys.clone().any(FeatureKeys::has_computed_key);
     let labels: Vec<_> = keys.flat_map(|keys| keys.labels.iter().flatten()).collect();
-    let columns = columns.iter().copied().filter(|column| labels.contains(&&column.label));
+    let columns = columns
+        .iter()
+        .copied()
+        .filter(|column| has_computed_key || labels.contains(&&column.label));
     columns.filter_map(|column| column.source.view()).map(|view| &**view).collect()
 }
 

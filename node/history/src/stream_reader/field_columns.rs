@@ -6,7 +6,9 @@ use columns::ColumnReader;
 use expression::{Arena, ComputedFields, EventProgram};
 use proto::{
     id::FeatureId,
+    key::EntityKey,
     name::{EVENT_TIME, Name},
+    types::ScalarType,
 };
 use registry::{aggregation::EventsDefinition, stream::fields::FieldExpressions};
 use std::{collections::BTreeSet, sync::Arc};
@@ -77,6 +79,20 @@ impl<'a> FieldValues<'a> {
             Some(column) => column.value(row),
             None => self.computed.value(field, row),
         }
+    }
+
+    /// Returns `false` if one of the fields is null, or if no key can be that long.
+    #[inline]
+    pub fn fill_key(
+        &self,
+        key: &mut EntityKey,
+        fields: &[(FeatureId, ScalarType)],
+        row: usize,
+    ) -> bool {
+        key.clear();
+        fields.iter().all(|(field, ty)| {
+            self.value(*field, row).is_some_and(|bytes| key.push_stored(*ty, bytes).is_ok())
+        })
     }
 
     /// All fields of an event, in the order of their ids.

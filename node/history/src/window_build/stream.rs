@@ -101,7 +101,9 @@ impl EarlierEvents {
     ) -> anyhow::Result<Self> {
         let origin = share.origin;
         let stream = find_stream(&share.view, catalog)?;
-        if share.slices.contains(&0) && may_add_key_role(&share.view) {
+        if share.slices.contains(&0)
+            && catalog.registry().has_unblanked_keys(&share.view.definition)
+        {
             history.blank_erased_events(stream, catalog).await?;
         }
         let time = EventTime::saturating(history.clock.now().wall_micros);
@@ -178,7 +180,7 @@ impl StreamSelection {
         columns.extend(fields.list_columns());
         for rule in catalog.registry().erasure_rules(&feed.stream) {
             if !rule.blanked_fields.is_disjoint(fields.stored_fields()) {
-                columns.extend(rule.key_fields.iter().map(|id| field_of(id).name.to_string()));
+                columns.extend(rule.key_inputs.iter().map(|id| field_of(id).name.to_string()));
             }
         }
         let reach = Period { start: window_start(&share.view, time), end: EventTime::MAX };
@@ -311,11 +313,8 @@ impl StreamSelection {
             {
                 continue;
             }
-            key.clear();
             // A follower also skips the events whose key is null or too long.
-            let has_key = self.key_fields.iter().all(|(field, ty)| {
-                fields.value(*field, row).is_some_and(|bytes| key.push_stored(*ty, bytes).is_ok())
-            });
+            let has_key = fields.fill_key(&mut key, &self.key_fields, row);
             let hash = xxh3_128(key.as_bytes());
             if !has_key || !self.has_slice(slice_of(hash)) {
                 continue;
@@ -341,14 +340,6 @@ fn schema_of(view: &CatalogView) -> &Arc<AggregateSchema> {
 
 fn window_start(view: &CatalogView, time: EventTime) -> EventTime {
     WindowBuild::new(schema_of(view), STREAM_BUILD_VERSION, time).earliest_event_time()
-}
-
-/// Whether this is the first build of a view that takes a key from another field. Earlier erasures
-/// did not know that field, so no notice hides its values from training sets.
-fn may_add_key_role(view: &CatalogView) -> bool {
-    let served = view.generations.as_ref().and_then(|generations| generations.served_build());
-    served.is_none_or(|build| build.computations.is_empty())
-        && !view.definition.renamed_keys().is_empty()
 }
 
 fn find_stream<'a>(

@@ -11,6 +11,8 @@
 //! different one. The fingerprint is stored with the piece, so its definition must never change.
 
 use datapath::write::writer::{RowChange, WriteContent, WritePart, WriteRow};
+use proto::cell_list::CellList;
+use registry::{Catalog, catalog::EventLookup};
 use replication::{deduplication::WriteReceipt, write::WriteOutcome};
 use std::ops::Range;
 use xxhash_rust::xxh3::Xxh3;
@@ -88,17 +90,17 @@ const RESTORED: u32 = u32::MAX - 1;
 const ERASED: u32 = u32::MAX - 2;
 
 /// Returns the digest of `rows` of a part. Event times are excluded: clients may set them to the
-/// time of each attempt.
-pub(super) fn fingerprint(part: &WritePart, rows: Range<usize>) -> u64 {
+/// time of each attempt. So are lookup fields, which each attempt reads again.
+pub(super) fn fingerprint(part: &WritePart, rows: Range<usize>, catalog: &Catalog) -> u64 {
     let mut hasher = Xxh3::new();
     hasher.update(&(part.rows.len() as u64).to_le_bytes());
     for row in &part.rows[rows] {
-        hash_row(row, &mut hasher);
+        hash_row(row, catalog, &mut hasher);
     }
     hasher.digest()
 }
 
-fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
+fn hash_row(row: &WriteRow, catalog: &Catalog, hasher: &mut Xxh3) {
     let mut head = [0; 20];
     head[..4].copy_from_slice(&row.write.to_le_bytes());
     head[4..8].copy_from_slice(&row.row.to_le_bytes());
@@ -106,7 +108,10 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
     head[12..].copy_from_slice(&row.hash.0.to_le_bytes());
     hasher.update(&head);
     let cells = match &row.content {
-        WriteContent::Event(event) => &event.fields,
+        WriteContent::Event(event) => match catalog.lookups_of_stream(row.row_set) {
+            [] => &event.fields,
+            lookups => return hash_sent_fields(&event.fields, lookups, hasher),
+        },
         WriteContent::Row(write) => match &write.change {
             RowChange::Delete => return hasher.update(&DELETED.to_le_bytes()),
             RowChange::Erase => return hasher.update(&ERASED.to_le_bytes()),
@@ -119,6 +124,16 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
     };
     hasher.update(&u32::from(cells.count()).to_le_bytes());
     hasher.update(cells.as_bytes());
+}
+
+fn hash_sent_fields(fields: &CellList, lookups: &[EventLookup], hasher: &mut Xxh3) {
+    for (field, value) in fields.iter() {
+        if lookups.iter().flat_map(|lookup| &lookup.fields).all(|(other, _)| *other != field) {
+            let length = value.map_or(u32::MAX, |value| value.len() as u32);
+            hasher.update(&(u64::from(field.0) << 32 | u64::from(length)).to_le_bytes());
+            hasher.update(value.unwrap_or_default());
+        }
+    }
 }
 
 #[cfg(test)]
@@ -256,10 +271,13 @@ mod tests {
     #[test]
     fn repeat_has_the_same_fingerprint_whatever_its_event_time() {
         let first = part(vec![row(1, value(5)), row(2, RowChange::Delete)]);
-        let fingerprint_of = |rows| fingerprint(&part(rows), 0..2);
+        let fingerprint_of = |rows| fingerprint(&part(rows), 0..2, &Catalog::default());
         let mut later = first.clone();
         later.rows[0].event_time = Some(EventTime::saturating(77));
-        assert_eq!(fingerprint(&later, 0..2), fingerprint(&first, 0..2));
+        assert_eq!(
+            fingerprint(&later, 0..2, &Catalog::default()),
+            fingerprint(&first, 0..2, &Catalog::default())
+        );
         let others = [
             vec![row(1, value(6)), row(2, RowChange::Delete)],
             vec![
@@ -273,13 +291,21 @@ mod tests {
             vec![row(1, value(5)), row(2, RowChange::Delete), row(3, RowChange::Delete)],
         ];
         for rows in others {
-            assert_ne!(fingerprint_of(rows.clone()), fingerprint(&first, 0..2), "{rows:?}");
+            assert_ne!(
+                fingerprint_of(rows.clone()),
+                fingerprint(&first, 0..2, &Catalog::default()),
+                "{rows:?}"
+            );
         }
     }
 
     #[test]
     fn stored_fingerprint_does_not_change() {
-        let digest = fingerprint(&part(vec![row(1, value(5)), row(2, RowChange::Delete)]), 0..2);
+        let digest = fingerprint(
+            &part(vec![row(1, value(5)), row(2, RowChange::Delete)]),
+            0..2,
+            &Catalog::default(),
+        );
         assert_eq!(digest, 0x5aa0_7341_40b0_dbc5);
     }
 }

@@ -182,7 +182,7 @@ impl PrepareTask {
             return Err(PrepareError::NeedsLogThread);
         }
         // The cells are still in the cache of this core.
-        prepared.digest = Some(fingerprint(part, 0..prepared.row_count));
+        prepared.digest = Some(fingerprint(part, 0..prepared.row_count, &self.catalog));
         let has_default_event_time = part.rows.iter().any(|row| self.has_default_event_time(row));
         Ok(PreparedWrite {
             part: prepared,

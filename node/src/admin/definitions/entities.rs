@@ -1,9 +1,10 @@
-//! Refuses to define an entity again in a way that would forget its erasures.
+//! Refuses to define an entity again, or to correct its key, in a way that would forget its erasures.
 //!
 //! An erasure list contains hashes, which cannot be converted for other keys or other shards. The
 //! registry cannot refuse this itself, because only the shards know whether a list has entries.
 
 use super::RegistryHandler;
+use crate::admin::monitoring::view_stats::ViewStatsHandler;
 use proto::{
     id::RowSetId,
     reason::{ErrorReason, RequestError},
@@ -26,6 +27,7 @@ impl RegistryHandler {
                 refusals.extend(self.check_earlier_lists(entity, present).await.err());
             }
         }
+        refusals.extend(self.view_stats.check_corrected_keys(present, next).await.err());
         refusals
     }
 
@@ -39,13 +41,13 @@ impl RegistryHandler {
             let earlier = &list.entity;
             if (earlier.project, &earlier.name) != (entity.project, &entity.name)
                 || Some(list.row_set()) == own
-                || !self.has_entries(list.row_set()).await?
+                || !self.view_stats.has_erased_keys(list.row_set()).await?
             {
                 continue;
             }
             // If both definitions have erasures, one of them must remain possible.
             if let Some(own) = own
-                && self.has_entries(own).await?
+                && self.view_stats.has_erased_keys(own).await?
             {
                 return Ok(());
             }
@@ -61,11 +63,27 @@ impl RegistryHandler {
         }
         Ok(())
     }
+}
 
-    async fn has_entries(&self, list: RowSetId) -> Result<bool, RequestError> {
-        let counts = self.view_stats.count_shards(list, COUNT_TIMEOUT).await.map_err(|_| {
-            let message = "an entity with this name was removed, and a shard cannot tell whether \
-                           it had erased keys; see `atoll status`, and try again";
+impl ViewStatsHandler {
+    /// `next` is a draft of the registry.
+    pub(crate) async fn check_corrected_keys(
+        &self,
+        present: &Registry,
+        next: &Registry,
+    ) -> Result<(), RequestError> {
+        for (list, refusal) in present.list_corrected_keys(next) {
+            if self.has_erased_keys(list).await? {
+                return Err(refusal);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn has_erased_keys(&self, list: RowSetId) -> Result<bool, RequestError> {
+        let counts = self.count_shards(list, COUNT_TIMEOUT).await.map_err(|_| {
+            let message = "a shard cannot tell whether an entity of these definitions has erased \
+                           keys; see `atoll status`, and try again";
             RequestError::new(ErrorReason::NoPrimary, message)
         })?;
         Ok(counts.values().any(|(_, count)| count.rows > 0))

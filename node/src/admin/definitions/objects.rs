@@ -163,6 +163,7 @@ fn list_loads(registry: &Registry, stream: &Stream) -> Vec<v1::CompletedLoad> {
             end_us: request.period.end.micros().cast_signed(),
             events: request.event_count,
             known_after_us: request.known_after_micros,
+            has_known_times: request.has_known_times,
             state: state.to_owned(),
         }
     };

@@ -14,12 +14,13 @@ use datapath::write::{
         Blanking, RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WriteContent, WriteRow,
     },
 };
+use expression::EventProgram;
 use futures::future::join_all;
 use parking_lot::RwLock;
 use proto::{
     cell_list::CellList,
     erasure::{Erasure, KeyDigest},
-    event_stream::{Chunk, StreamRowKey, StreamRowKind, read_cell},
+    event_stream::{Chunk, KNOWN_TIME_FIELD, StreamRowKey, StreamRowKind, read_cell},
     id::{FeatureId, NodeId, Position, RowSetId},
     key::EntityKey,
     record::{RecordView, encode_cells, seal},
@@ -29,6 +30,7 @@ use proto::{
 use registry::{Catalog, stream::ErasureRule};
 use replication::write::WriteOutcome;
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
@@ -61,8 +63,20 @@ struct Rules {
 
 struct StreamRules {
     rules: Vec<ErasureRule>,
+    /// Set if expressions compute the key of a rule.
+    program: Option<Arc<EventProgram>>,
     /// See [`Catalog::view_with_whole_events`].
     erases_whole_events: bool,
+}
+
+impl StreamRules {
+    /// Returns the fields in which the rules find their keys.
+    fn add_computed_keys<'a>(&self, fields: &'a CellList, time: EventTime) -> Cow<'a, CellList> {
+        match &self.program {
+            Some(program) => Cow::Owned(program.complete_events(&[(time, fields)]).swap_remove(0)),
+            None => Cow::Borrowed(fields),
+        }
+    }
 }
 
 /// Whether a write may go on if the primary of a key does not answer.
@@ -194,7 +208,13 @@ impl Rules {
                 catalog.view_with_whole_events(stream.definition.id).is_some();
             // Nodes of the previous release can only drop all fields.
             if erases_whole_events || catalog.registry().has_safe_defaults() {
-                streams.insert(stream.row_set, StreamRules { rules, erases_whole_events });
+                let program = match stream.definition.events() {
+                    Some(events) if rules.iter().any(ErasureRule::has_computed_key) => {
+                        events.compile(&events.expressions()).expect("the planner has checked them")
+                    }
+                    Some(_) | None => None,
+                };
+                streams.insert(stream.row_set, StreamRules { rules, program, erases_whole_events });
             }
         }
         Self { catalog, streams }
@@ -210,12 +230,13 @@ impl Rules {
         let filter = &node.erased_keys;
         let is_ready = filter.is_ready_for(&self.catalog);
         let mut keys = BTreeMap::new();
-        let mut add = |stream: &StreamRules, fields: &CellList, otherwise: Option<Check>| {
+        let mut add = |stream: &StreamRules, fields: &CellList, time, otherwise: Option<Check>| {
             if otherwise.is_none() && filter.is_empty() {
                 return;
             }
+            let fields = stream.add_computed_keys(fields, time);
             for rule in &stream.rules {
-                let Some(key) = find_key(rule, fields) else { continue };
+                let Some(key) = find_key(rule, &fields) else { continue };
                 let is_suspect = filter.may_contain(rule.list.row_set(), key.hash());
                 let check = if is_suspect { Some(Check::Required) } else { otherwise };
                 if let Some(check) = check
@@ -233,10 +254,11 @@ impl Rules {
                         let is_old =
                             row.event_time.is_some_and(|time| time.micros() < old_before_micros);
                         let is_in_doubt = !is_ready || is_old && stream.erases_whole_events;
-                        add(stream, &event.fields, is_in_doubt.then_some(Check::Optional));
+                        let time = row.event_time.unwrap_or_default();
+                        add(stream, &event.fields, time, is_in_doubt.then_some(Check::Optional));
                     } else if let Some((_, chunk)) = decode_restored_chunk(row, &self.catalog) {
                         for event in &chunk.events {
-                            add(stream, &event.fields, Some(Check::Required));
+                            add(stream, &event.fields, event.time, Some(Check::Required));
                         }
                     }
                 }
@@ -255,20 +277,25 @@ impl Rules {
         &self,
         stream: &StreamRules,
         cells: &CellList,
-        time: EventTime,
+        [event_time, accepted_at]: [EventTime; 2],
         erasures: &Erasures,
     ) -> Option<Blanking> {
+        let time = event_time.min(accepted_at);
+        let with_keys = stream.add_computed_keys(cells, event_time);
         let mut fields = BTreeSet::new();
         let mut is_blocked = false;
         let mut is_whole = false;
         for rule in &stream.rules {
-            if let Some(key) = find_key(rule, cells).and_then(|key| self.to_list_key(rule, &key))
+            if let Some(key) =
+                find_key(rule, &with_keys).and_then(|key| self.to_list_key(rule, &key))
                 && let Some(erasure) =
                     erasures.get(&key).filter(|erasure| time <= erasure.refused_through())
             {
                 fields.extend(&rule.blanked_fields);
                 is_blocked |= erasure.blocks_writes();
-                is_whole = cells.iter().all(|(field, _)| fields.contains(&field));
+                is_whole = cells
+                    .iter()
+                    .all(|(field, _)| field == KNOWN_TIME_FIELD || fields.contains(&field));
             }
         }
         if stream.erases_whole_events && is_whole && !is_blocked {
@@ -282,9 +309,9 @@ impl Rules {
 
     fn blank_row(&self, row: &mut WriteRow, erasures: &Erasures) {
         let Some(stream) = self.streams.get(&row.row_set) else { return };
-        let find = |fields: &CellList, time| self.find_blanking(stream, fields, time, erasures);
+        let find = |fields: &CellList, times| self.find_blanking(stream, fields, times, erasures);
         if let WriteContent::Event(event) = &mut row.content {
-            let blanking = row.event_time.and_then(|time| find(&event.fields, time));
+            let blanking = row.event_time.and_then(|time| find(&event.fields, [time; 2]));
             event.blanking = blanking.map(Box::new);
         } else if let Some(record) = blank_restored_chunk(row, &self.catalog, find) {
             row.content = RowChange::Restore(record).into();
@@ -306,12 +333,12 @@ fn find_key(rule: &ErasureRule, fields: &CellList) -> Option<EntityKey> {
 fn blank_restored_chunk(
     row: &WriteRow,
     catalog: &Catalog,
-    find_blanking: impl Fn(&CellList, EventTime) -> Option<Blanking>,
+    find_blanking: impl Fn(&CellList, [EventTime; 2]) -> Option<Blanking>,
 ) -> Option<Bytes> {
     let (record, mut chunk) = decode_restored_chunk(row, catalog)?;
     let accepted_at = EventTime::saturating(record.version().write_time.micros());
     for event in &mut chunk.events {
-        if let Some(blanking) = find_blanking(&event.fields, event.time.min(accepted_at)) {
+        if let Some(blanking) = find_blanking(&event.fields, [event.time, accepted_at]) {
             event.fields = blanking.apply(&event.fields);
         }
     }

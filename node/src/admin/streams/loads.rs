@@ -53,6 +53,7 @@ struct CheckedLoad {
     load: LoadRequest,
     /// `None` if their files cannot be read.
     hidden_events: Option<u64>,
+    lost_arrival_times: u64,
 }
 
 type SharedCheck = Shared<BoxFuture<'static, Result<CheckedLoad, ApiError>>>;
@@ -141,11 +142,8 @@ impl LoadHandler {
         request: &v1::CompleteLoadRequest,
     ) -> Result<v1::CompleteLoadResponse, ApiError> {
         let stream = self.find_stream_to_load(context, &request.project, &request.target)?;
-        let part = request.target.split_once('#').and_then(|(_, id)| LoadPart::parse(id));
-        let id = part
-            .filter(|part| ![BEFORE_SINCE, INHERITED_LOAD].contains(&part.load))
-            .ok_or_else(|| invalid("target", "give the `target` that BeginLoad returned"))?
-            .load;
+        let id = parse_target(&request.target)
+            .ok_or_else(|| invalid("target", "give the `target` that BeginLoad returned"))?;
         if let Some(load) = state_of(&stream).loads.iter().find(|load| load.request.id == id) {
             self.load_checks.remove(request);
             if load.undone_at.is_some() {
@@ -172,12 +170,15 @@ impl LoadHandler {
             return Err(ApiError::new(ErrorReason::Deadline, message));
         };
         self.load_checks.remove(request);
-        let CheckedLoad { load, hidden_events } = result?;
+        let CheckedLoad { load, hidden_events, lost_arrival_times } = result?;
         let change = StreamChange::CompleteLoad(load.clone());
         let command = RegistryRequest::ChangeStream { stream: stream.definition.id, change };
         let revision = self.node.global.change(&context.caller.author(), None, command).await?;
         self.catalog_feed.wait_for_revision(revision).await;
-        Ok(to_response(&load, revision.0, hidden_events))
+        Ok(v1::CompleteLoadResponse {
+            lost_arrival_times,
+            ..to_response(&load, revision.0, hidden_events)
+        })
     }
 
     /// Chooses [`LoadRequest::written_before`], and waits until all regions have the events that
@@ -311,6 +312,8 @@ impl LoadCheck {
             id,
             period,
             known_after_micros: request.known_after_us,
+            has_known_times: request.has_known_times,
+            first_pass: find_first_pass(&request, period, state)?,
             event_count,
             region: node.region.id(),
             written_before,
@@ -325,7 +328,7 @@ impl LoadCheck {
             Ok(hidden) => hidden,
             // A load must be able to repair a period whose files are damaged.
             Err(_) if request.allow_smaller && request.period.is_some() => {
-                return Ok(CheckedLoad { load, hidden_events: None });
+                return Ok(CheckedLoad { load, hidden_events: None, lost_arrival_times: 0 });
             }
             Err(error) => {
                 let message = format!(
@@ -347,8 +350,41 @@ impl LoadCheck {
             check_ids_differ(&load, &hidden, &loaded)?;
             check_views_keep_events(&load, &hidden, &loaded, &catalog)?;
         }
-        Ok(CheckedLoad { load, hidden_events: Some(hidden_events) })
+        let lost_arrival_times = count_lost_arrival_times(&load, &hidden.by_load, &state.loads);
+        Ok(CheckedLoad { load, hidden_events: Some(hidden_events), lost_arrival_times })
     }
+}
+
+fn find_first_pass(
+    request: &v1::CompleteLoadRequest,
+    period: Period,
+    stream: &Stream,
+) -> Result<Option<LoadId>, ApiError> {
+    if request.first_pass.is_empty() {
+        return Ok(None);
+    }
+    let id = parse_target(&request.first_pass);
+    let mut loads = stream.loads.iter().map(|load| &load.request);
+    if loads.any(|load| Some(load.id) == id && load.period == period) {
+        return Ok(id);
+    }
+    Err(invalid("first_pass", "give the `target` of a completed load with the same period"))
+}
+
+fn parse_target(target: &str) -> Option<LoadId> {
+    let id = LoadPart::parse(target.split_once('#')?.1)?.load;
+    if [BEFORE_SINCE, INHERITED_LOAD].contains(&id) { None } else { Some(id) }
+}
+
+/// Counts the hidden events that were live, or whose load had known times.
+fn count_lost_arrival_times(load: &LoadRequest, hidden: &EventCounts, loads: &[Load]) -> u64 {
+    if load.has_known_times {
+        return 0;
+    }
+    let requests = loads.iter().map(|earlier| &earlier.request);
+    let suppliers =
+        requests.filter(|earlier| earlier.has_known_times).map(|earlier| Some(earlier.id));
+    suppliers.chain([None]).filter_map(|supplier| hidden.get(&supplier)).sum()
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -534,7 +570,13 @@ fn to_response(
         start_us: load.period.start.micros().cast_signed(),
         end_us: load.period.end.micros().cast_signed(),
     });
-    v1::CompleteLoadResponse { revision, period, events: load.event_count, hidden_events }
+    v1::CompleteLoadResponse {
+        revision,
+        period,
+        events: load.event_count,
+        hidden_events,
+        lost_arrival_times: 0,
+    }
 }
 
 fn invalid(field: &str, message: impl Into<String>) -> ApiError {

@@ -71,7 +71,8 @@ pub(super) fn describe_stream(view: &CatalogView, catalog: &Catalog) -> Option<v
         let mut blanked_fields = rule.blanked_fields.clone();
         // The view skips an event without its key, whatever the other fields are. Only its id
         // still matters, because the event can win against a copy with another key.
-        if rule.key_fields.iter().all(|field| own_keys.contains(field)) {
+        if !rule.has_computed_key() && rule.key_fields.iter().all(|field| own_keys.contains(field))
+        {
             blanked_fields.retain(|field| {
                 rule.key_fields.contains(field) || ids.is_some_and(|ids| ids.field == *field)
             });
@@ -137,6 +138,7 @@ fn describe_load(load: &Load) -> v1::TrainingLoad {
         start_us: request.period.start.micros().cast_signed(),
         end_us: request.period.end.micros().cast_signed(),
         known_after_us: request.known_after_micros,
+        has_known_times: request.has_known_times,
         event_count: request.event_count,
         written_before_us: request.written_before.micros().cast_signed(),
         abandoned_parts: request.abandoned_parts.iter().copied().collect(),

@@ -16,7 +16,8 @@ from .. import _messages as messages
 from .._admin.command import run_command
 from .._data.features import ViewSchema
 from .._history.access import Access, HistoryAccess, StorageOptions
-from .._history.status import flush_history
+from .._history.status import flush_history, wait_for_arrivals
+from .._history.tables import list_paths
 from .._lookups.operations import Lookups
 from .._rpc.calls import Call, Caller, Method, Operation, Result
 from .._rpc.connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
@@ -29,7 +30,7 @@ from .._writes.writer import WriterSet
 from ..errors import Error
 
 if TYPE_CHECKING:
-    from .._training.job import Flush
+    from .._training.job import Flush, TrainingJob
 
 
 class ClientBase:
@@ -103,6 +104,34 @@ class ClientBase:
 
     def _new_flush(self, paths: list[str], timeout: float) -> Flush:
         return lambda regions, through: self._run(flush_history(self._core, regions, paths, through, timeout))
+
+    def _new_training_job(
+        self,
+        plan: messages.DescribeTrainingSetResponse,
+        status: messages.HistoryStatusResponse,
+        access: HistoryAccess,
+        timeout: float,
+    ) -> TrainingJob:
+        # Model servers never need this module, so `import atoll` leaves it out.
+        from .._training.job import TrainingJob
+
+        return TrainingJob(
+            project=self._core.project,
+            service=None,
+            plan=plan,
+            status=status,
+            pinned=None,
+            definitions=[],
+            flush=self._new_flush(list_paths(plan.views), timeout),
+            wait_for_arrivals=lambda names, through: self._run(
+                wait_for_arrivals(self._core, names, through, timeout)
+            ),
+            time="event_time",
+            known="available",
+            allow_gaps=False,
+            access=access,
+            zone=self._core.zone,
+        )
 
 
 class _HistoryGateway:

@@ -13,7 +13,7 @@ from .._data.durations import parse_seconds
 from .._history.status import read_history_status
 from .._history.tables import select_regions
 from .._loads.change_load import ChangeLoader
-from .._loads.loader import Loader, LoadResult, is_stream, read_batches
+from .._loads.loader import Loader, LoadResult, is_stream
 from .._loads.replacement import (
     LEASE_SECONDS,
     begin_replacement,
@@ -24,16 +24,16 @@ from .._loads.replacement import (
     require_unexpired_row,
     undo_change,
 )
-from .._loads.stream_load import Period, StreamLoad
+from .._loads.stream_load import Period
 from .._training.restatements import count_restated_rows
 from .._writes.requests import Ack, BackfillRun, Nulls, WriteOptions
 from .._writes.result import WriteResult
 from .._writes.rule import OnRejected, WriteRule
 from ..errors import Error, InvalidArgument, require_type
-from .base import ClientBase
+from .event_loading import EventLoadingMethods
 
 
-class LoadingMethods(ClientBase):
+class LoadingMethods(EventLoadingMethods):
     def load(
         self,
         view: str,
@@ -44,6 +44,7 @@ class LoadingMethods(ClientBase):
         after: str | None = None,
         period: Period | None = None,
         known_after: str | timedelta | None = None,
+        known_time: str | None = None,
         allow_smaller: bool = False,
         ack: Ack = "region",
         nulls: Nulls = "value",
@@ -59,9 +60,12 @@ class LoadingMethods(ClientBase):
         reports. To switch all rows at once, use `Client.replace`.
 
         A load into a stream is atomic, and hides all other events of its period. The table needs a column for
-        every field, and one rejected event fails the load even with `on_rejected="skip"`. Training sets
-        include the events when the call returns. To wait until lookups include them too, call
+        every field that writers send, and one rejected event fails the load even with `on_rejected="skip"`.
+        Training sets include the events when the call returns. To wait until lookups include them too, call
         `Client.wait_for_builds`.
+
+        A lookup field without a column gets the value that was known at each event's time. This needs the
+        package extra `history`, and the past rows of the looked-up view.
 
         A view with inline `events` is loaded like a stream, and takes the same arguments. If the view has a
         `since`, the default period ends at that time.
@@ -84,7 +88,9 @@ class LoadingMethods(ClientBase):
                 load of the same period.
             known_after: For a stream, how long after its own time each event counts in training sets, such as
                 "5s" if live events usually take that long to arrive. Required if the event times are dates,
-                or are all at midnight.
+                or are all at midnight, unless you give `known_time`.
+            known_time: For a stream, the column that says when each event became known, for facts that arrive
+                late, such as returns. For a column of integers, append the unit, as in "arrived_at:ms".
             allow_smaller: For a stream, whether to accept a load that has no events, or fewer than half as
                 many as it hides, either in all or for one of the stream's views.
 
@@ -95,7 +101,11 @@ class LoadingMethods(ClientBase):
             InvalidArgument: You named a stream's view instead of the stream. For a stream, a field has no
                 column, an event is outside the period, the period is in the future, or the load is too small.
             RowsRejected: Atoll rejected rows. A view has received the other rows, and a stream is unchanged.
+            IncompleteHistory: The history of a looked-up view begins after some events.
             Error: Any error that `Client.write` raises.
+
+        Warns:
+            HistoryWarning: A load without `known_time` has discarded the arrival times of live events.
 
         Examples:
             loaded = client.load("item_sales", DeltaTable(url), event_time="ts")
@@ -127,23 +137,22 @@ class LoadingMethods(ClientBase):
                 raise InvalidArgument(
                     "event_time must name the column with each event's time", argument="event_time"
                 )
-            load = StreamLoad(
-                self._core.project,
+            return self._load_events(
                 schema,
+                source,
+                columns,
                 event_time=event_time or "event_time",
                 period=period,
                 known_after=known_after,
+                known_time=known_time,
                 allow_smaller=allow_smaller,
                 timeout=timeout,
-                zone=zone,
             )
-            self._run(load.begin(self._core))
-            part = self._run(load.send(read_batches(source), columns=columns))
-            return self._run(load.complete(self._core, [part]))
         _refuse_arguments(
             f"view {view}",
             period=period is not None,
             known_after=known_after is not None,
+            known_time=known_time is not None,
             allow_smaller=allow_smaller,
         )
         if after is None:
@@ -407,8 +416,10 @@ class LoadingMethods(ClientBase):
         if deleted is not None:
             require_type("deleted", deleted, str, "give the name of a boolean column")
         require_type("replace", replace, bool, "give True or False")
-        run = BackfillRun(micros, known_time, deleted, replace)
-        options = WriteOptions(event_time, nulls=nulls, value_region=value_region, backfill=run)
+        run = BackfillRun(micros, deleted, replace)
+        options = WriteOptions(
+            event_time, nulls=nulls, value_region=value_region, backfill=run, known_time=known_time
+        )
         if is_stream(data):
             loader = Loader(
                 self._read_schema(view, timeout),

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from .. import _messages as messages
 from .._admin.registry import Paths
 from .._history.access import Access, StorageOptions
-from .._history.status import flush_history, read_history_status, wait_for_arrivals
-from .._history.tables import list_paths, select_store
+from .._history.status import flush_history, read_history_status
+from .._history.tables import select_store
 from .._scans.view_read import Known
 from .._training.manifest import Manifest
 from .._training.planning import describe_training_set, describe_trial
@@ -124,9 +125,6 @@ class TrainingMethods(ClientBase):
             rows, because lookups never return them. It sees a load of a stream only if lookups included that
             load by then.
         """
-        # Model servers never need this module, so `import atoll` leaves it out.
-        from .._training.job import TrainingJob
-
         pinned = None if manifest is None else Manifest.from_dict(manifest)
         if pinned is not None:
             if (
@@ -160,22 +158,14 @@ class TrainingMethods(ClientBase):
                 " the data of this project, so the values may differ from those that the model was trained on"
             )
         tables = self._access_history(access, storage_options, timeout)
-        job = TrainingJob(
-            project=self._core.project,
+        job = replace(
+            self._new_training_job(plan, status, tables, timeout),
             service=service,
-            plan=plan,
-            status=status,
             pinned=pinned,
             definitions=files,
-            flush=self._new_flush(list_paths(plan.views), timeout),
-            wait_for_arrivals=lambda names, through: self._run(
-                wait_for_arrivals(self._core, names, through, timeout)
-            ),
             time="event_time" if time is None else time,
             known="available" if known is None else known,
             allow_gaps=allow_gaps,
-            access=tables,
-            zone=self._core.zone,
         )
         with tables:
             return job.run(examples, progress=progress, memory_limit=memory_limit)

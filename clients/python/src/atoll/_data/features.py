@@ -7,8 +7,8 @@ import itertools
 import json
 import math
 import re
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from fractions import Fraction
@@ -167,6 +167,14 @@ class FeatureColumn:
 
 
 @dataclass(frozen=True)
+class FieldLookup:
+    """A feature as "view@version:feature", and the field for each join key of its view."""
+
+    feature: str
+    keys: Mapping[str, str]
+
+
+@dataclass(frozen=True)
 class ViewSchema:
     """What a write needs to know about a view.
 
@@ -181,6 +189,8 @@ class ViewSchema:
         finite: The features or fields that have the check `finite`.
         is_ordered_by_write: Whether the last write of a key wins, whatever its event time.
         has_event_id: Whether it is a stream that counts events with the same id once.
+        lookups: Those of a stream's `features` that Atoll looks up. Only a load can send them.
+        expression_fields: The fields of a stream that Atoll computes. They are not among `features`.
     """
 
     name: str
@@ -196,6 +206,8 @@ class ViewSchema:
     finite: frozenset[str] = frozenset()
     is_ordered_by_write: bool = False
     has_event_id: bool = False
+    lookups: Mapping[str, FieldLookup] = field(default_factory=dict)
+    expression_fields: frozenset[str] = frozenset()
 
     @property
     def kind(self) -> str:
@@ -207,6 +219,13 @@ class ViewSchema:
                 f"view {self.name} gets its events from stream {self.fed_by}; write them to {self.fed_by}, or"
                 f" load a period of {self.fed_by}",
                 argument="view",
+            )
+
+    def refuse_expression_fields(self, columns: Iterable[str]) -> None:
+        for name in self.expression_fields.intersection(columns):
+            raise InvalidArgument(
+                f"stream {self.name} computes the field {name} with an expression; leave that column out",
+                argument=name,
             )
 
     @staticmethod
@@ -224,7 +243,8 @@ class ViewSchema:
         def find_finite(items: list[dict[str, Any]]) -> frozenset[str]:
             return frozenset(item["name"] for item in items if item.get("checks", {}).get("finite"))
 
-        if fields := [field for field in json.loads(view).get("fields", []) if "expression" not in field]:
+        defined = json.loads(view).get("fields", [])
+        if fields := [item for item in defined if "expression" not in item]:
             return cls(
                 name,
                 {},
@@ -234,6 +254,12 @@ class ViewSchema:
                 is_stream=True,
                 finite=find_finite(fields),
                 has_event_id=bool(json.loads(view).get("event_id")),
+                lookups={
+                    item["name"]: FieldLookup(item["lookup"], item.get("keys", {}))
+                    for item in fields
+                    if "lookup" in item
+                },
+                expression_fields=frozenset(item["name"] for item in defined if "expression" in item),
             )
         keys = types(json.loads(entity)["keys"]) if entity else {}
         if stream := json.loads(view).get("stream"):

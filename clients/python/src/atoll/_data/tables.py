@@ -165,6 +165,8 @@ def _read_rows(rows: Sequence[Mapping[str, object]], argument: str) -> Table:
 
 def read_column(data: object, argument: str) -> TableColumn:
     """Reads a series, an Arrow array, a numpy array or any sequence."""
+    if isinstance(data, TableColumn):
+        return data
     library = library_of(data)
     if library is not None and hasattr(type(data), "columns"):
         raise InvalidArgument(

@@ -15,12 +15,14 @@ from datetime import date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import numpy as np
+import numpy.typing as npt
 
 from .. import _messages as messages
 from .._data.durations import parse_seconds
 from .._data.features import EPOCH, ViewSchema, datetime_to_micros, format_micros, read_times, split_time_unit
 from .._data.tables import Table, read_table
 from .._data.zones import DAY_MICROS, is_all_at_midnight
+from .._display import format_count
 from .._rpc.calls import Caller, Delivery, Method, Operation, Pause, new_request_id
 from .._rpc.core import Core
 from .._writes.operations import WRITE, read_rejected_row
@@ -36,9 +38,11 @@ from ..errors import (
     Unavailable,
     renumber_rows,
     require_type,
+    warn,
 )
 from .completion import repeat_until_complete
 from .loader import LoadResult
+from .lookup_fields import PastValues
 
 Period = tuple[str | date, str | date] | str
 
@@ -78,18 +82,30 @@ class StreamLoad:
         schema: ViewSchema,
         *,
         event_time: str,
-        period: Period | None,
-        known_after: str | timedelta | None,
-        allow_smaller: bool,
         timeout: float,
+        period: Period | None = None,
+        known_after: str | timedelta | None = None,
+        allow_smaller: bool = False,
         zone: ZoneInfo | None = None,
+        known_time: str | None = None,
+        first_pass: str = "",
     ) -> None:
         require_type("allow_smaller", allow_smaller, bool, "give True or False")
         self._project = project
         self._schema = schema
-        self._options = WriteOptions(event_time)
+        self._options = WriteOptions(event_time, known_time=known_time)
         self._time_column, self._time_unit = split_time_unit(event_time, "event_time")
-        self._period = None if period is None else _parse_period(period, zone)
+        self._time_columns = [self._time_column]
+        if known_time is not None:
+            require_type("known_time", known_time, str, "give the name of a column")
+            self._time_columns.append(split_time_unit(known_time, "known_time")[0])
+            if known_after is not None:
+                raise InvalidArgument(
+                    "give either known_after or known_time, but not both", argument="known_time"
+                )
+        self._may_leak_days = known_after is None and known_time is None
+        self._first_pass = first_pass
+        self._period = None if period is None else parse_period(period, zone)
         self._zone = zone
         self._known_after_us: int | None = None
         if known_after is not None:
@@ -97,13 +113,14 @@ class StreamLoad:
             self._known_after_us = round(parse_seconds(known_after, "known_after") * 1e6)
         self._allow_smaller = allow_smaller
         self._timeout = timeout
-        self._target = ""
+        self.target = ""
         # All later calls go to the gateway that began the load, because a load must stay in one region.
         self._address = ""
 
-    def check_columns(self, names: Sequence[str]) -> None:
+    def check_columns(self, names: Sequence[str], *, fills_lookups: bool = False) -> None:
         kind = self._schema.kind
         owner = f"{kind} {self._schema.name}"
+        self._schema.refuse_expression_fields(names)
         fields = [*self._schema.keys, *self._schema.features]
         if missing := [name for name in self._schema.keys if name not in names]:
             message = f"the data has no column {missing[0]!r}, which is a join key; add or rename one"
@@ -114,17 +131,25 @@ class StreamLoad:
                 f" event_time: {', '.join(names)}",
                 argument="event_time",
             )
-        if missing := [name for name in fields if name not in names]:
+        lookups = self._schema.lookups
+        if not fills_lookups and (missing := [name for name in lookups if name not in names]):
+            raise InvalidArgument(
+                f"the data has no column {missing[0]!r}, which is a lookup field of {owner}; add it from a"
+                " training set, or with nulls that `client.refill` fills afterwards",
+                argument=missing[0],
+            )
+        if missing := [name for name in fields if name not in names and name not in lookups]:
             raise InvalidArgument(
                 f"the data has no column {missing[0]!r}, which is a field of {owner}; add the column,"
                 " with nulls if the events lack this field",
                 argument=missing[0],
             )
-        if unknown := [name for name in names if name not in fields and name != self._time_column]:
+        known = dict.fromkeys([*fields, *self._time_columns])
+        if unknown := [name for name in names if name not in known]:
             raise InvalidArgument(
                 f"{owner} has no field {' or '.join(map(repr, unknown))}. Add the missing fields to"
                 f" the {kind}, or load only its columns, in `client.load` with"
-                f" columns={list(dict.fromkeys([*fields, self._time_column]))}",
+                f" columns={[name for name in known if name in names]}",
                 reason="UNKNOWN_FEATURE",
                 argument=unknown[0],
             )
@@ -134,41 +159,50 @@ class StreamLoad:
             project=self._project, stream=self._schema.name, period=self._encode_period()
         )
         delivery = Delivery()
-        self._target = (yield from core.call(BEGIN_LOAD, request, self._timeout, delivery=delivery)).target
+        self.target = (yield from core.call(BEGIN_LOAD, request, self._timeout, delivery=delivery)).target
         assert delivery.address is not None
         self._address = delivery.address
 
     def send(
-        self, batches: Iterable[object], *, number: int = 0, columns: Sequence[str] | None = None
+        self,
+        batches: Iterable[object],
+        *,
+        number: int = 0,
+        columns: Sequence[str] | None = None,
+        lookups: PastValues | None = None,
     ) -> Operation[SentPart]:
-        """Writes tables as one part of the load. No other attempt may use the part's number."""
+        """Writes tables as one part of the load. No other attempt may use the part's number.
+
+        `lookups` fills the lookup fields that have no column.
+        """
         part = SentPart(number)
-        target = replace(self._schema, name=f"{self._target}.{number}" if number else self._target)
+        target = replace(self._schema, name=f"{self.target}.{number}" if number else self.target)
         try:
-            for table in self._read_tables(batches, columns):
+            for table in self._read_tables(batches, columns, part, lookups):
                 with renumber_rows(lambda row: part.events + row):
-                    self._check_times(table, part)
                     requests = encode_table(self._project, target, table, self._options, self._zone)
                 for start, request in requests.items():
                     yield from self._write(request, part.events + start)
                 part.events += table.row_count
         except Error as error:
             cause = error.message.removesuffix(". The write may have been applied")
-            error._reword(f"{cause}. {self._describe_effect()}")
+            error._reword(f"{cause}. {self.describe_effect()}")
             raise
         return part
 
     def complete(self, core: Core, parts: Sequence[SentPart]) -> Operation[LoadResult]:
         filled = [part for part in parts if part.events]
-        if self._known_after_us is None and filled and all(part.is_all_at_midnight for part in filled):
+        if self._may_leak_days and filled and all(part.is_all_at_midnight for part in filled):
             error = self._new_dates_error("has only times at midnight")
-            error._reword(f"{error.message}. {self._describe_effect()}")
+            error._reword(f"{error.message}. {self.describe_effect()}")
             raise error
         request = messages.CompleteLoadRequest(
             project=self._project,
-            target=self._target,
+            target=self.target,
             period=self._encode_period(),
             known_after_us=self._known_after_us,
+            has_known_times=self._options.known_time is not None,
+            first_pass=self._first_pass,
             allow_smaller=self._allow_smaller,
             parts=[messages.LoadedPart(part=part.number, events=part.events) for part in filled],
         )
@@ -181,7 +215,13 @@ class StreamLoad:
             error._reword(f"{error.message}. The load may have been completed; it is safe to repeat it")
             raise
         core.observe_revision(response.revision)
-        if self._known_after_us is None and _has_one_time_of_day(parts):
+        if response.lost_arrival_times:
+            warn(
+                f"the load has replaced {format_count(response.lost_arrival_times, 'event')} with their own"
+                " arrival times, so training sets may now see late events too early; repeat it with"
+                " `known_time`, the column that says when each event became known"
+            )
+        if self._may_leak_days and _has_one_time_of_day(parts):
             logging.getLogger("atoll").warning(
                 "All loaded events have the same time of day. If their times are really dates, repeat the"
                 ' load with known_after="1d", so that a training example in the morning does not see the'
@@ -192,7 +232,7 @@ class StreamLoad:
         hidden = response.hidden_events if response.HasField("hidden_events") else None
         return LoadResult(accepted=response.events, period=(start, end), hidden=hidden)
 
-    def _describe_effect(self) -> str:
+    def describe_effect(self) -> str:
         return f"The load has not changed {self._schema.kind} {self._schema.name}"
 
     def _new_dates_error(self, finding: str) -> InvalidArgument:
@@ -204,7 +244,13 @@ class StreamLoad:
             argument="known_after",
         )
 
-    def _read_tables(self, batches: Iterable[object], columns: Sequence[str] | None) -> Iterator[Table]:
+    def _read_tables(
+        self,
+        batches: Iterable[object],
+        columns: Sequence[str] | None,
+        part: SentPart,
+        lookups: PastValues | None,
+    ) -> Iterator[Table]:
         """Yields small tables, so that a large frame is never encoded all at once."""
         for batch in batches:
             table = read_table(batch, "source")
@@ -212,7 +258,11 @@ class StreamLoad:
                 continue
             if columns is not None:
                 table.columns = {name: column for name, column in table.columns.items() if name in columns}
-            self.check_columns(list(table.columns))
+            self.check_columns(list(table.columns), fills_lookups=lookups is not None)
+            with renumber_rows(lambda row: part.events + row):
+                times = self._read_times(table, part)
+                if lookups is not None:
+                    table = lookups.add_missing_columns(table, times)
             for start in range(0, table.row_count, WRITE_ROWS):
                 yield table.slice(start, start + WRITE_ROWS)
 
@@ -221,18 +271,18 @@ class StreamLoad:
             return None
         return messages.EventPeriod(start_us=self._period[0], end_us=self._period[1])
 
-    def _check_times(self, table: Table, part: SentPart) -> None:
+    def _read_times(self, table: Table, part: SentPart) -> npt.NDArray[np.int64]:
         name = self._time_column
         column = table.columns[name]
         times = read_times(name, column, self._time_unit, "event_time", self._zone)
-        if self._known_after_us is None and part.is_all_at_midnight:
+        if self._may_leak_days and part.is_all_at_midnight:
             if column.has_only_dates:
                 raise self._new_dates_error("contains dates")
             part.is_all_at_midnight = is_all_at_midnight(column, times, self._zone)
         if len(part.times_of_day) <= MAX_MIDNIGHTS:
             part.times_of_day.update(np.unique(times % DAY_MICROS)[: MAX_MIDNIGHTS + 1].tolist())
         if self._period is None:
-            return
+            return times
         start, end = self._period
         if len(outside := np.flatnonzero((times < start) | (times >= end))):
             raise InvalidArgument(
@@ -241,6 +291,7 @@ class StreamLoad:
                 " filter the events, or widen the period, in which a plain date means midnight UTC",
                 argument="period",
             )
+        return times
 
     def _write(self, request: messages.WriteRequest, first_row: int) -> Operation[None]:
         """Repeats a request with the same id until all its events are stored."""
@@ -285,7 +336,7 @@ def _has_one_time_of_day(parts: Sequence[SentPart]) -> bool:
     return max(times) - min(times) in (0, HOUR_MICROS, DAY_MICROS - HOUR_MICROS)
 
 
-def _parse_period(period: Period, zone: ZoneInfo | None) -> tuple[int, int]:
+def parse_period(period: Period, zone: ZoneInfo | None) -> tuple[int, int]:
     limits = period.split("/") if isinstance(period, str) else period
     if not isinstance(limits, (list, tuple)) or len(limits) != 2:
         message = f'period is {period!r}; give a start and an end, as a pair or as "2026-11-01/2026-12-01"'

@@ -18,7 +18,7 @@ from .. import _messages as messages
 from .._data.features import FeatureType
 from .._data.frames import to_arrow_type
 from .._lookups.result import Status
-from .._plan.expressions import list_dependencies, list_inputs
+from .._plan.expressions import list_dependencies, list_inputs, select_computed
 from .._scans.database import open_database
 from .._scans.view_history import to_stored_type
 from .._training.computed import evaluate_expressions
@@ -109,14 +109,16 @@ class DerivedCheck:
                 if self._list_suppliers(column.view):
                     self._compare(column.name)
             if self._plan.computed:
-                self._compare_computed_features()
+                self._report_computed_features()
         return self._features, self._differences
 
     def _compare(self, name: str) -> _Comparison:
-        """Compares a stored feature, a request feature or a join key, after all that it depends on."""
+        """Compares any feature or a join key, after all that it depends on."""
         if name not in self._comparisons:
             column = next((column for column in self._plan.columns if column.name == name), None)
-            if column is None:
+            if computed := next((column for column in self._plan.computed if column.name == name), None):
+                self._comparisons[name] = self._compare_computed(computed)
+            elif column is None:
                 values, is_known = self._lookups.read_given(name)
                 given = _Side(values, self._nowhere)
                 self._comparisons[name] = _Comparison(given, given, is_known, np.full(len(values), NO_CAUSE))
@@ -219,28 +221,29 @@ class DerivedCheck:
             for number, column in enumerate(self._list_columns(view))
         ]
 
-    def _compare_computed_features(self) -> None:
+    def _compare_computed(self, column: messages.TrainingColumn) -> _Comparison:
         lookups = self._lookups
-        inputs = {name: self._compare(name) for name in list_inputs(self._plan)}
-        served_inputs = {name: comparison.served.values for name, comparison in inputs.items()}
-        trained_inputs = {name: comparison.trained.values for name, comparison in inputs.items()}
-        in_training = evaluate_expressions(self._plan, trained_inputs, lookups.times)
-        with_defaults = evaluate_expressions(self._plan, served_inputs, lookups.times)
-        without_defaults = with_defaults
+        plan = select_computed(self._plan, column)
+        inputs = {name: self._compare(name) for name in list_inputs(plan)}
+
+        def evaluate(sides: list[_Side], *, include_defaults: bool = True) -> pyarrow.ChunkedArray:
+            values = {name: side.values for name, side in zip(inputs, sides)}
+            return evaluate_expressions(plan, values, lookups.times, include_defaults=include_defaults)[0]
+
+        own = list(inputs.values())
+        served_inputs, trained_inputs = [source.served for source in own], [source.trained for source in own]
+        with_defaults = without_defaults = evaluate(served_inputs)
         if not lookups.has_defaults.all():
-            without_defaults = evaluate_expressions(
-                self._plan, served_inputs, lookups.times, include_defaults=False
-            )
+            without_defaults = evaluate(served_inputs, include_defaults=False)
+        served = self._to_result(choose(lookups.has_defaults, with_defaults, without_defaults), served_inputs)
+        trained = self._to_result(evaluate(trained_inputs), trained_inputs)
+        return _Comparison(served, trained, self._are_known(own), self._inherit_causes(own, served, trained))
+
+    def _report_computed_features(self) -> None:
         given = {name: self._compare(name).served.values for name, _ in sorted(list_keys(self._plan))}
         for column in self._plan.computed:
             names = sorted(list_dependencies(self._plan, column))
-            own = [inputs[name] for name in names]
-            values = choose(lookups.has_defaults, with_defaults[column.name], without_defaults[column.name])
-            served = self._to_result(values, [source.served for source in own])
-            trained = self._to_result(in_training[column.name], [source.trained for source in own])
-            causes = self._inherit_causes(own, served, trained)
-            comparison = _Comparison(served, trained, self._are_known(own), causes)
-            self._report(column, comparison, names, _Keys(given, given, self._nowhere))
+            self._report(column, self._compare(column.name), names, _Keys(given, given, self._nowhere))
 
     def _to_result(self, values: pyarrow.Array, inputs: list[_Side]) -> _Side:
         return _Side(values, self._nowhere).withhold(self._any(side.is_unavailable for side in inputs))

@@ -109,12 +109,12 @@ class Coverage:
     """The shortfalls of a training set, the largest first."""
 
     def __init__(self, shortfalls: list[Shortfall], example_count: int) -> None:
-        self._shortfalls = sorted(shortfalls, key=lambda shortfall: -shortfall.count)
+        self.shortfalls = sorted(shortfalls, key=lambda shortfall: -shortfall.count)
         self._example_count = example_count
 
     def find(self, reason: Reason) -> Shortfall | None:
         """Returns the largest shortfall with this reason."""
-        return next((shortfall for shortfall in self._shortfalls if shortfall.reason == reason), None)
+        return next((shortfall for shortfall in self.shortfalls if shortfall.reason == reason), None)
 
     def to_arrow(self) -> pyarrow.Table:
         import pyarrow as pa
@@ -125,14 +125,14 @@ class Coverage:
                 "reason": item.reason.name.lower(),
                 "share": item.count / self._example_count,
             }
-            for item in self._shortfalls
+            for item in self.shortfalls
         ]
         schema = pa.schema({"feature": pa.string(), "reason": pa.string(), "share": pa.float64()})
         return pa.Table.from_pylist(rows, schema)
 
     def to_warning(self) -> str | None:
         problems: dict[str, list[Shortfall]] = {}
-        for shortfall in self._shortfalls:
+        for shortfall in self.shortfalls:
             if explanation := shortfall.explain():
                 problems.setdefault(explanation, []).append(shortfall)
         if not problems:

@@ -14,7 +14,7 @@ from .. import _messages as messages
 from .._data.features import FeatureType
 from .._data.frames import to_arrow_type
 from ..errors import Error, InvalidArgument
-from .expressions import list_inputs
+from .expressions import list_dependencies, list_inputs
 
 if TYPE_CHECKING:
     import pyarrow
@@ -76,7 +76,7 @@ def check_plan(plan: messages.DescribeTrainingSetResponse) -> None:
 def list_rounds(plan: messages.DescribeTrainingSetResponse) -> list[list[int]]:
     """Groups the numbers of the views, so that each view comes after those that supply its keys."""
     rounds = []
-    waiting = {number: list_key_features(view) for number, view in enumerate(plan.views)}
+    waiting = {number: _list_stored_suppliers(plan, view) for number, view in enumerate(plan.views)}
     while waiting:
         known = {column.name for column in plan.columns if column.view not in waiting}
         ready = [number for number, features in waiting.items() if features <= known]
@@ -85,6 +85,18 @@ def list_rounds(plan: messages.DescribeTrainingSetResponse) -> list[list[int]]:
         rounds.append(ready)
         waiting = {number: features for number, features in waiting.items() if number not in ready}
     return rounds
+
+
+def _list_stored_suppliers(
+    plan: messages.DescribeTrainingSetResponse, view: messages.TrainingView
+) -> set[str]:
+    """Replaces each computed key of a view by the stored columns that it reads."""
+    suppliers = list_key_features(view)
+    for column in plan.computed:
+        if column.name in suppliers:
+            suppliers.remove(column.name)
+            suppliers |= list_dependencies(plan, column) & {stored.name for stored in plan.columns}
+    return suppliers
 
 
 def list_key_features(view: messages.TrainingView) -> set[str]:

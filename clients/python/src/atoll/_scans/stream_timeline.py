@@ -121,7 +121,7 @@ def list_erasure_rules(read: ViewRead) -> list[messages.TrainingErasureRule]:
 def list_stream_fields(read: ViewRead) -> list[str]:
     """Returns the fields that are read, including the join keys by which erasures find events."""
     erased_keys = {name for rule in list_erasure_rules(read) for name in rule.key_fields}
-    return sorted(_list_deciding_fields(read) | erased_keys)
+    return sorted(_list_deciding_fields(read) | (add_inputs(read.view, erased_keys) - {"event_time"}))
 
 
 def list_stored_fields(read: ViewRead) -> list[str]:

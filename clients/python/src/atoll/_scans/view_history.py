@@ -72,6 +72,10 @@ class ViewHistory:
             return None
         files = frozenset(file.name for file in self.stream_files if file.has_notices)
         tables = [table.with_files(files) for table in self.tables]
+        # Only a notice has a value in the column of an expression field.
+        keys = {name for rule in list_erasure_rules(read) for name in rule.key_fields} - set(schema.names)
+        for name in sorted(keys):
+            schema = schema.append(pa.field(name, to_arrow_type(FeatureType(read.view.events.fields[name]))))
         notices = Source(tables, schema.append(pa.field("_erased_entity", pa.string())), flag="_erased")
         # A notice also covers the events that were accepted before it, and are dated later.
         return _select_recent(notices, oldest - read.view.events.max_future_us, has_events=True)
@@ -132,6 +136,8 @@ def new_changes_schema(read: ViewRead) -> pyarrow.Schema:
         kinds = read.view.events.fields
         fields = {name: to_arrow_type(FeatureType(kinds[name])) for name in list_stored_fields(read)}
         fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_is_copy": pa.bool_()}
+        if any(load.has_known_times for load in read.view.stream.loads):
+            fields["_load_known_time"] = time
         return pa.schema(fields | {"_load": pa.int64(), "_load_part": pa.int64(), "_erased": pa.bool_()})
     fields = {key.table_column: to_arrow_type(FeatureType(key.type)) for key in read.view.keys}
     fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_shard": pa.int32()}

@@ -39,7 +39,7 @@ LITERAL_KINDS = {
 
 
 class ComputedFeatures:
-    """A program that can be sent to Spark's executors. It returns the Nth feature as `_resultN`.
+    """A program that can be sent to Spark's executors. It returns the Nth feature as `{prefix}N`.
 
     Args:
         reasons: Where the reasons are of each input that can be unavailable.
@@ -53,6 +53,7 @@ class ComputedFeatures:
         plan: messages.DescribeTrainingSetResponse,
         reasons: Mapping[str, ReasonPlace],
         *,
+        prefix: str = "_result",
         include_defaults: bool = True,
     ) -> None:
         import pyarrow as pa
@@ -68,7 +69,7 @@ class ComputedFeatures:
         self.inputs = pa.schema(fields | {place.column: pa.binary() for place in places.values()})
         outputs = [
             {
-                "name": f"_result{number}",
+                "name": f"{prefix}{number}",
                 "step": column.expression_step,
                 "type": column.type,
                 "default_json": column.default_json if column.HasField("default_json") else None,
@@ -81,7 +82,7 @@ class ComputedFeatures:
         self._version = _kernel.VERSION
         self._open()
         result_types = [to_arrow_type(type_of(feature)) for feature in plan.computed]
-        self.results = pa.schema({f"_result{number}": kind for number, kind in enumerate(result_types)})
+        self.results = pa.schema({f"{prefix}{number}": kind for number, kind in enumerate(result_types)})
 
     def _open(self) -> _kernel.Expressions:
         check_version(self._version)

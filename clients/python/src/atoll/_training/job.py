@@ -20,7 +20,8 @@ from .._display import format_count
 from .._history.access import HistoryAccess
 from .._history.tables import CLOCK_MARGIN_MICROS, Gap, read_gaps, read_recorded_gaps, select_regions
 from .._plan.coverage import Coverage, Reason, Shortfall
-from .._plan.primitives import check_plan, list_rounds, list_used_columns
+from .._plan.expressions import list_dependencies, select_computed
+from .._plan.primitives import check_plan, list_key_features, list_rounds, list_used_columns
 from .._scans.stream_history import find_stream_gaps, list_stream_files, plan_scan
 from .._scans.stream_timeline import INHERITED_LOAD, list_build_periods
 from .._scans.view_history import ViewHistory
@@ -103,6 +104,7 @@ class TrainingJob:
     Attributes:
         pinned: The manifest, if this rebuilds an earlier training set.
         wait_for_arrivals: Waits until the gateway's region has the writes of these regions before a time.
+        check_coverage: Takes the place of the warning about examples that lack features.
     """
 
     project: str
@@ -118,6 +120,7 @@ class TrainingJob:
     allow_gaps: bool
     access: HistoryAccess
     zone: ZoneInfo | None
+    check_coverage: Callable[[Coverage], None] | None = None
 
     def run(self, examples: object, *, progress: bool, memory_limit: str | None) -> TrainingSet:
         if self.known not in ("available", "served", "event"):
@@ -198,6 +201,7 @@ class TrainingJob:
                 if columns:
                     needed[number] = (replace(reads[number], columns=columns), histories[number])
             if needed:
+                _compute_keys(engine, self.plan, [self.plan.views[number] for number in needed])
                 views = Round(engine, list(needed.values()), pinned_at)
                 engine.compute(views)
                 finished |= zip(needed, views.views)
@@ -281,7 +285,9 @@ class TrainingJob:
             raise IncompleteHistory(
                 f"{lost.feature}: for {examples}, {lost.explain()}, or pass allow_gaps=True"
             )
-        if warning := coverage.to_warning():
+        if self.check_coverage is not None:
+            self.check_coverage(coverage)
+        elif warning := coverage.to_warning():
             warn(warning)
 
     def _warn_of_events(self, engine: Engine, view: RoundView) -> None:
@@ -363,6 +369,17 @@ class TrainingJob:
                 "build a new training set without the manifest",
             )
         return manifest if changes else self.pinned
+
+
+def _compute_keys(
+    engine: Engine, plan: messages.DescribeTrainingSetResponse, views: list[messages.TrainingView]
+) -> None:
+    """Evaluates the computed features from which these views take their keys."""
+    keys = set[str]().union(*map(list_key_features, views)) - engine.columns.values.keys()
+    for number, column in enumerate(plan.computed):
+        if column.name in keys:
+            engine.evaluate(select_computed(plan, column), f"_computed_key{number}_")
+            engine.columns.add_key(column.name, f"_computed_key{number}_0", list_dependencies(plan, column))
 
 
 def _find_inherited_delay(view: messages.TrainingView) -> int:

@@ -52,15 +52,29 @@ class ReasonPlace(NamedTuple):
 
 @dataclass(frozen=True)
 class ResultColumns:
-    """For each feature that has been computed, the column with its values, and where its reasons are."""
+    """For each feature that has been computed, the column with its values, and where its reasons are.
+
+    Attributes:
+        key_inputs: For each computed feature that supplies a key, the features that it reads.
+    """
 
     values: dict[str, str] = field(default_factory=dict)
     reasons: dict[str, ReasonPlace] = field(default_factory=dict)
+    key_inputs: dict[str, set[str]] = field(default_factory=dict)
 
     def add(self, read: ViewRead) -> None:
         for index, (position, column) in enumerate(read.columns.items()):
             self.values[column.name] = f"_value{position}"
             self.reasons[column.name] = ReasonPlace(name_reasons(read), index)
+
+    def add_key(self, feature: str, column: str, inputs: set[str]) -> None:
+        self.values[feature] = column
+        self.key_inputs[feature] = inputs
+
+    def list_key_reasons(self, feature: str) -> list[ReasonPlace]:
+        """Returns the places that say where a feature which supplies a key is unavailable."""
+        names = self.key_inputs.get(feature, {feature})
+        return [self.reasons[name] for name in sorted(names & self.reasons.keys())]
 
 
 def name_reasons(read: ViewRead) -> str:
@@ -85,7 +99,7 @@ def describe_view(
                 "column": name_key_field(key),
                 "input": name_key(read, index),
                 "type": key.type,
-                "supplier": earlier.reasons[key.feature] if key.feature else None,
+                "supplier": earlier.list_key_reasons(key.feature) if key.feature else None,
             }
             for index, key in enumerate(read.view.keys)
         ],

@@ -195,11 +195,11 @@ class LocalEngine:
                 columns[name] = self.examples.inputs[key.name, key.type]
         return pa.table(columns)
 
-    def evaluate(self, plan: messages.DescribeTrainingSetResponse) -> None:
+    def evaluate(self, plan: messages.DescribeTrainingSetResponse, prefix: str = "_result") -> None:
         """Adds the computed features to the result."""
         import pyarrow as pa
 
-        features = ComputedFeatures(plan, self.columns.reasons)
+        features = ComputedFeatures(plan, self.columns.reasons, prefix=prefix)
         available: dict[str, Any] = self.result.columns | {NOW: self.examples.times}
         available |= {name: self.result.columns[column] for name, column in self.columns.values.items()}
         available |= {name: self.examples.inputs[item] for name, item in name_inputs(plan).items()}

@@ -137,8 +137,8 @@ class Round:
 
     def list_supplier_reasons(self) -> list[str]:
         """Returns the columns of earlier rounds that say where a key is unavailable."""
-        reasons = self._engine.columns.reasons
-        return sorted({reasons[key.feature].column for _, key in self.list_keys() if key.feature})
+        list_reasons = self._engine.columns.list_key_reasons
+        return sorted({place.column for _, key in self.list_keys() for place in list_reasons(key.feature)})
 
     def new_result_schema(self) -> pyarrow.Schema:
         """Returns the columns that the kernel assembles, without `_row`."""

@@ -171,12 +171,12 @@ class SparkEngine:
                 values.append(f"{self.select_input((key.name, key.type))} AS {name}")
         return self.result.selectExpr(*values), pa.schema(types)
 
-    def evaluate(self, plan: messages.DescribeTrainingSetResponse) -> None:
+    def evaluate(self, plan: messages.DescribeTrainingSetResponse, prefix: str = "_result") -> None:
         """Adds the computed features to the result."""
         from pyspark.sql import functions
         from pyspark.sql.pandas.types import from_arrow_schema
 
-        features = ComputedFeatures(plan, self.columns.reasons)
+        features = ComputedFeatures(plan, self.columns.reasons, prefix=prefix)
         values = {name: self.select_input(item) for name, item in name_inputs(plan).items()}
         values |= self.columns.values | {NOW: "_time"}
 

@@ -47,7 +47,6 @@ class BackfillRun:
     """
 
     known_after_us: int | None
-    known_time: str | None
     deleted: str | None
     replace: bool
     request_count: int = 0
@@ -82,6 +81,8 @@ class WriteOptions:
     is_streamed: bool = False
     is_bulk: bool = False
     backfill: BackfillRun | None = None
+    # The column that says when each row of a backfill, or each event of a load, became known.
+    known_time: str | None = None
     # Whether rejected rows fail the call, which the caller may then repeat.
     fails_on_rejected: bool = False
 
@@ -110,8 +111,8 @@ def _split_event_time(options: WriteOptions) -> tuple[str, str | None]:
 def _unknown_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> list[str]:
     time_column, _ = _split_event_time(options)
     known = {*schema.keys, *schema.features, time_column}
-    if options.backfill is not None and options.backfill.known_time is not None:
-        known.add(split_time_unit(options.backfill.known_time, "known_time")[0])
+    if options.known_time is not None:
+        known.add(split_time_unit(options.known_time, "known_time")[0])
     if options.backfill is not None and options.backfill.deleted is not None:
         known.add(options.backfill.deleted)
     return [name for name in table.columns if name not in known]
@@ -131,6 +132,7 @@ def check_keys(table: Table, schema: ViewSchema) -> None:
 
 def check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> None:
     check_keys(table, schema)
+    schema.refuse_expression_fields(table.columns)
     unknown = _unknown_columns(table, schema, options)
     if unknown:
         advice = "Remove or rename the column, or name it as event_time"
@@ -227,10 +229,10 @@ def _new_write_request(
         features=features,
         event_times_us=_encode_event_times(table, options, zone),
     )
+    if options.known_time is not None:
+        rows.features.append(_encode_known_times(table, options.known_time, zone))
     backfill = None
     if (run := options.backfill) is not None:
-        if run.known_time is not None:
-            rows.features.append(_encode_known_times(table, run.known_time, zone))
         deleted_rows = [] if run.deleted is None else _find_deleted_rows(table, run.deleted)
         backfill = messages.Backfill(
             known_after_us=run.known_after_us, replace=run.replace, deleted_rows=deleted_rows

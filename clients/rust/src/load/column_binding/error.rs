@@ -5,6 +5,9 @@ use crate::{InvalidValueError, shell::quote_for_shell};
 /// The file's columns do not match the view.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ColumnBindingError {
+    /// The column is named like an expression field or a lookup field.
+    #[error("{view} computes or looks up the field {column} itself; leave it out of the events")]
+    DerivedField { column: String, view: String },
     /// `--map` names a join key or feature that does not exist.
     #[error("--map {column}={target}: {view} has no join key or feature {target}; it has {known}")]
     UnknownTarget {

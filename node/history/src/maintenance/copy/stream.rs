@@ -12,7 +12,7 @@ use crate::{
     },
     reading::scan,
     stream_erasure::StreamErasures,
-    table::{ARCHIVED_BY, ORIGIN, REVISION, STREAM_COLUMNS, stream_events},
+    table::{ARCHIVED_BY, ORIGIN, REVISION, STREAM_COLUMNS},
 };
 use anyhow::Context as _;
 use arrow_array::{
@@ -107,15 +107,11 @@ impl TableCopy<'_> {
     }
 
     /// The definitions cannot change during a restore, so all earlier fields are from the backup.
-    /// Expression fields have no columns, and do not count.
     fn count_backed_up_fields(&self) -> usize {
         let definition = &self.view.definition;
         let is_unchanged = definition.schema == self.earlier_view().schema;
         let added_at = definition.stream.iter().flat_map(|stream| &stream.fields_added_at_millis);
-        let count = added_at
-            .take_while(|millis| is_unchanged || **millis < self.restored_at_millis)
-            .count();
-        stream_events(self.view).stored_fields().filter(|(id, _)| usize::from(id.0) < count).count()
+        added_at.take_while(|millis| is_unchanged || **millis < self.restored_at_millis).count()
     }
 
     /// All regions choose the same one, or else each copy of such an event would count.

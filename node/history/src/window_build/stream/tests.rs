@@ -58,6 +58,8 @@ fn complete_load(catalog: &Catalog) -> (Catalog, Arc<CatalogView>) {
         id: LoadId(7),
         period: Period { start: minutes_ago(30), end: minutes_ago(20) },
         known_after_micros: 0,
+        has_known_times: false,
+        first_pass: None,
         event_count: KEY_COUNT.cast_unsigned(),
         region: RegionId(1),
         written_before: minutes_ago(0),

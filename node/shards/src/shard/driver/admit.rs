@@ -391,7 +391,8 @@ impl ShardDriver {
         let part_write = &self.pending_parts[&pending.part_id].write;
         let (request, part) = self.deduplication_key(part_write, pending.piece_index);
         let digest = prepared.digest;
-        let digest = digest.unwrap_or_else(|| fingerprint(part_write.part(), pending.rows.clone()));
+        let digest = digest
+            .unwrap_or_else(|| fingerprint(part_write.part(), pending.rows.clone(), &self.catalog));
         let write = ShardWrite {
             reply_to,
             fence: part_write.fence,

@@ -12,13 +12,14 @@ use bytes::Bytes;
 use datapath::write::{
     event_ids::find_event_id,
     event_time_limits::check_event_time,
+    known_time::check_known_time,
     stream::check_event,
     writer::{Blanking, EventBatch, EventOrigin, EventTopic, WriteRow},
 };
 use proto::{
     event_stream::{
         Chunk, ChunkOrigin, EventIdHash, KafkaOffset, KafkaOffsets, KafkaPass, LogHead, LogId,
-        StreamEvent, StreamPartition, StreamRowKey, StreamRowKind, read_cell,
+        StreamEvent, StreamPartition, StreamRowKey, StreamRowKind, find_known_time, read_cell,
     },
     hlc::Hlc,
     id::{ClusterId, FeatureId, Position},
@@ -27,6 +28,7 @@ use proto::{
     record::{RecordKind, RecordView, UnsealedRecord},
     request::RowSummary,
     row::{Cell, CellValue, EventWriter, Row},
+    time::EventTime,
     version::CellVersion,
 };
 use registry::catalog::CatalogView;
@@ -283,6 +285,12 @@ fn admit_event<'a>(
     check_event_time(time, stream, context.catalog, context.min_write_time)?;
     let event = row.content.as_event().expect("only events are appended");
     let mut fields = check_event(stream, &event.fields)?;
+    if let ChunkOrigin::Load(_) = origin
+        && let Some(micros) = find_known_time(&fields)
+    {
+        let now = context.min_write_time.event_time().plus(context.catalog.max_offset());
+        check_known_time(EventTime::from_micros(micros), time, now)?;
+    }
     let ids = if is_identified { stream.definition.event_ids() } else { None };
     let id = ids.map(|ids| find_event_id(stream, ids, &fields)).transpose()?;
     let blanking = event.blanking.as_deref();
