@@ -404,7 +404,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 ..
             } if !lists_with_long_texts.is_empty() => ClusterFormat::SAFE_DEFAULTS,
             RegistryRequest::ChangeStream { change: StreamChange::CompleteLoad(load), .. }
-                if load.has_known_times || load.first_pass.is_some() =>
+                if load.needs_safe_defaults() =>
             {
                 ClusterFormat::SAFE_DEFAULTS
             }

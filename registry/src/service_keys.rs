@@ -154,8 +154,8 @@ fn find_inputs<'a>(
     };
     if output.ty != key.ty {
         return Err(format!(
-            "that feature is {} and the key is {}; an expression can give int64 with `int`, and a \
-             string with `concat`",
+            "that feature is {} and the key is {}; an expression gives int64 with `int`, and a \
+             string with `concat`, but never int32",
             output.ty.as_str(),
             key.ty.as_str()
         ));

@@ -104,11 +104,7 @@ fn load_from_the_command_line_needs_the_column_and_takes_known_times() {
     node.atoll(&with_known_time).expect_success();
     wait_for_value(&node, "spending:total", 15.0);
     let repeated = node.atoll(&[&load[..], &["--map", "seen=-"]].concat());
-    assert!(
-        repeated.stderr.contains("1 event with their own arrival times"),
-        "{}",
-        repeated.stderr
-    );
+    assert!(repeated.stderr.contains("the arrival times of 1 event"), "{}", repeated.stderr);
 }
 
 #[test]

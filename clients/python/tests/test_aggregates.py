@@ -200,7 +200,7 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
 
     assert "row 1 is not a valid event: the event time is missing" in load("--map", "ts=-")
     assert "no column for dwell" in load("--event-time", "ts", "--map", "dwell=-")
-    assert load("--event-time", "ts", "--backfill", "--known-after", "0s").endswith("and --known-time\n")
+    assert load("--event-time", "ts", "--backfill", "--known-after", "0s").endswith("without --backfill\n")
     past[:1].to_parquet(tmp_path / "new.parquet", index=False)
     assert "no event before" in load("--event-time", "ts", files=tmp_path / "new.parquet")
     expected = [41, (1_000 + past["dwell"][1:-1].sum()) / (len(past) - 1)]

@@ -14,6 +14,7 @@ import pyarrow as pa
 import pytest
 
 import atoll
+from atoll._loads import refill
 
 HOUR = timedelta(hours=1)
 START = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - 96 * HOUR
@@ -183,6 +184,40 @@ def test_refill_fills_new_fields_and_keeps_the_rest(client: atoll.Client) -> Non
     assert all(look_up(client, "habits")["habits:previous"])
 
 
+def test_refill_keeps_holes_and_erasures_and_hides_no_late_event(
+    client: atoll.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    define(client, DERIVED, SPENDING)
+    client.load("purchases", PAST, event_time="ts")
+    period = (START - 100 * HOUR, START + 80 * HOUR)
+
+    def describe_holes() -> str:
+        examples = {"customer_id": [1], "event_time": [START + 70 * HOUR]}
+        with pytest.warns(atoll.HistoryWarning, match="may be missing") as caught:
+            client.training_set(examples, features=["basket:count"])
+        return str(caught[0].message)
+
+    holes = describe_holes()
+    client.erase("article", {"sku": ["b"]})
+    for _ in range(2):
+        client.refill("purchases", period)
+        assert train(client) == compute_with_pandas(PAST[PAST["item"] != "b"])
+    assert describe_holes() == holes
+
+    # The period of this refill ends with live events, to which another is added while it runs.
+    write_live(client, 6)
+    fill = refill.ArchivedEvents.fill
+
+    def fill_during_write(*arguments: Any) -> Any:
+        client.write("purchases", {"customer_id": 1}, event_time=end - HOUR)
+        return fill(*arguments)
+
+    end = datetime.now(UTC)
+    monkeypatch.setattr(refill.ArchivedEvents, "fill", fill_during_write)
+    with pytest.raises(atoll.InvalidArgument, match="has got 1 more event since it was read"):
+        client.refill("purchases", (period[1], end))
+
+
 def test_known_time_hides_late_facts_and_a_load_without_it_warns(client: atoll.Client) -> None:
     define(client, [])
     delays = pd.to_timedelta(np.random.default_rng(4).integers(0, 20, len(PAST)), "h")
@@ -197,8 +232,8 @@ def test_known_time_hides_late_facts_and_a_load_without_it_warns(client: atoll.C
     for wrong, cause in (PAST.ts - HOUR, "before the event time"), (PAST.ts + 500 * HOUR, "in the future"):
         with pytest.raises(atoll.RowsRejected, match=cause):
             client.load("purchases", PAST.assign(seen=wrong), event_time="ts", known_time="seen")
-    with pytest.warns(atoll.HistoryWarning, match="150 events with their own arrival times"):
+    with pytest.warns(atoll.HistoryWarning, match="arrival times of 150 events"):
         client.load("purchases", PAST, event_time="ts")
     live = write_live(client, 5)
-    with pytest.warns(atoll.HistoryWarning, match="30 events with their own arrival times"):
+    with pytest.warns(atoll.HistoryWarning, match="arrival times of 30 events"):
         client.load("purchases", live, event_time="ts", period=(START + 60 * HOUR, datetime.now(UTC)))

@@ -278,7 +278,7 @@ def test_lookups_around_the_switch_of_a_build_have_no_unexplained_difference(add
         client.write("logins", {"id": [1] * 600, "device": range(-600, 0)}, event_time=earlier)
         correct = pa.table({"id": [1], "device": [-1], "at": [earlier]})
         period = (start - timedelta(hours=2), start - timedelta(minutes=1))
-        client.load("logins", correct, event_time="at", period=period, allow_smaller=True)
+        client.load("logins", correct, event_time="at", known_time="at", period=period, allow_smaller=True)
         served = []
 
         def has_served_the_build() -> bool:

@@ -253,7 +253,8 @@ def test_refusals_say_what_to_write_instead(shop: Shop) -> None:
     with pytest.raises(atoll.InvalidArgument, match="name its period") as refusal:
         shop.load("activity", events, event_time="ts")
     period = refusal.value.message.split('"')[1]
-    assert shop.load("activity", events, event_time="ts", period=period).hidden == 24
+    with pytest.warns(atoll.HistoryWarning, match="arrival times of 24 events"):
+        assert shop.load("activity", events, event_time="ts", period=period).hidden == 24
     with pytest.raises(atoll.Error, match="did you mean avg"):
         shop.define(VIEWS.replace("sum", "mean"))
     with pytest.raises(atoll.Error, match="valid values for the field code"):

@@ -298,6 +298,7 @@ fn finish_import(
         known_after_micros: old_load.and_then(|load| load.known_after_micros).unwrap_or(0),
         has_known_times: false,
         first_pass: None,
+        holes: Vec::new(),
         event_count: import.loaded_event_count,
         region: import.origin,
         written_before: EventTime::saturating(now_millis * 1_000),

@@ -31,6 +31,15 @@ impl PlanDraft {
             if !self.register_object(project, &object) {
                 continue;
             }
+            let is_missing = |reference: &FeatureReference| {
+                let name = &reference.view.name;
+                let object = format!("view {name}@{}", reference.view.version.unwrap_or(1));
+                self.is_defined(project, &object) && self.find_view(project, name, None).is_none()
+            };
+            if definition.features.iter().chain(&definition.inputs).any(is_missing) {
+                // The refusal of that view, or of its stream, says what is wrong.
+                continue;
+            }
             let present = self.names.service(&self.registry, project, &definition.name).cloned();
             let present =
                 present.map(|present| self.update_settings(&present, definition, &object));

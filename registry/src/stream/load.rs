@@ -13,6 +13,7 @@ use proto::{
     conversion::value_text::format_micros,
     event_stream::LoadId,
     id::{RegionId, Revision, ViewId},
+    name::Name,
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
@@ -69,6 +70,9 @@ pub struct LoadRequest {
     /// The first pass of this load, which ceases to count, so that one undo takes both back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_pass: Option<LoadId>,
+    /// What the events that a refill has copied were already lacking.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub holes: Vec<Hole>,
     pub event_count: u64,
     /// The region that completed the load.
     pub region: RegionId,
@@ -79,7 +83,20 @@ pub struct LoadRequest {
     pub abandoned_parts: BTreeSet<u64>,
 }
 
+/// A part of a load's period that may lack events, or only the values of one field.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Hole {
+    pub period: Period,
+    pub field: Option<Name>,
+}
+
 impl LoadRequest {
+    /// Whether nodes of the previous release could not read it.
+    pub(crate) const fn needs_safe_defaults(&self) -> bool {
+        self.has_known_times || self.first_pass.is_some() || !self.holes.is_empty()
+    }
+
     /// Whether an event that was written with this load's id belongs to the load.
     pub fn includes(&self, part: u64, known_time: EventTime) -> bool {
         known_time < self.written_before && !self.abandoned_parts.contains(&part)

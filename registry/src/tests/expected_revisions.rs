@@ -53,6 +53,7 @@ fn load_clicks(registry: &mut Registry) {
         known_after_micros: 0,
         has_known_times: false,
         first_pass: None,
+        holes: Vec::new(),
         event_count: 1,
         region: RegionId(1),
         written_before: days_ago(0),

@@ -170,3 +170,10 @@ fn exported_definitions_change_nothing_and_show_the_lineage() {
     ];
     assert_eq!(fields.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn wrong_lookup_causes_no_further_errors() {
+    let service = "services: [{ name: model, features: ['recent:count'] }]";
+    let wrong = SHOP.replace("catalog:department", "catalog:size") + service;
+    assert_eq!(apply(&mut new_registry(), &wrong).unwrap_err().len(), 1);
+}

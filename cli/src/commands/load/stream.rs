@@ -94,7 +94,7 @@ pub(super) async fn run(
     let completed = complete_load(&one_gateway, &arguments, target, given_period, accepted).await?;
     if completed.lost_arrival_times > 0 {
         context.output.print_note(&format!(
-            "warning: the load has replaced {} with their own arrival times, so training sets may \
+            "warning: the load has discarded the arrival times of {}, so training sets may \
              now see late events too early; repeat it with --known-time",
             counted(completed.lost_arrival_times, "event")
         ));
@@ -279,9 +279,9 @@ async fn complete_load(
         period,
         known_after_us: arguments.known_after.unwrap_or_default().as_micros() as u64,
         has_known_times: arguments.known_time.is_some(),
-        first_pass: String::new(),
         allow_smaller: arguments.allow_smaller,
         parts: vec![LoadedPart { part: 0, events }],
+        ..Default::default()
     };
     let complete = || context.gateways.complete_load(request.clone(), COMPLETE_DEADLINE);
     let problem = tokio::select! {

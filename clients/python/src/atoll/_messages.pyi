@@ -2030,7 +2030,7 @@ class TrainingStream(_message.Message):
     def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ..., since_us: _Optional[int] = ..., inherited_before_us: _Optional[int] = ..., event_id: _Optional[str] = ..., max_late_us: _Optional[int] = ..., ids_since_us: _Optional[int] = ...) -> None: ...
 
 class TrainingLoad(_message.Message):
-    __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at", "has_known_times")
+    __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at", "has_known_times", "holes")
     ID_FIELD_NUMBER: _ClassVar[int]
     START_US_FIELD_NUMBER: _ClassVar[int]
     END_US_FIELD_NUMBER: _ClassVar[int]
@@ -2041,6 +2041,7 @@ class TrainingLoad(_message.Message):
     COMPLETED_AT_FIELD_NUMBER: _ClassVar[int]
     UNDONE_AT_FIELD_NUMBER: _ClassVar[int]
     HAS_KNOWN_TIMES_FIELD_NUMBER: _ClassVar[int]
+    HOLES_FIELD_NUMBER: _ClassVar[int]
     id: int
     start_us: int
     end_us: int
@@ -2051,7 +2052,8 @@ class TrainingLoad(_message.Message):
     completed_at: int
     undone_at: int
     has_known_times: bool
-    def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ..., has_known_times: _Optional[bool] = ...) -> None: ...
+    holes: _containers.RepeatedCompositeFieldContainer[LoadHole]
+    def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ..., has_known_times: _Optional[bool] = ..., holes: _Optional[_Iterable[_Union[LoadHole, _Mapping]]] = ...) -> None: ...
 
 class TrainingBuild(_message.Message):
     __slots__ = ("at_us", "revision", "built_from", "corrected_features", "may_have_erased_values", "may_lack_events", "began_at_us", "has_full_precision")
@@ -3537,7 +3539,7 @@ class BeginLoadResponse(_message.Message):
     def __init__(self, target: _Optional[str] = ...) -> None: ...
 
 class CompleteLoadRequest(_message.Message):
-    __slots__ = ("project", "target", "period", "known_after_us", "allow_smaller", "parts", "has_known_times", "first_pass")
+    __slots__ = ("project", "target", "period", "known_after_us", "allow_smaller", "parts", "has_known_times", "first_pass", "copied_events", "holes")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     TARGET_FIELD_NUMBER: _ClassVar[int]
     PERIOD_FIELD_NUMBER: _ClassVar[int]
@@ -3546,6 +3548,8 @@ class CompleteLoadRequest(_message.Message):
     PARTS_FIELD_NUMBER: _ClassVar[int]
     HAS_KNOWN_TIMES_FIELD_NUMBER: _ClassVar[int]
     FIRST_PASS_FIELD_NUMBER: _ClassVar[int]
+    COPIED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    HOLES_FIELD_NUMBER: _ClassVar[int]
     project: str
     target: str
     period: EventPeriod
@@ -3554,7 +3558,17 @@ class CompleteLoadRequest(_message.Message):
     parts: _containers.RepeatedCompositeFieldContainer[LoadedPart]
     has_known_times: bool
     first_pass: str
-    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., known_after_us: _Optional[int] = ..., allow_smaller: _Optional[bool] = ..., parts: _Optional[_Iterable[_Union[LoadedPart, _Mapping]]] = ..., has_known_times: _Optional[bool] = ..., first_pass: _Optional[str] = ...) -> None: ...
+    copied_events: int
+    holes: _containers.RepeatedCompositeFieldContainer[LoadHole]
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., known_after_us: _Optional[int] = ..., allow_smaller: _Optional[bool] = ..., parts: _Optional[_Iterable[_Union[LoadedPart, _Mapping]]] = ..., has_known_times: _Optional[bool] = ..., first_pass: _Optional[str] = ..., copied_events: _Optional[int] = ..., holes: _Optional[_Iterable[_Union[LoadHole, _Mapping]]] = ...) -> None: ...
+
+class LoadHole(_message.Message):
+    __slots__ = ("period", "field")
+    PERIOD_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    period: EventPeriod
+    field: str
+    def __init__(self, period: _Optional[_Union[EventPeriod, _Mapping]] = ..., field: _Optional[str] = ...) -> None: ...
 
 class LoadedPart(_message.Message):
     __slots__ = ("part", "events")

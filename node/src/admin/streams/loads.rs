@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use proto::{
     conversion::value_text::format_micros,
     event_stream::{LoadId, LoadPart},
+    name::Name,
     plural::counted,
     reason::ErrorReason,
     time::EventTime,
@@ -26,7 +27,7 @@ use registry::{
     catalog::CatalogView,
     stream::{
         Stream, StreamChange,
-        load::{BEFORE_SINCE, INHERITED_LOAD, Load, LoadRequest, Period},
+        load::{BEFORE_SINCE, Hole, INHERITED_LOAD, Load, LoadRequest, Period},
     },
 };
 use shards::backup::restore::RestoreWriter;
@@ -46,6 +47,7 @@ const MAX_CHECKS: usize = 4;
 const CHECK_LEASE: Duration = Duration::from_mins(1);
 /// The registry stores them with the load.
 const MAX_ABANDONED_PARTS: usize = 10_000;
+const MAX_HOLES: usize = 10_000;
 
 /// A load that may be recorded in the registry.
 #[derive(Clone)]
@@ -314,6 +316,7 @@ impl LoadCheck {
             known_after_micros: request.known_after_us,
             has_known_times: request.has_known_times,
             first_pass: find_first_pass(&request, period, state)?,
+            holes: parse_holes(&request.holes)?,
             event_count,
             region: node.region.id(),
             written_before,
@@ -327,7 +330,11 @@ impl LoadCheck {
         let hidden = match reader.count_period(state, catalog.revision(), period, &counter).await {
             Ok(hidden) => hidden,
             // A load must be able to repair a period whose files are damaged.
-            Err(_) if request.allow_smaller && request.period.is_some() => {
+            Err(_)
+                if request.allow_smaller
+                    && request.period.is_some()
+                    && request.copied_events.is_none() =>
+            {
                 return Ok(CheckedLoad { load, hidden_events: None, lost_arrival_times: 0 });
             }
             Err(error) => {
@@ -342,6 +349,7 @@ impl LoadCheck {
             check_hides_only_its_predecessor(period, span, &hidden.by_load, &state.loads)?;
         }
         let hidden_events = hidden.by_load.values().sum();
+        check_has_copied_all(request.copied_events, hidden_events)?;
         if !request.allow_smaller {
             check_size(&load, hidden_events)?;
         }
@@ -353,6 +361,31 @@ impl LoadCheck {
         let lost_arrival_times = count_lost_arrival_times(&load, &hidden.by_load, &state.loads);
         Ok(CheckedLoad { load, hidden_events: Some(hidden_events), lost_arrival_times })
     }
+}
+
+fn check_has_copied_all(copied_events: Option<u64>, hidden_events: u64) -> Result<(), ApiError> {
+    let Some(late @ 1..) = copied_events.map(|copied| hidden_events.saturating_sub(copied)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the period has got {} since it was read, which the load would hide; nothing has changed, so \
+         try again, or let the period end earlier",
+        counted(late, "more event")
+    );
+    Err(invalid("period", message))
+}
+
+fn parse_holes(holes: &[v1::LoadHole]) -> Result<Vec<Hole>, ApiError> {
+    if holes.len() > MAX_HOLES {
+        let message = format!("a load can have at most {MAX_HOLES} holes; choose a shorter period");
+        return Err(invalid("period", message));
+    }
+    let parse = |hole: &v1::LoadHole| {
+        let field = if hole.field.is_empty() { None } else { Some(Name::new(&hole.field)) };
+        let field = field.transpose().map_err(|error| invalid("holes", error.to_string()))?;
+        Ok(Hole { period: to_period(&hole.period.unwrap_or_default()), field })
+    };
+    holes.iter().map(parse).collect()
 }
 
 fn find_first_pass(
@@ -378,7 +411,7 @@ fn parse_target(target: &str) -> Option<LoadId> {
 
 /// Counts the hidden events that were live, or whose load had known times.
 fn count_lost_arrival_times(load: &LoadRequest, hidden: &EventCounts, loads: &[Load]) -> u64 {
-    if load.has_known_times {
+    if load.has_known_times || load.event_count == 0 {
         return 0;
     }
     let requests = loads.iter().map(|earlier| &earlier.request);

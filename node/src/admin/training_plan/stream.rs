@@ -10,7 +10,10 @@ use registry::{
     aggregation::{EventsDefinition, WindowComputation},
     catalog::CatalogView,
     generation::Switch,
-    stream::{ErasureRule, Stream, load::Load},
+    stream::{
+        ErasureRule, Stream,
+        load::{Hole, Load},
+    },
 };
 use wire::v1;
 
@@ -139,11 +142,21 @@ fn describe_load(load: &Load) -> v1::TrainingLoad {
         end_us: request.period.end.micros().cast_signed(),
         known_after_us: request.known_after_micros,
         has_known_times: request.has_known_times,
+        holes: request.holes.iter().map(describe_hole).collect(),
         event_count: request.event_count,
         written_before_us: request.written_before.micros().cast_signed(),
         abandoned_parts: request.abandoned_parts.iter().copied().collect(),
         completed_at: load.completed_at.0,
         undone_at: load.undone_at.map(|revision| revision.0),
+    }
+}
+
+fn describe_hole(hole: &Hole) -> v1::LoadHole {
+    let [start_us, end_us] =
+        [hole.period.start, hole.period.end].map(|time| time.micros().cast_signed());
+    v1::LoadHole {
+        period: Some(v1::EventPeriod { start_us, end_us }),
+        field: hole.field.as_ref().map_or_default(ToString::to_string),
     }
 }
 

@@ -42,7 +42,8 @@ class EventLoadingMethods(ClientBase):
         Raises:
             IncompleteHistory: The history of a looked-up view begins after some events, or that of the
                 stream has a gap in the period.
-            InvalidArgument: The stream has no lookup field, or no event in the period.
+            InvalidArgument: The stream has no lookup field, or the period has no events, or has got further
+                events during the call.
 
         Examples:
             client.refill("purchases", period=("2026-11-01", "2026-12-01"))
@@ -66,9 +67,11 @@ class EventLoadingMethods(ClientBase):
             if not part.events:
                 message = f"stream {stream} has no events in that period; choose another one"
                 raise InvalidArgument(message, argument="period")
-            return self._run(load.complete(self._core, [part]))
+            return self._run(load.complete(self._core, [part], archive.copy))
 
-        options = {"event_time": "event_time", "known_time": KNOWN_TIME, "period": period, "timeout": timeout}
+        options: dict[str, Any] = {"event_time": "event_time", "known_time": KNOWN_TIME, "period": period}
+        # The server compares the exact number of events instead.
+        options |= {"allow_smaller": True, "timeout": timeout}
         with self._access_history(None, None, timeout) as access:
             pieces = archive.read(limits, access, self._new_flush([plan.views[0].path], timeout))
             return self._load_in_passes(values, pieces, send, options)

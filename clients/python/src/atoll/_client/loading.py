@@ -76,7 +76,7 @@ class LoadingMethods(EventLoadingMethods):
                 such as the result of a DuckDB query. For a feature view, a Delta or Iceberg table must not
                 contain two rows with the same key and event time, because it has no row order to decide which
                 of them wins.
-            columns: The columns to load, including the join keys and the event time. Defaults to all columns.
+            columns: The columns to load, including the join keys and the times. Defaults to all columns.
             after: For an incremental load, the `position` that the previous load of this Delta table
                 returned. The client then loads only the later changes, from the table's change data feed. A
                 key that was removed from the table is deleted in Atoll too, unless Atoll stores a newer

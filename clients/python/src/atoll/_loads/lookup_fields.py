@@ -98,8 +98,8 @@ class PastValues:
             elif shortfall.reason in MISSING_PAST:
                 raise IncompleteHistory(
                     f"{shortfall.feature} cannot be looked up for {events}, because the history of that"
-                    " feature begins later. Add its past rows with client.backfill, leave out the older"
-                    " events, or load them with a column for the lookup field"
+                    " feature begins later. Add its past rows with client.backfill, choose a later period,"
+                    " or load the older events with a column for the lookup field"
                 )
             else:
                 warn(f"{shortfall.feature}: for {events}, {shortfall.explain()}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
@@ -15,12 +15,23 @@ from .._data.frames import to_arrow_type
 from .._history.access import HistoryAccess
 from .._history.tables import select_regions
 from .._scans.source import Source
-from .._scans.stream_timeline import BEFORE_SINCE, LIVE, Period, Supply, find_creation_time, list_supplies
+from .._scans.stream_history import find_first_live_event
+from .._scans.stream_timeline import (
+    BEFORE_SINCE,
+    LIVE,
+    Period,
+    Supply,
+    find_creation_time,
+    list_missing_periods,
+    list_supplies,
+    merge_periods,
+)
 from .._scans.view_history import ViewHistory
 from .._scans.view_read import ViewRead, Visibility
 from .._training.job import Flush, find_gaps, note_stream_files
 from ..errors import IncompleteHistory
 from .lookup_fields import FILLED_ROWS, PastValues
+from .stream_load import CopiedPeriod
 
 if TYPE_CHECKING:
     import pyarrow
@@ -42,11 +53,16 @@ def define_probe(stream: str) -> dict[str, Any]:
 
 @dataclass
 class ArchivedEvents:
-    """The events that count in a stream. `plan` is that of `PROBE_FEATURE`."""
+    """The events that count in a stream. `plan` is that of `PROBE_FEATURE`.
+
+    Attributes:
+        copy: What `read` has found so far.
+    """
 
     schema: ViewSchema
     plan: messages.DescribeTrainingSetResponse
     status: messages.HistoryStatusResponse
+    copy: CopiedPeriod = field(default_factory=CopiedPeriod)
 
     @property
     def _stream(self) -> messages.TrainingStream:
@@ -55,7 +71,9 @@ class ArchivedEvents:
     def read(self, period: Period, access: HistoryAccess, flush: Flush) -> Iterator[pyarrow.Table]:
         """Yields the fields, `event_time`, `KNOWN_TIME`, and when and how the stream got each event."""
         history = self._open_history(period, access, flush)
-        for supply in list_supplies(self._stream.loads, since=self._stream.since_us):
+        supplies = list_supplies(self._stream.loads, since=self._stream.since_us)
+        self._note_holes(period, supplies, find_first_live_event(self._stream, history.stream_files))
+        for supply in supplies:
             start, end = max(supply.start, period[0]), min(supply.end, period[1])
             files = [
                 file
@@ -93,6 +111,21 @@ class ArchivedEvents:
                 )
         return history
 
+    def _note_holes(self, period: Period, supplies: list[Supply], first_live_event: int) -> None:
+        """A load vouches for its whole period, unless it says what was missing."""
+        created_at = find_creation_time(self._stream)
+        sent = [name for name in self.schema.features if name not in self.schema.lookups]
+        for name in ["", *(name for name in sent if self._stream.fields_added_at_us[name] > created_at)]:
+            fields = {name} if name else set[str]()
+            holes = list_missing_periods(
+                self._stream, supplies, fields, first_live_event, lacks_inherited_events=False
+            )
+            for start, end in merge_periods(
+                (max(start, period[0]), min(end, period[1])) for start, end in holes
+            ):
+                hole = messages.LoadHole(period=messages.EventPeriod(start_us=start, end_us=end), field=name)
+                self.copy.holes.append(hole)
+
     def _new_schema(self) -> pyarrow.Schema:
         import pyarrow as pa
 
@@ -114,6 +147,7 @@ class ArchivedEvents:
             is_kept &= written < load.written_before_us
             is_kept &= ~np.isin(_to_numbers(rows["_load_part"]), np.array(load.abandoned_parts, np.int64))
             known = np.maximum(times + load.known_after_us, _to_numbers(rows[KNOWN_TIME]))
+        self.copy.event_count += int(is_kept.sum())
         if self._stream.event_id:
             # An event whose id was erased has no other field either, and no load accepts it.
             has_id = rows[self._stream.event_id].is_valid().to_numpy()
@@ -129,11 +163,13 @@ class ArchivedEvents:
 
         is_loaded = events["_load"].is_valid().to_numpy()
         written = _to_numbers(events["_known_time"])
-        for name in self.schema.lookups:
+        for name, lookup in self.schema.lookups.items():
             added_at = self._stream.fields_added_at_us[name]
             is_new = added_at > find_creation_time(self._stream)
-            is_older = is_new & (written < added_at + DEFINITION_DELAY_MICROS)
-            is_missing = (is_loaded | is_older) & events[name].is_null().to_numpy()
+            is_older = is_new & (written < added_at + np.where(is_loaded, 0, DEFINITION_DELAY_MICROS))
+            # An erasure has blanked both the key and the value, which must not become the default.
+            has_key = np.all([events[key].is_valid().to_numpy() for key in lookup.keys.values()], axis=0)
+            is_missing = ((is_loaded & has_key) | is_older) & events[name].is_null().to_numpy()
             if not is_missing.any():
                 continue
             lacking = events.filter(is_missing)

@@ -73,6 +73,14 @@ class SentPart:
     times_of_day: set[int] = field(default_factory=set)
 
 
+@dataclass
+class CopiedPeriod:
+    """What a load has found in the events that it replaces by copies."""
+
+    event_count: int = 0
+    holes: list[messages.LoadHole] = field(default_factory=list)
+
+
 class StreamLoad:
     """One load. It has no connection, so Spark can copy it to its executors after `begin`."""
 
@@ -125,12 +133,13 @@ class StreamLoad:
         if missing := [name for name in self._schema.keys if name not in names]:
             message = f"the data has no column {missing[0]!r}, which is a join key; add or rename one"
             raise InvalidArgument(message, reason="MISSING_KEY", argument=missing[0])
-        if self._time_column not in names:
-            raise InvalidArgument(
-                f"the data has no column {self._time_column!r} for the event time; name one of its columns as"
-                f" event_time: {', '.join(names)}",
-                argument="event_time",
-            )
+        for column, argument in zip(self._time_columns, ["event_time", "known_time"]):
+            if column not in names:
+                raise InvalidArgument(
+                    f"the data has no column {column!r} for the {argument.replace('_', ' ')}; name one of its"
+                    f" columns as {argument}: {', '.join(names)}",
+                    argument=argument,
+                )
         lookups = self._schema.lookups
         if not fills_lookups and (missing := [name for name in lookups if name not in names]):
             raise InvalidArgument(
@@ -190,7 +199,9 @@ class StreamLoad:
             raise
         return part
 
-    def complete(self, core: Core, parts: Sequence[SentPart]) -> Operation[LoadResult]:
+    def complete(
+        self, core: Core, parts: Sequence[SentPart], copy: CopiedPeriod | None = None
+    ) -> Operation[LoadResult]:
         filled = [part for part in parts if part.events]
         if self._may_leak_days and filled and all(part.is_all_at_midnight for part in filled):
             error = self._new_dates_error("has only times at midnight")
@@ -203,6 +214,8 @@ class StreamLoad:
             known_after_us=self._known_after_us,
             has_known_times=self._options.known_time is not None,
             first_pass=self._first_pass,
+            copied_events=copy.event_count if copy else None,
+            holes=copy.holes if copy else None,
             allow_smaller=self._allow_smaller,
             parts=[messages.LoadedPart(part=part.number, events=part.events) for part in filled],
         )
@@ -217,9 +230,9 @@ class StreamLoad:
         core.observe_revision(response.revision)
         if response.lost_arrival_times:
             warn(
-                f"the load has replaced {format_count(response.lost_arrival_times, 'event')} with their own"
-                " arrival times, so training sets may now see late events too early; repeat it with"
-                " `known_time`, the column that says when each event became known"
+                "the load has discarded the arrival times of"
+                f" {format_count(response.lost_arrival_times, 'event')}, so training sets may now see late"
+                " events too early; repeat it with `known_time`, the column that says when each became known"
             )
         if self._may_leak_days and _has_one_time_of_day(parts):
             logging.getLogger("atoll").warning(

@@ -125,12 +125,13 @@ def plan_scan(read: ViewRead, files: list[StreamFile], earliest: int, latest: in
         timelines=timelines,
         event_files=frozenset(file.name for file in needed),
         copied=(min(copied), max(copied)) if copied else None,
-        first_live_event=_find_first_live_event(read.view.stream, with_events),
+        first_live_event=find_first_live_event(read.view.stream, files),
     )
 
 
-def _find_first_live_event(stream: messages.TrainingStream, files: list[StreamFile]) -> int:
-    live = [file for file in files if file.load == LIVE and file.event_times[1] > stream.since_us]
+def find_first_live_event(stream: messages.TrainingStream, files: list[StreamFile]) -> int:
+    live = [file for file in files if file.load == LIVE and not file.has_notices]
+    live = [file for file in live if file.event_times[1] > stream.since_us]
     first_event = min((file.event_times[0] for file in live), default=NEVER)
     first_arrival = min((file.known_times[0] for file in live), default=NEVER)
     # In a view without join keys, the time of a deleted event is overwritten with 0.

@@ -166,25 +166,44 @@ def find_holes(
     view: messages.TrainingView, column: messages.TrainingColumn, timeline: Timeline, first_live_event: int
 ) -> list[Period]:
     """Returns the periods for which neither a load nor the live events have what a column needs."""
-    stream = view.stream
-    created_at = find_creation_time(stream)
     stored_fields = list_used_fields(view, [column]) - set(view.events.expressions)
-    added_at = max((stream.fields_added_at_us[name] for name in stored_fields), default=0)
-    live_since = _find_start_of_live_events(stream, first_live_event)
-    if added_at > created_at:
-        live_since = max(live_since, added_at)
-    incomplete_loads = {load.id for load in stream.loads if load.written_before_us < added_at}
-    if column.lacks_inherited_events:
-        live_since = max(live_since, stream.inherited_before_us)
-        incomplete_loads.add(INHERITED_LOAD)
-    holes = merge_periods(
-        (start, min(end, live_since) if load == LIVE else end)
-        for start, end, load in timeline.supplies
-        if load in (LIVE, BEFORE_SINCE) or load in incomplete_loads
+    holes = list_missing_periods(
+        view.stream,
+        timeline.supplies,
+        stored_fields,
+        first_live_event,
+        lacks_inherited_events=column.lacks_inherited_events,
     )
     # A load without a period ends with its last event, which leaves a short hole before the next load.
     tolerated = _find_longest_window(column) * TOLERATED_HOLE_SHARE
     return [(start, end) for start, end in holes if end - start >= tolerated]
+
+
+def list_missing_periods(
+    stream: messages.TrainingStream,
+    supplies: list[Supply],
+    fields: set[str],
+    first_live_event: int,
+    *,
+    lacks_inherited_events: bool,
+) -> list[Period]:
+    """Returns the periods that may lack events, or the values of some stored fields."""
+    added_at = max((stream.fields_added_at_us[name] for name in fields), default=0)
+    live_since = _find_start_of_live_events(stream, first_live_event)
+    if added_at > find_creation_time(stream):
+        live_since = max(live_since, added_at)
+    incomplete_loads = {load.id for load in stream.loads if load.written_before_us < added_at}
+    if lacks_inherited_events:
+        live_since = max(live_since, stream.inherited_before_us)
+        incomplete_loads.add(INHERITED_LOAD)
+    recorded = {load.id: load.holes for load in stream.loads}
+    holes = []
+    for start, end, load in supplies:
+        if load in (LIVE, BEFORE_SINCE) or load in incomplete_loads:
+            holes.append((start, min(end, live_since) if load == LIVE else end))
+        copied = (hole.period for hole in recorded.get(load, ()) if not hole.field or hole.field in fields)
+        holes += [(max(start, period.start_us), min(end, period.end_us)) for period in copied]
+    return merge_periods(holes)
 
 
 def merge_periods(periods: Iterable[Period]) -> list[Period]:

@@ -60,6 +60,7 @@ fn complete_load(catalog: &Catalog) -> (Catalog, Arc<CatalogView>) {
         known_after_micros: 0,
         has_known_times: false,
         first_pass: None,
+        holes: Vec::new(),
         event_count: KEY_COUNT.cast_unsigned(),
         region: RegionId(1),
         written_before: minutes_ago(0),
