@@ -9,7 +9,10 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 import pytest
+from test_conformance import Train
+from test_expressions import train_locally
 
 import atoll
 
@@ -140,13 +143,17 @@ def train(client: atoll.Client, time: datetime | None = None, **options: Any) ->
     return {name: values for name, values in columns.items() if ":" in name}
 
 
+def define(client: atoll.Client) -> None:
+    client.apply(
+        {"entities": [ACCOUNT, BAND], "streams": [new_stream()], "views": VIEWS, "services": [SERVICE]}
+    )
+    client.load("transfers", PAST, event_time="ts")
+
+
 @pytest.fixture
 def client(address: str) -> Iterator[atoll.Client]:
     with atoll.Client(address, project=f"derived_fields_{next(PROJECT_NUMBERS)}") as client:
-        client.apply(
-            {"entities": [ACCOUNT, BAND], "streams": [new_stream()], "views": VIEWS, "services": [SERVICE]}
-        )
-        client.load("transfers", PAST, event_time="ts")
+        define(client)
         yield client
 
 
@@ -263,7 +270,7 @@ def test_erasure_of_a_computed_key_blanks_its_inputs(client: atoll.Client) -> No
     assert built["again:total"] == expected["sent:total"]
 
 
-def test_role_takes_its_key_from_a_computed_feature(client: atoll.Client) -> None:
+def check_computed_keys_of_roles(client: atoll.Client, train: Train) -> None:
     def new_role(feature: str, name: str, key: str) -> dict[str, Any]:
         return {"features": feature, "as": name, "keys": {key: f"computed:{name}"}}
 
@@ -298,8 +305,8 @@ def test_role_takes_its_key_from_a_computed_feature(client: atoll.Client) -> Non
     }
     rows = {"account_id": ACCOUNTS, "amount": amounts}
     served = client.lookup("computed_keys", rows=rows, timeout=30).to_dict()
-    examples = pd.DataFrame(rows | {"event_time": datetime.now(UTC)})
-    trained = client.training_set(examples, "computed_keys").to_arrow().to_pydict()
+    examples = pa.table(rows | {"event_time": [datetime.now(UTC)] * len(ACCOUNTS)})
+    trained = train(client, examples, service="computed_keys").to_pydict()
     for name, values in expected.items():
         assert served[name] == trained[name] == values, name
 
@@ -309,6 +316,10 @@ def test_role_takes_its_key_from_a_computed_feature(client: atoll.Client) -> Non
         assert shared.to_dict()["next:count"] == following[:1] * len(offered)
     report = client.skew_report("computed_keys")
     assert (report.unexplained, len(report.differences)) == (0, 0)
+
+
+def test_role_takes_its_key_from_a_computed_feature(client: atoll.Client) -> None:
+    check_computed_keys_of_roles(client, train_locally)
 
 
 def test_erasure_reaches_a_field_that_a_view_names_later(address: str) -> None:

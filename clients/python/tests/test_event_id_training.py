@@ -15,7 +15,8 @@ import atoll
 pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
 
 HOUR = timedelta(hours=1)
-START = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - 48 * HOUR
+# A load whose events are all at midnight is refused without `known_after`, so this is never a full hour.
+START = datetime.now(UTC).replace(minute=1, second=0, microsecond=0) - 48 * HOUR
 USERS = [1, 2]
 FIELDS = [
     {"name": "user_id", "type": "int64"},

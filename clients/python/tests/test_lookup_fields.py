@@ -117,12 +117,16 @@ def write_live(client: atoll.Client, seed: int, age: timedelta = timedelta(secon
     return events
 
 
+def publish_catalog(client: atoll.Client) -> None:
+    client.apply({"entities": ENTITIES, "views": [CATALOG]})
+    client.backfill("catalog", ARTICLES, event_time="ts", known_after="0s")
+    client.write("catalog", ARTICLES.tail(3), event_time="ts")
+
+
 @pytest.fixture
 def client(address: str) -> Iterator[atoll.Client]:
     with atoll.Client(address, project=f"lookup_fields_{next(PROJECT_NUMBERS)}") as client:
-        client.apply({"entities": ENTITIES, "views": [CATALOG]})
-        client.backfill("catalog", ARTICLES, event_time="ts", known_after="0s")
-        client.write("catalog", ARTICLES.tail(3), event_time="ts")
+        publish_catalog(client)
         yield client
 
 
@@ -190,9 +194,9 @@ def test_refill_keeps_holes_and_erasures_and_hides_no_late_event(
     define(client, DERIVED, SPENDING)
     client.load("purchases", PAST, event_time="ts")
     period = (START - 100 * HOUR, START + 80 * HOUR)
+    examples = {"customer_id": [1], "event_time": [datetime.now(UTC)]}
 
     def describe_holes() -> str:
-        examples = {"customer_id": [1], "event_time": [START + 70 * HOUR]}
         with pytest.warns(atoll.HistoryWarning, match="may be missing") as caught:
             client.training_set(examples, features=["basket:count"])
         return str(caught[0].message)

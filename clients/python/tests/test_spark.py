@@ -18,9 +18,11 @@ import pyarrow.parquet as pq
 import pyspark
 import pytest
 import test_computed_training as computed
+import test_derived_fields as derived
 import test_history_sharing as sharing
 import test_kernel_streams
 import test_kernel_windows
+import test_lookup_fields as lookups
 import test_random_aggregates
 import test_requests
 import test_skipped_events as skipped
@@ -246,6 +248,29 @@ def test_overwrite_replaces_a_period_of_a_stream(spark: SparkSession, store: Sho
     streams.check_totals(store, events)
 
 
+def test_overwrite_takes_known_times_and_leaves_lookups_to_a_refill(
+    spark: SparkSession, address: str
+) -> None:
+    events = lookups.PAST.assign(seen=lookups.PAST.ts + 3 * HOUR)
+    frame = spark.createDataFrame(pa.Table.from_pandas(events)).repartition(2)
+    period = lookups.START, lookups.START + 48 * HOUR
+    options = {"address": address, "project": "spark_lookups", "stream": "purchases", "event_time": "ts"}
+    options |= {"known_time": "seen", "period": "/".join(limit.isoformat() for limit in period)}
+    with atoll.Client(address, project="spark_lookups") as client:
+        lookups.publish_catalog(client)
+        lookups.define(client, lookups.DERIVED, lookups.SPENDING)
+        with pytest.raises(Exception, match="which is a lookup field"):
+            frame.write.format("atoll").options(**options).mode("overwrite").save()
+        frame = frame.selectExpr("*", "double(NULL) AS price", "string(NULL) AS department")
+        frame.write.format("atoll").options(**options).mode("overwrite").save()
+        client.refill("purchases", period)
+        # A null whose key is null too may have been erased, so it does not become the default.
+        events = events[events["item"].notna()]
+        assert lookups.look_up(client) == lookups.compute_with_pandas(events)
+        time = lookups.START + 25 * HOUR
+        assert lookups.train(client, time=time) == lookups.compute_with_pandas(events[events.seen <= time])
+
+
 def test_local_times_need_a_declared_zone(spark: SparkSession, store: Shop) -> None:
     store.define(zones.DEFINITIONS)
     options = {"address": store.address, "project": store.project, "view": "visits", "event_time": "ts"}
@@ -338,6 +363,13 @@ def test_examples_use_the_keys_of_their_own_time(spark: SparkSession, store: Sho
 @pytest.mark.long
 def test_unavailable_values_never_become_defaults(spark: SparkSession, store: Shop) -> None:
     computed.check_unavailable_values(store, partial(train_on, spark))
+
+
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+def test_role_takes_its_key_from_a_computed_feature(spark: SparkSession, address: str) -> None:
+    with atoll.Client(address, project="spark_roles") as client:
+        derived.define(client)
+        derived.check_computed_keys_of_roles(client, partial(train_on, spark))
 
 
 def test_vectors_of_a_request_are_rounded_as_in_lookups(spark: SparkSession, store: Shop) -> None:
