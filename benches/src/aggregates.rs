@@ -190,6 +190,8 @@ impl KeySimulation<'_> {
             },
             now,
             expiry_watermark: at(-3e6),
+            era: Default::default(),
+            settled: Default::default(),
             small_partial_bytes: self.small_partial_bytes,
         };
         let events = events.iter().map(|(time, cells, offset)| {

@@ -41,7 +41,7 @@ client.apply("examples/shop")
 |---|---|
 | Connect | `Client`, `AsyncClient`, `atoll.local` |
 | Define features | `Client.plan`, `Client.apply`, [definitions as classes](#definitions-as-classes) |
-| Write features | `Client.write`, `Client.writer`, `Client.load`, `Client.replace` |
+| Write features | `Client.write`, `Client.writer`, `Client.load`, `Client.replace`, `Client.sync` |
 | Serve a model | `Client.lookup`, `Client.check_manifest`, `LookupResult` |
 | Train a model | `Client.training_set`, `Client.backfill`, `TrainingSet` |
 | Monitor a model | `Client.register_model`, `Client.drift`, `Client.logged_features` |
@@ -71,6 +71,8 @@ CLASSES = [
     atoll.RegisteredModel,
     atoll.WriteResult,
     atoll.LoadResult,
+    atoll.SyncResult,
+    atoll.SyncedPeriod,
     atoll.BuildStatus,
     atoll.RejectedRow,
     atoll.Writer,

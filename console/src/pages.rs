@@ -1,5 +1,6 @@
 //! The pages. Each has a template of the same name, and `crate::router` has its address.
 
+mod batch_source;
 pub mod catalog;
 pub mod editor;
 pub mod event_stream;

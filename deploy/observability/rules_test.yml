@@ -635,6 +635,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="AtollViewNotFresh", view="empty@1"}', value: 1 }
           - { labels: '{alertname="AtollViewNotFresh", view="late@1"}', value: 1 }
+  - name: the nightly sync of one view has stopped
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'atoll_batch_overdue_seconds{cluster="c",instance="a",job="atoll",project="shop",view="late@1"}', values: '0+15x60' }
+      - { series: 'atoll_batch_overdue_seconds{cluster="c",instance="a",job="atoll",project="shop",view="synced@1"}', values: '0x60' }
+    promql_expr_test:
+      - expr: count by (alertname, view) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{alertname="AtollBatchOverdue", view="late@1"}', value: 1 }
   - name: a new stream never gets an event, and another one gets them on only one node
     interval: 15s
     input_series:

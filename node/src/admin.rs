@@ -4,6 +4,7 @@
 //! says which handler answers which call, and `start/admin_startup.rs` creates them.
 
 pub mod access;
+pub mod backfills;
 pub mod backups;
 pub mod calls;
 pub mod cluster_backend;

@@ -2,6 +2,7 @@
 //! decisions to its shards, and do the work of the groups' leaders.
 
 pub mod erasure_recovery;
+pub mod period_serving;
 pub mod placement_driver;
 pub mod region_activation;
 pub mod region_operations;

@@ -22,6 +22,7 @@ pub mod lenient_json;
 pub mod types;
 pub mod value;
 
+pub mod backfill;
 pub mod backoff;
 pub mod duration;
 pub mod environment;

@@ -40,6 +40,12 @@ pub enum EventWriter {
     Region(RegionId),
     /// A Kafka topic, whichever region reads it.
     Source(SourceId),
+    /// Like [`Self::Region`], for the events since the cut of a patch that is not settled yet.
+    RecentOfRegion(RegionId),
+    /// The same for [`Self::Source`].
+    RecentOfSource(SourceId),
+    /// What the last patch has computed from the events of a region, until it is settled.
+    Patch(RegionId),
     /// What a version of the view's schema has added, for the events that a region had accepted before.
     WindowBuild { origin: RegionId, version: SchemaVersion },
     /// The one load of past events that a view can have.
@@ -48,6 +54,9 @@ pub enum EventWriter {
 
 impl EventWriter {
     const FIRST_SOURCE: u32 = 1 << u16::BITS;
+    const FIRST_RECENT_REGION: u32 = 1 << 30;
+    const FIRST_RECENT_SOURCE: u32 = Self::FIRST_RECENT_REGION + Self::FIRST_SOURCE;
+    const FIRST_PATCH: u32 = 3 << 29;
     const FIRST_WINDOW_BUILD: u32 = 1 << 31;
 
     /// The number that stands for the writer in records and messages.
@@ -55,6 +64,9 @@ impl EventWriter {
         match self {
             Self::Region(region) => region.0.into(),
             Self::Source(source) => Self::FIRST_SOURCE + source.0,
+            Self::RecentOfRegion(region) => Self::FIRST_RECENT_REGION + u32::from(region.0),
+            Self::RecentOfSource(source) => Self::FIRST_RECENT_SOURCE + source.0,
+            Self::Patch(origin) => Self::FIRST_PATCH + u32::from(origin.0),
             Self::WindowBuild { origin, version } => {
                 Self::FIRST_WINDOW_BUILD | u32::from(origin.0) << u16::BITS | u32::from(version.0)
             }
@@ -69,8 +81,37 @@ impl EventWriter {
                 origin: RegionId(((number - Self::FIRST_WINDOW_BUILD) >> u16::BITS) as u16),
                 version: SchemaVersion(number as u16),
             },
+            Self::FIRST_PATCH.. => Self::Patch(RegionId(number as u16)),
+            Self::FIRST_RECENT_SOURCE.. => {
+                Self::RecentOfSource(SourceId(number - Self::FIRST_RECENT_SOURCE))
+            }
+            Self::FIRST_RECENT_REGION.. => Self::RecentOfRegion(RegionId(number as u16)),
             Self::FIRST_SOURCE.. => Self::Source(SourceId(number - Self::FIRST_SOURCE)),
             region => Self::Region(RegionId(region as u16)),
+        }
+    }
+
+    /// The writer that takes over this one's events when their patch is settled. Most keep their own.
+    #[must_use]
+    pub const fn settled(self) -> Self {
+        match self {
+            Self::RecentOfRegion(region) => Self::Region(region),
+            Self::RecentOfSource(source) => Self::Source(source),
+            Self::Patch(origin) => Self::WindowBuild { origin, version: SchemaVersion(1) },
+            Self::Region(_) | Self::Source(_) | Self::WindowBuild { .. } | Self::Load => self,
+        }
+    }
+
+    /// The writer of this one's live events since the cut of a patch.
+    pub const fn recent(self) -> Option<Self> {
+        match self {
+            Self::Region(region) => Some(Self::RecentOfRegion(region)),
+            Self::Source(source) => Some(Self::RecentOfSource(source)),
+            Self::RecentOfRegion(_)
+            | Self::RecentOfSource(_)
+            | Self::Patch(_)
+            | Self::WindowBuild { .. }
+            | Self::Load => None,
         }
     }
 }
@@ -260,7 +301,9 @@ impl Row {
                 Cell::Aggregates(partials) => {
                     for partial in partials.iter_mut() {
                         update_origin(&mut partial.version);
-                        if let EventWriter::Region(region) = &mut partial.writer {
+                        if let EventWriter::Region(region) | EventWriter::RecentOfRegion(region) =
+                            &mut partial.writer
+                        {
                             *region = new_region_id(*region);
                         }
                     }

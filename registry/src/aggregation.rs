@@ -19,13 +19,13 @@ use super::{
     },
 };
 use aggregate::{
-    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventError, EventFilter,
-    FloatSums, InvalidWindowError, Operand, WindowAggregate,
+    Aggregate, AggregateError, AggregateFunction, AggregateQuery, AggregateSchema, EventError,
+    EventFilter, FloatSums, InvalidWindowError, Operand, WindowAggregate,
     limits::{FIELDS, HALF_LIVES_AHEAD, PARTIAL_BYTES, SKETCH_BYTES, SOURCES},
 };
 use jiff::Timestamp;
 use proto::{
-    id::{FeatureId, RowSetId, SchemaVersion, SourceId},
+    id::{FeatureId, Revision, RowSetId, SchemaVersion, SourceId},
     limits::ROW_BYTES,
     name::{EVENT_TIME, Name},
     reason::{ErrorReason, RequestError},
@@ -171,6 +171,18 @@ pub struct ViewAggregates {
     pub schema: Arc<AggregateSchema>,
     /// See [`Aggregation::overlay`].
     pub overlay: RowSetId,
+    /// The cut of the [patch](crate::stream::patch) that lookups read, or revision 0.
+    pub patch: Revision,
+}
+
+impl ViewAggregates {
+    pub fn query(&self, features: impl IntoIterator<Item = FeatureId>) -> AggregateQuery {
+        AggregateQuery::new(Arc::clone(&self.schema), features).after_patch(self.patch)
+    }
+
+    pub fn query_all(&self) -> AggregateQuery {
+        AggregateQuery::for_all(Arc::clone(&self.schema)).after_patch(self.patch)
+    }
 }
 
 /// How a feature of an aggregate view is computed.

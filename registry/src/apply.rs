@@ -2,6 +2,7 @@
 //! every node.
 
 use super::{
+    backfill::{BackfillChange, BackfillScope},
     command::{RegistryCommand, RegistryOutcome, RegistryRequest},
     generation::GenerationChange,
     model::ModelChange,
@@ -52,6 +53,8 @@ impl Registry {
                 | RegistryRequest::RecordBackup { .. }
                 | RegistryRequest::RecordTopicFact { .. }
                 | RegistryRequest::RetireGateway { .. }
+                | RegistryRequest::ChangeBatch { .. }
+                | RegistryRequest::ChangeBackfills { change: BackfillChange::Begin { .. }, .. }
                 | RegistryRequest::ChangeStream {
                     change: StreamChange::RaiseIdCutoff { .. }
                         | StreamChange::RecordOffsetsBeforeIds { .. },
@@ -66,10 +69,13 @@ impl Registry {
                     change: GenerationChange::Renew { .. } | GenerationChange::Expire,
                     ..
                 }
-        );
+        ) || self.finishes_period(&command.request);
         let raises_watermarks =
             matches!(command.request, RegistryRequest::RaiseExpiryWatermarks { .. });
-        let is_of_stream = matches!(command.request, RegistryRequest::ChangeStream { .. });
+        let is_of_data = matches!(
+            command.request,
+            RegistryRequest::ChangeStream { .. } | RegistryRequest::ChangeBackfills { .. }
+        );
         let changes_definitions = command.request.changes_definitions();
         let result = next.execute(rules, command.request, command.at_millis);
         match result {
@@ -96,7 +102,7 @@ impl Registry {
                 if !is_regular || completes_restore {
                     let revision = next.revision;
                     // A rollback does not bring expired rows back, and takes no load back.
-                    let previous_objects = if raises_watermarks || is_of_stream {
+                    let previous_objects = if raises_watermarks || is_of_data {
                         Vec::new()
                     } else {
                         self.previous_objects(&next)
@@ -117,6 +123,23 @@ impl Registry {
                 *self = next;
                 RegistryOutcome::Done { revision: self.revision, changed: true, plan }
             }
+        }
+    }
+
+    /// Whether the request is one of many that a sync sends, for a period of a batch source.
+    fn finishes_period(&self, request: &RegistryRequest) -> bool {
+        match request {
+            RegistryRequest::ChangeStream { change: StreamChange::CompleteLoad(load), .. } => {
+                load.synced.is_some()
+            }
+            RegistryRequest::ChangeBackfills {
+                view,
+                change: BackfillChange::Complete { id, .. },
+            } => {
+                let open = self.views.get(view).and_then(|view| view.backfills.open.get(id));
+                open.is_some_and(|open| matches!(open.scope, BackfillScope::Period(_)))
+            }
+            _ => false,
         }
     }
 
@@ -223,6 +246,12 @@ impl Registry {
             RegistryRequest::RecordReplacedBackfill { view } => {
                 Ok(self.record_replaced_backfill(view))
             }
+            RegistryRequest::ChangeBackfills { view, change } => {
+                self.change_backfills(view, change, at_millis)
+            }
+            RegistryRequest::ChangeBatch { view, change } => {
+                self.change_batch(view, change, at_millis)
+            }
             RegistryRequest::ChangeStore { region, store_epoch, change } => {
                 self.change_store(region, store_epoch, change, at_millis)
             }
@@ -232,9 +261,10 @@ impl Registry {
             RegistryRequest::ChangeStream { stream, change } => {
                 self.change_stream(stream, change, at_millis)
             }
-            RegistryRequest::ChangeBuild { view, generation, change } => {
-                Ok(self.change_build(view, generation, change, at_millis).into_iter().collect())
-            }
+            RegistryRequest::ChangeBuild { view, generation, patch, change } => Ok(self
+                .change_build(view, generation, patch, change, at_millis)
+                .into_iter()
+                .collect()),
             RegistryRequest::RecordTopicFact { source, topic_id, fact } => {
                 Ok(self.record_topic_fact(source, topic_id, fact))
             }

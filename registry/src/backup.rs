@@ -328,6 +328,7 @@ impl Registry {
         self.revision = self.revision.max(backup_registry.revision);
         self.history.clear();
         self.adopt_restored_streams(regions);
+        self.adopt_restored_backfills();
         // An erasure list knows the shard of a key only by a hash with the seed of its cluster.
         let old_sharding = backup_registry.cluster_settings.map(|settings| settings.sharding);
         if let Some((own, old)) = self.cluster_settings.as_mut().zip(old_sharding) {

@@ -5,6 +5,8 @@
 
 use super::{
     access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange},
+    backfill::BackfillChange,
+    batch::BatchChange,
     definition::{DefinitionFile, ViewDefinition},
     generation::GenerationChange,
     model::ModelChange,
@@ -220,7 +222,7 @@ pub enum RegistryRequest {
     RotateAuthority {
         change: RotationChange,
     },
-    /// Records that a backfill of a view has taken back rows of earlier ones. Since version 12.
+    /// Only release 0.3.0 sends this. It has no effect but a new revision, which each replay of the log must repeat.
     RecordReplacedBackfill {
         view: ViewId,
     },
@@ -245,6 +247,9 @@ pub enum RegistryRequest {
     ChangeBuild {
         view: ViewId,
         generation: RowSetId,
+        /// The cut of the patch, if the step belongs to one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        patch: Option<Revision>,
         change: BuildChange,
     },
     /// Registers or unregisters a model, or records a skew report. Since version 13.
@@ -263,6 +268,16 @@ pub enum RegistryRequest {
         source: SourceId,
         topic_id: String,
         fact: TopicFact,
+    },
+    /// Takes a step of a backfill. Since version 14.
+    ChangeBackfills {
+        view: ViewId,
+        change: BackfillChange,
+    },
+    /// Records the progress of a batch source. Since version 14.
+    ChangeBatch {
+        view: ViewId,
+        change: BatchChange,
     },
     /// This request and those after it are about old data. Only the crate `migrate` reads them.
     ConvertView(Value),
@@ -309,6 +324,8 @@ impl RegistryRequest {
             | Self::RecordEventLoad(_)
             | Self::RecordWindowBuild(_)
             | Self::RecordReplacedBackfill { .. }
+            | Self::ChangeBackfills { .. }
+            | Self::ChangeBatch { .. }
             | Self::RotateAuthority { .. }
             | Self::AddRegion { .. }
             | Self::SetRegionState { .. }
@@ -394,8 +411,11 @@ impl state_machine::VersionedCommand for RegistryCommand {
             } => format_of_definitions(definitions),
             RegistryRequest::RecordTopicFact { .. }
             | RegistryRequest::RetireGateway { .. }
+            | RegistryRequest::ChangeBackfills { .. }
+            | RegistryRequest::ChangeBatch { .. }
             | RegistryRequest::RecordFinalArchive { .. } => ClusterFormat::SAFE_DEFAULTS,
-            RegistryRequest::ChangeBuild {
+            RegistryRequest::ChangeBuild { patch: Some(_), .. }
+            | RegistryRequest::ChangeBuild {
                 change: BuildChange::Suspend { .. } | BuildChange::Resume,
                 ..
             } => ClusterFormat::SAFE_DEFAULTS,
@@ -456,7 +476,9 @@ fn format_of_backup(registry: &Registry) -> ClusterFormat {
     if registry.is_copy
         || registry.restore_without_history.is_some()
         || registry.earlier_history.as_ref().is_some_and(|earlier| earlier.divides_by_origin)
-        || builds.any(|build| !build.lists_with_long_texts.is_empty())
+        || builds
+            .any(|build| !build.lists_with_long_texts.is_empty() || !build.patches.is_default())
+        || registry.views.values().any(|view| !view.backfills.is_empty())
         || registry.views.values().any(|view| !view.feature_order.is_empty())
         || registry.is_consistent() && has_newer_definitions(registry)
         || registry.entities.values().any(|entity| entity.has_no_owner)

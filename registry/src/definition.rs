@@ -6,6 +6,7 @@
 
 use super::{
     aggregation::EventsDefinition,
+    batch::BatchDefinition,
     checks::Checks,
     computed::ComputedFeature,
     duration::{DurationLimit, HumanDuration},
@@ -54,6 +55,15 @@ pub struct DefinitionFile<Project = Name> {
     /// The feature services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<ServiceDefinition>,
+}
+
+impl DefinitionFile {
+    /// The batch sources of the file's streams and views, each with the name of its object.
+    pub fn batches_mut(&mut self) -> impl Iterator<Item = (&Name, &mut BatchDefinition)> {
+        let streams = self.streams.iter_mut().map(|stream| (&stream.name, &mut stream.batch));
+        let views = self.views.iter_mut().map(|view| (&view.name, &mut view.batch));
+        streams.chain(views).filter_map(|(name, batch)| Some((name, batch.as_mut()?)))
+    }
 }
 
 /// An entity. Only its owner, description and tags can change later.
@@ -159,6 +169,9 @@ pub struct ViewDefinition {
     /// The source that feeds the view, and the fields that it takes; none by default.
     #[serde(default, rename = "from", skip_serializing_if = "Option::is_none")]
     pub source: Option<ViewSourceDefinition>,
+    /// The query from which `client.sync` fills the view; none by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<BatchDefinition>,
     /// The stream from whose events all features are computed. It makes the view an aggregate view.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::optional_name")]
@@ -179,7 +192,9 @@ impl ViewDefinition {
     /// Whether nodes of the previous release could not read the definition.
     pub(crate) fn needs_safe_defaults(&self) -> bool {
         let mut functions = self.features.iter().map(|feature| feature.aggregate);
-        !self.keys.is_empty() || functions.any(|function| function == Some(AggregateFunction::Last))
+        !self.keys.is_empty()
+            || self.batch.is_some()
+            || functions.any(|function| function == Some(AggregateFunction::Last))
     }
 }
 

@@ -95,11 +95,21 @@ impl Registry {
     pub fn stream_definition(&self, view: &View) -> Option<StreamDefinition> {
         let stream = view.stream.as_ref()?;
         let events = stream.events.clone();
-        let ViewDefinition { name, freshness, history, regions, owner, description, tags, .. } =
-            self.view_definition(view);
+        let ViewDefinition {
+            name,
+            batch,
+            freshness,
+            history,
+            regions,
+            owner,
+            description,
+            tags,
+            ..
+        } = self.view_definition(view);
         Some(StreamDefinition {
             name,
             sources: events.sources,
+            batch,
             event_time: events.event_time,
             event_id: stream.id_field().cloned(),
             max_late: stream.ids.as_ref().map(|ids| ids.max_late),
@@ -137,6 +147,7 @@ impl Registry {
             tags: unless_default(&options.tags, &defaults.tags),
             freshness: unless_default(&options.freshness, &defaults.freshness),
             source: options.source.as_ref().map(|source| source.definition.clone()),
+            batch: options.batch.clone(),
             stream: stream.map(|stream| stream.name.clone()),
             keys: view.renamed_keys(),
             events: self.inline_events(view),

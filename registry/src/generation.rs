@@ -41,6 +41,9 @@ pub struct Generations {
     /// For a view of a stream: what each stored generation contains.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<RowSetId, Build>,
+    /// For a view of a stream: the running [patch](crate::stream::patch) of the served generation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub patch: Option<Build>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,9 +58,12 @@ pub struct Switch {
     /// For a generation from before a restore: the id that it had when it was served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<RowSetId>,
-    /// For a view of a stream: [`Build::revision`], which says which loads the generation had.
+    /// For a view of a stream: [`Build::revision`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub built_from: Option<Revision>,
+    /// For a view of a stream: the cut of the last patch. This or else `built_from` says which loads counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub patch: Option<Revision>,
     /// For a view of a stream: [`Build::precision`].
     #[serde(default, skip_serializing_if = "Precision::is_rounded")]
     pub precision: Precision,
@@ -122,6 +128,7 @@ impl Switch {
             complete_at_millis: None,
             copy_of: None,
             built_from: None,
+            patch: None,
             precision: Precision::Rounded,
         }
     }
@@ -140,6 +147,7 @@ impl Generations {
             retired: Vec::new(),
             replacement: None,
             builds: BTreeMap::new(),
+            patch: None,
         }
     }
 
@@ -187,6 +195,11 @@ impl Generations {
             is_previous: can_undo,
         });
         self.retired.drain(..self.retired.len().saturating_sub(MAX_RETIRED));
+        self.record_switch(next);
+    }
+
+    pub(super) fn record_switch(&mut self, next: Switch) {
+        let at_millis = next.at_millis.max(self.current.at_millis + 1);
         self.earlier.push(self.current);
         self.earlier.drain(..self.earlier.len().saturating_sub(MAX_SWITCHES));
         self.current = Switch { at_millis, ..next };
@@ -270,7 +283,12 @@ impl Registry {
                 return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
             }
             *generations = Arc::new(match generations.builds.get(&served) {
-                Some(build) => Generations::with_build(served, build.clone()),
+                Some(build) => {
+                    let mut build = build.clone();
+                    build.patches.served =
+                        generations.switch_before(millis).patch.unwrap_or_default();
+                    Generations::with_build(served, build)
+                }
                 None => Generations::new(served),
             });
         }
@@ -366,13 +384,10 @@ impl Registry {
                 let complete_at_millis = Some(complete_at_millis);
                 generations.switch_to(
                     Switch {
-                        generation,
                         at_millis: now_millis,
                         revision,
                         complete_at_millis,
-                        copy_of: None,
-                        built_from: None,
-                        precision: Precision::Rounded,
+                        ..Switch::initial(generation)
                     },
                     true,
                 );

@@ -12,6 +12,7 @@ pub mod reference;
 pub mod regions;
 
 pub mod aggregation;
+pub mod batch;
 pub mod checks;
 pub mod computed;
 pub mod definition;
@@ -22,6 +23,7 @@ pub mod validate;
 pub mod yaml;
 
 pub mod access;
+pub mod backfill;
 pub mod earlier_history;
 pub mod erasure_list;
 pub mod expiry;

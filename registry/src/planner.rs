@@ -4,6 +4,7 @@
 //! that copy, so a plan shows exactly what will happen. Nothing here writes to the registry itself.
 
 mod aggregation;
+mod batch;
 mod computed;
 pub(crate) mod draft;
 mod entity;

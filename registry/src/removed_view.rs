@@ -46,7 +46,7 @@ impl Registry {
             };
             self.removed_views.insert(*id, Arc::new(removed));
             if let Some(generations) = self.generations.get_mut(id) {
-                Arc::make_mut(generations).replacement = None;
+                Arc::make_mut(generations).cancel_unfinished();
             }
         }
         let declared =

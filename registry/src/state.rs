@@ -8,6 +8,8 @@
 use super::{
     access::AccessControl,
     aggregation::{Aggregation, Computation},
+    backfill::Backfills,
+    batch::{BatchDefinition, BatchProgress},
     checks::Checks,
     computed::ComputedFeature,
     definition::{RemoteReads, RequestFeature},
@@ -262,8 +264,11 @@ pub struct View {
     /// What earlier generations have lost under a shorter TTL, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub purges: Vec<Purge>,
-    /// Whether a backfill has taken back rows of earlier ones. Those rows stay in the history, and its
-    /// readers must skip them.
+    #[serde(default, skip_serializing_if = "Backfills::is_empty")]
+    pub backfills: Backfills,
+    #[serde(default, skip_serializing_if = "BatchProgress::is_default")]
+    pub batch_progress: BatchProgress,
+    /// Only [`RecordReplacedBackfill`](crate::RegistryRequest::RecordReplacedBackfill) reads this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_replaced_backfills: bool,
     /// The settings that may change at any time.
@@ -294,6 +299,8 @@ pub struct ViewOptions {
     /// The source that feeds the view.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<ViewSource>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<BatchDefinition>,
 }
 
 const fn default_history() -> DurationLimit {
@@ -343,6 +350,7 @@ impl Default for ViewOptions {
             tags: Vec::new(),
             freshness: DurationLimit::Unlimited,
             source: None,
+            batch: None,
         }
     }
 }
@@ -552,6 +560,8 @@ impl View {
             retention_cut: Duration::ZERO,
             earlier_settings: Vec::new(),
             purges: Vec::new(),
+            backfills: Backfills::default(),
+            batch_progress: BatchProgress::default(),
             has_replaced_backfills: false,
             settings: ViewOptions::default(),
             revisions: ObjectRevisions::default(),

@@ -13,6 +13,7 @@ pub mod keys;
 pub mod lineage;
 pub mod load;
 pub mod lookups;
+pub mod patch;
 pub mod private;
 
 use self::{
@@ -24,6 +25,7 @@ use self::{
 };
 use crate::{
     aggregation::{EventsDefinition, fields_schema, sources_schema},
+    batch::BatchDefinition,
     definition::ViewResidency,
     duration::{DurationLimit, HumanDuration},
     region::RegionState,
@@ -57,6 +59,9 @@ pub struct StreamDefinition {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "sources_schema")]
     pub sources: Vec<Name>,
+    /// The query from which `client.sync` loads each period of events; none by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<BatchDefinition>,
     /// The field of a Kafka record with the event time; the record's timestamp by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_time: Option<EventTimeDefinition>,

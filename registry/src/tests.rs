@@ -4,6 +4,7 @@
 mod access;
 mod aggregate_functions;
 mod aggregates;
+mod batch_sources;
 mod computed;
 mod definitions;
 mod erasure_lists;

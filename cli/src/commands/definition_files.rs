@@ -1,12 +1,12 @@
-//! Reads definition files, and the schema files that their sources name. A folder means all definition
-//! files in it and in its subfolders, except hidden ones.
+//! Reads definition files, and the files with schemas and queries that they name. A folder means all
+//! definition files in it and in its subfolders, except hidden ones.
 
 use super::exit_status::UsageError;
 use anyhow::{Context as _, anyhow, ensure};
 use proto::{limits::MESSAGE_BYTES, name::Name, reason::RequestError};
 use registry::{
     parse_yaml_for,
-    source::{is_schema_path, schema_file_name},
+    source::{SourceDefinition, is_schema_path, schema_file_name},
     yaml::check_file_size,
 };
 use std::{
@@ -21,33 +21,33 @@ use wire::v1::DefinitionFile;
 /// The limit for all files of one request, which also needs room for its other fields.
 const TOTAL_BYTES: u64 = (MESSAGE_BYTES - (4 << 20)) as u64;
 
-/// Reads the files. Those of a folder are sorted by path. Schema files stand at the end.
+/// Reads the files. Those of a folder are sorted by path. The files that they name stand at the end.
 pub fn read(paths: &[PathBuf], project: Option<&Name>) -> anyhow::Result<Vec<DefinitionFile>> {
     let mut paths = expand_folders(paths)?;
     check_sizes(&paths)?;
     let mut files: Vec<_> =
         paths.iter().map(|path| read_one(path)).collect::<anyhow::Result<_>>()?;
-    let schemas: BTreeSet<String> =
-        files.iter().flat_map(|file| schema_files(file, project)).collect();
-    paths.extend(schemas.iter().map(PathBuf::from));
+    let named: BTreeSet<String> =
+        files.iter().flat_map(|file| list_named_files(file, project)).collect();
+    paths.extend(named.iter().map(PathBuf::from));
     check_sizes(&paths)?;
-    for name in schemas {
+    for name in named {
         files.push(read_one(Path::new(&name))?);
     }
     Ok(files)
 }
 
-/// The schema files that the sources of a file name. The registry reports a file that is not valid.
-fn schema_files(file: &DefinitionFile, project: Option<&Name>) -> Vec<String> {
-    let definitions = parse_yaml_for(&file.name, &file.text, project).unwrap_or_default();
-    definitions
-        .into_iter()
-        .flat_map(|file| file.sources)
-        .flat_map(|source| [source.schema, source.key_schema])
-        .flatten()
-        .filter(|schema| is_schema_path(schema))
-        .map(|path| schema_file_name(&file.name, &path))
-        .collect()
+/// The files with the schemas and queries of a file. The registry reports a file that is not valid.
+fn list_named_files(file: &DefinitionFile, project: Option<&Name>) -> Vec<String> {
+    let mut names = Vec::new();
+    for mut definitions in parse_yaml_for(&file.name, &file.text, project).unwrap_or_default() {
+        let batches = definitions.batches_mut().filter(|(_, batch)| batch.has_query_file());
+        names.extend(batches.map(|(_, batch)| schema_file_name(&file.name, &batch.query)));
+        let schemas = definitions.sources.iter_mut().flat_map(SourceDefinition::schemas_mut);
+        let paths = schemas.filter(|schema| is_schema_path(schema));
+        names.extend(paths.map(|path| schema_file_name(&file.name, path)));
+    }
+    names
 }
 
 fn expand_folders(paths: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
@@ -186,6 +186,18 @@ mod tests {
         assert_eq!(files.len(), 2);
         assert!(files[1].name.ends_with("/schemas/click.avsc"));
         assert_eq!(files[1].text, "\"long\"");
+    }
+
+    #[test]
+    fn query_files_are_read_too() {
+        let folder = tempfile::tempdir().unwrap();
+        let definitions = "project: p\nviews:\n  - name: sales\n    features: [{ name: a, type: int64 }]\n    \
+                           batch: { connection: warehouse, query: daily sales.sql }\n";
+        fs::write(folder.path().join("shop.yaml"), definitions).unwrap();
+        fs::write(folder.path().join("daily sales.sql"), "SELECT 1 AS a").unwrap();
+        let files = read(&[folder.path().to_owned()], None).unwrap();
+        let texts: Vec<&str> = files.iter().map(|file| file.text.as_str()).collect();
+        assert_eq!(texts, [definitions, "SELECT 1 AS a"]);
     }
 
     #[test]

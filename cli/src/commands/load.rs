@@ -1,5 +1,6 @@
 //! `atoll load`: loads a file of rows into a view, or a file of events into a stream or a view.
 
+mod backfill;
 mod stream;
 mod summary;
 
@@ -120,8 +121,12 @@ pub struct LoadArguments {
     #[arg(skip)]
     pub target: Option<String>,
 
+    /// The id of the backfill that the rows belong to, and the number of its next request
+    #[arg(skip)]
+    pub backfill_place: Option<(u64, u64)>,
+
     /// Add the rows only to the history, as past values for training sets. Lookups never return
-    /// these rows. Requires --known-time or --known-after
+    /// these rows. All of them are added, or none. Requires --known-time or --known-after
     #[arg(long, requires = "known")]
     pub backfill: bool,
 
@@ -206,6 +211,9 @@ pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::
     check_arguments_for_rows(&arguments)?;
     if arguments.replace {
         return replace(context, arguments, &files).await;
+    }
+    if arguments.backfill {
+        return backfill::run(context, arguments, &files).await;
     }
     let on_rejected = arguments.on_rejected;
     let load = load_all(context, arguments, &files).await?;
@@ -337,8 +345,8 @@ async fn load_all(
     for file in files {
         let loaded = match load_one(context, arguments.clone(), file, files.len() > 1).await {
             Ok(loaded) => loaded,
-            // The rows of a replacement, and the events of a load, count only when it is complete.
-            Err(error) if arguments.target.is_some() => return Err(error),
+            // The rows of a replacement or a backfill, and the events of a load, count only when it is complete.
+            Err(error) if arguments.target.is_some() || arguments.backfill => return Err(error),
             Err(error) => return Err(load.add_stored_rows_to(error)),
         };
         for warning in &loaded.summary.warnings {
@@ -348,6 +356,9 @@ async fn load_all(
             load.rejects.push(loaded.rejects_path.display().to_string());
         }
         load.state_paths.push(loaded.state_path);
+        if let Some((_, sequence)) = &mut arguments.backfill_place {
+            *sequence += loaded.summary.request_count;
+        }
         arguments.restart |= !loaded.summary.is_resumed;
         load.summary = load.summary.combine(&loaded.summary);
         if load.summary.interrupted {
@@ -470,7 +481,12 @@ async fn build_load_options(
         max_in_flight: arguments.in_flight,
         retry_limits: RetryLimits::default(),
         value_region: cluster.region,
-        backfill: arguments.backfill.then(|| Backfill { known_after_us, ..Backfill::default() }),
+        backfill: arguments.backfill_place.map(|(id, sequence)| Backfill {
+            id: Some(id),
+            sequence,
+            known_after_us,
+            ..Backfill::default()
+        }),
         rows_per_second: arguments.rows_per_second.map(f64::from),
         restart: arguments.restart,
         keep_state: false,
@@ -491,10 +507,9 @@ fn rows_per_batch(rows: usize, per_second: Option<u32>) -> usize {
 /// Returns the options that decide the values of a row. A load with other options is a different
 /// load.
 fn format_value_options(arguments: &LoadArguments, partition: &[PartitionColumn]) -> String {
-    let LoadArguments { map, event_time, known_time, known_after, .. } = arguments;
-    let backfill = arguments.backfill.then(|| format!(" {known_time:?} {known_after:?}"));
+    let LoadArguments { map, event_time, .. } = arguments;
     let mark = arguments.decimal_mark.map_or_default(|mark| format!(" {mark:?}"));
-    format!("{map:?} {event_time:?} {partition:?}{}{mark}", backfill.unwrap_or_default())
+    format!("{map:?} {event_time:?} {partition:?}{mark}")
 }
 
 /// Returns the path with a dot and `ending` appended.

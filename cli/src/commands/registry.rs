@@ -311,6 +311,16 @@ fn format_object(object: &RegistryObject) -> String {
             load.state
         );
     }
+    for backfill in &object.backfills {
+        heading += &format!("\n# backfill {} at revision {}", backfill.id, backfill.revision);
+        if let Some(times) = backfill.start_us.zip(backfill.end_us) {
+            let [start, end] = <[i64; 2]>::from(times).map(value_text::format_micros);
+            heading += &format!(": the period from {start} to {end}");
+        }
+        if backfill.is_undone {
+            heading += ", undone";
+        }
+    }
     let definition = registry_export::json_to_yaml(&object.definition)
         .unwrap_or_else(|| object.definition.clone());
     format!("{heading}\n{}", definition.trim_end())

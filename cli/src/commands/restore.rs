@@ -201,7 +201,7 @@ pub async fn run(
             let end = format_micros(micros);
             text.push_str(&format!(
                 "\nthat history ends at {end}; repeat any erasure that was made later\n\
-                 repeat the loads of events that were made after the backup"
+                 repeat the loads of events and the backfills that were made after the backup"
             ));
         }
         if !arguments.replaces_original {

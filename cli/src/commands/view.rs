@@ -43,7 +43,7 @@ pub enum ViewCommand {
     /// Atoll builds a view from its archived events when you add or change the view, and after
     /// each load. Lookups return the previous totals until the build is done.
     Builds(builds::BuildsArguments),
-    /// Undo a view's last replacement or correction, or a stream's last load.
+    /// Undo a view's last replacement, backfill or correction, or a stream's last load.
     ///
     /// `atoll load --replace` and `atoll view restore` replace all of a view's rows. Atoll keeps
     /// the previous rows for one day, so you can undo a replacement only during that day.
@@ -55,6 +55,10 @@ pub enum ViewCommand {
     Undo {
         #[command(flatten)]
         named: NamedView,
+
+        /// Undo this backfill instead of the last change. `atoll registry show` lists the ids
+        #[arg(long, value_name = "ID")]
+        backfill: Option<u64>,
 
         /// Allow undoing the correction of a feature that a service reads
         #[arg(long)]
@@ -113,9 +117,14 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
             return Ok(context.output.print_records(|| lines.join("\n"), records)?);
         }
         ViewCommand::Builds(arguments) => return builds::run(context, arguments).await,
-        ViewCommand::Undo { named: NamedView { view, project, .. }, break_readers } => {
-            let request =
-                UndoReplacementRequest { project, view, break_readers, ..Default::default() };
+        ViewCommand::Undo { named: NamedView { view, project, .. }, backfill, break_readers } => {
+            let request = UndoReplacementRequest {
+                project,
+                view,
+                backfill,
+                break_readers,
+                ..Default::default()
+            };
             return undo(context, request).await;
         }
         ViewCommand::Restore(arguments) => return restore::run(context, &arguments).await,
@@ -161,7 +170,9 @@ async fn undo(context: &CommandContext, request: UndoReplacementRequest) -> anyh
         view.is_stream
     };
     let has_builds = view.is_stream || view.has_totals();
-    let text = if is_load {
+    let text = if let Some(id) = response.undone_backfill {
+        format!("backfill {id} of view {name} is undone, so the rows that it replaced count again")
+    } else if is_load {
         let kind = if view.is_stream { "stream" } else { "view" };
         format!(
             "the last load of {kind} {name} is undone, so the events that it replaced count again"

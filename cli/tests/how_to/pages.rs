@@ -6,7 +6,7 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 const BLOCK_BEGIN: &str = "```sh";
 /// Pages with tests of their own. The checks of the clients, the console and the chart run those that need Python, and
 /// `cli/tests/ingest.rs` runs the one that needs Kafka.
-const PAGES_WITH_OWN_TESTS: [&str; 11] = [
+const PAGES_WITH_OWN_TESTS: [&str; 12] = [
     "batch-features.md",
     "count-events.md",
     "from-chronon.md",
@@ -16,6 +16,7 @@ const PAGES_WITH_OWN_TESTS: [&str; 11] = [
     "read-kafka-topics.md",
     "serve-a-model.md",
     "ship-to-production.md",
+    "sync-a-warehouse.md",
     "train-a-model.md",
     "use-the-console.md",
 ];

@@ -25,7 +25,7 @@ const MINUTES_OF_UPGRADE: usize = 130;
 /// Alerts about speed. The test does not depend on how busy the machine is.
 const SPEED_ALERTS: [&str; 2] = ["AtollLookupsSlow", "AtollWritesSlow"];
 /// The alerts whose series this cluster lacks. Other tests or `rules_test.yml` check them.
-const COVERED_BY_OTHER_TESTS: [&str; 21] = [
+const COVERED_BY_OTHER_TESTS: [&str; 22] = [
     "AtollModelDrift",
     "AtollValuesMissing",
     "AtollCheckViolations",
@@ -37,6 +37,7 @@ const COVERED_BY_OTHER_TESTS: [&str; 21] = [
     "AtollPodPending",
     "AtollBackupFailed",
     "AtollViewNotFresh",
+    "AtollBatchOverdue",
     "AtollStreamBacklog",
     "AtollHistoryBehind",
     "AtollHistoryGap",

@@ -9,7 +9,7 @@ use test_harness::{
 
 /// The sections of the page. A metric is in the first one that has a part of its name.
 const SECTIONS: [(&str, &[&str]); 10] = [
-    ("Models and data", &["_model_", "atoll_service_", "atoll_check_"]),
+    ("Models and data", &["_model_", "atoll_batch_", "atoll_service_", "atoll_check_"]),
     (
         "Calls",
         &[
@@ -34,9 +34,10 @@ const SECTIONS: [(&str, &[&str]); 10] = [
 ];
 
 /// Only a series shows labels. These metrics may have none on a single node: they need other nodes,
-/// other regions, a topic, a stream, a certificate, a backup, a window build, a `freshness`, checks or
-/// a model.
-const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 32] = [
+/// other regions, a topic, a stream, a certificate, a backup, a window build, a `freshness`, a `batch`,
+/// checks or a model.
+const LABELS_WITHOUT_SERIES: [(&str, &[&str]); 33] = [
+    ("atoll_batch_overdue_seconds", &["project", "view"]),
     ("atoll_check_failing_features", &["project", "view"]),
     ("atoll_check_violations", &["project", "view", "feature", "check"]),
     ("atoll_model_drift", &["project", "service", "model", "version"]),

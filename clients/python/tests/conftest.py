@@ -30,6 +30,7 @@ LONGEST_FILES = [
     "test_point_in_time.py",
     "test_stream_faults.py",
     "test_spark.py",
+    "test_sync_postgres.py",
 ]
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from postgres import run_postgres
 from server import find_binary, find_port
 
 PACKAGE = Path(__file__).parents[1]
@@ -67,6 +68,13 @@ def test_page_works_as_a_reader_follows_it(address: str, tmp_path: Path, page: s
     port = address.rpartition(":")[2]
     command = [sys.executable, PACKAGE / "tests" / "run_blocks.py", REPOSITORY / page, port, str(find_port())]
     subprocess.run(command, cwd=tmp_path, env=os.environ | variables, check=True, timeout=600)
+
+
+@pytest.mark.slow
+def test_warehouse_guide_works_with_postgresql(address, tmp_path, monkeypatch):
+    with run_postgres() as uri:
+        monkeypatch.setenv("WAREHOUSE", uri)
+        test_page_works_as_a_reader_follows_it(address, tmp_path, "docs/how-to/sync-a-warehouse.md")
 
 
 def test_examples_of_the_readme_run(address: str, monkeypatch: pytest.MonkeyPatch) -> None:

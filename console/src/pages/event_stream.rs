@@ -1,6 +1,9 @@
 //! The page of an event stream: its fields, the builds of its views, and its loads.
 
-use super::{editor::to_yaml, revisions::list_changes_of, view::describe_regions};
+use super::{
+    batch_source::find_batch_source, editor::to_yaml, revisions::list_changes_of,
+    view::describe_regions,
+};
 use crate::{
     format::{Now, Number as _, Text as _, Time as _},
     page::{Page, PageResult, Pager, object_url},
@@ -19,6 +22,7 @@ struct StreamPage<'a> {
     stream: &'a StreamDefinition,
     history: String,
     regions: String,
+    batch: Option<v1::BatchSource>,
     builds: &'a [v1::ViewBuildStatus],
     pager: Pager,
     yaml: String,
@@ -37,6 +41,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         stream: &stream,
         history: stream.history.unwrap_or_else(|| ViewOptions::default().history).to_string(),
         regions: describe_regions(stream.regions.as_ref()),
+        batch: find_batch_source(&request, &object).await?,
         builds: pager.select(&builds),
         pager,
         yaml: to_yaml(&object)?,

@@ -2,7 +2,9 @@
 
 mod trend;
 
-use super::{event_stream::list_builds, revisions::list_changes_of};
+use super::{
+    batch_source::find_batch_source, event_stream::list_builds, revisions::list_changes_of,
+};
 use crate::{
     format::{Now, Number as _, Text as _, Time as _, format_value},
     page::{Page, PageResult, Pager, object_url, to_url},
@@ -43,6 +45,7 @@ struct ViewPage<'a> {
     regions: String,
     keys: &'a [KeyDefinition],
     sources: Vec<SourceDefinition>,
+    batch: Option<v1::BatchSource>,
     derived_fields: Vec<DerivedField>,
     /// One for an aggregate view, and otherwise none.
     builds: Result<Vec<v1::ViewBuildStatus>, ApiError>,
@@ -183,6 +186,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         builds,
         keys: &keys,
         sources,
+        batch: find_batch_source(&request, &object).await?,
         derived_fields: stream.map_or_default(|stream| {
             stream.trace_fields(&view, keys.iter().map(|key| key.name.as_str()), &view.features)
         }),

@@ -18,7 +18,7 @@ use aggregate::AggregateQuery;
 pub use cached::ImportedRow;
 use proto::{
     codec::DecodeError,
-    id::{FeatureId, RowSetId},
+    id::{FeatureId, Revision, RowSetId},
     limits::MESSAGE_BYTES,
     record::{CellState, RecordCells, RecordView},
     row::Row,
@@ -134,16 +134,20 @@ impl RowLayout {
 
     /// Lets replicas compute the columns, if the view is an aggregate view.
     pub fn with_aggregates(self, aggregates: Option<&ViewAggregates>) -> Self {
-        let aggregates = aggregates.map(|ViewAggregates { schema, overlay }| {
-            let features = self.columns.iter().map(|column| column.feature);
-            let query = AggregateQuery::new(Arc::clone(schema), features);
-            AggregateLayout { query, overlay: *overlay }
+        let aggregates = aggregates.map(|aggregates| AggregateLayout {
+            query: aggregates.query(self.columns.iter().map(|column| column.feature)),
+            overlay: aggregates.overlay,
         });
         Self { aggregates, ..self }
     }
 
     pub const fn aggregates(&self) -> Option<&AggregateLayout> {
         self.aggregates.as_ref()
+    }
+
+    /// See [`ViewAggregates::patch`].
+    pub fn patch(&self) -> Revision {
+        self.aggregates.as_ref().map_or_default(|aggregates| aggregates.query.patch())
     }
 
     pub fn row_set(&self) -> RowSetId {

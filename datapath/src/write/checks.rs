@@ -27,7 +27,7 @@ pub struct ViolationCounts(Mutex<Violations>);
 pub enum Enforcement {
     /// Those that fail a check with `on_violation: reject`.
     AsDeclared,
-    /// All of them. The load of a stream then fails, and changes nothing.
+    /// All of them. The load of a stream, or the period of a batch source, then fails, and changes nothing.
     Always,
 }
 

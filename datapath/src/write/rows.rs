@@ -54,6 +54,8 @@ pub struct ParsedRows {
     pub rows: Vec<RoutedRow>,
     pub rejected: Vec<RowRejection>,
     pub violations: Violations,
+    /// Whether each failed check rejects its row, whatever its `on_violation` says.
+    pub enforces_all_checks: bool,
     /// Rows that were rejected before their columns were read, as (write, row).
     skipped: BTreeSet<(u32, u32)>,
     /// The rows of a backfill that delete their key, whatever their features are.
@@ -158,6 +160,7 @@ impl RowParser<'_> {
         let Some(enforcement) = Enforcement::for_write(view, reference) else {
             return;
         };
+        let enforcement = if out.enforces_all_checks { Enforcement::Always } else { enforcement };
         for routed in out.rows.split_off(first) {
             let WriteRow { write, row, ref content, .. } = routed.row;
             let schema = view.newest_schema();
@@ -456,6 +459,7 @@ impl RowChanges<'_> {
                 fields: cells,
                 offset: None,
                 accepted_at: None,
+                era: Default::default(),
                 blanking: None,
             }));
         }

@@ -271,6 +271,8 @@ pub struct EventWrite {
     /// When the stream accepted the event, if that was before its event time. A later deletion then
     /// covers the event. This needs [`proto::format::ClusterFormat::SAFE_DEFAULTS`].
     pub accepted_at: Option<EventTime>,
+    /// See [`aggregate::UpdateContext::era`]. Only followers set it.
+    pub era: Revision,
     /// Tells a stream to store the event without its erased fields. They are sent anyway, so that
     /// all attempts of a request have the same fingerprint.
     pub blanking: Option<Box<Blanking>>,

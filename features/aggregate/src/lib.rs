@@ -21,6 +21,7 @@ mod list;
 mod number;
 mod offsets;
 mod partial;
+mod patch;
 mod plan;
 mod read;
 mod schema;
@@ -36,6 +37,7 @@ pub use filter::{Comparison, Condition, EventFilter};
 pub use function::{
     Aggregate, AggregateError, AggregateFunction, Operand, Operation, Term, WindowAggregate,
 };
+pub use patch::{PatchKind, apply_patch, is_patched};
 pub use plan::{InvalidStepError, PlannedEvents, PlannedStep};
 pub use read::{AggregateQuery, AggregateReader, ReadError};
 pub use schema::{AggregateSchema, FloatSums, Precision, WindowBuildError};

@@ -38,8 +38,14 @@ impl Offsets {
         }
     }
 
+    /// Keeps the larger offset within a topic, because retractions reach both sides of a cut in any order.
     pub(crate) fn set_all(&mut self, later: &Self) {
-        later.0.iter().for_each(|last| self.set(*last));
+        for last in &later.0 {
+            let own = self.last_of(last.partition);
+            if own.is_none_or(|own| own.topic != last.topic || own.offset < last.offset) {
+                self.set(*last);
+            }
+        }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {

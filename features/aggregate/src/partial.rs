@@ -1,19 +1,23 @@
 //! The bytes of a partial aggregate, which are the same in a base and in an overlay.
 //!
 //! ```text
-//! base id, a varint | rewritten bytes, a varint | tiles | length of the offsets 2 | offsets |
-//! number of lists, a varint | lists
+//! span, unless it is the default | base id, a varint | rewritten bytes, a varint | tiles |
+//! length of the offsets 2 | offsets | number of lists, a varint | lists
+//!
+//! a span: 0, which is no base id | from, a varint | until + 1 or else 0, a varint | cut, a varint
 //! ```
 
 use crate::{
     event::Event,
     list::ListEntry,
     offsets::{Offsets, OffsetsView},
+    patch::Span,
     schema::AggregateSchema,
     tiles::{TileGrid, Tiles, TilesView},
 };
 use proto::{
     codec::{ByteReader, DecodeError, put_varint},
+    id::Revision,
     time::EventTime,
 };
 use std::time::Duration;
@@ -26,9 +30,12 @@ use std::time::Duration;
 pub(crate) struct BaseId(u64);
 
 impl BaseId {
+    /// Follows every real id.
+    pub(crate) const LAST: Self = Self(u64::MAX);
+
     /// The id of a base that is made at `now`, and follows the bases up to `previous`.
     pub(crate) fn new(now: EventTime, previous: Option<Self>) -> Self {
-        Self((now.micros() / 1_000).max(previous.map_or(0, |id| id.0.saturating_add(1))))
+        Self((now.micros() / 1_000).max(previous.map_or(1, |id| id.0.saturating_add(1))))
     }
 
     pub(crate) fn time(self) -> EventTime {
@@ -43,6 +50,47 @@ pub(crate) struct PartialHeader {
     pub(crate) base: BaseId,
     /// The size of the earlier overlays of the same base, all together.
     pub(crate) rewritten_bytes: usize,
+    /// An overlay has the default, because it counts whenever its base does.
+    pub(crate) span: Span,
+}
+
+impl PartialHeader {
+    pub(crate) const fn of_base(base: BaseId, span: Span) -> Self {
+        Self { base, rewritten_bytes: 0, span }
+    }
+
+    fn encode(self, out: &mut Vec<u8>) {
+        if self.span != Span::default() {
+            let Span { from, until, cut } = self.span;
+            for number in [0, from.0, until.map_or(0, |until| until.0 + 1), cut.0] {
+                put_varint(number, out);
+            }
+        }
+        put_varint(self.base.0, out);
+        put_varint(self.rewritten_bytes as u64, out);
+    }
+
+    #[inline]
+    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
+        let mut span = Span::default();
+        let mut base = reader.varint()?;
+        if base == 0 {
+            span.from = Revision(reader.varint()?);
+            span.until = reader.varint()?.checked_sub(1).map(Revision);
+            span.cut = Revision(reader.varint()?);
+            base = reader.varint()?;
+        }
+        Ok(Self { base: BaseId(base), rewritten_bytes: reader.varint_as::<u32>()? as usize, span })
+    }
+}
+
+/// Returns an encoded partial aggregate with another span.
+pub(crate) fn with_span(bytes: &[u8], span: Span) -> Result<Vec<u8>, DecodeError> {
+    let mut reader = ByteReader::new(bytes, "partial aggregate");
+    let mut out = Vec::with_capacity(bytes.len() + 16);
+    PartialHeader { span, ..PartialHeader::decode(&mut reader)? }.encode(&mut out);
+    out.extend_from_slice(reader.rest());
+    Ok(out)
 }
 
 /// The decoded content of a partial aggregate.
@@ -78,8 +126,7 @@ impl Partial {
     ) -> Result<(), DecodeError> {
         let schema = grid.schema;
         self.tiles = earlier.tiles.merge(&self.tiles, grid)?;
-        let later_offsets = std::mem::replace(&mut self.offsets, earlier.offsets()?.decode()?);
-        self.offsets.set_all(&later_offsets);
+        self.add_earlier_offsets(earlier)?;
         earlier.append_lists(schema, &mut self.lists, |_| true)?;
         for (list, entries) in schema.lists.iter().zip(&mut self.lists) {
             list.keep_newest(entries, grid.time);
@@ -87,10 +134,18 @@ impl Partial {
         Ok(())
     }
 
+    pub(crate) fn add_earlier_offsets(
+        &mut self,
+        earlier: &PartialView<'_>,
+    ) -> Result<(), DecodeError> {
+        let later_offsets = std::mem::replace(&mut self.offsets, earlier.offsets()?.decode()?);
+        self.offsets.set_all(&later_offsets);
+        Ok(())
+    }
+
     pub(crate) fn encode(&self, header: PartialHeader, schema: &AggregateSchema) -> Vec<u8> {
         let mut out = Vec::with_capacity(256);
-        put_varint(header.base.0, &mut out);
-        put_varint(header.rewritten_bytes as u64, &mut out);
+        header.encode(&mut out);
         self.tiles.encode(schema, &mut out);
         out.extend([0; 2]);
         let start = out.len();
@@ -118,10 +173,7 @@ impl<'a> PartialView<'a> {
     #[inline]
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = ByteReader::new(bytes, "partial aggregate");
-        let header = PartialHeader {
-            base: BaseId(reader.varint()?),
-            rewritten_bytes: reader.varint_as::<u32>()? as usize,
-        };
+        let header = PartialHeader::decode(&mut reader)?;
         Ok(Self { header, tiles: TilesView::parse(&mut reader)?, rest: reader })
     }
 

@@ -3,14 +3,18 @@
 use crate::{
     formula::{Dependencies, Formula, KeyValues},
     list::ListEntry,
-    partial::{BaseId, PartialView},
+    partial::{BaseId, PartialHeader, PartialView},
     schema::AggregateSchema,
     tiles::{TotalKind, TotalPlace},
     update::Layer,
     window::{Window, to_ticks},
 };
 use proto::{
-    codec::DecodeError, id::FeatureId, record::RecordView, row::EventWriter, time::EventTime,
+    codec::DecodeError,
+    id::{FeatureId, Revision},
+    record::RecordView,
+    row::EventWriter,
+    time::EventTime,
 };
 use smallvec::SmallVec;
 use std::{ops::Range, sync::Arc};
@@ -31,6 +35,7 @@ pub struct AggregateQuery {
     /// The indexes of the lists that are read.
     pub(crate) read_lists: Vec<usize>,
     has_decay: bool,
+    patch: Revision,
 }
 
 impl AggregateQuery {
@@ -59,7 +64,28 @@ impl AggregateQuery {
         }
         let list_count = if lists.is_empty() { 0 } else { schema.lists.len() };
         let read_lists = lists.into_iter().collect();
-        Self { schema, formulas, windows, reads, read_indexes, list_count, read_lists, has_decay }
+        Self {
+            schema,
+            formulas,
+            windows,
+            reads,
+            read_indexes,
+            list_count,
+            read_lists,
+            has_decay,
+            patch: Revision(0),
+        }
+    }
+
+    /// Reads the totals as they are after the [patch](crate::apply_patch) with this cut.
+    #[must_use]
+    pub fn after_patch(self, patch: Revision) -> Self {
+        Self { patch, ..self }
+    }
+
+    /// Revision 0 stands for the totals before any patch.
+    pub const fn patch(&self) -> Revision {
+        self.patch
     }
 
     /// Selects all features of a schema.
@@ -191,8 +217,14 @@ impl<'a> AggregateReader<'a> {
         let mut views = PartialViews::new();
         for partial in record.partials()? {
             let view = PartialView::parse(partial.bytes)?;
-            self.keys[key].bases.push((partial.writer, view.header.base));
-            views.push(view);
+            let PartialHeader { mut base, span, .. } = view.header;
+            if span.counts_in(self.query.patch) {
+                views.push(view);
+            } else if !span.is_emptied() {
+                // The overlay of a replaced base is obsolete too.
+                base = BaseId::LAST;
+            }
+            self.keys[key].bases.push((partial.writer, base));
         }
         self.add_partials(key, &views)
     }

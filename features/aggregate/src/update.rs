@@ -12,11 +12,13 @@ use crate::{
     list::List,
     offsets::{Offsets, OffsetsView},
     partial::{BaseId, Partial, PartialHeader, PartialView},
+    patch::{Span, Target, choose_target, is_patched, previous, settle, with_partials},
     schema::AggregateSchema,
     tiles::TileGrid,
 };
 use proto::{
     codec::DecodeError,
+    id::Revision,
     row::{EventWriter, PartialAggregate, Row},
     time::EventTime,
     version::CellVersion,
@@ -37,6 +39,14 @@ pub struct KeyRows<'a> {
     pub overlay: &'a Row,
 }
 
+impl KeyRows<'_> {
+    /// The time of the key's last deletion, or zero.
+    pub(crate) fn deleted_through(self) -> EventTime {
+        let deletion = self.base.deletion.max(self.overlay.deletion);
+        deletion.map_or_default(|deletion| deletion.event_time)
+    }
+}
+
 /// The circumstances of an update.
 #[derive(Debug, Clone, Copy)]
 pub struct UpdateContext<'a> {
@@ -51,6 +61,11 @@ pub struct UpdateContext<'a> {
     pub expiry_watermark: EventTime,
     /// The size up to which a base gets no overlay; see [`SMALL_PARTIAL_BYTES`](crate::limits::SMALL_PARTIAL_BYTES).
     pub small_partial_bytes: usize,
+    /// The cut of the last [patch](crate::apply_patch) that began before the stream accepted the events,
+    /// or revision 0.
+    pub era: Revision,
+    /// No lookup reads an earlier patch than this one any more.
+    pub settled: Revision,
 }
 
 /// How many events were skipped, and why.
@@ -86,10 +101,42 @@ pub fn add_events(
     rows: KeyRows<'_>,
     context: &UpdateContext<'_>,
 ) -> Result<Update, DecodeError> {
-    let deletion = rows.base.deletion.max(rows.overlay.deletion);
-    let deletion = deletion.map_or_default(|deletion| deletion.event_time);
-    let base = find_partial(rows.base, context)?;
-    let overlay = find_partial(rows.overlay, context)?;
+    if context.era == Revision(0) && !is_patched(rows.base) {
+        let target = Target { writer: context.writer, span: Span::default() };
+        return add_to_target(events, rows, target, None, context);
+    }
+    let through = context.settled.max(previous(context.era));
+    let settled = settle(rows, context.version.origin, through, context)?;
+    let settled_base = settled.has_cells().then(|| with_partials(rows.base, &settled));
+    let rows = KeyRows { base: settled_base.as_ref().unwrap_or(rows.base), ..rows };
+    let Some(target) = choose_target(rows, context)? else {
+        let skipped = EventCounts { repeated: events.len() as u32, ..EventCounts::default() };
+        return Ok(Update { change: None, skipped });
+    };
+    // An overlay cannot be written together with its base.
+    let small_partial_bytes =
+        if settled.has_cells() { usize::MAX } else { context.small_partial_bytes };
+    let sides = [Some(context.writer), context.writer.recent()];
+    let other_side = sides.into_iter().flatten().find(|writer| *writer != target.writer);
+    let context = UpdateContext { small_partial_bytes, ..*context };
+    let mut update = add_to_target(events, rows, target, other_side, &context)?;
+    if let Some((_, row)) = &mut update.change {
+        *row = with_partials(&settled, row);
+    }
+    Ok(update)
+}
+
+/// `other_side` has the writer's events from the other side of a cut, and so some of its offsets.
+fn add_to_target(
+    events: &[Event<'_>],
+    rows: KeyRows<'_>,
+    Target { writer, span }: Target,
+    other_side: Option<EventWriter>,
+    context: &UpdateContext<'_>,
+) -> Result<Update, DecodeError> {
+    let deletion = rows.deleted_through();
+    let base = find_partial(rows.base, writer)?;
+    let overlay = find_partial(rows.overlay, writer)?;
     let newest_id = base.iter().chain(&overlay).map(|partial| partial.view.header.base).max();
     let base = base.filter(|base| base.deleted_through >= deletion);
     let base_id = base.as_ref().map(|base| base.view.header.base);
@@ -100,7 +147,16 @@ pub fn add_events(
     let schema = context.schema;
     let grid = TileGrid::new(schema, context.now.minus(CLOCK_MARGIN));
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
-    let stored_offsets = stored_offsets.collect::<Result<SmallVec<_, 2>, _>>()?;
+    let mut stored_offsets = stored_offsets.collect::<Result<SmallVec<_, 4>, _>>()?;
+    if let Some(other) = other_side {
+        for row in [rows.overlay, rows.base] {
+            if let Some(stored) = find_partial(row, other)?
+                && stored.deleted_through >= deletion
+            {
+                stored_offsets.push(stored.view.offsets()?);
+            }
+        }
+    }
     // A replay could otherwise bring back events whose deletion is forgotten.
     let NewEvents { counted, offsets, skipped } =
         collect_events(events, &stored_offsets, deleted_through, &grid)?;
@@ -113,7 +169,6 @@ pub fn add_events(
     let must_change_base =
         retractions().next().is_some() && schema.lists.iter().any(List::counts_copies);
     let to_update = |layer, bytes: Vec<u8>| {
-        let writer = context.writer;
         let version = context.version;
         let row = Row::from_partial(PartialAggregate {
             writer,
@@ -130,6 +185,7 @@ pub fn add_events(
         // An overlay that names a later base would stay in the way of a new overlay of this one.
         if newest_id == base_id
             && !must_change_base
+            && base.view.header.span == span
             && let Some(bytes) = encode_overlay(&partial, base, overlay.as_ref(), context)
         {
             return to_update(Layer::Overlay, bytes);
@@ -141,16 +197,12 @@ pub fn add_events(
             list.retract(event, entries);
         }
     }
-    let header = PartialHeader { base: BaseId::new(context.now, newest_id), rewritten_bytes: 0 };
+    let header = PartialHeader::of_base(BaseId::new(context.now, newest_id), span);
     to_update(Layer::Base, partial.encode(header, schema))
 }
 
-fn find_partial<'a>(
-    row: &'a Row,
-    context: &UpdateContext<'_>,
-) -> Result<Option<StoredPartial<'a>>, DecodeError> {
-    let Some(partial) = row.partials().iter().find(|partial| partial.writer == context.writer)
-    else {
+fn find_partial(row: &Row, writer: EventWriter) -> Result<Option<StoredPartial<'_>>, DecodeError> {
+    let Some(partial) = row.partials().iter().find(|partial| partial.writer == writer) else {
         return Ok(None);
     };
     let view = PartialView::parse(&partial.bytes)?;
@@ -168,7 +220,7 @@ struct NewEvents<'a> {
     skipped: EventCounts,
 }
 
-/// Finds the events that count. `stored_offsets` begins with the newest ones.
+/// Finds the events that count.
 fn collect_events<'a>(
     events: &'a [Event<'a>],
     stored_offsets: &[OffsetsView<'_>],
@@ -203,13 +255,17 @@ fn is_repeated(
     new_offsets: &Offsets,
     stored_offsets: &[OffsetsView<'_>],
 ) -> Result<bool, DecodeError> {
-    let mut last = new_offsets.last_of(place.partition);
+    let covers = |last: TopicOffset| last.topic == place.topic && last.offset >= place.offset;
+    // The earlier events of this update are later than all stored ones of their partition.
+    if let Some(last) = new_offsets.last_of(place.partition) {
+        return Ok(covers(last));
+    }
     for stored in stored_offsets {
-        if last.is_none() {
-            last = stored.last_of(place.partition)?;
+        if stored.last_of(place.partition)?.is_some_and(covers) {
+            return Ok(true);
         }
     }
-    Ok(last.is_some_and(|last| last.topic == place.topic && last.offset >= place.offset))
+    Ok(false)
 }
 
 /// Encodes the next overlay of a base, unless it is time for a new base.
@@ -231,6 +287,7 @@ fn encode_overlay(
     }
     let rewritten_bytes =
         overlay.map_or(0, |overlay| overlay.view.header.rewritten_bytes + overlay.bytes);
-    let bytes = partial.encode(PartialHeader { base: id, rewritten_bytes }, context.schema);
+    let header = PartialHeader { base: id, rewritten_bytes, span: Span::default() };
+    let bytes = partial.encode(header, context.schema);
     (rewritten_bytes + bytes.len() < base.bytes).then_some(bytes)
 }

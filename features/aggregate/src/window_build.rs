@@ -9,14 +9,14 @@ use crate::{
     list::ListEntry,
     offsets::Offsets,
     partial::{BaseId, Partial, PartialHeader},
+    patch::{PatchKind, Span},
     schema::AggregateSchema,
     tiles::{SeparateTiles, TileGrid},
 };
 use proto::{
-    id::{FeatureId, SchemaVersion},
+    id::{FeatureId, Revision, SchemaVersion},
     time::EventTime,
 };
-use std::collections::BTreeSet;
 
 /// Fills what one version has added, for lookups from one time on.
 #[derive(Debug)]
@@ -71,28 +71,43 @@ impl<'a> WindowBuild<'a> {
         }
     }
 
-    /// Adds the lists to `features` that lack this event, because its text is too long.
-    pub fn note_long_text(&self, event: &Event<'_>, features: &mut BTreeSet<FeatureId>) {
-        if event.find_long_text(self.schema).is_none() {
-            return;
-        }
-        features.extend(self.schema.text_lists().filter(|feature| {
+    /// The lists that lack this event, because its text is too long.
+    pub fn list_long_texts(&self, event: &Event<'_>) -> impl Iterator<Item = FeatureId> {
+        let lists = event.find_long_text(self.schema).map(|_| self.schema.text_lists());
+        lists.into_iter().flatten().filter(|feature| {
             self.schema.list_of(*feature).is_some_and(|list| {
                 event.time >= list.window.start(self.now) && list.find_long_text(event).is_some()
             })
-        }));
+        })
     }
 
     /// The bytes of the key's partial aggregate; `None` if it would add nothing to any feature.
     pub fn finish(&self, key: BuiltKey) -> Option<Vec<u8>> {
-        let tiles = key.tiles.accumulate(self.schema);
+        let partial = self.to_partial(key);
+        has_events(&partial).then(|| self.encode(&partial, Span::default()))
+    }
+
+    /// Like [`Self::finish`], for [`apply_patch`](crate::apply_patch). A replacement may be empty.
+    pub fn finish_patch(&self, key: BuiltKey, kind: PatchKind, cut: Revision) -> Option<Vec<u8>> {
+        let partial = self.to_partial(key);
+        let is_needed = kind == PatchKind::Replacement || has_events(&partial);
+        is_needed.then(|| self.encode(&partial, kind.span(cut)))
+    }
+
+    fn to_partial(&self, key: BuiltKey) -> Partial {
         let mut lists = key.lists;
+        lists.resize_with(self.schema.lists.len(), Vec::new);
         for (list, entries) in self.schema.lists.iter().zip(&mut lists) {
             list.keep_newest(entries, self.now.minus(CLOCK_MARGIN));
         }
-        let has_events = !tiles.is_empty() || lists.iter().any(|entries| !entries.is_empty());
-        let header = PartialHeader { base: BaseId::new(self.now, None), rewritten_bytes: 0 };
-        let partial = Partial { tiles, offsets: Offsets::default(), lists };
-        has_events.then(|| partial.encode(header, self.schema))
+        Partial { tiles: key.tiles.accumulate(self.schema), offsets: Offsets::default(), lists }
     }
+
+    fn encode(&self, partial: &Partial, span: Span) -> Vec<u8> {
+        partial.encode(PartialHeader::of_base(BaseId::new(self.now, None), span), self.schema)
+    }
+}
+
+fn has_events(partial: &Partial) -> bool {
+    !partial.tiles.is_empty() || partial.lists.iter().any(|entries| !entries.is_empty())
 }

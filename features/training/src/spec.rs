@@ -4,6 +4,7 @@
 use crate::error::{Error, Result};
 use aggregate::{Comparison, Operation, Precision};
 use proto::{
+    backfill::BackfillRules,
     schema::Combine,
     types::{FeatureType, ScalarType},
 };
@@ -142,6 +143,9 @@ pub(crate) struct RowsSpec {
     pub owner_keys: Vec<u8>,
     /// Whether any backfill takes back earlier ones.
     pub has_replacements: bool,
+    pub backfills: BackfillRules,
+    /// For the rebuild of a manifest that has recorded them.
+    pub pinned_backfills: Option<BackfillRules>,
     /// Up to this time, retention has kept only the changes that still decided a value.
     pub folded_through: i64,
 }
@@ -229,6 +233,8 @@ pub(crate) struct Supply {
     pub end: i64,
     pub load: Option<u64>,
     pub known_after: i64,
+    /// No event counts before this time.
+    pub known_at: i64,
     pub written_before: i64,
     pub abandoned_parts: Vec<u64>,
 }

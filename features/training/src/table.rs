@@ -6,7 +6,7 @@ use crate::{
     spec::{NEVER, ReasonPlace},
 };
 use arrow_array::{
-    Array, ArrayRef, RecordBatch,
+    Array, ArrayRef, BooleanArray, RecordBatch,
     cast::AsArray as _,
     types::{Int32Type, Int64Type, TimestampMicrosecondType},
 };
@@ -101,6 +101,11 @@ impl<'a> Table<'a> {
         let column = self.column(name)?;
         let flags = column.as_boolean_opt().ok_or_else(|| wrong_type(name, column))?.values();
         Ok(column.nulls().map_or_else(|| flags.clone(), |nulls| flags & nulls.inner()))
+    }
+
+    pub fn optional_flags(self, name: &str) -> Result<BooleanArray> {
+        let column = self.column(name)?;
+        column.as_boolean_opt().cloned().ok_or_else(|| wrong_type(name, column))
     }
 
     /// Reads the rows in which any of some features is unavailable.

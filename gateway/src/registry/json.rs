@@ -52,6 +52,8 @@ struct CompletedLoadJson {
     known_after_us: u64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_known_times: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    known_at_us: Option<i64>,
     state: String,
 }
 
@@ -64,9 +66,19 @@ impl CompletedLoadJson {
             events,
             known_after_us,
             has_known_times,
+            known_at_us,
             state,
         } = load.clone();
-        Self { revision, start_us, end_us, events, known_after_us, has_known_times, state }
+        Self {
+            revision,
+            start_us,
+            end_us,
+            events,
+            known_after_us,
+            has_known_times,
+            known_at_us,
+            state,
+        }
     }
 }
 
@@ -103,6 +115,9 @@ pub struct RegistryObjectJson {
     computed: Vec<ComputedColumnJson>,
     views: Vec<String>,
     loads: Vec<CompletedLoadJson>,
+    /// For views: the last backfills, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    backfills: Vec<MessageJson<v1::CompletedBackfill>>,
     definition: Option<Map<String, Value>>,
 }
 
@@ -159,6 +174,7 @@ pub fn object(object: &v1::RegistryObject) -> RegistryObjectJson {
         computed: object.computed.iter().map(ComputedColumnJson::new).collect(),
         views: object.views.clone(),
         loads: object.loads.iter().map(CompletedLoadJson::new).collect(),
+        backfills: MessageJson::list(&object.backfills),
         definition: serde_json::from_str(&object.definition).ok(),
     }
 }

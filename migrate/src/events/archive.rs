@@ -117,7 +117,14 @@ impl EventRows {
         let CellVersion { write_time, origin, .. } = head.version;
         let source = match head.writer {
             Some(EventWriter::Source(source)) => Some(source),
-            Some(EventWriter::Region(_) | EventWriter::WindowBuild { .. } | EventWriter::Load)
+            Some(
+                EventWriter::Region(_)
+                | EventWriter::RecentOfRegion(_)
+                | EventWriter::RecentOfSource(_)
+                | EventWriter::Patch(_)
+                | EventWriter::WindowBuild { .. }
+                | EventWriter::Load,
+            )
             | None => None,
         };
         let is_erasure = [u8::from(head.writer.is_none())];

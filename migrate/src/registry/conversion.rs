@@ -299,6 +299,7 @@ fn finish_import(
         has_known_times: false,
         first_pass: None,
         holes: Vec::new(),
+        synced: None,
         event_count: import.loaded_event_count,
         region: import.origin,
         written_before: EventTime::saturating(now_millis * 1_000),

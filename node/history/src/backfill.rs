@@ -1,18 +1,20 @@
-//! Adds past changes to the history as a batch that continues no log.
+//! Adds past changes to the history as a batch that continues no log, and tells which of them count.
 
 use crate::{
     History, NoSpaceError,
     batch::{BatchWriter, PendingRows},
     changes::{Change, ChangeSource},
-    table::view_path,
+    table::{BACKFILL, BACKFILL_TIME, REPLACES, view_path},
 };
 use anyhow::Context as _;
+use arrow_array::{Array as _, RecordBatch, cast::AsArray as _, types::TimestampMicrosecondType};
 use bytes::Bytes;
 use datapath::write::{
     backfill::BackfillBatch,
     writer::{RowChange, WriteRow},
 };
 use proto::{
+    backfill::BackfillMark,
     cell_list::CellList,
     hlc::Hlc,
     id::RegionId,
@@ -21,30 +23,16 @@ use proto::{
     schema::{Combine, RowSchema},
     version::{CellVersion, OrderBy},
 };
-use registry::{
-    catalog::{CatalogView, ViewKind},
-    generation::Generations,
-};
+use registry::{catalog::CatalogView, generation::Generations};
 use std::collections::BTreeMap;
 use store::StoreFullError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackfillError {
-    #[error("view {0} has `history: none`; set `history` to a retention period first")]
-    NoHistory(String),
-    #[error(
-        "view {0} computes its features from events, and has no rows to backfill; load its past events with `atoll load`, without --backfill"
-    )]
-    Computed(String),
     #[error(
         "some rows are older than the `history` of view {0}, which has been replaced since; leave them out"
     )]
     BeforeHistory(String),
-    #[error(
-        "view {0} has `order_by: write_time` and keeps no event times, so a backfill cannot tell which rows to replace; \
-         repeat the backfill with the same known times, or define the next version of the view"
-    )]
-    NoEventTimes(String),
     #[error("this region does not hold view {0}; send the backfill to one that does")]
     NotHeldHere(String),
     #[error("the history shares the disk of this node, and {0}")]
@@ -70,20 +58,8 @@ impl History {
         let mut batch = BatchWriter::begin(self);
         let view =
             batch.catalog.view(first.row.row_set).cloned().context("the view was removed")?;
-        match view.kind {
-            ViewKind::Rows => {}
-            ViewKind::Aggregate(_) | ViewKind::Stream(_) => {
-                return Err(BackfillError::Computed(view.definition.label()));
-            }
-        }
-        if view.history().is_none() {
-            return Err(BackfillError::NoHistory(view.definition.label()));
-        }
         if !view.regions.contains(&self.region) {
             return Err(BackfillError::NotHeldHere(view.definition.label()));
-        }
-        if backfill.run.replaces && view.definition.order_by == OrderBy::WriteTime {
-            return Err(BackfillError::NoEventTimes(view.definition.label()));
         }
         if self.root()?.url().starts_with("file:") {
             self.shards.store().check_disk().map_err(BackfillError::DiskFull)?;
@@ -112,6 +88,18 @@ impl History {
         });
         published.await.map_err(anyhow::Error::from)?;
         Ok(self.check_not_stuck(&path)?)
+    }
+}
+
+/// Returns a function that gives the mark of a backfilled row, and `None` for any other row of a view's table.
+pub(crate) fn read_marks(batch: &RecordBatch) -> impl Fn(usize) -> Option<BackfillMark> {
+    let is_backfill = batch[BACKFILL].as_boolean();
+    let times = batch[BACKFILL_TIME].as_primitive::<TimestampMicrosecondType>();
+    let replaces = batch[REPLACES].as_boolean();
+    |row| {
+        let time = times.is_valid(row).then(|| times.value(row));
+        let replaces = replaces.is_valid(row).then(|| replaces.value(row));
+        is_backfill.value(row).then(|| BackfillMark::new(time, replaces))
     }
 }
 
@@ -154,7 +142,7 @@ fn to_changes(
             .map_or(view.row_set, |generations| generations.served_at(version.write_time.millis()));
         pending.changes.entry(generation).or_default().push(Change {
             shard,
-            source: ChangeSource::Backfill { known_micros: known_time.micros(), run: backfill.run },
+            source: ChangeSource::Backfill { known_micros: known_time.micros(), id: backfill.id },
             record,
             baseline_micros: None,
         });

@@ -12,9 +12,9 @@ use anyhow::Context as _;
 use arrow_array::RecordBatch;
 use bytes::Bytes;
 use columns::ColumnBuilder;
-use datapath::write::backfill::BackfillRun;
 use proto::{
     codec::DecodeError,
+    event_stream::LoadId,
     hlc::Hlc,
     id::{FeatureId, RegionId, RowSetId, ShardId},
     key::EntityKey,
@@ -63,7 +63,7 @@ pub enum ChangeSource {
     /// chunk of a stream.
     Copy,
     /// A past row, with the known time that its backfill has declared.
-    Backfill { known_micros: u64, run: BackfillRun },
+    Backfill { known_micros: u64, id: LoadId },
 }
 
 impl Change {
@@ -79,9 +79,9 @@ impl Change {
         }
     }
 
-    const fn backfill(&self) -> Option<BackfillRun> {
+    const fn backfill(&self) -> Option<LoadId> {
         match self.source {
-            ChangeSource::Backfill { run, .. } => Some(run),
+            ChangeSource::Backfill { id, .. } => Some(id),
             ChangeSource::Log { .. }
             | ChangeSource::Baseline(_)
             | ChangeSource::Recovered
@@ -360,10 +360,11 @@ impl<'a> RowBuilder<'a> {
         deleted.push(&[u8::from(kind != RowKind::Values)])?;
         erased.push(&[u8::from(kind == RowKind::Erasure)])?;
         baseline_times.push_optional(change.baseline_micros.map(u64::to_le_bytes))?;
-        let run = change.backfill();
-        backfill.push(&[u8::from(run.is_some())])?;
-        backfill_times.push_optional(run.map(|run| run.began_at.micros().to_le_bytes()))?;
-        Ok(replaces.push_optional(run.map(|run| [u8::from(run.replaces)]))?)
+        let id = change.backfill();
+        backfill.push(&[u8::from(id.is_some())])?;
+        backfill_times.push_optional(id.map(|id| id.0.to_le_bytes()))?;
+        replaces.push_null();
+        Ok(())
     }
 
     /// The usual case: each feature has a value of its present type.

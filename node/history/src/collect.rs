@@ -190,7 +190,7 @@ impl Collector {
             } else if matches!(view.kind, ViewKind::Aggregate(_)) && record.deletion().is_none() {
                 // Events precede the partial aggregate that they change. Those of a window build came from the history.
                 let is_window_build = |partial: &PartialAggregate<_>| {
-                    matches!(partial.writer, EventWriter::WindowBuild { .. })
+                    matches!(partial.writer.settled(), EventWriter::WindowBuild { .. })
                 };
                 if !record.partials()?.iter().all(is_window_build)
                     && !self.has_restored_totals(view.definition.id, header)

@@ -57,6 +57,7 @@ pub mod store_move;
 pub mod stream_erasure;
 pub mod stream_reader;
 pub mod successors;
+mod synced_rows;
 pub mod table;
 #[cfg(test)]
 mod testing;
@@ -107,14 +108,16 @@ pub use stream_reader::{
     load_effect::{PeriodCounts, ViewCounter},
     summaries::{EventCounts, PartSummary},
 };
+pub use synced_rows::SyncedRows;
 use tokio::{
     sync::{oneshot, watch},
     time::{sleep, timeout},
 };
 pub use view_record::ViewRecord;
 pub use window_build::{
-    EarlierEvents,
-    stream::{BuildShare, STREAM_BUILD_VERSION},
+    BuiltView, EarlierEvents,
+    opening::{BuildShare, PatchRefusedError},
+    stream::STREAM_BUILD_VERSION,
 };
 
 /// The names of the workers begin with this.

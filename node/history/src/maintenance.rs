@@ -50,7 +50,7 @@ use proto::{
 };
 use raft::placement::archive::ArchiveCommand;
 use registry::{Catalog, Registry, catalog::CatalogView};
-use rows::{Erasures, Fold};
+use rows::{Erasures, Fold, FoldedBackfills};
 use runtime::{BlockingExecutor, wait_for_next_period};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -345,6 +345,7 @@ impl TableMaintenance {
     async fn fold(
         &mut self,
         retention: Duration,
+        backfills: FoldedBackfills,
         read_gaps: impl Future<Output = anyhow::Result<Vec<Gap>>>,
         record_gap: impl AsyncFnOnce(u64) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
@@ -357,6 +358,7 @@ impl TableMaintenance {
         let mut fold = Fold::new(&self.definition, &row_counts, self.config.batch_bytes);
         let generation = files.first().and_then(files::generation_of).map(|id| RowSetId(id as u32));
         fold.baselines = Baselines::new(&read_gaps.await?, generation);
+        fold.backfills = backfills;
         while fold.begin_pass() {
             for (index, file) in files.iter().enumerate() {
                 fold.begin_file(index);

@@ -12,7 +12,7 @@ use crate::{
         read_key, read_scalar, scan,
     },
     run_in_background,
-    table::{BACKFILL, TableDefinition},
+    table::{BACKFILL, DELETED, TableDefinition},
 };
 use anyhow::Context as _;
 use arrow_array::{
@@ -35,7 +35,7 @@ use proto::{
     value::TypedValue,
     version::CellVersion,
 };
-use registry::{Catalog, catalog::CatalogView};
+use registry::{Catalog, catalog::CatalogView, stream::load::Period};
 use runtime::BlockingExecutor;
 use std::{collections::VecDeque, sync::Arc};
 
@@ -57,6 +57,7 @@ pub struct PastRows {
     table: TableDefinition,
     blocking: BlockingExecutor,
     at_micros: i64,
+    corrected: Arc<[Period]>,
     erasures: Arc<Erasures>,
     baselines: Arc<Baselines>,
     files: Vec<(ObjectLocation, AddFile)>,
@@ -76,12 +77,14 @@ struct Cursor {
 
 impl PastRows {
     /// Opens the tables in `roots`, which must be complete through the present. Rows get the newest schema of `view`.
+    /// The values with event times in the `corrected` periods are left out.
     pub async fn open(
         history: &History,
         roots: &[ObjectLocation],
         view: Arc<CatalogView>,
         catalog: &Catalog,
         at_micros: i64,
+        corrected: &[Period],
     ) -> Result<Self, RestoreError> {
         let id = view.definition.id;
         let at_millis = at_micros.cast_unsigned() / 1_000;
@@ -126,6 +129,7 @@ impl PastRows {
             table,
             blocking,
             at_micros,
+            corrected: corrected.into(),
             erasures: Arc::new(erasures),
             baselines: Arc::new(Baselines::new(&gaps, Some(generation))),
             files,
@@ -136,7 +140,7 @@ impl PastRows {
         // A replacement may have had no rows. The generation with which a view or a restored cluster began has no
         // switch that says when it began.
         let is_initial = switch.flatten().is_none_or(|switch| switch.at_millis == 0);
-        if is_initial && !rows.has_change().await? {
+        if is_initial && corrected.is_empty() && !rows.has_change().await? {
             return Err(refuse(match first_known.filter(|first| *first > at_micros) {
                 Some(first) => format!("it begins at {}", format_micros(first)),
                 None => "it has no write until then, and backfills do not count".into(),
@@ -191,10 +195,11 @@ impl PastRows {
         let count = in_batch.take(max_rows).count();
         let winners: Vec<_> = self.winners.drain(..count).collect();
         let convert = move || {
-            winners
-                .iter()
-                .map(|winner| to_row(&batch, winner.row - first_row, winner, &view))
-                .collect()
+            let convert = |winner: &Winner| {
+                let decides = |feature| winner.decides(feature);
+                to_row(&batch, winner.row - first_row, decides, winner.deletion_micros, &view)
+            };
+            winners.iter().map(convert).collect()
         };
         run_in_background(self.blocking, convert).await.map(Some)
     }
@@ -225,11 +230,19 @@ impl PastRows {
         let erasures = Arc::clone(&self.erasures);
         let baselines = Arc::clone(&self.baselines);
         let at_micros = self.at_micros;
+        let corrected = Arc::clone(&self.corrected);
         Ok(Box::new(batches.map(move |batch| {
             let batch = batch?;
             let known = times(&batch, KNOWN_TIME).expect("the table of a view has it");
+            let event_times = times(&batch, EVENT_TIME).expect("the table of a view has it");
+            let is_corrected = |row: usize| {
+                let time = EventTime::saturating(event_times[row].cast_unsigned());
+                corrected.iter().any(|period| period.contains(time))
+                    && !batch[DELETED].as_boolean().value(row)
+            };
             let is_known = BooleanBuffer::collect_bool(known.len(), |row| {
                 known[row] <= at_micros
+                    && !is_corrected(row)
                     && baselines.find_end(&batch, row).is_none_or(|end| at_micros <= end)
             });
             let was_served = &is_known & &!batch[BACKFILL].as_boolean().values();
@@ -239,10 +252,12 @@ impl PastRows {
     }
 }
 
-fn to_row(
+/// Converts a row of a view's table, with the features that it `decides`.
+pub(crate) fn to_row(
     batch: &RecordBatch,
     index: usize,
-    winner: &Winner,
+    decides: impl Fn(usize) -> bool,
+    deletion_micros: Option<i64>,
     view: &CatalogView,
 ) -> anyhow::Result<(EntityKey, Row)> {
     let mut row = Row::default();
@@ -250,13 +265,11 @@ fn to_row(
     let event_micros = times(batch, EVENT_TIME).expect("the table of a view has it")[index];
     let event_time = EventTime::saturating(event_micros.cast_unsigned());
     let version = CellVersion { event_time, write_time: Hlc::ZERO, origin: RegionId(0) };
-    row.deletion = winner.deletion_micros.and_then(|micros| {
+    row.deletion = deletion_micros.and_then(|micros| {
         Some(CellVersion { event_time: EventTime::saturating(micros.try_into().ok()?), ..version })
     });
     let features = columns.iter().zip(&batch.columns()[batch.num_columns() - columns.len()..]);
-    for (id, (column, values)) in
-        (0..).zip(features).filter(|(id, _)| winner.decides(usize::from(*id)))
-    {
+    for (id, (column, values)) in (0..).zip(features).filter(|(id, _)| decides(usize::from(*id))) {
         let content = if values.is_null(index) {
             CellValue::Null
         } else {

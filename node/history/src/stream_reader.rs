@@ -362,6 +362,7 @@ fn needs_imported_events(stream: &CatalogView, catalog: &Catalog, now_millis: u6
 }
 
 /// Says which events of a period count, given the loads of one revision.
+#[derive(Clone)]
 pub(crate) struct VisibleEvents {
     /// The ordered periods that each load supplies. `None` stands for the live events.
     pub periods: BTreeMap<Option<LoadId>, Vec<Period>>,
@@ -429,7 +430,7 @@ fn list_live_periods(timeline: &LoadTimeline, within: Period) -> Vec<Period> {
     periods
 }
 
-fn intersect(one: Period, other: Period) -> Option<Period> {
+pub(crate) fn intersect(one: Period, other: Period) -> Option<Period> {
     let period = Period { start: one.start.max(other.start), end: one.end.min(other.end) };
     (period.start < period.end).then_some(period)
 }

@@ -521,6 +521,7 @@ impl DecodedBatch {
                             fields: row.cells,
                             offset: Some(EventOffset { partition, offset: position.offset }),
                             accepted_at: None,
+                            era: Default::default(),
                             blanking: None,
                         })
                     }
@@ -572,6 +573,7 @@ fn check_row(
             fields: row.cells,
             offset: None,
             accepted_at: None,
+            era: Default::default(),
             blanking: None,
         }),
     };

@@ -278,7 +278,8 @@ impl LocalShardReader {
             let retired = generations.retired.iter().map(|retired| &retired.switch);
             let switches = generations.switches().chain(retired);
             let missed = switches.filter(|switch| switch.revision > fetch.revision);
-            let is_replaced = generations.current.generation != layout.row_set();
+            let is_replaced = generations.current.generation != layout.row_set()
+                || generations.current.patch.is_some_and(|patch| patch > layout.patch());
             missed.map(|switch| switch.at_millis).min().filter(|_| is_replaced)
         };
         let find_missed_version = |layout: &Arc<RowLayout>| {

@@ -300,6 +300,7 @@ impl BackupHandler {
                     let request = RegistryRequest::ChangeBuild {
                         view: view.id,
                         generation: generations.current.generation,
+                        patch: None,
                         change: BuildChange::Withhold {
                             fields: rule.blanked_fields,
                             erased_at_millis,

@@ -2,6 +2,7 @@
 
 use super::{
     access::{AccessHandler, tokens::TokenHandler},
+    backfills::BackfillHandler,
     backups::BackupHandler,
     definitions::RegistryHandler,
     diagnostics::DiagnosticsHandler,
@@ -94,6 +95,10 @@ routes! {
     status: StatusHandler { StatusRequest, ShardsRequest, FailureImpactRequest }
     builds: BuildHandler { ListBuildsRequest }
     loads: LoadHandler { BeginLoadRequest, CompleteLoadRequest }
+    backfills: BackfillHandler {
+        BeginBackfillRequest, CompleteBackfillRequest, ListBatchSourcesRequest,
+        FinishEmptyPeriodRequest, ServePeriodsRequest
+    }
     sources: SourceHandler { ListSourcesRequest, OperateSourceRequest, PeekSourceRequest }
     training: TrainingPlanner { DescribeTrainingSetRequest }
     upgrade: UpgradeHandler { DescribeUpgradeRequest, FinalizeUpgradeRequest }

@@ -27,7 +27,6 @@ use history::{
     BackfillError, History, RegionRecord, WORKER_PREFIX,
     table::{list_paths_to_read, project_of_path, view_path},
 };
-use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerCallError, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
@@ -38,9 +37,7 @@ use proto::{
     time::EventTime,
 };
 use raft::placement::{RegisteredNode, archive::CopyState};
-use registry::{
-    Catalog, RegistryRequest, catalog::CatalogView, earlier_history::HistoryFolder, region::Region,
-};
+use registry::{Catalog, catalog::CatalogView, earlier_history::HistoryFolder, region::Region};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -281,17 +278,6 @@ impl Node {
         Ok(dropped)
     }
 
-    /// Lets all regions refuse the clients that would still read the rows which a backfill has taken back.
-    async fn record_replaced_backfill(&self, view: RowSetId) -> anyhow::Result<()> {
-        let catalog = self.global.catalog();
-        let definition = &catalog.view(view).context("the view was removed")?.definition;
-        if !definition.has_replaced_backfills {
-            let request = RegistryRequest::RecordReplacedBackfill { view: definition.id };
-            outcome_to_revision(self.global.propose("atoll", None, request).await?)?;
-        }
-        Ok(())
-    }
-
     async fn report_archive(&self, request: &ReportArchive) -> ArchiveReport {
         let Some(history) = &self.history.current() else {
             return ArchiveReport::with_problem(NO_OBJECT_STORE);
@@ -393,11 +379,11 @@ impl Node {
     }
 
     /// Waits until the regions of a view have archived all writes so far. Returns the folders that have their tables.
-    pub(super) async fn complete_history_of(
+    pub(crate) async fn complete_history_of(
         &self,
         view: &CatalogView,
         own: &ObjectLocation,
-        caller: &Caller,
+        caller: Option<&Caller>,
     ) -> Result<Vec<ObjectLocation>, ApiError> {
         let catalog = self.global.catalog();
         let deadline = Instant::now() + COMPLETE_WAIT;
@@ -424,7 +410,8 @@ impl Node {
                     return Err(unusable(if report.problem.text.is_empty() {
                         "it is still being written; try again"
                     } else {
-                        report.problem.describe_to(caller)
+                        let advice = "see `atoll history status`";
+                        caller.map_or(advice, |caller| report.problem.describe_to(caller))
                     }));
                 }
                 report
@@ -684,12 +671,7 @@ impl HistoryHandler {
                 *counter = self.node.remove_erased_rows(&mut batch).await?;
                 Ok(batch)
             };
-            let view = batch.rows.first().map(|(routed, _)| routed.row.row_set);
-            let replaced_view = view.filter(|_| batch.run.replaces);
             history.backfill(batch, remove_erased).await?;
-            if let Some(view) = replaced_view {
-                self.node.record_replaced_backfill(view).await?;
-            }
             Ok(dropped)
         };
         let Ok(result) = timeout(BACKFILL_TIMEOUT, backfill).await else {
@@ -698,10 +680,7 @@ impl HistoryHandler {
         };
         result.map_err(|error| {
             let reason = match error {
-                BackfillError::NoHistory(_)
-                | BackfillError::Computed(_)
-                | BackfillError::NoEventTimes(_)
-                | BackfillError::BeforeHistory(_) => ErrorReason::InvalidRequest,
+                BackfillError::BeforeHistory(_) => ErrorReason::InvalidRequest,
                 BackfillError::NotHeldHere(_) => ErrorReason::NotHeldHere,
                 BackfillError::DiskFull(_) | BackfillError::NoSpace(_) => ErrorReason::NearlyFull,
                 BackfillError::Failed(_) => ErrorReason::NotReady,

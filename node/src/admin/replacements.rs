@@ -19,6 +19,7 @@ use gateway::{
 };
 use metadata::registry_client::idempotency_key;
 use proto::{
+    event_stream::LoadId,
     id::{Revision, RowSetId},
     injected_bug::InjectedBug,
     plural::counted,
@@ -27,6 +28,7 @@ use proto::{
 };
 use registry::{
     RegistryRequest,
+    backfill::BackfillChange,
     catalog::CatalogView,
     generation::{GenerationChange, Replacement, ended_replacement_error},
 };
@@ -177,11 +179,24 @@ impl ReplacementHandler {
         &self,
         context: &AdminContext,
         request: &v1::UndoReplacementRequest,
-    ) -> Result<Revision, ApiError> {
+    ) -> Result<v1::ReplacementResponse, ApiError> {
         let target = self.find_target(context, &request.project, &request.view)?;
         self.check_has_one_meaning(&request.project, &request.view)?;
         let key = idempotency_key(&request.request_id, request)?;
         let view = &target.current.definition;
+        if request.backfill.is_some() || self.node.global.catalog().registry().undoes_backfill(view)
+        {
+            let last = view.backfills.recent.back().map(|backfill| backfill.id);
+            let id = request.backfill.map(LoadId);
+            let command = RegistryRequest::ChangeBackfills {
+                view: view.id,
+                change: BackfillChange::Undo { id },
+            };
+            let revision = self.node.global.change(&context.caller.author(), key, command).await?;
+            self.catalog_feed.wait_for_revision(revision).await;
+            let undone_backfill = id.or(last).map(|id| id.0);
+            return Ok(v1::ReplacementResponse { revision: revision.0, undone_backfill });
+        }
         if view.stream_id().is_some() {
             // Undoing a correction changes the view's definition.
             context.caller.require_in_project(Permission::Define, &request.project)?;
@@ -192,7 +207,9 @@ impl ReplacementHandler {
         if view.stream.is_some() || view.stream_id().is_some() {
             self.registry.check_can_build(view)?;
         }
-        self.change_generation(context, &target, key, GenerationChange::Undo).await
+        let revision =
+            self.change_generation(context, &target, key, GenerationChange::Undo).await?;
+        Ok(v1::ReplacementResponse { revision: revision.0, undone_backfill: None })
     }
 
     /// Drops what `undo` and a rollback would bring back: of the view, and of removed views with its name.

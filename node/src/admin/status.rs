@@ -241,6 +241,8 @@ impl StatusHandler {
             warnings.push(progress.describe());
         }
         warnings.extend(self.builds.warn_of_streams(&catalog));
+        let now_millis = self.node.clock().now().wall_millis();
+        warnings.extend(super::backfills::warn_of_batch_sources(registry, now_millis));
         warnings.extend(
             catalog
                 .current_views()

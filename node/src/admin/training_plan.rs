@@ -16,9 +16,14 @@ use gateway::{
     admin::{AdminCallHandler, AdminContext},
 };
 use history::table::{column_name, owner_columns, view_path};
-use proto::{conversion::value_json, reason::ErrorReason};
+use proto::{
+    backfill::{BackfillRules, ReplacedPeriod},
+    conversion::value_json,
+    reason::ErrorReason,
+};
 use registry::{
     Catalog,
+    backfill::Backfills,
     catalog::{CatalogColumn, CatalogView, FeatureSource},
     earlier_history::EarlierView,
     expiry::EarlierSettings,
@@ -250,6 +255,22 @@ fn describe_keys(read: &FeatureSource) -> Vec<v1::TrainingKey> {
     .collect()
 }
 
+/// Older clients refuse a plan with this field, because they would count every row.
+fn describe_backfills(backfills: &Backfills) -> Option<v1::TrainingBackfills> {
+    if backfills.is_empty() {
+        return None;
+    }
+    let BackfillRules { last_id, void, replacing, periods } = backfills.rules();
+    let describe_period =
+        |ReplacedPeriod { start, end, id }| v1::ReplacedPeriod { start_us: start, end_us: end, id };
+    Some(v1::TrainingBackfills {
+        last_id,
+        void: void.into_iter().collect(),
+        replacing: replacing.into_iter().collect(),
+        periods: periods.into_iter().map(describe_period).collect(),
+    })
+}
+
 fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) -> v1::TrainingView {
     let regions = list_archiving_regions(view, catalog);
     let archived = stream::find_stream(view, catalog).unwrap_or(view);
@@ -278,6 +299,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
         restore: describe_restore(archived, catalog),
         restore_without_history: find_restore_without_history(view, catalog),
         stream: stream::describe_stream(view, catalog),
+        backfills: describe_backfills(&view.definition.backfills),
         other_ttls: list_periods(view, |earlier| earlier.ttl != view.definition.settings.ttl)
             .into_iter()
             .chain(find_lost_period(view, catalog, |earlier| earlier.had_other_ttl))

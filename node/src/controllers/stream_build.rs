@@ -4,6 +4,7 @@
 //! result is in the registry, and is dropped as soon as it is no longer listed. A job can stop at
 //! any moment, and two nodes can run it at once. `docs/internals/streams.md` has the design.
 
+mod compute;
 mod erasures;
 mod event_ids;
 mod late_deletions;
@@ -18,7 +19,11 @@ use proto::{
     id::{RegionId, Revision, RowSetId, ViewId},
 };
 use raft::placement::Placement;
-use registry::{Catalog, catalog::CatalogView, stream::build::BuildChange};
+use registry::{
+    Catalog,
+    catalog::CatalogView,
+    stream::build::{Build, BuildChange},
+};
 use runtime::{Jobs, wait_for_next_period, workers::record_error};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 pub use steps::StreamBuilder;
@@ -45,10 +50,10 @@ struct Job {
 enum Task {
     /// Archives what is left of the stream, and records the last Kafka offsets.
     Recover { losses: u64, disrupted_at: Revision },
-    /// Computes this node's slices from the events of one origin.
-    Compute { generation: RowSetId, origin: RegionId },
-    /// Switches to a generation whose slices are all computed.
-    Switch { generation: RowSetId },
+    /// Computes this node's slices from the events of one origin, for all views whose builds have this cut.
+    Compute { cut: Revision, origin: RegionId },
+    /// Switches to a generation or a patch whose slices are all computed.
+    Switch { generation: RowSetId, cut: Revision },
     /// Asks for a new build if the served generation may contain erased values, and withholds
     /// features if that build is too late.
     Erase { generation: RowSetId },
@@ -143,14 +148,16 @@ fn list_tasks(
                 if registry.builder_of(&stream.definition, origin) == Some(region)
                     && !pending.is_disjoint(&own_slices)
                 {
-                    tasks.push(Task::Compute { generation, origin });
+                    tasks.push(Task::Compute { cut: build.revision, origin });
                 }
             }
             if is_leader && build.has_all_slices() {
-                tasks.push(Task::Switch { generation });
+                tasks.push(Task::Switch { generation, cut: build.revision });
             }
         }
     }
+    tasks.sort_unstable();
+    tasks.dedup();
     tasks
 }
 
@@ -229,13 +236,17 @@ async fn repeat(builder: Arc<StreamBuilder>, job: Job) {
             failures += 1;
             let is_lasting = failures >= FAILURES_BEFORE_PROBLEM && failing_for >= PROBLEM_AFTER;
             // Nodes with different problems must not keep replacing each other's reports.
-            if (is_blocked || is_lasting)
-                && let Some(view) = find_built_view(job, &builder.catalog())
-                && (!has_problem(&view) || is_blocked && !has_reported_block)
-            {
-                match builder.change_build(&view, BuildChange::ReportProblem { message }).await {
-                    Ok(()) => has_reported_block = is_blocked,
-                    Err(error) => record_error(error),
+            if is_blocked || is_lasting {
+                let is_news = is_blocked && !has_reported_block;
+                for view in list_built_views(job, &builder.node, &builder.catalog()) {
+                    if is_news || view.running_build().is_some_and(|build| build.problem.is_none())
+                    {
+                        let change = BuildChange::ReportProblem { message: message.clone() };
+                        match builder.change_running_build(&view, change).await {
+                            Ok(()) => has_reported_block = is_blocked,
+                            Err(error) => record_error(error),
+                        }
+                    }
                 }
             }
             sleep(backoff.next_pause()).await;
@@ -248,30 +259,37 @@ async fn repeat(builder: Arc<StreamBuilder>, job: Job) {
     }
 }
 
-fn find_built_view(job: Job, catalog: &Catalog) -> Option<Arc<CatalogView>> {
-    match job.task {
-        Task::Compute { generation, .. } | Task::Switch { generation } => {
-            catalog.view(generation).cloned()
+/// The generations whose builds still need a job.
+fn list_built_views(job: Job, node: &Node, catalog: &Catalog) -> Vec<Arc<CatalogView>> {
+    let Some(stream) = catalog.current_view(job.stream) else { return Vec::new() };
+    let own_slices = list_own_slices(node, stream, catalog, &node.regional.latest());
+    let needs_job = |view: &CatalogView, build: &Build| match job.task {
+        Task::Compute { cut, origin } => {
+            let pending = build.pending_slices.get(&origin);
+            build.revision == cut
+                && build.suspended_by.is_none()
+                && pending.is_some_and(|pending| !pending.is_disjoint(&own_slices))
         }
+        Task::Switch { generation, cut } => view.row_set == generation && build.revision == cut,
         Task::Recover { .. }
         | Task::Erase { .. }
         | Task::Repair { .. }
         | Task::RemoveLeftovers { .. }
         | Task::RaiseIdCutoff
-        | Task::RecordOffsetsBeforeIds => None,
-    }
-}
-
-fn has_problem(view: &CatalogView) -> bool {
-    view.feed().is_some_and(|feed| feed.build.problem.is_some())
+        | Task::RecordOffsetsBeforeIds => false,
+    };
+    let generations = catalog.generations_fed_by(job.stream);
+    generations
+        .filter(|view| view.running_build().is_some_and(|build| needs_job(view, build)))
+        .cloned()
+        .collect()
 }
 
 fn describe(job: Job, catalog: &Catalog) -> String {
     let (action, object) = match job.task {
         Task::Recover { .. } => ("recover", catalog.current_view(job.stream)),
-        Task::Compute { generation, .. } | Task::Switch { generation } => {
-            ("build", catalog.view(generation))
-        }
+        Task::Compute { .. } => ("build the totals of", catalog.current_view(job.stream)),
+        Task::Switch { generation, .. } => ("build", catalog.view(generation)),
         Task::Erase { generation } => ("look for erased values in", catalog.view(generation)),
         Task::Repair { generation } => ("look for lost events in", catalog.view(generation)),
         Task::RemoveLeftovers { generation } => {

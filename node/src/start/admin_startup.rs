@@ -4,6 +4,7 @@ use super::gateway_startup::start_stream_followers;
 use crate::{
     admin::{
         access::{AccessHandler, tokens::TokenHandler},
+        backfills::BackfillHandler,
         backups::BackupHandler,
         calls::CallHandlers,
         definitions::RegistryHandler,
@@ -47,6 +48,7 @@ use crate::{
     },
     controllers::{
         erasure_recovery,
+        period_serving::{self, PeriodServer},
         region_operations::RegionOperationDriver,
         stream_build::{self, StreamBuilder},
     },
@@ -286,6 +288,10 @@ pub(super) fn start(
             restore_writer: restore_writer.clone(),
             load_checks: Default::default(),
         }),
+        backfills: Arc::new(BackfillHandler {
+            node: Arc::clone(node),
+            catalog_feed: Arc::clone(catalog_feed),
+        }),
         sources: Arc::new(SourceHandler {
             node: Arc::clone(node),
             source_operator: Arc::clone(source_operator),
@@ -312,6 +318,13 @@ pub(super) fn start(
     let builder = Arc::new(builder);
     workers.spawn("stream-build", Arc::clone(&builder), stream_build::run);
     workers.spawn("stream-build-room", builder, stream_build::room::run);
+    let period_server = PeriodServer {
+        node: Arc::clone(node),
+        catalog_feed: Arc::clone(&handlers.backfills.catalog_feed),
+        restore_writer: restore_writer.clone(),
+        lag: Arc::clone(&handlers.lag),
+    };
+    workers.spawn("period-serving", Arc::new(period_server), period_serving::run);
     start_erasure(node, eraser, restore_writer.clone(), workers);
     start_migration(node, backup_reader, restore_writer, Arc::clone(&handlers.lag), workers);
     Ok((guard, shared, handlers))

@@ -127,7 +127,7 @@ proptest! {
         });
         let rows = v1::ViewRows { view: "v".into(), keys, features, event_times_us: times };
         check_wire_format::<packed::WriteRequest>(&v1::WriteRequest {
-        backfill: Some(v1::Backfill { known_after_us: Some(7), sequence: 2, backfill_time_us: Some(8), replace: true, deleted_rows: vec![1] }),
+        backfill: Some(v1::Backfill { known_after_us: Some(7), sequence: 2, id: Some(8), deleted_rows: vec![1] }),
             project: "p".into(), request_id: Bytes::from_static(&[1; 16]), writes: vec![rows.clone(), rows],
             ack: 1, token: Bytes::new(), value_region: "eu".into(),
         });

@@ -16,13 +16,13 @@ use crate::{
 use aggregate::AggregateSchema;
 use expression::EventProgram;
 use proto::{
-    id::{FeatureId, RegionId, RowSetId, SchemaVersion},
+    id::{FeatureId, RegionId, Revision, RowSetId, SchemaVersion},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
     time::EventTime,
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc, time::Duration};
 
 /// One row set of one version of a view, with everything that lookups and writes need. Most views
 /// have only one row set; [`Registry::row_sets`] lists the others.
@@ -86,8 +86,10 @@ pub struct AggregateView {
 pub struct StreamFeed {
     pub stream: Arc<View>,
     pub build: Build,
-    /// The loads that the generation contains. It skips the live events of their periods.
+    /// The loads that lookups count in this generation.
     pub loads: LoadTimeline,
+    /// The loads of a patch that lookups do not read yet.
+    pub patch_loads: Option<LoadTimeline>,
     /// The fields with the view's join keys.
     pub key_fields: Vec<FeatureId>,
     /// Computes the fields of [`Build::expressions`], if there are any.
@@ -97,6 +99,22 @@ pub struct StreamFeed {
 }
 
 impl StreamFeed {
+    /// The loads that hide the live events of an [era](crate::stream::patch::Patches::era_of).
+    pub fn loads_in(&self, era: Revision) -> Cow<'_, LoadTimeline> {
+        let patches = &self.build.patches;
+        if era == patches.served {
+            return Cow::Borrowed(&self.loads);
+        }
+        match &self.patch_loads {
+            Some(loads) if patches.unserved() == Some(era) => Cow::Borrowed(loads),
+            Some(_) | None => {
+                let revision = era.max(self.build.revision);
+                let stream = self.stream.stream.as_ref();
+                Cow::Owned(stream.map_or_default(|stream| stream.timeline_at(revision)))
+            }
+        }
+    }
+
     /// Whether a data loss or a restore may have taken events from this generation.
     pub fn may_lack_events(&self) -> bool {
         self.stream.stream.as_ref().is_some_and(|stream| self.build.is_damaged(stream))
@@ -373,6 +391,19 @@ impl CatalogView {
         unfinished.is_some_and(|unfinished| unfinished.generation == self.row_set)
     }
 
+    /// The cut of the patch that is being written to this generation.
+    pub fn running_patch(&self) -> Option<Revision> {
+        let generations = self.generations.as_ref()?;
+        let patch = generations.patch.as_ref()?;
+        (generations.current.generation == self.row_set).then_some(patch.revision)
+    }
+
+    /// The whole build or the patch that is writing this generation.
+    pub fn running_build(&self) -> Option<&Build> {
+        let (generation, build) = self.generations.as_ref()?.running_build()?;
+        (generation == self.row_set).then_some(build)
+    }
+
     /// Refuses a write that the switch to a replacement would drop.
     pub fn check_not_being_replaced(&self) -> Result<(), RequestError> {
         if self.replacement().is_none_or(|replacement| replacement == self.row_set) {
@@ -410,17 +441,22 @@ impl AggregateView {
             Some((generation, build)) => ViewAggregates {
                 schema: Arc::new(view.stored_schema(build).expect("the planner has checked it")),
                 overlay: overlay_of(*generation),
+                patch: build.patches.served,
             },
-            None => {
-                ViewAggregates { schema: Arc::clone(&defined_schema), overlay: aggregation.overlay }
-            }
+            None => ViewAggregates {
+                schema: Arc::clone(&defined_schema),
+                overlay: aggregation.overlay,
+                patch: Revision(0),
+            },
         };
         let feed = build.and_then(|(_, build)| {
             let stream = registry.stored_view(view.stream_id()?)?;
+            let state = stream.stream.as_ref()?;
             Some(StreamFeed {
                 stream: Arc::clone(stream),
                 build: build.clone(),
-                loads: stream.stream.as_ref()?.timeline_at(build.revision),
+                loads: state.timeline_at(build.loads_revision()),
+                patch_loads: build.patches.unserved().map(|cut| state.timeline_at(cut)),
                 key_fields: view.find_key_fields(entity)?,
                 field_program: aggregation
                     .events

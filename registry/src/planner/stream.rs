@@ -31,7 +31,7 @@ impl PlanDraft {
             }
             if definition.needs_safe_defaults() && !self.registry.has_safe_defaults() {
                 let message = format!(
-                    "{object}: event_id, max_late and freshness need cluster format 7, and so do the \
+                    "{object}: event_id, max_late, freshness and batch need cluster format 7, and so do the \
                      `expression`, `lookup` and `keys` of a field; upgrade all nodes, and run `atoll \
                      upgrade finalize`"
                 );
@@ -106,6 +106,10 @@ impl PlanDraft {
         if let Some((name, ids)) = definition.event_id.as_ref().zip(view.event_ids()) {
             summary = format!("{summary}; event_id {name}; max_late {}", ids.max_late);
         }
+        if let Some(batch) = &view.settings.batch {
+            summary = format!("{summary}; from {batch}");
+        }
+        self.check_batch(&view, object);
         self.add_change(project, DefinitionAction::Create, object.to_owned()).to = Some(summary);
         self.show_derived_fields(project, &events, object);
         self.add_view(view);
@@ -134,6 +138,7 @@ impl PlanDraft {
             }
         }
         self.plan_expression_corrections(present);
+        self.check_batch(&view, object);
         if view != *present {
             self.registry.views.insert(view.id, Arc::new(view));
         }
@@ -232,6 +237,7 @@ impl PlanDraft {
                 String::new(),
             ),
             tags: self.resolve_setting(tags.as_ref(), &present.tags, Vec::new()),
+            batch: self.resolve_batch(definition.batch.as_ref(), present),
             ..defaults
         }
     }
@@ -433,6 +439,7 @@ impl StreamDefinition {
         self.event_id.is_some()
             || self.max_late.is_some()
             || self.freshness.is_some()
+            || self.batch.is_some()
             || self.fields.iter().any(|field| {
                 field.expression.is_some() || field.lookup.is_some() || !field.keys.is_empty()
             })

@@ -37,7 +37,7 @@ impl PlanDraft {
             }
             if definition.needs_safe_defaults() && !self.registry.has_safe_defaults() {
                 let message = format!(
-                    "{object}: `keys` and the function `last` need cluster format 7; upgrade all \
+                    "{object}: `keys`, `batch` and the function `last` need cluster format 7; upgrade all \
                      nodes, and run `atoll upgrade finalize`"
                 );
                 self.refuse(ErrorReason::IncompatibleChange, &object, message);
@@ -200,7 +200,10 @@ impl PlanDraft {
             view.features.len(),
             describe_entity(entity)
         );
-        self.add_change(entity.project, DefinitionAction::Create, object).to = Some(summary);
+        let batch = view.settings.batch.as_ref().map_or_default(|batch| format!("; from {batch}"));
+        self.check_batch(&view, &object);
+        self.add_change(entity.project, DefinitionAction::Create, object).to =
+            Some(summary + &batch);
         self.add_view(view);
     }
 
@@ -260,6 +263,7 @@ impl PlanDraft {
         } else if view.is_unconverted() {
             self.rules.alter_unconverted_windows(self, present, &mut view, object);
         }
+        self.check_batch(&view, object);
         if view != **present {
             self.registry.views.insert(view.id, Arc::new(view));
         }
@@ -389,6 +393,7 @@ impl PlanDraft {
                 defaults.freshness,
             ),
             source: None,
+            batch: self.resolve_batch(definition.batch.as_ref(), present),
         }
     }
 
@@ -424,6 +429,7 @@ impl PlanDraft {
         for (field, from, to) in fields {
             self.add_setting_change(project, object, field, from, to);
         }
+        self.alter_batch(project, object, from, to);
     }
 
     /// Returns the residency for the regions that a definition names. A new set of regions gets an

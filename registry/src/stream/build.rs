@@ -2,9 +2,10 @@
 //!
 //! Nobody asks for a build. After each command, the registry compares what each view serves with its
 //! definition and with its stream's loads, and begins a build if they differ. New views, corrections,
-//! loads, undos and data losses therefore all take the same path.
+//! loads, undos and data losses therefore all take the same path. If only the loads differ, the build is
+//! a [patch](super::patch) of the served generation.
 
-use super::{Stream, fields::FieldExpressions, keys::KeySources};
+use super::{Stream, fields::FieldExpressions, keys::KeySources, patch::Patches};
 use crate::{
     aggregation::{Aggregation, Computation, ComputationError},
     generation::{Generations, Replacement, Switch},
@@ -114,6 +115,8 @@ pub struct Build {
     pub suspended_by: Option<NodeId>,
     #[serde(default, skip_serializing_if = "Precision::is_rounded")]
     pub precision: Precision,
+    #[serde(default, skip_serializing_if = "Patches::is_default")]
+    pub patches: Patches,
 }
 
 /// A step of a build.
@@ -140,6 +143,10 @@ pub enum BuildChange {
         problem: String,
     },
     Resume,
+    /// Ends a patch that cannot tell which keys have changed, or that would be too large. A whole build follows.
+    GiveUpPatch {
+        reason: String,
+    },
     /// Switches to the generation. The proposer has checked that all regions have its rows.
     Complete {
         complete_at_millis: u64,
@@ -215,6 +222,7 @@ impl Generations {
     pub fn with_build(generation: RowSetId, build: Build) -> Self {
         let mut generations = Self::new(generation);
         generations.current.built_from = Some(build.revision);
+        generations.current.patch = Some(build.patches.served).filter(|cut| *cut > Revision(0));
         generations.current.precision = build.precision;
         generations.builds.insert(generation, build);
         generations
@@ -225,14 +233,24 @@ impl Generations {
         self.builds.get(&self.current.generation)
     }
 
+    /// The whole build or the patch that is running, and the generation that it writes.
     pub fn running_build(&self) -> Option<(RowSetId, &Build)> {
+        if let Some(patch) = &self.patch {
+            return Some((self.current.generation, patch));
+        }
         let generation = self.replacement?.generation;
         Some((generation, self.builds.get(&generation)?))
     }
 
+    /// Ends the running replacement, build or patch.
+    pub(crate) fn cancel_unfinished(&mut self) {
+        self.replacement = None;
+        self.patch = None;
+    }
+
     fn switch_to_build(&mut self, next: Switch) {
         self.drop_retired_soon_after(next.at_millis);
-        self.replacement = None;
+        self.cancel_unfinished();
         self.switch_to(next, false);
     }
 
@@ -354,17 +372,32 @@ impl View {
 
     /// Whether a generation contains the events and the features that a new build would have.
     fn is_up_to_date(&self, build: &Build, stream: &Stream, now_millis: u64) -> bool {
-        let Some(aggregation) = &self.aggregation else { return true };
-        let Some(input) = &aggregation.input else { return true };
+        let earliest = self.earliest_stored_time(now_millis);
+        !stream.has_other_loads_than(build.loads_revision(), earliest)
+            && self.is_up_to_date_but_for_loads(build, stream)
+    }
+
+    pub(super) fn is_up_to_date_but_for_loads(&self, build: &Build, stream: &Stream) -> bool {
+        let input = self.aggregation.as_ref().and_then(|aggregation| aggregation.input.as_ref());
+        let Some(input) = input else { return true };
         let undercounts = build.has_old_layout && input.has_unfinished_fill;
-        let earliest = EventTime::saturating(now_millis * 1_000).minus(aggregation.retention);
-        let ids = stream.ids.as_ref();
+        let has_other_id_rule = stream.ids.as_ref().is_some_and(|ids| {
+            let revisions = [build.revision, build.loads_revision()];
+            revisions.into_iter().any(|revision| ids.has_other_rule_than(revision, &stream.loads))
+        });
         build.revision >= input.erased_at
-            && !ids.is_some_and(|ids| ids.has_other_rule_than(build.revision, &stream.loads))
+            && !has_other_id_rule
             && !undercounts
             && !build.is_damaged(stream)
-            && !stream.has_other_loads_than(build.revision, earliest)
+            && build.patches.unserved().is_none()
             && self.can_be_served_by(build)
+    }
+
+    /// No generation of this aggregate view needs earlier events.
+    pub(super) fn earliest_stored_time(&self, now_millis: u64) -> EventTime {
+        let retention =
+            self.aggregation.as_ref().map_or_default(|aggregation| aggregation.retention);
+        EventTime::saturating(now_millis * 1_000).minus(retention)
     }
 }
 
@@ -393,7 +426,7 @@ impl Registry {
     /// Drops the generations of a stream's views that are being built, so that new builds begin.
     pub(super) fn cancel_builds(&mut self, stream: ViewId) {
         for generations in self.generations_of_stream(stream) {
-            generations.replacement = None;
+            generations.cancel_unfinished();
             generations.forget_dropped_builds();
         }
     }
@@ -440,8 +473,9 @@ impl Registry {
             is_stuck
                 || has_undone_load
                 || build.revision < stream.damaged_at.max(stream.disrupted_at)
+                || generations.patch.is_some() && !self.has_own_builders(view)
         }) {
-            generations.replacement = None;
+            generations.cancel_unfinished();
         }
 
         let retired = generations.retired.iter().map(|retired| retired.switch);
@@ -456,7 +490,7 @@ impl Registry {
                 build.precision == Precision::Full && view.is_up_to_date(build, stream, now_millis)
             });
             if !(needs_precision && adds_precision) {
-                generations.replacement = None;
+                generations.cancel_unfinished();
             }
             if switch != generations.current {
                 generations.switch_to_build(Switch { at_millis: now_millis, revision, ..switch });
@@ -468,8 +502,13 @@ impl Registry {
             if needs_precision && generations.replacement.is_none() {
                 self.begin_build(view, &mut generations, now_millis);
             }
-        } else if generations.replacement.is_none() {
-            self.begin_build(view, &mut generations, now_millis);
+        } else if generations.running_build().is_none() {
+            let served = &generations.builds[&generations.current.generation];
+            if self.can_patch(view, served, stream, now_millis) {
+                self.begin_patch(view, &mut generations, now_millis);
+            } else {
+                self.begin_build(view, &mut generations, now_millis);
+            }
         }
         generations.forget_dropped_builds();
         generations
@@ -513,7 +552,20 @@ impl Registry {
             lists_with_long_texts: BTreeSet::new(),
             suspended_by: None,
             precision: self.precision(),
+            patches: Patches::default(),
         }
+    }
+
+    /// A build that lacks all slices of all regions.
+    pub(super) fn new_unfinished_build(&self, view: &View, now_millis: u64) -> Build {
+        let mut build = self.new_build(view, now_millis);
+        let residency = self.residencies.get(&view.residency);
+        for origin in self.regions.keys() {
+            if residency.is_none_or(|regions| regions.contains(origin)) {
+                build.pending_slices.insert(*origin, (0..SLICE_COUNT).collect());
+            }
+        }
+        build
     }
 
     fn begin_build<'a>(
@@ -523,13 +575,7 @@ impl Registry {
         now_millis: u64,
     ) -> &'a mut Build {
         let generation = self.next_ids.take_generation();
-        let mut build = self.new_build(view, now_millis);
-        let residency = self.residencies.get(&view.residency);
-        for origin in self.regions.keys() {
-            if residency.is_none_or(|regions| regions.contains(origin)) {
-                build.pending_slices.insert(*origin, (0..SLICE_COUNT).collect());
-            }
-        }
+        let build = self.new_unfinished_build(view, now_millis);
         generations.replacement = Some(Replacement {
             generation,
             revision: build.revision,
@@ -544,7 +590,7 @@ impl Registry {
     fn suspend_build(&mut self, id: ViewId, node: NodeId, problem: String, now_millis: u64) {
         let view = Arc::clone(&self.views[&id]);
         let mut generations = Generations::clone(&self.generations[&id]);
-        generations.replacement = None;
+        generations.cancel_unfinished();
         generations.forget_dropped_builds();
         let build = self.begin_build(&view, &mut generations, now_millis);
         build.problem = Some(problem);
@@ -572,11 +618,12 @@ impl Registry {
         }
     }
 
-    /// Takes a step of a build. A step of a build that has ended has no effect.
+    /// Takes a step of a build, or of the patch with this cut. A step of one that has ended has no effect.
     pub(crate) fn change_build(
         &mut self,
         id: ViewId,
         generation: RowSetId,
+        patch: Option<Revision>,
         change: BuildChange,
         now_millis: u64,
     ) -> Option<String> {
@@ -591,20 +638,33 @@ impl Registry {
         let generations = Arc::make_mut(self.generations.get_mut(&id)?);
         let running = generations.replacement.map(|replacement| replacement.generation);
         let replaces_features = !generations.served_build()?.computations.is_empty();
-        let build = generations.builds.get_mut(&generation)?;
+        let build = match patch {
+            Some(cut) => generations.patch.as_mut().filter(|patch| patch.revision == cut)?,
+            None => generations.builds.get_mut(&generation)?,
+        };
         match change {
             BuildChange::Erase => {
+                let built_from = build.revision;
                 if running.is_some() || generations.current.generation != generation {
                     return None;
                 }
                 let view = Arc::make_mut(self.views.get_mut(&id)?);
-                view.aggregation.as_mut()?.input.as_mut()?.erased_at = revision;
+                let erased_at = &mut view.aggregation.as_mut()?.input.as_mut()?.erased_at;
+                // The build that an earlier request has asked for may be waiting for a patch.
+                if *erased_at > built_from {
+                    return None;
+                }
+                *erased_at = revision;
                 Some(format!("build {label} again without erased or duplicate events"))
             }
             BuildChange::Withhold { fields, erased_at_millis } => generations
                 .withhold(&fields, erased_at_millis)
                 .then(|| format!("withhold the features of {label} that contain erased values")),
-            _ if running != Some(generation) => None,
+            _ if patch.is_none() && running != Some(generation) => None,
+            BuildChange::GiveUpPatch { reason } => {
+                generations.patch.take()?;
+                Some(format!("build all keys of {label}, because {reason}"))
+            }
             BuildChange::FinishSlices {
                 origin,
                 slices,
@@ -657,6 +717,10 @@ impl Registry {
                     precision: build.precision,
                     ..Switch::initial(generation)
                 };
+                if patch.is_some() {
+                    generations.switch_to_patch(switch);
+                    return Some(format!("serve the changed keys of {label}"));
+                }
                 generations.switch_to_build(switch);
                 Some(format!("serve the new build of {label}"))
             }

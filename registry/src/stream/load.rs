@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    sync::Arc,
     time::Duration,
 };
 
@@ -36,7 +37,7 @@ pub const BEFORE_SINCE: LoadId = LoadId(1);
 pub const INHERITED_LOAD: LoadId = LoadId(2);
 
 /// The event times from `start` up to, but not including, `end`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Period {
     pub start: EventTime,
@@ -46,6 +47,10 @@ pub struct Period {
 impl Period {
     pub fn contains(self, time: EventTime) -> bool {
         self.start <= time && time < self.end
+    }
+
+    pub fn overlaps(self, other: Self) -> bool {
+        self.start < other.end && other.start < self.end
     }
 }
 
@@ -73,6 +78,9 @@ pub struct LoadRequest {
     /// What the events that a refill has copied were already lacking.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holes: Vec<Hole>,
+    /// Set if the load is a period of the stream's [batch source](crate::batch).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub synced: Option<SyncedLoad>,
     pub event_count: u64,
     /// The region that completed the load.
     pub region: RegionId,
@@ -81,6 +89,13 @@ pub struct LoadRequest {
     pub written_before: EventTime,
     /// The parts that were written before that time, but that do not belong to the load.
     pub abandoned_parts: BTreeSet<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SyncedLoad {
+    /// When all its events became known. `None` if a live source delivers them, after the load's delay.
+    pub known_at: Option<EventTime>,
 }
 
 /// A part of a load's period that may lack events, or only the values of one field.
@@ -94,7 +109,15 @@ pub struct Hole {
 impl LoadRequest {
     /// Whether nodes of the previous release could not read it.
     pub(crate) const fn needs_safe_defaults(&self) -> bool {
-        self.has_known_times || self.first_pass.is_some() || !self.holes.is_empty()
+        self.has_known_times
+            || self.synced.is_some()
+            || self.first_pass.is_some()
+            || !self.holes.is_empty()
+    }
+
+    /// The time before which no event of the load counts in training sets, if there is one.
+    pub fn known_at(&self) -> Option<EventTime> {
+        self.synced?.known_at
     }
 
     /// Whether an event that was written with this load's id belongs to the load.
@@ -138,7 +161,17 @@ impl LoadTimeline {
         })
     }
 
-    fn cover(&mut self, period: Period, load: LoadId) {
+    /// The periods in which another timeline has other events, in order.
+    pub fn list_differences(&self, other: &Self) -> Vec<Period> {
+        let times: BTreeSet<_> = self.changes.keys().chain(other.changes.keys()).collect();
+        let periods = times.iter().zip(times.iter().skip(1));
+        periods
+            .map(|(start, end)| Period { start: **start, end: **end })
+            .filter(|period| self.load_at(period.start) != other.load_at(period.start))
+            .collect()
+    }
+
+    pub(crate) fn cover(&mut self, period: Period, load: LoadId) {
         let afterwards = self.load_at(period.end);
         self.changes.extract_if(period.start..period.end, |_, _| true).for_each(drop);
         self.changes.insert(period.start, Some(load));
@@ -170,6 +203,13 @@ impl Stream {
 }
 
 impl View {
+    /// The start of a stream's `history`. `None` for a view, and for a private stream.
+    pub(crate) fn oldest_loadable_time(&self, now_millis: u64) -> Option<EventTime> {
+        let history = self.history().filter(|_| self.kind_name() == "stream")?;
+        // A long sync must still be able to load the first period that it has listed.
+        Some(EventTime::saturating(now_millis * 1_000).minus(history + HISTORY_MARGIN * 3 / 4))
+    }
+
     /// Refuses a period that is empty, ends in the future, or begins before this stream's `history`.
     /// A private stream accepts events of any age, because its `history` is not the user's choice.
     pub fn check_load_period(&self, period: Period, now_millis: u64) -> Result<(), RequestError> {
@@ -207,6 +247,12 @@ impl Registry {
     ) -> Result<(), RequestError> {
         self.views[&id].check_load_period(request.period, now_millis)?;
         let revision = self.next_revision();
+        let oldest = self.views[&id].oldest_loadable_time(now_millis).unwrap_or_default();
+        if request.synced.is_some()
+            && let Some(view) = self.views.get_mut(&id)
+        {
+            Arc::make_mut(view).batch_progress.finish(request.period);
+        }
         let stream = self.stream_mut(id)?;
         for load in
             stream.loads.iter_mut().filter(|load| Some(load.request.id) == request.first_pass)
@@ -219,7 +265,11 @@ impl Registry {
         }
         let timeline = stream.timeline_at(revision);
         let visible: BTreeSet<_> = timeline.periods().map(|(_, load)| load).collect();
-        stream.loads.retain(|load| visible.contains(&load.request.id));
+        // Nobody could merge the periods of a sync, so they make room once they have left the history.
+        let is_expired = |load: &LoadRequest| load.synced.is_some() && load.period.end < oldest;
+        stream
+            .loads
+            .retain(|load| visible.contains(&load.request.id) && !is_expired(&load.request));
         if stream.loads.len() > MAX_LOADS {
             let message = format!(
                 "a stream can consist of at most {MAX_LOADS} loads; first replace several of them \
@@ -229,6 +279,10 @@ impl Registry {
         }
         // The loads that an undo would uncover are forgotten now.
         stream.undoable_after = revision;
+        if self.has_safe_defaults() {
+            self.cancel_builds(id);
+            self.builds_of_stream(id).for_each(|build| build.patches.are_impossible = true);
+        }
         Ok(())
     }
 
@@ -253,7 +307,13 @@ impl Registry {
             return Err(RequestError::for_field(ErrorReason::InvalidRequest, "view", message));
         };
         load.undone_at = Some(revision);
+        let LoadRequest { period, synced, .. } = load.request;
         stream.undoable_after = revision;
-        Ok(vec![format!("undo the load {} of {name}", load.request.period)])
+        if synced.is_some()
+            && let Some(view) = self.views.get_mut(&id)
+        {
+            Arc::make_mut(view).batch_progress.reopen(period);
+        }
+        Ok(vec![format!("undo the load {period} of {name}")])
     }
 }

@@ -54,6 +54,7 @@ fn load_clicks(registry: &mut Registry) {
         has_known_times: false,
         first_pass: None,
         holes: Vec::new(),
+        synced: None,
         event_count: 1,
         region: RegionId(1),
         written_before: days_ago(0),

@@ -104,6 +104,7 @@ fn undo_takes_back_only_the_later_of_a_correction_and_a_load() {
         has_known_times: false,
         first_pass: None,
         holes: Vec::new(),
+        synced: None,
         event_count: 1,
         region: RegionId(1),
         written_before: now,

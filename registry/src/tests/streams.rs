@@ -96,7 +96,9 @@ fn count_built_features(registry: &Registry) -> usize {
 }
 
 fn change_build(registry: &mut Registry, generation: RowSetId, change: BuildChange) -> bool {
-    execute(registry, RegistryRequest::ChangeBuild { view: VIEW, generation, change }).unwrap()
+    let patch = registry.generations[&VIEW].patch.as_ref().map(|patch| patch.revision);
+    let request = RegistryRequest::ChangeBuild { view: VIEW, generation, patch, change };
+    execute(registry, request).unwrap()
 }
 
 /// Also checks that the view does not switch while the events of a region are missing.
@@ -139,6 +141,7 @@ fn load(registry: &mut Registry, id: u64, start: u64, end: u64) -> Result<bool, 
         has_known_times: false,
         first_pass: None,
         holes: Vec::new(),
+        synced: None,
         event_count: 1,
         region: RegionId(1),
         written_before: day(100),
@@ -272,6 +275,25 @@ fn newest_load_supplies_each_time_until_it_is_undone() {
     let loads = &catalog.current_view(STREAM).unwrap().stream_loads;
     assert_eq!(loads.load_at(day(23)), Some(LoadId(2)));
     assert!(undo(&mut registry, STREAM).unwrap_err().contains("nothing to undo"));
+}
+
+#[test]
+fn load_patches_the_served_generation_and_a_correction_builds_a_new_one() {
+    let mut registry = registry_in_format(ClusterFormat::SAFE_DEFAULTS);
+    apply(&mut registry, &news()).unwrap();
+    let served = registry.current_generation(VIEW);
+    load(&mut registry, 10, 98, 99).unwrap();
+    assert_eq!(running(&registry), Some(served));
+    let cut = registry.generations[&VIEW].patch.as_ref().unwrap().revision;
+    assert!(registry.generations[&VIEW].builds[&served].loads_revision() < cut);
+    finish_build(&mut registry);
+    assert_eq!(registry.generations[&VIEW].builds[&served].loads_revision(), cut);
+    assert_eq!(running(&registry), None);
+    undo(&mut registry, STREAM).unwrap();
+    assert_eq!(running(&registry), Some(served));
+    finish_build(&mut registry);
+    apply(&mut registry, &corrected_news()).unwrap();
+    assert!(running(&registry).is_some_and(|generation| generation != served));
 }
 
 #[test]

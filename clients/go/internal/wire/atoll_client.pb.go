@@ -1385,16 +1385,13 @@ func (x *WriteRequest) GetBackfill() *Backfill {
 type Backfill struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The time from a row's event until it was known. Absent: the rows have the column `_known_time`
-	// of type timestamp among their features.
+	// of type timestamp among their features, or belong to a period of the view's batch source.
 	KnownAfterUs *uint64 `protobuf:"varint,1,opt,name=known_after_us,json=knownAfterUs,proto3,oneof" json:"known_after_us,omitempty"`
 	// The number of this request in its backfill. Of rows with equal key, event time and known time,
 	// that of the later request wins; within a request, the later row.
 	Sequence uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// Absent in the first request of a backfill. Later requests repeat `backfill_time_us` of the first
-	// response. For equal key, event time and known time, the backfill with the later time wins.
-	BackfillTimeUs *uint64 `protobuf:"varint,3,opt,name=backfill_time_us,json=backfillTimeUs,proto3,oneof" json:"backfill_time_us,omitempty"`
-	// Whether each row also takes back all rows that earlier backfills have for its key and event time.
-	Replace bool `protobuf:"varint,4,opt,name=replace,proto3" json:"replace,omitempty"`
+	// The id that BeginBackfill has returned.
+	Id *uint64 `protobuf:"varint,3,opt,name=id,proto3,oneof" json:"id,omitempty"`
 	// The indexes of the rows that delete their key, in ascending order. Their features are ignored. A row
 	// of the same backfill with the same key and times follows the deletion.
 	DeletedRows   []uint32 `protobuf:"varint,5,rep,packed,name=deleted_rows,json=deletedRows,proto3" json:"deleted_rows,omitempty"`
@@ -1446,18 +1443,11 @@ func (x *Backfill) GetSequence() uint64 {
 	return 0
 }
 
-func (x *Backfill) GetBackfillTimeUs() uint64 {
-	if x != nil && x.BackfillTimeUs != nil {
-		return *x.BackfillTimeUs
+func (x *Backfill) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
 	}
 	return 0
-}
-
-func (x *Backfill) GetReplace() bool {
-	if x != nil {
-		return x.Replace
-	}
-	return false
 }
 
 func (x *Backfill) GetDeletedRows() []uint32 {
@@ -1498,8 +1488,6 @@ type WriteResponse struct {
 	SupersededByUs *int64 `protobuf:"fixed64,12,opt,name=superseded_by_us,json=supersededByUs,proto3,oneof" json:"superseded_by_us,omitempty"`
 	// How many values of the accepted rows lost to newer ones, also in rows that changed other values.
 	SupersededValues uint64 `protobuf:"varint,13,opt,name=superseded_values,json=supersededValues,proto3" json:"superseded_values,omitempty"`
-	// For a backfill: when it began, in microseconds since 1970.
-	BackfillTimeUs *uint64 `protobuf:"varint,14,opt,name=backfill_time_us,json=backfillTimeUs,proto3,oneof" json:"backfill_time_us,omitempty"`
 	// How many of the accepted events no view can count.
 	Uncounted uint64 `protobuf:"varint,15,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
 	// The first of those events, and why no view counts it.
@@ -1631,13 +1619,6 @@ func (x *WriteResponse) GetSupersededByUs() int64 {
 func (x *WriteResponse) GetSupersededValues() uint64 {
 	if x != nil {
 		return x.SupersededValues
-	}
-	return 0
-}
-
-func (x *WriteResponse) GetBackfillTimeUs() uint64 {
-	if x != nil && x.BackfillTimeUs != nil {
-		return *x.BackfillTimeUs
 	}
 	return 0
 }
@@ -2623,15 +2604,14 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x03ack\x18\x04 \x01(\x0e2\x14.atoll.client.v1.AckR\x03ack\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12!\n" +
 	"\fvalue_region\x18\x06 \x01(\tR\vvalueRegion\x125\n" +
-	"\bbackfill\x18\a \x01(\v2\x19.atoll.client.v1.BackfillR\bbackfillJ\x04\b\b\x10\t\"\xe5\x01\n" +
+	"\bbackfill\x18\a \x01(\v2\x19.atoll.client.v1.BackfillR\bbackfillJ\x04\b\b\x10\t\"\xa9\x01\n" +
 	"\bBackfill\x12)\n" +
 	"\x0eknown_after_us\x18\x01 \x01(\x04H\x00R\fknownAfterUs\x88\x01\x01\x12\x1a\n" +
-	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12-\n" +
-	"\x10backfill_time_us\x18\x03 \x01(\x04H\x01R\x0ebackfillTimeUs\x88\x01\x01\x12\x18\n" +
-	"\areplace\x18\x04 \x01(\bR\areplace\x12!\n" +
+	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x13\n" +
+	"\x02id\x18\x03 \x01(\x04H\x01R\x02id\x88\x01\x01\x12!\n" +
 	"\fdeleted_rows\x18\x05 \x03(\rR\vdeletedRowsB\x11\n" +
-	"\x0f_known_after_usB\x13\n" +
-	"\x11_backfill_time_us\"\xb1\x05\n" +
+	"\x0f_known_after_usB\x05\n" +
+	"\x03_idJ\x04\b\x04\x10\x05\"\xf3\x04\n" +
 	"\rWriteResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -2649,16 +2629,14 @@ const file_atoll_client_proto_rawDesc = "" +
 	" \x03(\tR\vforwardedTo\x12\x18\n" +
 	"\aexpired\x18\v \x01(\x04R\aexpired\x12-\n" +
 	"\x10superseded_by_us\x18\f \x01(\x10H\x00R\x0esupersededByUs\x88\x01\x01\x12+\n" +
-	"\x11superseded_values\x18\r \x01(\x04R\x10supersededValues\x12-\n" +
-	"\x10backfill_time_us\x18\x0e \x01(\x04H\x01R\x0ebackfillTimeUs\x88\x01\x01\x12\x1c\n" +
+	"\x11superseded_values\x18\r \x01(\x04R\x10supersededValues\x12\x1c\n" +
 	"\tuncounted\x18\x0f \x01(\x04R\tuncounted\x12E\n" +
 	"\x0ffirst_uncounted\x18\x10 \x01(\v2\x1c.atoll.client.v1.RejectedRowR\x0efirstUncounted\x12\x16\n" +
 	"\x06erased\x18\x11 \x01(\x04R\x06erased\x12\x1e\n" +
 	"\n" +
 	"duplicates\x18\x12 \x01(\x04R\n" +
 	"duplicatesB\x13\n" +
-	"\x11_superseded_by_usB\x13\n" +
-	"\x11_backfill_time_us\"}\n" +
+	"\x11_superseded_by_usJ\x04\b\x0e\x10\x0f\"}\n" +
 	"\vRejectedRow\x12\x14\n" +
 	"\x05write\x18\x01 \x01(\rR\x05write\x12\x10\n" +
 	"\x03row\x18\x02 \x01(\rR\x03row\x12\x16\n" +

@@ -14,6 +14,7 @@ from ._admin.builds import BuildStatus
 from ._admin.erasure import ErasedRegion, ErasureReceipt, ErasureStatus, LiftedErasure, RegionErasureStatus
 from ._admin.registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
 from ._admin.view_stats import FeatureStats, ViewStats
+from ._batch.result import SyncedPeriod, SyncResult
 from ._client.async_client import AsyncClient
 from ._client.local import LocalClient, local
 from ._client.sync_client import Client
@@ -75,6 +76,8 @@ __all__ = [
     "SkewReport",
     "Stale",
     "Status",
+    "SyncResult",
+    "SyncedPeriod",
     "TrainingSet",
     "Unavailable",
     "ViewStats",

@@ -344,21 +344,19 @@ class WriteRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., request_id: _Optional[bytes] = ..., writes: _Optional[_Iterable[_Union[ViewRows, _Mapping]]] = ..., ack: _Optional[_Union[Ack, str]] = ..., token: _Optional[bytes] = ..., value_region: _Optional[str] = ..., backfill: _Optional[_Union[Backfill, _Mapping]] = ...) -> None: ...
 
 class Backfill(_message.Message):
-    __slots__ = ("known_after_us", "sequence", "backfill_time_us", "replace", "deleted_rows")
+    __slots__ = ("known_after_us", "sequence", "id", "deleted_rows")
     KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
-    BACKFILL_TIME_US_FIELD_NUMBER: _ClassVar[int]
-    REPLACE_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
     DELETED_ROWS_FIELD_NUMBER: _ClassVar[int]
     known_after_us: int
     sequence: int
-    backfill_time_us: int
-    replace: bool
+    id: int
     deleted_rows: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, known_after_us: _Optional[int] = ..., sequence: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., replace: _Optional[bool] = ..., deleted_rows: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, known_after_us: _Optional[int] = ..., sequence: _Optional[int] = ..., id: _Optional[int] = ..., deleted_rows: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
-    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "backfill_time_us", "uncounted", "first_uncounted", "erased", "duplicates")
+    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "uncounted", "first_uncounted", "erased", "duplicates")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
@@ -372,7 +370,6 @@ class WriteResponse(_message.Message):
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_BY_US_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_VALUES_FIELD_NUMBER: _ClassVar[int]
-    BACKFILL_TIME_US_FIELD_NUMBER: _ClassVar[int]
     UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     FIRST_UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     ERASED_FIELD_NUMBER: _ClassVar[int]
@@ -390,12 +387,11 @@ class WriteResponse(_message.Message):
     expired: int
     superseded_by_us: int
     superseded_values: int
-    backfill_time_us: int
     uncounted: int
     first_uncounted: RejectedRow
     erased: int
     duplicates: int
-    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., uncounted: _Optional[int] = ..., first_uncounted: _Optional[_Union[RejectedRow, _Mapping]] = ..., erased: _Optional[int] = ..., duplicates: _Optional[int] = ...) -> None: ...
+    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., uncounted: _Optional[int] = ..., first_uncounted: _Optional[_Union[RejectedRow, _Mapping]] = ..., erased: _Optional[int] = ..., duplicates: _Optional[int] = ...) -> None: ...
 
 class RejectedRow(_message.Message):
     __slots__ = ("write", "row", "reason", "field", "message")
@@ -695,7 +691,7 @@ class GetRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., name: _Optional[str] = ..., include_streams: _Optional[bool] = ..., in_file_order: _Optional[bool] = ...) -> None: ...
 
 class RegistryObject(_message.Message):
-    __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views", "loads", "inputs", "computed")
+    __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views", "loads", "inputs", "computed", "backfills")
     OBJECT_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -709,6 +705,7 @@ class RegistryObject(_message.Message):
     LOADS_FIELD_NUMBER: _ClassVar[int]
     INPUTS_FIELD_NUMBER: _ClassVar[int]
     COMPUTED_FIELD_NUMBER: _ClassVar[int]
+    BACKFILLS_FIELD_NUMBER: _ClassVar[int]
     object: str
     project: str
     name: str
@@ -722,7 +719,22 @@ class RegistryObject(_message.Message):
     loads: _containers.RepeatedCompositeFieldContainer[CompletedLoad]
     inputs: _containers.RepeatedScalarFieldContainer[str]
     computed: _containers.RepeatedCompositeFieldContainer[ComputedColumn]
-    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., revision: _Optional[int] = ..., definition: _Optional[str] = ..., summary: _Optional[str] = ..., changed_revision: _Optional[int] = ..., read_by: _Optional[_Iterable[str]] = ..., columns: _Optional[_Iterable[str]] = ..., views: _Optional[_Iterable[str]] = ..., loads: _Optional[_Iterable[_Union[CompletedLoad, _Mapping]]] = ..., inputs: _Optional[_Iterable[str]] = ..., computed: _Optional[_Iterable[_Union[ComputedColumn, _Mapping]]] = ...) -> None: ...
+    backfills: _containers.RepeatedCompositeFieldContainer[CompletedBackfill]
+    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., revision: _Optional[int] = ..., definition: _Optional[str] = ..., summary: _Optional[str] = ..., changed_revision: _Optional[int] = ..., read_by: _Optional[_Iterable[str]] = ..., columns: _Optional[_Iterable[str]] = ..., views: _Optional[_Iterable[str]] = ..., loads: _Optional[_Iterable[_Union[CompletedLoad, _Mapping]]] = ..., inputs: _Optional[_Iterable[str]] = ..., computed: _Optional[_Iterable[_Union[ComputedColumn, _Mapping]]] = ..., backfills: _Optional[_Iterable[_Union[CompletedBackfill, _Mapping]]] = ...) -> None: ...
+
+class CompletedBackfill(_message.Message):
+    __slots__ = ("id", "revision", "start_us", "end_us", "is_undone")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    END_US_FIELD_NUMBER: _ClassVar[int]
+    IS_UNDONE_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    revision: int
+    start_us: int
+    end_us: int
+    is_undone: bool
+    def __init__(self, id: _Optional[int] = ..., revision: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., is_undone: _Optional[bool] = ...) -> None: ...
 
 class ComputedColumn(_message.Message):
     __slots__ = ("name", "type", "expression", "inputs")
@@ -737,7 +749,7 @@ class ComputedColumn(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., expression: _Optional[str] = ..., inputs: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CompletedLoad(_message.Message):
-    __slots__ = ("revision", "start_us", "end_us", "events", "known_after_us", "state", "has_known_times")
+    __slots__ = ("revision", "start_us", "end_us", "events", "known_after_us", "state", "has_known_times", "known_at_us")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     START_US_FIELD_NUMBER: _ClassVar[int]
     END_US_FIELD_NUMBER: _ClassVar[int]
@@ -745,6 +757,7 @@ class CompletedLoad(_message.Message):
     KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     HAS_KNOWN_TIMES_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_AT_US_FIELD_NUMBER: _ClassVar[int]
     revision: int
     start_us: int
     end_us: int
@@ -752,7 +765,8 @@ class CompletedLoad(_message.Message):
     known_after_us: int
     state: str
     has_known_times: bool
-    def __init__(self, revision: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., events: _Optional[int] = ..., known_after_us: _Optional[int] = ..., state: _Optional[str] = ..., has_known_times: _Optional[bool] = ...) -> None: ...
+    known_at_us: int
+    def __init__(self, revision: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., events: _Optional[int] = ..., known_after_us: _Optional[int] = ..., state: _Optional[str] = ..., has_known_times: _Optional[bool] = ..., known_at_us: _Optional[int] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("project", "object", "at_revision", "include_streams")
@@ -1961,7 +1975,7 @@ class ExpressionStep(_message.Message):
     def __init__(self, operator: _Optional[str] = ..., type: _Optional[str] = ..., operands: _Optional[_Iterable[int]] = ..., input: _Optional[str] = ..., bool_value: _Optional[bool] = ..., integer_value: _Optional[int] = ..., float_value: _Optional[float] = ..., string_value: _Optional[str] = ..., bytes_value: _Optional[bytes] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
 
 class TrainingView(_message.Message):
-    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls", "restore", "stream", "restore_without_history")
+    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls", "restore", "stream", "restore_without_history", "backfills")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -1978,6 +1992,7 @@ class TrainingView(_message.Message):
     RESTORE_FIELD_NUMBER: _ClassVar[int]
     STREAM_FIELD_NUMBER: _ClassVar[int]
     RESTORE_WITHOUT_HISTORY_FIELD_NUMBER: _ClassVar[int]
+    BACKFILLS_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     path: str
@@ -1994,7 +2009,30 @@ class TrainingView(_message.Message):
     restore: TrainingRestore
     stream: TrainingStream
     restore_without_history: TrainingPeriod
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ..., stream: _Optional[_Union[TrainingStream, _Mapping]] = ..., restore_without_history: _Optional[_Union[TrainingPeriod, _Mapping]] = ...) -> None: ...
+    backfills: TrainingBackfills
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ..., stream: _Optional[_Union[TrainingStream, _Mapping]] = ..., restore_without_history: _Optional[_Union[TrainingPeriod, _Mapping]] = ..., backfills: _Optional[_Union[TrainingBackfills, _Mapping]] = ...) -> None: ...
+
+class TrainingBackfills(_message.Message):
+    __slots__ = ("last_id", "void", "replacing", "periods")
+    LAST_ID_FIELD_NUMBER: _ClassVar[int]
+    VOID_FIELD_NUMBER: _ClassVar[int]
+    REPLACING_FIELD_NUMBER: _ClassVar[int]
+    PERIODS_FIELD_NUMBER: _ClassVar[int]
+    last_id: int
+    void: _containers.RepeatedScalarFieldContainer[int]
+    replacing: _containers.RepeatedScalarFieldContainer[int]
+    periods: _containers.RepeatedCompositeFieldContainer[ReplacedPeriod]
+    def __init__(self, last_id: _Optional[int] = ..., void: _Optional[_Iterable[int]] = ..., replacing: _Optional[_Iterable[int]] = ..., periods: _Optional[_Iterable[_Union[ReplacedPeriod, _Mapping]]] = ...) -> None: ...
+
+class ReplacedPeriod(_message.Message):
+    __slots__ = ("start_us", "end_us", "id")
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    END_US_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    start_us: int
+    end_us: int
+    id: int
+    def __init__(self, start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., id: _Optional[int] = ...) -> None: ...
 
 class TrainingStream(_message.Message):
     __slots__ = ("name", "lookups_path", "fields_added_at_us", "loads", "builds", "erasure_rules", "since_us", "inherited_before_us", "event_id", "max_late_us", "ids_since_us")
@@ -2030,7 +2068,7 @@ class TrainingStream(_message.Message):
     def __init__(self, name: _Optional[str] = ..., lookups_path: _Optional[str] = ..., fields_added_at_us: _Optional[_Mapping[str, int]] = ..., loads: _Optional[_Iterable[_Union[TrainingLoad, _Mapping]]] = ..., builds: _Optional[_Iterable[_Union[TrainingBuild, _Mapping]]] = ..., erasure_rules: _Optional[_Iterable[_Union[TrainingErasureRule, _Mapping]]] = ..., since_us: _Optional[int] = ..., inherited_before_us: _Optional[int] = ..., event_id: _Optional[str] = ..., max_late_us: _Optional[int] = ..., ids_since_us: _Optional[int] = ...) -> None: ...
 
 class TrainingLoad(_message.Message):
-    __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at", "has_known_times", "holes")
+    __slots__ = ("id", "start_us", "end_us", "known_after_us", "event_count", "written_before_us", "abandoned_parts", "completed_at", "undone_at", "has_known_times", "holes", "known_at_us")
     ID_FIELD_NUMBER: _ClassVar[int]
     START_US_FIELD_NUMBER: _ClassVar[int]
     END_US_FIELD_NUMBER: _ClassVar[int]
@@ -2042,6 +2080,7 @@ class TrainingLoad(_message.Message):
     UNDONE_AT_FIELD_NUMBER: _ClassVar[int]
     HAS_KNOWN_TIMES_FIELD_NUMBER: _ClassVar[int]
     HOLES_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_AT_US_FIELD_NUMBER: _ClassVar[int]
     id: int
     start_us: int
     end_us: int
@@ -2053,7 +2092,8 @@ class TrainingLoad(_message.Message):
     undone_at: int
     has_known_times: bool
     holes: _containers.RepeatedCompositeFieldContainer[LoadHole]
-    def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ..., has_known_times: _Optional[bool] = ..., holes: _Optional[_Iterable[_Union[LoadHole, _Mapping]]] = ...) -> None: ...
+    known_at_us: int
+    def __init__(self, id: _Optional[int] = ..., start_us: _Optional[int] = ..., end_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., event_count: _Optional[int] = ..., written_before_us: _Optional[int] = ..., abandoned_parts: _Optional[_Iterable[int]] = ..., completed_at: _Optional[int] = ..., undone_at: _Optional[int] = ..., has_known_times: _Optional[bool] = ..., holes: _Optional[_Iterable[_Union[LoadHole, _Mapping]]] = ..., known_at_us: _Optional[int] = ...) -> None: ...
 
 class TrainingBuild(_message.Message):
     __slots__ = ("at_us", "revision", "built_from", "corrected_features", "may_have_erased_values", "may_lack_events", "began_at_us", "has_full_precision")
@@ -2262,22 +2302,26 @@ class CancelReplacementRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ...) -> None: ...
 
 class UndoReplacementRequest(_message.Message):
-    __slots__ = ("project", "view", "request_id", "break_readers")
+    __slots__ = ("project", "view", "request_id", "break_readers", "backfill")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     BREAK_READERS_FIELD_NUMBER: _ClassVar[int]
+    BACKFILL_FIELD_NUMBER: _ClassVar[int]
     project: str
     view: str
     request_id: bytes
     break_readers: bool
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., request_id: _Optional[bytes] = ..., break_readers: _Optional[bool] = ...) -> None: ...
+    backfill: int
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., request_id: _Optional[bytes] = ..., break_readers: _Optional[bool] = ..., backfill: _Optional[int] = ...) -> None: ...
 
 class ReplacementResponse(_message.Message):
-    __slots__ = ("revision",)
+    __slots__ = ("revision", "undone_backfill")
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    UNDONE_BACKFILL_FIELD_NUMBER: _ClassVar[int]
     revision: int
-    def __init__(self, revision: _Optional[int] = ...) -> None: ...
+    undone_backfill: int
+    def __init__(self, revision: _Optional[int] = ..., undone_backfill: _Optional[int] = ...) -> None: ...
 
 class TrainingKey(_message.Message):
     __slots__ = ("name", "type", "table_column", "feature", "event_field")
@@ -3539,7 +3583,7 @@ class BeginLoadResponse(_message.Message):
     def __init__(self, target: _Optional[str] = ...) -> None: ...
 
 class CompleteLoadRequest(_message.Message):
-    __slots__ = ("project", "target", "period", "known_after_us", "allow_smaller", "parts", "has_known_times", "first_pass", "copied_events", "holes")
+    __slots__ = ("project", "target", "period", "known_after_us", "allow_smaller", "parts", "has_known_times", "first_pass", "copied_events", "holes", "is_synced")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     TARGET_FIELD_NUMBER: _ClassVar[int]
     PERIOD_FIELD_NUMBER: _ClassVar[int]
@@ -3550,6 +3594,7 @@ class CompleteLoadRequest(_message.Message):
     FIRST_PASS_FIELD_NUMBER: _ClassVar[int]
     COPIED_EVENTS_FIELD_NUMBER: _ClassVar[int]
     HOLES_FIELD_NUMBER: _ClassVar[int]
+    IS_SYNCED_FIELD_NUMBER: _ClassVar[int]
     project: str
     target: str
     period: EventPeriod
@@ -3560,7 +3605,8 @@ class CompleteLoadRequest(_message.Message):
     first_pass: str
     copied_events: int
     holes: _containers.RepeatedCompositeFieldContainer[LoadHole]
-    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., known_after_us: _Optional[int] = ..., allow_smaller: _Optional[bool] = ..., parts: _Optional[_Iterable[_Union[LoadedPart, _Mapping]]] = ..., has_known_times: _Optional[bool] = ..., first_pass: _Optional[str] = ..., copied_events: _Optional[int] = ..., holes: _Optional[_Iterable[_Union[LoadHole, _Mapping]]] = ...) -> None: ...
+    is_synced: bool
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., known_after_us: _Optional[int] = ..., allow_smaller: _Optional[bool] = ..., parts: _Optional[_Iterable[_Union[LoadedPart, _Mapping]]] = ..., has_known_times: _Optional[bool] = ..., first_pass: _Optional[str] = ..., copied_events: _Optional[int] = ..., holes: _Optional[_Iterable[_Union[LoadHole, _Mapping]]] = ..., is_synced: _Optional[bool] = ...) -> None: ...
 
 class LoadHole(_message.Message):
     __slots__ = ("period", "field")
@@ -3591,6 +3637,112 @@ class CompleteLoadResponse(_message.Message):
     hidden_events: int
     lost_arrival_times: int
     def __init__(self, revision: _Optional[int] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., events: _Optional[int] = ..., hidden_events: _Optional[int] = ..., lost_arrival_times: _Optional[int] = ...) -> None: ...
+
+class BeginBackfillRequest(_message.Message):
+    __slots__ = ("project", "view", "replace", "period", "is_repeat")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_FIELD_NUMBER: _ClassVar[int]
+    IS_REPEAT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    replace: bool
+    period: EventPeriod
+    is_repeat: bool
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., replace: _Optional[bool] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ..., is_repeat: _Optional[bool] = ...) -> None: ...
+
+class BeginBackfillResponse(_message.Message):
+    __slots__ = ("id",)
+    ID_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    def __init__(self, id: _Optional[int] = ...) -> None: ...
+
+class CompleteBackfillRequest(_message.Message):
+    __slots__ = ("project", "view", "id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    id: int
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., id: _Optional[int] = ...) -> None: ...
+
+class CompleteBackfillResponse(_message.Message):
+    __slots__ = ("revision", "is_void")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    IS_VOID_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    is_void: bool
+    def __init__(self, revision: _Optional[int] = ..., is_void: _Optional[bool] = ...) -> None: ...
+
+class ListBatchSourcesRequest(_message.Message):
+    __slots__ = ("project", "min_revision")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    MIN_REVISION_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    min_revision: int
+    def __init__(self, project: _Optional[str] = ..., min_revision: _Optional[int] = ...) -> None: ...
+
+class ListBatchSourcesResponse(_message.Message):
+    __slots__ = ("sources", "now_us")
+    SOURCES_FIELD_NUMBER: _ClassVar[int]
+    NOW_US_FIELD_NUMBER: _ClassVar[int]
+    sources: _containers.RepeatedCompositeFieldContainer[BatchSource]
+    now_us: int
+    def __init__(self, sources: _Optional[_Iterable[_Union[BatchSource, _Mapping]]] = ..., now_us: _Optional[int] = ...) -> None: ...
+
+class BatchSource(_message.Message):
+    __slots__ = ("project", "name", "connection", "query", "event_time", "start_us", "every_us", "ready_after_us", "due", "has_more_due", "overdue", "synced_through_us", "last_empty", "is_unserved", "problem")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CONNECTION_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
+    EVENT_TIME_FIELD_NUMBER: _ClassVar[int]
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    EVERY_US_FIELD_NUMBER: _ClassVar[int]
+    READY_AFTER_US_FIELD_NUMBER: _ClassVar[int]
+    DUE_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_DUE_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    SYNCED_THROUGH_US_FIELD_NUMBER: _ClassVar[int]
+    LAST_EMPTY_FIELD_NUMBER: _ClassVar[int]
+    IS_UNSERVED_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    name: str
+    connection: str
+    query: str
+    event_time: str
+    start_us: int
+    every_us: int
+    ready_after_us: int
+    due: _containers.RepeatedCompositeFieldContainer[EventPeriod]
+    has_more_due: bool
+    overdue: EventPeriod
+    synced_through_us: int
+    last_empty: EventPeriod
+    is_unserved: bool
+    problem: str
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., connection: _Optional[str] = ..., query: _Optional[str] = ..., event_time: _Optional[str] = ..., start_us: _Optional[int] = ..., every_us: _Optional[int] = ..., ready_after_us: _Optional[int] = ..., due: _Optional[_Iterable[_Union[EventPeriod, _Mapping]]] = ..., has_more_due: _Optional[bool] = ..., overdue: _Optional[_Union[EventPeriod, _Mapping]] = ..., synced_through_us: _Optional[int] = ..., last_empty: _Optional[_Union[EventPeriod, _Mapping]] = ..., is_unserved: _Optional[bool] = ..., problem: _Optional[str] = ...) -> None: ...
+
+class FinishEmptyPeriodRequest(_message.Message):
+    __slots__ = ("project", "name", "period")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    name: str
+    period: EventPeriod
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., period: _Optional[_Union[EventPeriod, _Mapping]] = ...) -> None: ...
+
+class ServePeriodsRequest(_message.Message):
+    __slots__ = ("project", "view")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ...) -> None: ...
 
 class ListBuildsRequest(_message.Message):
     __slots__ = ("project", "name", "min_revision", "confirm_completion")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass, replace
-from datetime import timedelta
+from datetime import date, timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 from ._display import describe_service, describe_stream, describe_view
@@ -218,6 +218,22 @@ class Source:
 
 
 @dataclass(frozen=True)
+class Batch:
+    """A query in a warehouse, from which `Client.sync` fills a view or a stream.
+
+    With `every`, the query selects one period, as in `WHERE day >= $start AND day < $end`. Without it, each
+    sync replaces all rows of the view. `query` can also be the path of a .sql file.
+    """
+
+    connection: str
+    query: str
+    event_time: str | None = None
+    start: str | date | None = None
+    every: Duration | None = None
+    ready_after: Duration | None = None
+
+
+@dataclass(frozen=True)
 class Stream(_Described):
     """Events that you write once for any number of views. The fields include the views' join keys."""
 
@@ -230,6 +246,7 @@ class Stream(_Described):
     event_id: str | None = None
     max_late: Duration | None = None
     freshness: Duration | None = None
+    batch: Batch | None = None
 
     def _repr_html_(self) -> str:
         return describe_stream(_to_content(self))._repr_html_()
@@ -274,6 +291,7 @@ class View(_Described):
     events: Events | None = None
     stream: str | Stream | None = None
     keys: Mapping[str, str] | None = None
+    batch: Batch | None = None
 
     def _repr_html_(self) -> str:
         return describe_view(_to_content(self))._repr_html_()

@@ -45,7 +45,7 @@ pub struct LoadOptions {
     pub retry_limits: RetryLimits,
     /// The region for which features with `combine` are counted, whichever region accepts the rows.
     pub value_region: String,
-    /// Set if the rows are past changes for the history.
+    /// Set if the rows are past changes for the history. Its `sequence` is that of the first request.
     pub backfill: Option<packed::Backfill>,
     /// The rate limit, if any.
     pub rows_per_second: Option<f64>,
@@ -83,6 +83,8 @@ pub struct LoadSummary {
     pub resumed_rows: u64,
     /// Completed rows, including those of earlier runs.
     pub completed_rows: u64,
+    /// The number of requests that were sent.
+    pub request_count: u64,
     /// The duration of this run.
     pub elapsed: Duration,
     /// Whether this run continued an earlier one.
@@ -107,6 +109,7 @@ impl LoadSummary {
             counts: self.counts + next.counts,
             resumed_rows: self.resumed_rows + next.resumed_rows,
             completed_rows: self.completed_rows + next.completed_rows,
+            request_count: self.request_count + next.request_count,
             elapsed: self.elapsed + next.elapsed,
             is_resumed: self.is_resumed || next.is_resumed,
             interrupted: next.interrupted,
@@ -165,13 +168,13 @@ pub enum LoadError {
     /// The cluster refused a whole batch, or did not answer in time.
     #[error(
         "the cluster did not acknowledge rows {first} to {last}: {cause}; run the same command \
-         again to continue from there (a load of events or with --replace starts over)"
+         again to continue from there (a backfill, a replacement or a load of events starts over)"
     )]
     NotAcknowledged { first: u64, last: u64, cause: ClientError },
     /// Some rows of a batch have no final answer.
     #[error(
         "the cluster did not acknowledge {rows} of the rows {first} to {last} in time; run the \
-         same command again to continue from there (a load of events or with --replace starts over)"
+         same command again to continue from there (a backfill, a replacement or a load of events starts over)"
     )]
     Unfinished {
         /// The number of these rows.
@@ -283,6 +286,7 @@ pub async fn load(
         absent_features: run.absent_features,
         resumed_rows,
         completed_rows: run.state.done,
+        request_count: run.state.request_count,
         elapsed: started.elapsed(),
         is_resumed: run.is_resumed,
         interrupted: !exhausted,
@@ -400,11 +404,10 @@ impl LoadRun {
         let sequence = self.state.request_count - 1;
         let request = rows.map(|rows| packed::WriteRequest {
             value_region: self.state.value_region.clone(),
-            backfill: self
-                .options
-                .backfill
-                .clone()
-                .map(|backfill| packed::Backfill { sequence, ..backfill }),
+            backfill: self.options.backfill.clone().map(|backfill| packed::Backfill {
+                sequence: backfill.sequence + sequence,
+                ..backfill
+            }),
             ..send::build_request(&self.options.view_schema.project, rows, id)
         });
         self.in_flight.spawn(async move {

@@ -6,7 +6,8 @@
 //!           | trace 1 (0 no, 1 yes, followed by 25 bytes) | token: length 4, bytes | shards 2, each 2
 //!           | groups 2, each: entity 4 | views 2 | keys 4
 //!           | only with an aggregate view: the end of the windows 8 (µs)
-//!   view:   view 4 | schema 2 | features 2, each 2, ascending
+//!   view:   view 4 | schema 2 | only with a patch: 0 as 2 bytes, and its cut 8
+//!           | features 2, each 2, ascending
 //!   key:    index of its shard 2 | length 2 | canonical bytes
 //! response: kind 1 (0 rows, 1 if the rows are too large for a message)
 //!   rows:   for each requested shard: read 1 (0 no, 1 yes) | token 1 (0 covered, 1 not yet, 2 lost)
@@ -60,6 +61,8 @@ const COVERED: u8 = 0;
 const NOT_YET: u8 = 1;
 const LOST: u8 = 2;
 
+/// Takes the place of a view's number of features, which is never zero.
+const HAS_PATCH: [u8; 2] = [0; 2];
 const UNKNOWN_STALENESS: u64 = u64::MAX;
 const UNKNOWN_SCHEMA: u32 = u32::MAX;
 
@@ -118,6 +121,10 @@ fn size_bytes(group: &EntityRead) -> usize {
 fn put_layout(layout: &RowLayout, out: &mut Vec<u8>) {
     out.extend(layout.row_set().0.to_le_bytes());
     out.extend(layout.schema().version().0.to_le_bytes());
+    if layout.patch() > Revision(0) {
+        out.extend(HAS_PATCH);
+        out.extend(layout.patch().0.to_le_bytes());
+    }
     out.extend((layout.columns().len() as u16).to_le_bytes());
     for column in layout.columns() {
         out.extend(column.feature.0.to_le_bytes());
@@ -214,11 +221,16 @@ fn read_layout(
 ) -> Result<Option<Arc<RowLayout>>, DecodeError> {
     let view = RowSetId(reader.u32()?);
     let version = SchemaVersion(reader.u16()?);
+    let mut patch = Revision(0);
+    if reader.rest().starts_with(&HAS_PATCH) {
+        reader.take(HAS_PATCH.len())?;
+        patch = Revision(reader.u64()?);
+    }
     let features: Vec<FeatureId> = read_numbers(reader)?.map(FeatureId).collect();
     if features.is_empty() || !features.is_sorted_by(|a, b| a < b) {
         return Err(reader.malformed("a view's features are missing or not in ascending order"));
     }
-    layouts.get((view, version, features)).map_err(|UnknownFeatureError| {
+    layouts.get((view, version, patch, features)).map_err(|UnknownFeatureError| {
         reader.malformed("a feature is not in the schema of its view")
     })
 }
@@ -425,8 +437,8 @@ fn read_token(
 /// The maximum number of cached layouts. Further layouts are built for each request.
 const MAX_LAYOUTS: usize = 1_024;
 
-/// A view's columns as a request names them; the features are in ascending order.
-pub type LayoutKey = (RowSetId, SchemaVersion, Vec<FeatureId>);
+/// A view's columns as a request names them, with the gateway's patch. The features are in ascending order.
+pub type LayoutKey = (RowSetId, SchemaVersion, Revision, Vec<FeatureId>);
 
 /// Caches the row layouts that other gateways request, for one revision of the definitions. Most
 /// requests use the same few layouts. To build one, a schema is copied and its columns are planned.
@@ -468,8 +480,10 @@ impl<S: LayoutSchemas> LayoutCache<S> {
         if let Some(layout) = self.layouts.read().get(&key) {
             return Ok(Some(Arc::clone(layout)));
         }
-        let (view, version, features) = &key;
+        let (view, version, patch, features) = &key;
         let aggregates = self.schemas.aggregates(*view);
+        let aggregates = aggregates.map(|own| ViewAggregates { patch: *patch, ..own.clone() });
+        let aggregates = aggregates.as_ref();
         // Within a generation, an aggregate never changes. So a node that has not learned of a new
         // feature, and of the version that adds it, can still compute all others.
         let schema = match aggregates {

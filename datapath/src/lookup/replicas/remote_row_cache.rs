@@ -332,6 +332,7 @@ fn cache_keys<'a>(fetch: &FetchRequest, group: &'a EntityRead) -> impl Iterator<
     for layout in &group.views {
         hasher.update(&layout.row_set().0.to_le_bytes());
         hasher.update(&layout.schema().version().0.to_le_bytes());
+        hasher.update(&layout.patch().0.to_le_bytes());
         hasher.update(&(layout.columns().len() as u64).to_le_bytes());
         for column in layout.columns() {
             hasher.update(&column.feature.0.to_le_bytes());

@@ -300,6 +300,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The view or stream {{ $labels.project }}/{{ $labels.view }} of {{ $labels.cluster }} is stale: it contains no event from the last {{ $value | humanizeDuration }}"
+      - alert: AtollBatchOverdue
+        expr: max by (cluster, project, view) (atoll_batch_overdue_seconds) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A period of {{ $labels.project }}/{{ $labels.view }} in {{ $labels.cluster }} has been overdue for {{ $value | humanizeDuration }}"
       - alert: AtollStreamBacklog
         # A busy stream always has some events in flight, so this compares them with a minute's work.
         expr: |

@@ -4,6 +4,7 @@
 
 mod features;
 mod model;
+mod patches;
 mod retractions;
 mod rules;
 mod statistics;

@@ -8,7 +8,7 @@ use aggregate::{
 use proto::{
     cell_list::CellList,
     hlc::Hlc,
-    id::{FeatureId, RegionId, RowSetId, SchemaVersion},
+    id::{FeatureId, RegionId, Revision, RowSetId, SchemaVersion},
     merge::merge,
     record::{RecordKind, RecordView, encode},
     row::{CellValue, EventWriter, Row},
@@ -131,6 +131,8 @@ impl TestView {
             now,
             expiry_watermark: EventTime::default(),
             small_partial_bytes: 0,
+            era: Revision(0),
+            settled: Revision(0),
         }
     }
 

@@ -469,9 +469,11 @@ pub(super) fn find_visible_time(
     match (view.arrivals.known, supply.load) {
         (Known::Event, _) => event.time + 1,
         (Known::Available, None) => arrival().max(event.time + 1),
-        (Known::Available, Some(_)) => {
-            event.time.saturating_add(supply.known_after.max(1)).max(event.declared)
-        }
+        (Known::Available, Some(_)) => event
+            .time
+            .saturating_add(supply.known_after.max(1))
+            .max(event.declared)
+            .max(supply.known_at),
         (Known::Served, None) => arrival(),
         // A build contains its loads from the moment at which it is served. But a view's first build also stands
         // for the time before the view existed, when its loads may not have been written yet.

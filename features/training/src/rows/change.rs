@@ -5,9 +5,11 @@ use crate::{
     record::{put_number, read_number},
     table::{Numbers, Table},
 };
+use arrow_array::{Array as _, BooleanArray};
 use arrow_buffer::{BooleanBuffer, ScalarBuffer};
 use columns::{put_value, read_value};
 use proto::{
+    backfill::{BackfillMark, BackfillRules},
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
     name::{EVENT_TIME, KNOWN_TIME},
@@ -147,7 +149,7 @@ pub(super) struct ChangeColumns {
     first_generation: i64,
     deletions: BooleanBuffer,
     backfills: BooleanBuffer,
-    replacements: BooleanBuffer,
+    replacements: BooleanArray,
 }
 
 impl ChangeColumns {
@@ -166,12 +168,21 @@ impl ChangeColumns {
             first_generation,
             deletions: table.flags("_deleted")?,
             backfills: table.flags("_backfill")?,
-            replacements: table.flags("_replaces")?,
+            replacements: table.optional_flags("_replaces")?,
         })
     }
 
+    /// Returns `None` unless the row is from a backfill.
     #[inline]
-    pub fn get(&self, row: usize) -> Change {
+    pub fn mark(&self, row: usize) -> Option<BackfillMark> {
+        let replaces = || self.replacements.is_valid(row).then(|| self.replacements.value(row));
+        self.backfills
+            .value(row)
+            .then(|| BackfillMark::new(self.backfill_times.get(row), replaces()))
+    }
+
+    #[inline]
+    pub fn get(&self, row: usize, rules: &BackfillRules) -> Change {
         let known = self.known_times[row];
         let baseline_time = self.baseline_times.as_ref().and_then(|times| times.get(row));
         Change {
@@ -186,7 +197,7 @@ impl ChangeColumns {
             generation: self.generations.get(row).unwrap_or(self.first_generation),
             is_deletion: self.deletions.value(row),
             is_backfill: self.backfills.value(row),
-            replaces: self.replacements.value(row),
+            replaces: self.mark(row).is_some_and(|mark| rules.replaces(mark)),
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::{
 };
 use columns::{put_value, read_value};
 use proto::{
+    backfill::BackfillMark,
     codec::put_varint,
     key::EntityKey,
     types::{FeatureType, ScalarType},
@@ -44,7 +45,7 @@ impl RowHistory {
         let mut cells: Vec<Cell<'_>> = vec![None; columns.len()];
         let mut key = EntityKey::new();
         for row in 0..table.row_count() {
-            let change = changes.get(row);
+            let change = changes.get(row, &self.spec.backfills);
             let times = [change.event_time, change.known];
             let values =
                 view.keys.iter().zip(&keys).map(|(key, column)| (key.ty, column.value(row)));
@@ -55,8 +56,14 @@ impl RowHistory {
             {
                 continue;
             }
-            self.note_changed_past(view, &key, &change, sink)?;
-            if erasures.value(row) {
+            let mark = changes.mark(row);
+            let counts =
+                mark.is_none_or(|mark| self.spec.backfills.counts(mark, change.event_time));
+            if counts {
+                self.note_corrected_fold(view, &key, &change, sink)?;
+            }
+            self.note_changed_past(view, &key, &change, mark, counts, sink)?;
+            if erasures.value(row) || !counts {
                 continue;
             }
             for (cell, column) in cells.iter_mut().zip(&columns) {
@@ -206,17 +213,16 @@ impl RowHistory {
         change.event_time + 1 < last_first_write
     }
 
-    /// Tells the examples of a key about the rows that make its past doubtful, even if those rows do not count.
+    /// A correction can take back a row that a fold has kept, and the rows before that one are gone.
     #[inline]
-    fn note_changed_past(
+    fn note_corrected_fold(
         &self,
         view: &Common,
         key: &EntityKey,
         change: &Change,
         sink: &mut impl Sink,
     ) -> Result {
-        let Change { event_time, known, backfill_time, .. } = *change;
-        // A correction can take back a row that a fold has kept, and the rows before that one are gone.
+        let event_time = change.event_time;
         if change.replaces && event_time <= self.spec.folded_through {
             for number in 0..self.spec.epochs.len() {
                 sink.push(
@@ -228,13 +234,32 @@ impl RowHistory {
                 )?;
             }
         }
+        Ok(())
+    }
+
+    /// Tells the examples of a key about the rows that have begun or ceased to count since a manifest.
+    #[inline]
+    fn note_changed_past(
+        &self,
+        view: &Common,
+        key: &EntityKey,
+        change: &Change,
+        mark: Option<BackfillMark>,
+        counts: bool,
+        sink: &mut impl Sink,
+    ) -> Result {
         let Some(pinned) = &view.pinned else { return Ok(()) };
-        let added_at = if backfill_time == NO_BACKFILL_TIME { known } else { backfill_time };
+        let Change { event_time, known, .. } = *change;
+        let has_counted = match mark.zip(self.spec.pinned_backfills.as_ref()) {
+            Some((mark, rules)) => rules.counts(mark, event_time),
+            None if matches!(mark, Some(BackfillMark::Registered(_))) => false,
+            None => mark.and_then(BackfillMark::time).unwrap_or(known) <= pinned.built_at,
+        };
         let is_past = match view.arrivals.known {
             Known::Event => event_time < pinned.built_at,
             Known::Available | Known::Served => change.is_backfill,
         };
-        if added_at > pinned.built_at && is_past {
+        if counts != has_counted && is_past {
             let visible =
                 if change.replaces { event_time + 1 } else { find_visible_time(view, change) };
             for (number, _) in self.list_epochs(change) {

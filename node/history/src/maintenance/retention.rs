@@ -5,6 +5,7 @@
 
 use super::{
     files::{SkipReason, archived_at, check_due, generation_of, has_erasure, is_folded},
+    rows::FoldedBackfills,
     to_millis,
 };
 use crate::{data_file::FileTag, delta::AddFile};
@@ -13,6 +14,7 @@ use raft::placement::archive::Archive;
 use registry::{
     Registry,
     catalog::{CatalogView, ViewKind},
+    state::View,
 };
 use std::{collections::BTreeSet, time::Duration};
 
@@ -83,6 +85,21 @@ pub(super) fn plan_fold(
     let generation = oldest.and_then(generation_of);
     files.retain(|file| generation_of(file) == generation);
     Ok(files)
+}
+
+/// Says which backfills have become final. This node's registry may be old, so it may not show the completion
+/// of a backfill that could still change at the time of the registry's last change.
+pub(super) fn decide_backfills(
+    view: &View,
+    registry: &Registry,
+    now_millis: u64,
+) -> FoldedBackfills {
+    let listed_at = registry.history.back().map_or(0, |change| change.at_millis).min(now_millis);
+    let running = view.backfills.open.range(view.oldest_changeable_backfill(listed_at)..);
+    FoldedBackfills {
+        rules: view.backfills.rules_through(view.oldest_changeable_backfill(now_millis)),
+        running: running.map(|(id, _)| id.0.cast_signed()).collect(),
+    }
 }
 
 /// Files of events to drop, and the gap that must be published first.
@@ -280,6 +297,7 @@ views: [{{ name: state, entity: thing, {fields} }}]"
             current: switch(4),
             replacement: None,
             builds: [].into(),
+            patch: None,
         };
         let mut registry = Registry::default();
         registry.next_ids.view = ViewId(6);

@@ -273,7 +273,10 @@ impl Round<'_> {
                     history.check_not_stuck(&TableDefinition::gaps().path)?;
                     read_gaps(std::slice::from_ref(history.root()?), id).await
                 };
-                changes.fold(age, gaps, record_gap).await?;
+                let registry = self.catalog.registry();
+                let backfills =
+                    retention::decide_backfills(&view.definition, registry, history.now_millis());
+                changes.fold(age, backfills, gaps, record_gap).await?;
             }
             RetentionPolicy::DropEvents(age) => changes.drop_events(age, record_gap).await?,
             RetentionPolicy::DropStreamEvents => self.expire_stream(own, view, changes).await?,

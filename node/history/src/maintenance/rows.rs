@@ -4,12 +4,12 @@
 mod tests;
 
 use crate::{
+    backfill::read_marks,
     data_file::times,
     gap::Baselines,
     table::{
-        BACKFILL, BACKFILL_TIME, DELETED, DELETED_THROUGH, ERASED, LOOKUP_ID, LOOKUP_ROW,
-        LOOKUP_TIME, NULLS, ORIGIN, REPLACES, REQUEST, REQUEST_ID, STALENESS, TableDefinition,
-        VALUE_REGION, WRITE_TIME,
+        DELETED, DELETED_THROUGH, ERASED, LOOKUP_ID, LOOKUP_ROW, LOOKUP_TIME, NULLS, ORIGIN,
+        REQUEST, REQUEST_ID, STALENESS, TableDefinition, VALUE_REGION, WRITE_TIME,
     },
 };
 use arrow_array::{
@@ -20,6 +20,7 @@ use arrow_array::{
 use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use arrow_schema::DataType;
 use proto::{
+    backfill::{BackfillMark, BackfillRules},
     erasure::{Erasure, ErasureKind, KeyDigest},
     hlc::Hlc,
     key::{EntityKey, KeyError, KeyHash},
@@ -295,6 +296,8 @@ struct FoldedRow {
     backfill_micros: Option<i64>,
     /// Whether it takes back the rows of earlier backfills with its key and event time.
     replaces: bool,
+    /// Whether it sets all features, or deletes its key.
+    is_whole: bool,
     value_region: Option<i32>,
     /// An erasure always is.
     is_needed: bool,
@@ -319,9 +322,9 @@ impl FoldedRow {
 }
 
 /// Among the rows of one key and event time, those that a backfill has taken back neither set nor delete anything.
-/// The row that takes them back stays even if it decides no value, because it also hides rows outside
-/// the fold, such as those in the files of another region.
-fn apply_replacements(rows: &mut [FoldedRow]) {
+/// The row that takes them back also hides rows outside the fold, such as those in the files of another region.
+/// It therefore stays, unless the key's later rows would hide those too.
+fn apply_replacements(rows: &mut [FoldedRow], has_later_rows: bool) {
     let replacing = rows.iter().filter(|row| row.replaces);
     let replaced_before = replacing.filter_map(|row| row.backfill_micros).max();
     for row in rows {
@@ -330,7 +333,7 @@ fn apply_replacements(rows: &mut [FoldedRow]) {
             *is_deletion = false;
             row.features.fill(0);
         } else {
-            row.is_needed |= row.replaces;
+            row.is_needed |= row.replaces && !(row.is_whole && has_later_rows);
         }
     }
 }
@@ -350,10 +353,26 @@ impl Winner {
     }
 }
 
+/// What a fold does with backfilled rows. It drops those that will never count.
+#[derive(Default)]
+pub(crate) struct FoldedBackfills {
+    pub rules: BackfillRules,
+    /// The backfills that may still be completed. Their rows stay, and displace no others.
+    pub running: BTreeSet<i64>,
+}
+
+impl FoldedBackfills {
+    /// This node's copy of the registry may be older than a backfill.
+    fn is_undecided(&self, mark: BackfillMark) -> bool {
+        matches!(mark, BackfillMark::Registered(id) if id > self.rules.last_id || self.running.contains(&id))
+    }
+}
+
 /// Finds the rows of some files that still decide a value: the winner of each cell, and the last deletion.
 /// If the rows of all keys do not fit in memory, it takes several passes over the files.
 pub(crate) struct Fold {
     pub baselines: Baselines,
+    pub backfills: FoldedBackfills,
     key_count: usize,
     /// The index of each feature, by the name of its column. Features are the last columns.
     features: BTreeMap<String, usize>,
@@ -381,6 +400,7 @@ impl Fold {
         };
         Self {
             baselines: Baselines::default(),
+            backfills: FoldedBackfills::default(),
             key_count: table.key_count,
             features,
             remaining_passes: pass_count,
@@ -407,34 +427,41 @@ impl Fold {
     pub fn add(&mut self, batch: &RecordBatch) {
         let (file, first_row) = self.next;
         let known_times = times(batch, KNOWN_TIME).expect("the table of a view has it");
-        let backfill = batch[BACKFILL].as_boolean();
+        let mark_of = read_marks(batch);
         let erased = batch[ERASED].as_boolean();
         let value_regions = batch[VALUE_REGION].as_primitive::<Int32Type>();
-        let backfill_times = batch[BACKFILL_TIME].as_primitive::<TimestampMicrosecondType>();
-        let replaces = batch[REPLACES].as_boolean();
         for (row, (key, version)) in identify(batch, self.key_count).enumerate() {
-            if key % self.pass_count == self.remaining_passes {
-                self.rows.push(FoldedRow {
-                    group: (key, backfill.value(row), self.baselines.find_end(batch, row)),
-                    version,
-                    known_micros: known_times[row],
-                    visible_micros: if erased.value(row) {
-                        known_times[row]
-                    } else {
-                        known_times[row].max(version.0)
-                    },
-                    backfill_micros: backfill_times
-                        .is_valid(row)
-                        .then(|| backfill_times.value(row)),
-                    replaces: replaces.is_valid(row) && replaces.value(row),
-                    value_region: value_regions.is_valid(row).then(|| value_regions.value(row)),
-                    is_needed: erased.value(row),
-                    deletion_micros: None,
-                    features: self.find_set_features(batch, row),
-                    file,
-                    row: first_row + row,
-                });
+            let mark = mark_of(row);
+            if key % self.pass_count != self.remaining_passes
+                || mark.is_some_and(|mark| self.backfills.is_undecided(mark))
+            {
+                continue;
             }
+            if mark.is_some_and(|mark| !self.backfills.rules.counts(mark, version.0)) {
+                self.remaining[file].set_bit(first_row + row, false);
+                continue;
+            }
+            let features = self.find_set_features(batch, row);
+            let feature_count: u32 = features.iter().map(|bits| bits.count_ones()).sum();
+            self.rows.push(FoldedRow {
+                group: (key, mark.is_some(), self.baselines.find_end(batch, row)),
+                version,
+                known_micros: known_times[row],
+                visible_micros: if erased.value(row) {
+                    known_times[row]
+                } else {
+                    known_times[row].max(version.0)
+                },
+                backfill_micros: mark.and_then(BackfillMark::time),
+                replaces: mark.is_some_and(|mark| self.backfills.rules.replaces(mark)),
+                is_whole: version.3 || feature_count as usize == self.features.len(),
+                value_region: value_regions.is_valid(row).then(|| value_regions.value(row)),
+                is_needed: erased.value(row),
+                deletion_micros: None,
+                features,
+                file,
+                row: first_row + row,
+            });
         }
         self.next.1 += batch.num_rows();
     }
@@ -483,9 +510,10 @@ impl Fold {
         let mut rows = mem::take(&mut self.rows);
         rows.sort_unstable_by_key(|row| (row.group, Reverse(row.precedence()), row.known_micros));
         for group in rows.chunk_by_mut(|one, other| one.group == other.group) {
-            group
-                .chunk_by_mut(|one, other| one.version.0 == other.version.0)
-                .for_each(apply_replacements);
+            let of_each_time = group.chunk_by_mut(|one, other| one.version.0 == other.version.0);
+            for (index, rows) in of_each_time.enumerate() {
+                apply_replacements(rows, index > 0);
+            }
             let mut decided = BTreeMap::<Option<i32>, FeatureSet>::new();
             let mut is_deleted = false;
             let mut oldest_value_micros = i64::MAX;

@@ -260,7 +260,12 @@ async fn fold_keeps_the_winner_of_each_cell_and_the_last_deletion_in_any_number_
                 Ok(())
             };
             maintenance
-                .fold(Duration::from_millis(10 * DAY), async { Ok(Vec::new()) }, record_gap)
+                .fold(
+                    Duration::from_millis(10 * DAY),
+                    Default::default(),
+                    async { Ok(Vec::new()) },
+                    record_gap,
+                )
                 .await
                 .unwrap();
         }
@@ -320,7 +325,12 @@ async fn generations_are_neither_merged_nor_folded_together_and_abandoned_ones_a
         fixture
             .on_day(9)
             .await
-            .fold(Duration::from_millis(DAY), async { Ok(Vec::new()) }, record_gap)
+            .fold(
+                Duration::from_millis(DAY),
+                Default::default(),
+                async { Ok(Vec::new()) },
+                record_gap,
+            )
             .await
             .unwrap();
     }
@@ -350,7 +360,12 @@ async fn fold_keeps_the_later_backfill_and_drops_the_rows_that_it_replaced() {
     fixture
         .on_day(9)
         .await
-        .fold(Duration::from_millis(DAY), async { Ok(Vec::new()) }, async |_| Ok(()))
+        .fold(
+            Duration::from_millis(DAY),
+            Default::default(),
+            async { Ok(Vec::new()) },
+            async |_| Ok(()),
+        )
         .await
         .unwrap();
     assert_eq!(fixture.table_rows().await, [(1, 98), (2, 99), (3, 98)]);

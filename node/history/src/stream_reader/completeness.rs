@@ -13,7 +13,7 @@ use registry::{
     state::View,
     stream::{
         inherited::Inheritance,
-        load::{BEFORE_SINCE, INHERITED_LOAD, Period},
+        load::{BEFORE_SINCE, INHERITED_LOAD, LoadTimeline, Period},
     },
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -34,6 +34,7 @@ struct MissingPeriod {
 pub(crate) struct Completeness<'a> {
     view: &'a View,
     feed: &'a StreamFeed,
+    loads: &'a LoadTimeline,
     /// Whether lookups would lose complete totals if the build went on without some events.
     replaces_features: bool,
     now: EventTime,
@@ -41,11 +42,12 @@ pub(crate) struct Completeness<'a> {
 }
 
 impl<'a> Completeness<'a> {
-    pub fn new(view: &'a CatalogView, now: EventTime) -> Self {
+    pub fn new(view: &'a CatalogView, loads: &'a LoadTimeline, now: EventTime) -> Self {
         let served = view.generations.as_ref().and_then(|generations| generations.served_build());
         Self {
             view: &view.definition,
             feed: view.feed().expect("only views of streams are built"),
+            loads,
             replaces_features: served.is_some_and(|build| !build.computations.is_empty()),
             now,
             missing: Vec::new(),
@@ -56,7 +58,7 @@ impl<'a> Completeness<'a> {
         let start = EventTime::saturating(gap.start_millis.unwrap_or(0) * 1_000);
         let end = EventTime::saturating(gap.end_millis * 1_000);
         let mut stops_build = self.replaces_features && !gap.is_accepted_loss();
-        let mut periods = list_live_periods(&self.feed.loads, Period { start, end });
+        let mut periods = list_live_periods(self.loads, Period { start, end });
         if let Some((inherited, closed_at)) = self.find_inheritance()
             && end <= closed_at
         {
@@ -109,8 +111,8 @@ impl<'a> Completeness<'a> {
         let had_load = self.view.aggregation.as_ref().is_some_and(|view| view.load.is_some());
         let mut loads = self.feed.stream.stream.iter().flat_map(|stream| &stream.loads);
         let has_lost_load = had_load && loads.all(|load| load.request.id != INHERITED_LOAD);
-        let mut periods = list_live_periods(&self.feed.loads, within);
-        for (period, load) in self.feed.loads.periods() {
+        let mut periods = list_live_periods(self.loads, within);
+        for (period, load) in self.loads.periods() {
             if load == INHERITED_LOAD || load == BEFORE_SINCE && has_lost_load {
                 periods.extend(intersect(period, within));
             }
@@ -126,7 +128,7 @@ impl<'a> Completeness<'a> {
     /// The store may come back, so even a view's first build waits for it.
     pub fn add_unreadable_store(&mut self, region: &str, removed_at: EventTime) {
         let lifetime = Period { start: EventTime::default(), end: removed_at };
-        for period in list_live_periods(&self.feed.loads, lifetime) {
+        for period in list_live_periods(self.loads, lifetime) {
             let reason = format!("the object store of region {region} cannot be read");
             self.missing.push(MissingPeriod { period, reason, stops_build: true });
         }
@@ -157,13 +159,18 @@ impl<'a> Completeness<'a> {
             if stored_counts.get(&load).copied().unwrap_or(0) >= required + surplus_rows {
                 continue;
             }
-            let supplied = self.feed.loads.periods().filter(|(_, id)| *id == request.id);
+            let supplied = self.loads.periods().filter(|(_, id)| *id == request.id);
             for (period, _) in supplied {
                 let reason = "the files of a load are missing".to_owned();
                 let stops_build = self.replaces_features;
                 self.missing.push(MissingPeriod { period, reason, stops_build });
             }
         }
+    }
+
+    /// Whether the table may lack events of a period, whatever the cause.
+    pub fn lacks_events_in(&self, period: Period) -> bool {
+        self.missing.iter().any(|missing| intersect(missing.period, period).is_some())
     }
 
     /// Returns the time before which the totals may lack events, in milliseconds since 1970.

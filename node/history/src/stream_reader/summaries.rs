@@ -14,8 +14,15 @@ use proto::{
     name::{EVENT_TIME, KNOWN_TIME},
     time::EventTime,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use registry::stream::load::Period;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+/// The sample from which the delay of live events is measured.
+const FILES_FOR_DELAY: usize = 3;
+const DELAYS_PER_BATCH: usize = 100;
 /// Far more than the tasks of a Spark job. The summaries of all parts are in memory.
 const MAX_PARTS: usize = 200_000;
 
@@ -84,6 +91,44 @@ impl StreamReader {
             }
         }
         Ok(surplus)
+    }
+
+    /// Whether the stream has accepted live events of a period, even if a load hides them.
+    pub async fn has_live_events(&self, period: Period) -> anyhow::Result<bool> {
+        let mut files = self.list_files().await?;
+        files.retain(|file| file.load.is_none() && file.period.overlaps(period));
+        // Such a file nearly always has events of the period, so the first one answers.
+        for file in files {
+            let columns = [EVENT_TIME.to_owned()];
+            let find = move |is_found: &mut bool, batch: RecordBatch, _| {
+                let mut times = micros(&batch, EVENT_TIME).iter();
+                *is_found |= times.any(|time| period.contains(to_time(*time)));
+                Ok(())
+            };
+            if self.scan_with_repeats(vec![file], &columns, false, find).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The median time from an event until the stream accepted it, among the newest live events.
+    pub async fn measure_live_delay(&self) -> anyhow::Result<Duration> {
+        let mut files = self.list_files().await?;
+        files.retain(|file| file.load.is_none());
+        files.truncate(FILES_FOR_DELAY);
+        let columns = [EVENT_TIME, KNOWN_TIME].map(str::to_owned);
+        let scan = self.scan_with_repeats(files, &columns, Vec::new(), |delays, batch, _| {
+            let times = micros(&batch, KNOWN_TIME).iter().zip(micros(&batch, EVENT_TIME));
+            let step = batch.num_rows().div_ceil(DELAYS_PER_BATCH).max(1);
+            delays.extend(times.step_by(step).map(|(known, event)| (known - event).max(0)));
+            Ok(())
+        });
+        let mut delays: Vec<i64> = scan.await?;
+        delays.sort_unstable();
+        Ok(Duration::from_micros(
+            delays.get(delays.len() / 2).map_or(0, |delay| delay.cast_unsigned()),
+        ))
     }
 
     /// Finds the last record of each Kafka partition. If a topic was created again, only the

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! a copy in the shuffle: id 16 | event time 8 | known time 8 | origin 2 | log 8 |
-//! offset, a varint | the encoded event, as `columns::put_value` writes it
+//! offset, a varint | the encoded events of its views, each and all together as `columns::put_value` writes them
 //! ```
 
 use super::{
@@ -22,7 +22,6 @@ use proto::{
     time::EventTime,
 };
 use std::sync::Arc;
-use xxhash_rust::xxh3::xxh3_128;
 
 /// The most bytes that a copy takes in the shuffle besides its event.
 const KEY_BYTES: usize = 64;
@@ -157,16 +156,18 @@ impl<State> Winners<State> {
     /// Returns the key of the last copy if the pass has left further ones to the next pass.
     fn finish_pass(&mut self, mut pass: CopyPass) -> anyhow::Result<Option<CopyKey>> {
         let ids = self.selection.stream.ids();
-        let build = self.selection.build();
+        let builds = self.selection.builds();
         pass.copies.sort_unstable_by_key(|copy| copy.key);
         for EventCopy { key, event } in pass.copies {
             let is_duplicate = self.previous.replace(key).is_some_and(|previous| {
                 previous.id == key.id
                     && ids.are_copies(previous.rank.event_time, key.rank.event_time)
             });
-            if !is_duplicate && !event.is_empty() {
-                let header = EventHeader::decode(&mut ByteReader::new(&event, "shuffled event"))?;
-                (self.sink)(&mut self.state, xxh3_128(header.key), &event, &build)?;
+            let mut views = ByteReader::new(&event, "shuffled copy");
+            while !is_duplicate && !views.rest().is_empty() {
+                let event = read_value(&mut views)?.unwrap_or_default();
+                let header = EventHeader::decode(&mut ByteReader::new(event, "shuffled event"))?;
+                (self.sink)(&mut self.state, header.hash(), event, &self.selection, &builds)?;
             }
         }
         Ok(pass.last)

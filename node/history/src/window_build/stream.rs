@@ -1,19 +1,17 @@
-//! Selects the events from which a build computes one generation of a stream's view.
+//! Selects the events from which a build computes the views of a stream.
 
 mod rivals;
 #[cfg(test)]
 pub(super) mod tests;
 
-use super::{EarlierEvents, EventSink, Selection, totals::EventHeader};
+use super::{EarlierEvents, EventSink, Selection, changed_keys::ChangedKeys, totals::EventHeader};
 use crate::{
-    History,
     reading::read_gaps,
     stream_erasure::StreamErasures,
     stream_reader::{
         EventFile, StreamReader, VisibleEvents,
-        completeness::Completeness,
         field_columns::{FieldReader, FieldValues},
-        numbers, stream_state,
+        intersect, numbers, stream_state,
     },
     table::{LOG, OFFSET, ORIGIN, REVISION},
 };
@@ -23,7 +21,7 @@ use arrow_array::{Array as _, RecordBatch};
 use columns::put_value;
 use proto::{
     event_stream::LoadId,
-    id::{FeatureId, RegionId, Revision, SchemaVersion},
+    id::{FeatureId, Revision, SchemaVersion},
     injected_bug::{BugInjection, InjectedBug},
     key::EntityKey,
     time::EventTime,
@@ -32,43 +30,50 @@ use proto::{
 use registry::{
     Catalog,
     catalog::CatalogView,
-    stream::{build::SLICE_COUNT, load::Period},
+    stream::{
+        build::SLICE_COUNT,
+        load::{LoadTimeline, Period},
+    },
 };
 use rivals::Rivals;
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
-use store::disk::Disk;
-use xxhash_rust::xxh3::xxh3_128;
 
 /// A generation is built whole, so all its totals belong to the first version of its schema.
 pub const STREAM_BUILD_VERSION: SchemaVersion = SchemaVersion(1);
 const HASHES_PER_SLICE: u128 = u128::MAX / SLICE_COUNT as u128 + 1;
 
-/// The share of a build that one node computes in one scan.
-pub struct BuildShare {
-    /// The generation that is being built.
-    pub view: Arc<CatalogView>,
-    pub origin: RegionId,
-    pub slices: BTreeSet<u8>,
+/// What one view takes from each event.
+pub(super) struct ViewFields {
+    view: Arc<CatalogView>,
+    pub schema: Arc<AggregateSchema>,
+    /// Earlier events count in none of its windows.
+    earliest: EventTime,
+    fields: FieldReader,
+    key_fields: Vec<(FeatureId, ScalarType)>,
+    /// In ascending order.
+    pub value_fields: Vec<FeatureId>,
 }
 
 /// Says which events of a stream count, and which of their fields are read.
+#[derive(Clone)]
 pub(super) struct StreamSelection {
-    reader: StreamReader,
+    reader: Arc<StreamReader>,
+    stream: Arc<CatalogView>,
+    pub views: Arc<[ViewFields]>,
     visible: VisibleEvents,
     /// `None` if the stream has no ids.
     rivals: Option<Rivals>,
     /// `None` if no key was erased.
-    erasures: Option<StreamErasures>,
+    pub erasures: Option<Arc<StreamErasures>>,
     /// The followers deliver the live events of this revision and of later ones.
-    cut: Revision,
+    pub cut: Revision,
     /// The end of the last gap that the build has taken into account, in milliseconds since 1970.
-    last_gap_end: Option<u64>,
+    pub last_gap_end: Option<u64>,
     /// One bit for each slice to compute.
     slices: u16,
+    /// If set, only the events of these keys count.
+    pub changed_keys: Option<Arc<ChangedKeys>>,
     columns: Vec<String>,
-    fields: FieldReader,
-    key_fields: Vec<(FeatureId, ScalarType)>,
-    value_fields: Vec<FeatureId>,
     /// Only an injected bug skips the events in which one of these columns is null.
     required_columns: Vec<String>,
 }
@@ -77,7 +82,7 @@ pub(super) struct StreamSelection {
 #[derive(Default)]
 struct EncodedEvents {
     records: Vec<u8>,
-    /// In the order of the rows.
+    /// Ordered by view, and then by row.
     places: Vec<EventPlace>,
 }
 
@@ -88,119 +93,106 @@ struct EventPlace {
 }
 
 impl EarlierEvents {
-    /// Prepares a share of the build of a stream's view. The caller has written the barriers, and
-    /// has flushed the history afterwards.
-    ///
-    /// # Errors
-    /// [`BuildBlockedError`](crate::BuildBlockedError) if the history lacks events.
-    pub async fn open_stream(
-        history: &History,
-        disk: Arc<dyn Disk>,
-        share: &BuildShare,
-        catalog: &Catalog,
-    ) -> anyhow::Result<Self> {
-        let origin = share.origin;
-        let stream = find_stream(&share.view, catalog)?;
-        if share.slices.contains(&0)
-            && catalog.registry().has_unblanked_keys(&share.view.definition)
-        {
-            history.blank_erased_events(stream, catalog).await?;
-        }
-        let time = EventTime::saturating(history.clock.now().wall_micros);
-        let mut completeness = Completeness::new(&share.view, time);
-        let mut reader = StreamReader::open(history, stream, catalog).await?;
-        if let Err(error) = reader.include_store_of(origin, history, stream, catalog).await {
-            let name = catalog.registry().regions[&origin].settings.name.as_str();
-            tracing::warn!("the history of region {name} cannot be read: {error:#}");
-            let left_at = catalog.registry().regions[&origin].state_revision;
-            completeness.add_unreadable_store(
-                name,
-                find_disruption(stream, left_at, catalog).unwrap_or(time),
-            );
-        }
-        reader.include_stores_with_rivals(history, stream, catalog).await;
-        let files = reader.list_files().await?;
-        // A gap is published before the change of files that it describes.
-        let mut gaps = read_gaps(&reader.roots, stream.definition.id).await?;
-        gaps.retain(|gap| gap.origin == origin);
-        gaps.iter().for_each(|gap| completeness.add_gap(gap));
-        let mut events = StreamSelection::new(reader, share, catalog, time)?;
-        events.last_gap_end = gaps.iter().map(|gap| gap.end_millis).max();
-        let surplus = events.reader.count_surplus_rows(origin, &events.visible, &files).await?;
-        completeness.add_unselected_events(catalog.erasure_lead());
-        completeness.add_lost_loads(origin, &events.visible, &files, &surplus);
-        let lacks_before_millis = completeness.check(|time| window_start(&share.view, time))?;
-
-        let erasures = StreamErasures::read(history, stream, catalog).await?;
-        events.erasures = Some(erasures).filter(|erasures| !erasures.is_empty());
-        events.inject(history.injected_bug, stream, catalog);
-        let max_bytes = 2 * history.config.batch_bytes;
-        let selection = Selection::new(events, share, time, max_bytes);
-        Ok(Self::new(history, disk, selection, lacks_before_millis))
-    }
-
     /// Whether [`Self::next`] has returned all rows of one of the share's slices.
     pub fn has_passed_slice(&self, slice: u8) -> bool {
         self.next_hash.is_none_or(|hash| slice < slice_of(hash))
     }
 }
 
-impl Selection {
-    fn new(events: StreamSelection, share: &BuildShare, time: EventTime, max_bytes: usize) -> Self {
-        Self {
-            view: Arc::clone(&share.view),
-            schema: Arc::clone(schema_of(&share.view)),
-            origin: share.origin,
-            time,
-            max_bytes,
-            stream: Arc::new(events),
-        }
+impl ViewFields {
+    fn new(view: &Arc<CatalogView>, time: EventTime) -> anyhow::Result<Self> {
+        let feed = view.feed().context("the view has no stream")?;
+        let stream = feed.stream.stream.as_ref().context("the view has no stream")?;
+        let schema = schema_of(view);
+        let value_fields = schema.used_fields();
+        let mut used: BTreeSet<_> = value_fields.iter().chain(&feed.key_fields).copied().collect();
+        used.extend(stream.ids.iter().map(|ids| ids.field));
+        let type_of = |id: &FeatureId| (*id, stream.events.fields[usize::from(id.0)].ty);
+        Ok(Self {
+            view: Arc::clone(view),
+            schema: Arc::clone(schema),
+            earliest: window_start(view, time),
+            fields: FieldReader::new(&stream.events, used, &feed.build.expressions),
+            key_fields: feed.key_fields.iter().map(type_of).collect(),
+            value_fields: value_fields.into_iter().collect(),
+        })
     }
 }
 
 impl StreamSelection {
-    fn new(
-        reader: StreamReader,
-        share: &BuildShare,
+    /// Selects the events of a whole build. All views must be built with the same cut.
+    pub fn new(
+        reader: Arc<StreamReader>,
+        views: &[Arc<CatalogView>],
+        slices: &BTreeSet<u8>,
         catalog: &Catalog,
         time: EventTime,
     ) -> anyhow::Result<Self> {
-        let feed = share.view.feed().context("the view has no stream")?;
-        let stream = stream_state(find_stream(&share.view, catalog)?);
-        let field_of = |id: &FeatureId| &stream.events.fields[usize::from(id.0)];
-        let value_fields = schema_of(&share.view).used_fields();
-        let mut used: BTreeSet<_> = value_fields.iter().chain(&feed.key_fields).copied().collect();
+        let first = views.first().context("the build has no views")?;
+        let feed = first.feed().context("the view has no stream")?;
+        let stream = find_stream(first, catalog)?;
+        let state = stream_state(stream);
+        let views = views.iter().map(|view| ViewFields::new(view, time));
+        let views = views.collect::<anyhow::Result<Arc<[_]>>>()?;
         let mut columns = VisibleEvents::COLUMNS.map(str::to_owned).to_vec();
         columns.push(REVISION.to_owned());
-        if let Some(ids) = &stream.ids {
-            used.insert(ids.field);
+        if state.ids.is_some() {
             columns.extend([ORIGIN, LOG, OFFSET].map(str::to_owned));
         }
-        let fields = FieldReader::new(&stream.events, used, &feed.build.expressions);
-        columns.extend(fields.list_columns());
+        columns.extend(views.iter().flat_map(|view| view.fields.list_columns()));
         for rule in catalog.registry().erasure_rules(&feed.stream) {
-            if !rule.blanked_fields.is_disjoint(fields.stored_fields()) {
-                columns.extend(rule.key_inputs.iter().map(|id| field_of(id).name.to_string()));
+            if views
+                .iter()
+                .any(|view| !rule.blanked_fields.is_disjoint(view.fields.stored_fields()))
+            {
+                let name_of =
+                    |id: &FeatureId| state.events.fields[usize::from(id.0)].name.to_string();
+                columns.extend(rule.key_inputs.iter().map(name_of));
             }
         }
-        let reach = Period { start: window_start(&share.view, time), end: EventTime::MAX };
+        let reach = find_reach(views.iter().map(|view| &view.view), time);
         Ok(Self {
             reader,
-            visible: VisibleEvents::new(stream, &feed.loads, reach),
-            rivals: Rivals::new(stream, &feed.loads, reach),
+            stream: Arc::clone(stream),
+            views,
+            visible: VisibleEvents::new(state, &feed.loads, reach),
+            rivals: Rivals::new(state, &feed.loads, reach),
             erasures: None,
-            cut: feed.build.revision,
+            cut: first.running_patch().unwrap_or(feed.build.revision),
             last_gap_end: None,
-            slices: share.slices.iter().fold(0, |bits, slice| bits | (1_u16 << *slice)),
+            slices: slices.iter().fold(0, |bits, slice| bits | (1_u16 << *slice)),
+            changed_keys: None,
             columns,
-            fields,
-            key_fields: feed.key_fields.iter().map(|id| (*id, field_of(id).ty)).collect(),
-            value_fields: value_fields.into_iter().collect(),
             required_columns: Vec::new(),
         })
     }
 
-    fn inject(&mut self, bugs: BugInjection, stream: &CatalogView, catalog: &Catalog) {
+    /// Selects the events that count within a period, given some loads.
+    pub fn within(&self, period: Period, loads: &LoadTimeline) -> Self {
+        let state = stream_state(&self.stream);
+        let rivals = self.rivals.as_ref().and_then(|_| Rivals::new(state, loads, period));
+        Self { visible: VisibleEvents::new(state, loads, period), rivals, ..self.clone() }
+    }
+
+    /// Leaves out all events beyond these periods, which must be in order. They remain rivals.
+    pub fn only_in(mut self, periods: &[Period]) -> Self {
+        for visible in self.visible.periods.values_mut() {
+            let overlaps = |own: &Period| {
+                let own = *own;
+                periods.iter().filter_map(move |period| intersect(own, *period))
+            };
+            *visible = visible.iter().flat_map(overlaps).collect();
+        }
+        self
+    }
+
+    /// The most events that a scan can find.
+    pub fn count_at_most(&self, files: &[EventFile]) -> u64 {
+        files.iter().filter(|file| self.visible.may_be_in(file)).map(|file| file.event_count).sum()
+    }
+
+    pub fn inject(&mut self, bugs: BugInjection, catalog: &Catalog) {
+        let stream = &Arc::clone(&self.stream);
         let state = stream_state(stream);
         if bugs.has(InjectedBug::OverlappingLoadsAddUp) {
             for load in state.loads.iter().filter(|load| load.counts_at(self.cut)) {
@@ -240,10 +232,10 @@ impl StreamSelection {
     }
 
     /// The time through which the key's events were left out because of an erasure, or zero.
-    pub fn erased_through(&self, view: &CatalogView, key: &EntityKey) -> EventTime {
+    pub fn erased_through(&self, view: usize, key: &EntityKey) -> EventTime {
         let erasures = self.erasures.as_ref();
         erasures
-            .and_then(|erasures| erasures.erased_through(view, key.as_bytes()))
+            .and_then(|erasures| erasures.erased_through(&self.views[view].view, key.as_bytes()))
             .unwrap_or_default()
     }
 
@@ -258,14 +250,14 @@ impl StreamSelection {
         files.retain(|file| file.origin == selection.origin && self.visible.may_be_in(file));
         let events = Arc::clone(self);
         let visit = move |state: &mut State, batch: RecordBatch, load: Option<LoadId>| {
-            let build = selection.build();
+            let builds = selection.builds();
             let EncodedEvents { records, places } =
                 events.encode_events(&events.blank(batch)?, load);
             // The shuffle's writes miss the processor's cache. In a loop of their own, they
             // overlap.
-            places
-                .into_iter()
-                .try_for_each(|place| sink(state, place.key_hash, &records[place.bytes], &build))
+            places.into_iter().try_for_each(|place| {
+                sink(state, place.key_hash, &records[place.bytes], &selection, &builds)
+            })
         };
         self.reader.scan(files, &self.columns, state, visit).await
     }
@@ -273,8 +265,7 @@ impl StreamSelection {
     /// Lists the files of all origins. Fails if the origin of the build has got a new gap.
     async fn list_files(&self, selection: &Selection) -> anyhow::Result<Vec<EventFile>> {
         let files = self.reader.list_files().await?;
-        let stream = selection.view.definition.stream_id().expect("the view has a stream");
-        let gaps = read_gaps(&self.reader.roots, stream).await?;
+        let gaps = read_gaps(&self.reader.roots, self.stream.definition.id).await?;
         ensure!(
             gaps.iter()
                 .all(|gap| gap.origin != selection.origin
@@ -293,40 +284,49 @@ impl StreamSelection {
 
     /// Takes a blanked batch from the origin of the build.
     fn encode_events(&self, batch: &RecordBatch, load: Option<LoadId>) -> EncodedEvents {
-        self.fields.read(batch, |fields| self.encode_fields(batch, fields, load))
+        let revisions = numbers(batch, REVISION);
+        let is_counted = |(row, _): &(usize, EventTime)| {
+            let is_from_follower = load.is_none() && revisions[*row].cast_unsigned() >= self.cut.0;
+            !is_from_follower
+                && !self.required_columns.iter().any(|name| batch[name.as_str()].is_null(*row))
+        };
+        let rows: Vec<_> = self.visible.list_rows(batch, load).filter(is_counted).collect();
+        let mut events = EncodedEvents::default();
+        events.places.reserve(rows.len() * self.views.len());
+        for (index, view) in self.views.iter().enumerate() {
+            view.fields.read(batch, |fields| self.encode_fields(index, fields, &rows, &mut events));
+        }
+        events
     }
 
     fn encode_fields(
         &self,
-        batch: &RecordBatch,
+        view: usize,
         fields: &FieldValues<'_>,
-        load: Option<LoadId>,
-    ) -> EncodedEvents {
-        let revisions = numbers(batch, REVISION);
+        rows: &[(usize, EventTime)],
+        EncodedEvents { records, places }: &mut EncodedEvents,
+    ) {
+        let ViewFields { earliest, key_fields, value_fields, .. } = &self.views[view];
         let mut key = EntityKey::new();
-        let mut records = Vec::new();
-        let mut places = Vec::with_capacity(batch.num_rows());
-        for (row, time) in self.visible.list_rows(batch, load) {
-            let is_from_follower = load.is_none() && revisions[row].cast_unsigned() >= self.cut.0;
-            if is_from_follower
-                || self.required_columns.iter().any(|name| batch[name.as_str()].is_null(row))
+        for &(row, time) in rows {
+            // A follower also skips the events whose key is null or too long.
+            if time < *earliest || !fields.fill_key(&mut key, key_fields, row) {
+                continue;
+            }
+            let header = EventHeader { view, key: key.as_bytes(), time };
+            let key_hash = header.hash();
+            if !self.has_slice(slice_of(key_hash))
+                || self.changed_keys.as_ref().is_some_and(|keys| !keys.contains(key_hash))
             {
                 continue;
             }
-            // A follower also skips the events whose key is null or too long.
-            let has_key = fields.fill_key(&mut key, &self.key_fields, row);
-            let hash = xxh3_128(key.as_bytes());
-            if !has_key || !self.has_slice(slice_of(hash)) {
-                continue;
-            }
             let start = records.len();
-            EventHeader { key: key.as_bytes(), time }.encode(&mut records);
-            for field in &self.value_fields {
-                put_value(fields.value(*field, row), &mut records);
+            header.encode(records);
+            for field in value_fields {
+                put_value(fields.value(*field, row), records);
             }
-            places.push(EventPlace { row, key_hash: hash, bytes: start..records.len() });
+            places.push(EventPlace { row, key_hash, bytes: start..records.len() });
         }
-        EncodedEvents { records, places }
     }
 }
 
@@ -338,25 +338,23 @@ fn schema_of(view: &CatalogView) -> &Arc<AggregateSchema> {
     &view.as_aggregate().expect("only aggregate views are built").stored.schema
 }
 
-fn window_start(view: &CatalogView, time: EventTime) -> EventTime {
+pub(super) fn window_start(view: &CatalogView, time: EventTime) -> EventTime {
     WindowBuild::new(schema_of(view), STREAM_BUILD_VERSION, time).earliest_event_time()
 }
 
-fn find_stream<'a>(
+/// The times of the events that count in some window of these views.
+pub(super) fn find_reach<'a>(
+    views: impl IntoIterator<Item = &'a Arc<CatalogView>>,
+    time: EventTime,
+) -> Period {
+    let start = views.into_iter().map(|view| window_start(view, time)).min();
+    Period { start: start.unwrap_or(time), end: EventTime::MAX }
+}
+
+pub(super) fn find_stream<'a>(
     view: &CatalogView,
     catalog: &'a Catalog,
 ) -> anyhow::Result<&'a Arc<CatalogView>> {
     let stream = view.definition.stream_id().and_then(|id| catalog.current_view(id));
     stream.context("the view's stream was removed")
-}
-
-/// A time at or after both the stream's last disruption and the revision in which a region left.
-fn find_disruption(
-    stream: &CatalogView,
-    left_at: Revision,
-    catalog: &Catalog,
-) -> Option<EventTime> {
-    let revision = stream_state(stream).disrupted_at.max(left_at);
-    let later = catalog.registry().history.iter().filter(|entry| entry.revision >= revision);
-    later.map(|entry| EventTime::saturating(entry.at_millis * 1_000)).min()
 }

@@ -45,9 +45,10 @@ async fn open_build(memory_bytes: usize, disk_bytes: u64) -> (EarlierEvents, Tot
 async fn advance(build: &mut EarlierEvents, totals: &mut Totals) -> anyhow::Result<bool> {
     let Some(rows) = build.next().await? else { return Ok(false) };
     let selection = &build.selection;
-    let query = AggregateQuery::for_all(Arc::clone(&selection.schema));
-    for (key, row) in rows {
-        let record = encode(&row, RecordKind::Image, &[], selection.view.newest_schema()).unwrap();
+    let query = AggregateQuery::for_all(Arc::clone(&selection.stream.views[0].schema));
+    for (key, row) in rows.concat() {
+        let record =
+            encode(&row, RecordKind::Image, &[], build.views[0].view.newest_schema()).unwrap();
         let record = RecordView::parse(&record.bytes).unwrap();
         let values = query.evaluate(Some(&record), None, selection.time).unwrap().into_iter();
         let numbers = values.map(|bytes| i64::from_le_bytes(bytes.unwrap().try_into().unwrap()));

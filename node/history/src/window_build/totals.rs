@@ -1,10 +1,11 @@
 //! Computes the totals of each key from encoded events, which usually are one bucket of a shuffle.
 //!
 //! ```text
-//! an event in the shuffle: length of the key, a varint | key | event time 8 |
+//! an event in the shuffle: index of its view, a varint | length of the key, a varint | key | event time 8 |
 //! each field, as `columns::put_value` writes it
 //! ```
 
+use super::Selection;
 use aggregate::{BuiltKey, Event, WindowBuild};
 use columns::read_value;
 use hashbrown::{HashTable, hash_table::Entry};
@@ -19,25 +20,38 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// What precedes the fields of an event in the shuffle.
 pub(super) struct EventHeader<'a> {
+    /// The index among the views of the build.
+    pub view: usize,
     pub key: &'a [u8],
     pub time: EventTime,
 }
 
 impl<'a> EventHeader<'a> {
+    /// The time of a header without an event, which only names a key that needs a row.
+    pub const NO_EVENT: EventTime = EventTime::MAX;
+
+    /// Identifies the view and the key. The view has no effect on the slice or the bucket.
+    pub fn hash(&self) -> u128 {
+        xxh3_128(self.key) ^ self.view as u128
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(self.view as u64, out);
         put_varint(self.key.len() as u64, out);
         out.extend_from_slice(self.key);
         out.extend_from_slice(&self.time.micros().to_le_bytes());
     }
 
     pub fn decode(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
+        let view = reader.varint_as()?;
         let key_length = reader.varint_as()?;
-        Ok(Self { key: reader.take(key_length)?, time: EventTime::saturating(reader.u64()?) })
+        Ok(Self { view, key: reader.take(key_length)?, time: EventTime::saturating(reader.u64()?) })
     }
 }
 
 pub(super) struct KeyTotals {
     hash: u128,
+    pub view: usize,
     pub key: EntityKey,
     pub events: BuiltKey,
 }
@@ -54,32 +68,40 @@ pub(super) struct Pass {
     keys: HashTable<KeyTotals>,
     bytes: usize,
     max_bytes: usize,
-    /// The indexes of the fields that the encoded events contain, in ascending order.
-    fields: Vec<usize>,
-    pub lists_with_long_texts: BTreeSet<FeatureId>,
+    /// Each list comes with the index of its view.
+    pub lists_with_long_texts: BTreeSet<(usize, FeatureId)>,
 }
 
 impl Pass {
-    pub const fn new(hashes: RangeInclusive<u128>, max_bytes: usize, fields: Vec<usize>) -> Self {
+    pub const fn new(hashes: RangeInclusive<u128>, max_bytes: usize) -> Self {
         Self {
             hashes,
             keys: HashTable::new(),
             bytes: 0,
             max_bytes,
-            fields,
             lists_with_long_texts: BTreeSet::new(),
         }
     }
 
-    pub fn add_events(&mut self, encoded: &[u8], build: &WindowBuild<'_>) -> anyhow::Result<()> {
+    /// `builds` has an entry for each view of the selection.
+    pub fn add_events(
+        &mut self,
+        encoded: &[u8],
+        selection: &Selection,
+        builds: &[WindowBuild<'_>],
+    ) -> anyhow::Result<()> {
         let mut reader = ByteReader::new(encoded, "shuffled events");
-        let mut fields = vec![None; self.fields.last().map_or(0, |last| last + 1)];
+        let mut fields = Vec::new();
         while !reader.rest().is_empty() {
             let header = EventHeader::decode(&mut reader)?;
-            for index in &self.fields {
-                fields[*index] = read_value(&mut reader)?;
+            fields.clear();
+            if header.time != EventHeader::NO_EVENT {
+                for field in &selection.stream.views[header.view].value_fields {
+                    fields.resize(field.0.into(), None);
+                    fields.push(read_value(&mut reader)?);
+                }
             }
-            self.add(&header, &fields, build);
+            self.add(&header, &fields, &builds[header.view]);
         }
         Ok(())
     }
@@ -97,7 +119,7 @@ impl Pass {
     }
 
     fn add(&mut self, header: &EventHeader<'_>, fields: &[Option<&[u8]>], build: &WindowBuild<'_>) {
-        let hash = xxh3_128(header.key);
+        let hash = header.hash();
         if !self.hashes.contains(&hash) {
             return;
         }
@@ -110,14 +132,18 @@ impl Pass {
             Entry::Vacant(entry) => entry
                 .insert(KeyTotals {
                     hash,
+                    view: header.view,
                     key: EntityKey::from_canonical(header.key),
                     events: BuiltKey::default(),
                 })
                 .into_mut(),
         };
-        let event = Event::archived(header.time, fields.iter().copied());
-        build.add(&mut key.events, &event);
-        build.note_long_text(&event, &mut self.lists_with_long_texts);
+        if header.time != EventHeader::NO_EVENT {
+            let event = Event::archived(header.time, fields.iter().copied());
+            build.add(&mut key.events, &event);
+            let lists = build.list_long_texts(&event);
+            self.lists_with_long_texts.extend(lists.map(|list| (header.view, list)));
+        }
         self.bytes += key.bytes();
         self.leave_excess_keys();
     }

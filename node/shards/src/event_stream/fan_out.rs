@@ -136,10 +136,12 @@ impl FanOut<'_> {
         let may_repeat = pass
             .is_some_and(|pass| pass.is_replay || may_overlook_repeats && feed.build.takes_replays);
         let can_send_times = self.catalog.registry().has_safe_defaults();
+        let era = feed.build.patches.era_of(chunk.revision);
+        let loads = feed.loads_in(era);
         let entity = &view.entity;
         rows.reserve(chunk.events.len());
         for (event, own_offset) in chunk.events.iter().zip(chunk.first_offset..) {
-            let is_hidden = feed.loads.load_at(event.time).is_some()
+            let is_hidden = loads.load_at(event.time).is_some()
                 && !self.injected_bug.has(InjectedBug::LiveEventsIgnoreLoads);
             let is_left_to_build = self.injected_bug.has(InjectedBug::CutByEventTime)
                 && !feed.build.pending_slices.is_empty()
@@ -179,6 +181,7 @@ impl FanOut<'_> {
                 fields: fields.clone(),
                 offset: Some(place),
                 accepted_at: (can_send_times && accepted_at < event.time).then_some(accepted_at),
+                era,
                 blanking: None,
             });
             let mut routed = route_row(view, shard, key, content);

@@ -153,6 +153,7 @@ fn find_period(layout: &RowLayout, now: EventTime) -> Option<u64> {
 fn describe_selection(layout: &RowLayout, out: &mut Vec<u8>) {
     out.extend(layout.row_set().0.to_le_bytes());
     out.extend(layout.schema().version().0.to_le_bytes());
+    out.extend(layout.patch().0.to_le_bytes());
     out.extend((layout.columns().len() as u64).to_le_bytes());
     out.extend(layout.columns().iter().flat_map(|column| column.feature.0.to_le_bytes()));
 }

@@ -54,7 +54,7 @@ impl FeatureScan {
                 store: Arc::clone(store),
                 shard,
                 views: [view, aggregates.overlay],
-                query: AggregateQuery::for_all(Arc::clone(&aggregates.schema)),
+                query: aggregates.query_all(),
                 schema: Arc::clone(&catalog_view.features.schema),
                 now,
             })

@@ -94,12 +94,15 @@ impl<'a> IndexedRowKey<'a> {
         Self { row_set, hash: row.hash.with_row_set(row_set), key: row.key.as_bytes() }
     }
 
-    /// The stored rows that writes depend on: their own, and for the events of a key its overlay too.
+    /// The stored rows that writes depend on: their own, and for events and patches the overlay too.
     pub(super) fn read_by(rows: &'a [WriteRow], catalog: &Catalog) -> impl Iterator<Item = Self> {
         rows.chunk_by(WriteRow::is_event_of_same_key).flat_map(|rows| {
             let row = &rows[0];
             let overlay = match row.content {
-                WriteContent::Event(_) => catalog.view(row.row_set).and_then(|view| view.overlay()),
+                WriteContent::Event(_)
+                | WriteContent::Row(RowWrite { change: RowChange::Restore(_), .. }) => {
+                    catalog.view(row.row_set).and_then(|view| view.overlay())
+                }
                 WriteContent::Row(_) => None,
             };
             [Self::from_write(row)]
@@ -345,6 +348,12 @@ fn admit_row(
         if view.is_stream() || view.entity.is_owner_key(row.key.as_bytes()) {
             return admit_erasure_of_owner(row, view, context);
         }
+    }
+    if let (ViewKind::Aggregate(aggregate), RowChange::Restore(record)) =
+        (&view.kind, &write.change)
+        && let Some(patch) = events::find_patch(record, context)?
+    {
+        return events::admit_patch(row, &patch, view, aggregate, context, current_rows);
     }
     match (&view.kind, &write.change) {
         (ViewKind::Rows | ViewKind::Stream(_), _)

@@ -4,6 +4,7 @@ use datapath::error::ApiError;
 use proto::{id::ProjectId, name::Name, plural::counted, reason::ErrorReason};
 use registry::{
     Registry,
+    backfill::{Backfill, BackfillScope, Backfills},
     reference::FeatureReference,
     search::{RegistryItem, split_query},
     state::{Service, ServiceColumn, View},
@@ -98,6 +99,7 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
             {
                 described.loads = list_loads(registry, stream);
             }
+            described.backfills = list_backfills(&view.backfills);
             (to_json(&registry.view_definition(view)), view.revisions)
         }
         RegistryItem::Service(service) => {
@@ -146,6 +148,23 @@ fn list_computed_columns(registry: &Registry, service: &Service) -> Vec<v1::Comp
         .collect()
 }
 
+fn list_backfills(backfills: &Backfills) -> Vec<v1::CompletedBackfill> {
+    let describe_backfill = |backfill: &Backfill| {
+        let period = match backfill.scope {
+            BackfillScope::Period(period) => Some(period),
+            BackfillScope::Adds | BackfillScope::ReplacesRows => None,
+        };
+        v1::CompletedBackfill {
+            id: backfill.id.0,
+            revision: backfill.completed_in.0,
+            start_us: period.map(|period| period.start.micros().cast_signed()),
+            end_us: period.map(|period| period.end.micros().cast_signed()),
+            is_undone: backfills.void.contains(&backfill.id),
+        }
+    };
+    backfills.recent.iter().rev().take(LISTED_LOADS).map(describe_backfill).collect()
+}
+
 fn list_loads(registry: &Registry, stream: &Stream) -> Vec<v1::CompletedLoad> {
     let revision = registry.revision;
     let timeline = stream.timeline_at(revision);
@@ -164,6 +183,7 @@ fn list_loads(registry: &Registry, stream: &Stream) -> Vec<v1::CompletedLoad> {
             events: request.event_count,
             known_after_us: request.known_after_micros,
             has_known_times: request.has_known_times,
+            known_at_us: request.known_at().map(|time| time.micros().cast_signed()),
             state: state.to_owned(),
         }
     };

@@ -7,7 +7,9 @@ use proto::{
     reason::{ErrorReason, RequestError},
 };
 use registry::{
-    DefinitionFile, ObjectPositions, Registry, RegistryChange, RegistryPlan, parse_yaml_for,
+    DefinitionFile, ObjectPositions, Registry, RegistryChange, RegistryPlan,
+    batch::is_query_file,
+    parse_yaml_for,
     plan::DefinitionAction,
     source::{is_schema_file, is_schema_path, schema_file_name},
     state::HistoryEntry,
@@ -15,7 +17,7 @@ use registry::{
 };
 use wire::v1;
 
-/// Parses definition files. The text of a schema file replaces its path in the source that names it.
+/// Parses definition files. The text of a schema file or a query file replaces its path in the definition.
 /// `project` is that of the request, or empty.
 pub fn parse_files(
     files: &[v1::DefinitionFile],
@@ -25,25 +27,35 @@ pub fn parse_files(
     let project = project.map_err(|error| {
         ApiError::for_field(ErrorReason::InvalidRequest, "project", error.to_string())
     })?;
-    let (schemas, definitions): (Vec<_>, Vec<_>) =
-        files.iter().partition(|file| is_schema_file(&file.name));
+    let (named_files, definitions): (Vec<_>, Vec<_>) =
+        files.iter().partition(|file| is_schema_file(&file.name) || is_query_file(&file.name));
     let mut all = Vec::new();
     for file in definitions {
+        let insert_text = |path: &mut String, object: String, field: &str| {
+            let name = schema_file_name(&file.name, path);
+            let named = named_files.iter().find(|named| named.name == name).ok_or_else(|| {
+                let message = format!(
+                    "{}: {object} file {path}, and the request does not have it; send it as {name}",
+                    file.name
+                );
+                ApiError::for_field(ErrorReason::InvalidDefinition, field, message)
+            })?;
+            strip_byte_order_mark(&named.text).clone_into(path);
+            Ok::<_, ApiError>(())
+        };
         let mut parsed =
             parse_yaml_for(&file.name, &file.text, project.as_ref()).map_err(RequestError::from)?;
         for source in parsed.iter_mut().flat_map(|parsed| &mut parsed.sources) {
-            let source_name = source.name.clone();
+            let object = format!("source {} names the schema", source.name);
             for path in source.schemas_mut().filter(|schema| is_schema_path(schema)) {
-                let name = schema_file_name(&file.name, path);
-                let schema = schemas.iter().find(|schema| schema.name == name);
-                let schema = schema.ok_or_else(|| {
-                    let message = format!(
-                        "{}: source {source_name} names the schema file {path}, and the request does not have it; send it as {name}",
-                        file.name
-                    );
-                    ApiError::for_field(ErrorReason::InvalidDefinition, "sources.schema", message)
-                })?;
-                strip_byte_order_mark(&schema.text).clone_into(path);
+                insert_text(path, object.clone(), "sources.schema")?;
+            }
+        }
+        for (name, batch) in parsed.iter_mut().flat_map(DefinitionFile::batches_mut) {
+            if batch.has_query_file() {
+                insert_text(&mut batch.query, format!("{name} names the query"), "batch.query")?;
+                // A checkout on Windows must not look like a change of the definition.
+                batch.query = batch.query.replace("\r\n", "\n");
             }
         }
         all.extend(parsed);

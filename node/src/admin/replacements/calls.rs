@@ -3,7 +3,12 @@
 use super::ReplacementHandler;
 use datapath::error::ApiError;
 use gateway::admin::{AdminCallHandler, AdminContext, AdminStreamHandler, Responses};
+use proto::id::Revision;
 use wire::v1;
+
+const fn to_response(revision: Revision) -> v1::ReplacementResponse {
+    v1::ReplacementResponse { revision: revision.0, undone_backfill: None }
+}
 
 impl AdminCallHandler<v1::BeginReplacementRequest> for ReplacementHandler {
     async fn handle(
@@ -21,7 +26,7 @@ impl AdminCallHandler<v1::RenewReplacementRequest> for ReplacementHandler {
         context: &AdminContext,
         request: v1::RenewReplacementRequest,
     ) -> Result<v1::ReplacementResponse, ApiError> {
-        Ok(v1::ReplacementResponse { revision: self.renew_replacement(context, &request).await?.0 })
+        self.renew_replacement(context, &request).await.map(to_response)
     }
 }
 
@@ -41,9 +46,7 @@ impl AdminCallHandler<v1::CancelReplacementRequest> for ReplacementHandler {
         context: &AdminContext,
         request: v1::CancelReplacementRequest,
     ) -> Result<v1::ReplacementResponse, ApiError> {
-        Ok(v1::ReplacementResponse {
-            revision: self.cancel_replacement(context, &request).await?.0,
-        })
+        self.cancel_replacement(context, &request).await.map(to_response)
     }
 }
 
@@ -53,7 +56,7 @@ impl AdminCallHandler<v1::UndoReplacementRequest> for ReplacementHandler {
         context: &AdminContext,
         request: v1::UndoReplacementRequest,
     ) -> Result<v1::ReplacementResponse, ApiError> {
-        Ok(v1::ReplacementResponse { revision: self.undo_replacement(context, &request).await?.0 })
+        self.undo_replacement(context, &request).await
     }
 }
 
@@ -73,7 +76,7 @@ impl AdminCallHandler<v1::PurgeViewRequest> for ReplacementHandler {
         context: &AdminContext,
         request: v1::PurgeViewRequest,
     ) -> Result<v1::ReplacementResponse, ApiError> {
-        Ok(v1::ReplacementResponse { revision: self.purge_view(context, &request).await?.0 })
+        self.purge_view(context, &request).await.map(to_response)
     }
 }
 

@@ -129,9 +129,9 @@ async fn copy_past_rows(
     view.history().ok_or_else(|| without_history("it has `history: none`"))?;
     let history = &node.history.current().ok_or_else(|| without_history(NO_OBJECT_STORE))?;
     let own = history.root.as_ref().map_err(|problem| without_history(problem))?;
-    let roots = node.complete_history_of(&view, own, &caller).await?;
+    let roots = node.complete_history_of(&view, own, Some(&caller)).await?;
     let catalog = node.global.catalog();
-    let mut past = PastRows::open(history, &roots, Arc::clone(&view), &catalog, at_micros)
+    let mut past = PastRows::open(history, &roots, Arc::clone(&view), &catalog, at_micros, &[])
         .await
         .map_err(to_api_error)?;
     while let Some(rows) = past.next().await.map_err(|error| to_api_error(error.into()))? {

@@ -25,9 +25,10 @@ use registry::{
     Catalog, RegistryRequest,
     aggregation::EventsStart,
     catalog::CatalogView,
+    state::View,
     stream::{
         Stream, StreamChange,
-        load::{BEFORE_SINCE, Hole, INHERITED_LOAD, Load, LoadRequest, Period},
+        load::{BEFORE_SINCE, Hole, INHERITED_LOAD, Load, LoadRequest, Period, SyncedLoad},
     },
 };
 use shards::backup::restore::RestoreWriter;
@@ -310,18 +311,28 @@ impl LoadCheck {
         let since = state.events.since.filter(|_| request.period.is_none());
         let period = since.map_or(Ok(span), |since| extend_to_since(span, since))?;
         stream.definition.check_load_period(period, node.clock().now().wall_millis())?;
-        let load = LoadRequest {
+        let mut load = LoadRequest {
             id,
             period,
             known_after_micros: request.known_after_us,
             has_known_times: request.has_known_times,
             first_pass: find_first_pass(&request, period, state)?,
             holes: parse_holes(&request.holes)?,
+            synced: None,
             event_count,
             region: node.region.id(),
             written_before,
             abandoned_parts,
         };
+        if request.is_synced {
+            date_synced_load(
+                &mut load,
+                &stream.definition,
+                &reader,
+                node.clock().now().wall_millis(),
+            )
+            .await?;
+        }
         let counter = Arc::new(if request.allow_smaller {
             ViewCounter::default()
         } else {
@@ -361,6 +372,30 @@ impl LoadCheck {
         let lost_arrival_times = count_lost_arrival_times(&load, &hidden.by_load, &state.loads);
         Ok(CheckedLoad { load, hidden_events: Some(hidden_events), lost_arrival_times })
     }
+}
+
+/// Says when the events of a period of a batch source became known. If a live source delivers them, a
+/// model server sees them after that source's delay, and otherwise when the period is due.
+async fn date_synced_load(
+    load: &mut LoadRequest,
+    stream: &View,
+    reader: &StreamReader,
+    now_millis: u64,
+) -> Result<(), ApiError> {
+    stream.check_is_due(load.period, now_millis)?;
+    let schedule = stream.batch_schedule().expect("a period is due");
+    let is_live = stream.sources().next().is_some()
+        || reader.has_live_events(load.period).await.map_err(unreadable)?;
+    let mut known_at = Some(schedule.ready_at(load.period));
+    if is_live {
+        // A source that is reading a backlog is slower than it will ever be again.
+        let longest = schedule.every + schedule.ready_after;
+        let delay = reader.measure_live_delay().await.map_err(unreadable)?.min(longest);
+        load.known_after_micros = load.known_after_micros.max(delay.as_micros() as u64);
+        known_at = None;
+    }
+    load.synced = Some(SyncedLoad { known_at });
+    Ok(())
 }
 
 fn check_has_copied_all(copied_events: Option<u64>, hidden_events: u64) -> Result<(), ApiError> {
@@ -411,12 +446,13 @@ fn parse_target(target: &str) -> Option<LoadId> {
 
 /// Counts the hidden events that were live, or whose load had known times.
 fn count_lost_arrival_times(load: &LoadRequest, hidden: &EventCounts, loads: &[Load]) -> u64 {
-    if load.has_known_times || load.event_count == 0 {
+    if load.has_known_times || load.synced.is_some() || load.event_count == 0 {
         return 0;
     }
     let requests = loads.iter().map(|earlier| &earlier.request);
-    let suppliers =
-        requests.filter(|earlier| earlier.has_known_times).map(|earlier| Some(earlier.id));
+    let suppliers = requests
+        .filter(|earlier| earlier.has_known_times || earlier.known_at().is_some())
+        .map(|earlier| Some(earlier.id));
     suppliers.chain([None]).filter_map(|supplier| hidden.get(&supplier)).sum()
 }
 
@@ -589,9 +625,16 @@ fn state_of(stream: &CatalogView) -> &Stream {
     stream.definition.stream.as_ref().expect("only streams are loaded")
 }
 
-fn to_period(period: &v1::EventPeriod) -> Period {
+pub(crate) fn to_period(period: &v1::EventPeriod) -> Period {
     let to_time = |micros: i64| EventTime::saturating(micros.max(0).cast_unsigned());
     Period { start: to_time(period.start_us), end: to_time(period.end_us) }
+}
+
+pub(crate) const fn describe_period(period: Period) -> v1::EventPeriod {
+    v1::EventPeriod {
+        start_us: period.start.micros().cast_signed(),
+        end_us: period.end.micros().cast_signed(),
+    }
 }
 
 fn to_response(
@@ -599,13 +642,9 @@ fn to_response(
     revision: u64,
     hidden_events: Option<u64>,
 ) -> v1::CompleteLoadResponse {
-    let period = Some(v1::EventPeriod {
-        start_us: load.period.start.micros().cast_signed(),
-        end_us: load.period.end.micros().cast_signed(),
-    });
     v1::CompleteLoadResponse {
         revision,
-        period,
+        period: Some(describe_period(load.period)),
         events: load.event_count,
         hidden_events,
         lost_arrival_times: 0,

@@ -142,6 +142,7 @@ fn describe_load(load: &Load) -> v1::TrainingLoad {
         end_us: request.period.end.micros().cast_signed(),
         known_after_us: request.known_after_micros,
         has_known_times: request.has_known_times,
+        known_at_us: request.known_at().map_or(0, |time| time.micros().cast_signed()),
         holes: request.holes.iter().map(describe_hole).collect(),
         event_count: request.event_count,
         written_before_us: request.written_before.micros().cast_signed(),
@@ -190,7 +191,7 @@ fn describe_builds(view: &CatalogView, stream: &Stream) -> Vec<v1::TrainingBuild
     let describe = |switch: &Switch| v1::TrainingBuild {
         at_us: switch.at_millis.cast_signed() * 1_000,
         revision: switch.revision.0,
-        built_from: built_from(switch).0,
+        built_from: switch.patch.unwrap_or_else(|| built_from(switch)).0,
         corrected_features: list_corrected_features(switch),
         may_have_erased_values: input.is_some_and(|input| built_from(switch) < input.erased_at),
         may_lack_events: damaged == Some(switch),

@@ -71,7 +71,9 @@ impl UnfinishedBuild<'_> {
 
 fn list_unfinished_builds<'a>(node: &Node, catalog: &'a Catalog) -> Vec<UnfinishedBuild<'a>> {
     let running = catalog.registry().generations.values().filter_map(|generations| {
-        let (generation, build) = generations.running_build()?;
+        // The rows of a patch cannot be freed, so it checks the room before it begins.
+        let (generation, build) =
+            generations.running_build().filter(|_| generations.patch.is_none())?;
         Some(UnfinishedBuild { view: catalog.view(generation)?, build })
     });
     running.filter(|build| build.view.regions.contains(&node.region.id())).collect()

@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import date, timedelta
 from pathlib import Path
 from textwrap import shorten
 from typing import Any
@@ -33,6 +33,8 @@ FILE_BYTES = 8 << 20
 TOTAL_BYTES = 60 << 20
 # The path of a schema file in the definition of a source.
 SCHEMA_FILE = re.compile(r"""\b(?:key_)?schema["']?:\s*["']?([^\s"',}]+\.(?:avsc|proto))(?![^\s"',}])""")
+# The path of a file with the query of a batch source, outside of comments.
+QUERY_FILE = re.compile(r"""^[^#\n]*?\bquery["']?:[ \t]*["']?([^\n"',}#]+\.sql)(?![^\s"',}])""", re.MULTILINE)
 
 # The name of the file in which a dict is sent, and a position in it as errors of the registry have it.
 DICT_FILE = "definitions"
@@ -222,7 +224,7 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
     if isinstance(paths, Mapping):
         text = _to_json(paths)
         _check_sizes({"the dict, as JSON,": len(text)})
-        return _with_schema_files({Path(DICT_FILE): text})
+        return _with_named_files({Path(DICT_FILE): text})
     advice = "give files or folders, or a dict with the content of a file"
     roots = [paths] if isinstance(paths, str) or not isinstance(paths, Iterable) else list(paths)
     for root in roots:
@@ -245,7 +247,7 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
             argument="paths",
         )
     _check_sizes({str(path): path.stat().st_size for path in files if path.exists()})
-    return _with_schema_files({path: _read_text(path) for path in files})
+    return _with_named_files({path: _read_text(path) for path in files})
 
 
 def _list_definition_files(folder: Path, ancestors: set[Path]) -> Iterator[Path]:
@@ -281,13 +283,13 @@ def _check_sizes(sizes: Mapping[str, int]) -> None:
         )
 
 
-def _with_schema_files(texts: dict[Path, str]) -> list[messages.DefinitionFile]:
-    """Adds the files that sources name as their schemas, which nodes cannot read."""
+def _with_named_files(texts: dict[Path, str]) -> list[messages.DefinitionFile]:
+    """Adds the files with schemas and queries that the definitions name, which nodes cannot read."""
     files = {str(path): text for path, text in texts.items()}
     for path, text in texts.items():
-        for schema in SCHEMA_FILE.findall(text):
+        for name in [*SCHEMA_FILE.findall(text), *QUERY_FILE.findall(text)]:
             # The registry looks for exactly this name, so a "./" in it must remain.
-            files[os.path.join(os.path.dirname(path), schema)] = _read_text(path.parent / schema)
+            files[os.path.join(os.path.dirname(path), name)] = _read_text(path.parent / name)
     return [messages.DefinitionFile(name=name, text=text) for name, text in files.items()]
 
 
@@ -306,6 +308,8 @@ def _to_json_value(value: object) -> object:
         return dict(value)
     if isinstance(value, timedelta):
         return next(f"{value // unit}{name}" for name, unit in DURATION_UNITS.items() if not value % unit)
+    if isinstance(value, date):
+        return value.isoformat()
     if isinstance(value, (np.bool_, np.integer, np.floating)):
         return value.item()
     raise TypeError(f"the definitions contain {describe(value)}")

@@ -45,7 +45,7 @@ class AsyncClient:
     """The asyncio version of `Client`, with the same arguments, results and errors.
 
     `AsyncClient` omits the methods for batch jobs and maintenance. Use a `Client` for `load`, `replace`,
-    `undo`, `restore`, `export`, `explain`, `backfill`, `training_set`, `skew_report`, `history` and
+    `undo`, `restore`, `export`, `explain`, `backfill`, `sync`, `training_set`, `skew_report`, `history` and
     `rollback`, and for logged features, models, drift and statistics over time.
 
     Examples:

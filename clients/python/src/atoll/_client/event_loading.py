@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 from .._data.features import ViewSchema
 from .._data.frames import require_package
 from .._history.status import read_history_status
-from .._loads.loader import LoadResult, is_stream, read_batches
-from .._loads.lookup_fields import TIME_COLUMN, PastValues, Plan, join_batches
+from .._loads.loader import LoadResult
+from .._loads.lookup_fields import TIME_COLUMN, PastValues, Plan
 from .._loads.stream_load import Period, StreamLoad, parse_period
 from .._plan.coverage import Coverage
 from .._training.planning import describe_training_set, describe_trial
@@ -77,13 +77,10 @@ class EventLoadingMethods(ClientBase):
             return self._load_in_passes(values, pieces, send, options)
 
     def _load_events(
-        self, schema: ViewSchema, source: Any, columns: Sequence[str] | None, **options: Any
+        self, schema: ViewSchema, pieces: Iterable[Any], columns: Sequence[str] | None, **options: Any
     ) -> LoadResult:
         """`options` are those of `StreamLoad`."""
         values = self._new_past_values(schema, options["timeout"])
-        pieces = read_batches(source)
-        if schema.lookups and is_stream(source):
-            pieces = join_batches(pieces)
 
         def send(load: StreamLoad, pieces: Iterable[Any]) -> LoadResult:
             part = self._run(load.send(pieces, columns=columns, lookups=values))

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import date, datetime, timedelta
 from typing import Any
 
 from .._admin.builds import BuildStatus, list_builds, wait_for_builds
 from .._admin.command import format_time
+from .._batch.calls import serve_periods
 from .._data.durations import parse_seconds
 from .._history.status import read_history_status
 from .._history.tables import select_regions
 from .._loads.change_load import ChangeLoader
-from .._loads.loader import Loader, LoadResult, is_stream
+from .._loads.loader import Loader, LoadResult, is_stream, read_batches
+from .._loads.lookup_fields import join_batches
 from .._loads.replacement import (
     LEASE_SECONDS,
     begin_replacement,
@@ -26,7 +28,8 @@ from .._loads.replacement import (
 )
 from .._loads.stream_load import Period
 from .._training.restatements import count_restated_rows
-from .._writes.requests import Ack, BackfillRun, Nulls, WriteOptions
+from .._writes.backfill import BackfillRun
+from .._writes.requests import Ack, Nulls, WriteOptions
 from .._writes.result import WriteResult
 from .._writes.rule import OnRejected, WriteRule
 from ..errors import Error, InvalidArgument, require_type
@@ -137,9 +140,10 @@ class LoadingMethods(EventLoadingMethods):
                 raise InvalidArgument(
                     "event_time must name the column with each event's time", argument="event_time"
                 )
+            pieces = read_batches(source)
             return self._load_events(
                 schema,
-                source,
+                join_batches(pieces) if schema.lookups and is_stream(source) else pieces,
                 columns,
                 event_time=event_time or "event_time",
                 period=period,
@@ -235,15 +239,29 @@ class LoadingMethods(EventLoadingMethods):
             Error: The view cannot be replaced, for example because a Kafka source feeds it or another
                 replacement is running.
         """
+
+        def write(target: str) -> WriteResult | LoadResult:
+            if is_stream(data):
+                return self.load(target, data, event_time=event_time, timeout=timeout)
+            return self._run(self._writes.write(target, data, WriteOptions(event_time), "fail", timeout))
+
         wait_seconds = parse_seconds(wait, "wait")
         target = self._run(begin_replacement(self._core, view, LEASE_SECONDS))
+        return self._fill_replacement(view, target, write, wait_seconds, allow_smaller=allow_smaller)
+
+    def _fill_replacement(
+        self,
+        view: str,
+        target: str,
+        write: Callable[[str], WriteResult | LoadResult],
+        wait_seconds: float,
+        *,
+        allow_smaller: bool,
+    ) -> WriteResult | LoadResult:
+        """Writes the rows of a replacement that has begun, and completes or cancels it."""
         try:
             with keep_alive(lambda: self._run(renew_replacement(self._core, target))):
-                if is_stream(data):
-                    result = self.load(target, data, event_time=event_time, timeout=timeout)
-                else:
-                    options = WriteOptions(event_time)
-                    result = self._run(self._writes.write(target, data, options, "fail", timeout))
+                result = write(target)
                 require_unexpired_row(result, view)
                 complete = complete_replacement(
                     self._core,
@@ -258,25 +276,31 @@ class LoadingMethods(EventLoadingMethods):
             raise
         return result
 
-    def undo(self, view: str, *, break_readers: bool = False, timeout: float = 30.0) -> None:
-        """Takes back the last replacement of a view, correction of its features, or load into a stream.
+    def undo(
+        self, view: str, *, backfill: int | None = None, break_readers: bool = False, timeout: float = 30.0
+    ) -> None:
+        """Takes back a view's last replacement, backfill or correction, or the last load into a stream.
 
         When you undo a `Client.replace`, you also lose everything that was written to the view since that
         call. Undoing a correction or a load loses no written events, but lookups may need a build to follow;
-        see `Client.wait_for_builds`.
+        see `Client.wait_for_builds`. If you undo a period that `Client.sync` has added to a feature view,
+        that period is due again.
 
         Args:
-            view: The name of a feature view to undo its replacement, of a stream's view to undo its last
-                correction, or of a stream to undo its last load. For a view with inline `events`, Atoll
-                undoes the last load or the last correction, whichever came later.
+            view: The name of a feature view to undo its last replacement or backfill, of a stream's view to
+                undo its last correction, or of a stream to undo its last load. For a view with inline
+                `events`, Atoll undoes the last load or the last correction, whichever came later.
+            backfill: The id of a backfill to take back instead. You find it in the result of
+                `Client.backfill`, and with `atoll registry show`.
             break_readers: Whether to allow undoing the correction of a feature that a service reads.
             timeout: The time limit in seconds.
 
         Raises:
-            InvalidArgument: There is nothing to undo. You can undo only once, and a replacement or a load
-                only within a day.
+            InvalidArgument: There is nothing to undo. Without `backfill` you can undo only once, and a
+                replacement or a load only within a day.
         """
-        self._run(undo_change(self._core, view, timeout, break_readers=break_readers))
+        if self._run(undo_change(self._core, view, timeout, backfill=backfill, break_readers=break_readers)):
+            self._run(serve_periods(self._core, view, timeout))
 
     def restore(
         self,
@@ -363,6 +387,9 @@ class LoadingMethods(EventLoadingMethods):
         """Adds past rows to a view's history, so that training sets can use them.
 
         Lookups never return backfilled rows. To serve the current values too, write them with `Client.write`.
+        `Client.sync` does both for a view with a `batch`.
+
+        A backfill is atomic, so one that fails adds no rows. `Client.undo` takes a whole backfill back.
 
         Every backfilled row needs a known time, which is the earliest moment at which a model server could
         have looked the row up. A training example sees only rows that were known at its timestamp, which
@@ -383,7 +410,8 @@ class LoadingMethods(EventLoadingMethods):
 
         Returns:
             A `LoadResult` if `data` is a Delta table, an Iceberg table or a stream, and otherwise a
-            `WriteResult`. Rows of erased keys are counted as `erased`.
+            `WriteResult`. Its `backfill` is the id for `Client.undo`. Rows of erased keys are counted as
+            `erased`.
 
         Raises:
             Error: Any error that `Client.write` raises.
@@ -424,7 +452,7 @@ class LoadingMethods(EventLoadingMethods):
             loader = Loader(
                 self._read_schema(view, timeout),
                 lambda rows: self._run(self._writes.write_part(view, rows, options, timeout)),
-                WriteRule(view, on_rejected),
+                WriteRule(view, on_rejected, is_backfill=True),
                 self._core.zone,
                 event_time,
                 known_time=known_time,
@@ -433,13 +461,15 @@ class LoadingMethods(EventLoadingMethods):
             result = loader.load(data)
         else:
             result = self._run(self._writes.write(view, data, options, on_rejected, timeout))
+        self._run(run.complete(self._core, view, timeout))
+        result.backfill = run.id
         if result.accepted and not replace:
             result.restated = self._count_restated_rows(view, run, timeout)
         return result
 
     def _count_restated_rows(self, view: str, run: BackfillRun, timeout: float) -> int | None:
         """Returns None if the history cannot be read, since a backfill needs only the right to write."""
-        if run.began_at is None:
+        if run.id is None:
             return None
         try:
             [described] = self._describe_view(view, timeout).views
@@ -447,7 +477,7 @@ class LoadingMethods(EventLoadingMethods):
             with self._access_history(None, None, timeout) as access:
                 regions = select_regions(status, described, access, allow_gaps=True)
                 tables = access.open_tables(regions, described.path)
-                return count_restated_rows(described, tables, run.began_at, run.event_times)
+                return count_restated_rows(described, tables, run.id, run.event_times)
         except Error:
             return None
 

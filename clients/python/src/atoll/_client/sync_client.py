@@ -10,13 +10,13 @@ from .._data.zones import resolve_zone
 from .._rpc.connection import ConnectionConfig
 from ..errors import Error
 from .admin import AdminMethods
-from .loading import LoadingMethods
 from .monitoring import MonitoringMethods
 from .online import OnlineMethods
+from .syncing import SyncMethods
 from .training import TrainingMethods
 
 
-class Client(OnlineMethods, LoadingMethods, TrainingMethods, MonitoringMethods, AdminMethods):
+class Client(OnlineMethods, SyncMethods, TrainingMethods, MonitoringMethods, AdminMethods):
     """Looks up features, writes them, and builds training sets for one project.
 
     Create one client and reuse it. Several threads can share a client, and the client keeps working in

@@ -185,7 +185,8 @@ class TrainingMethods(ClientBase):
         lookups returned.
 
         For an aggregate view, you get its stream's events. They include the copies from other regions
-        (`_is_copy`) and the events that a later load has replaced.
+        (`_is_copy`) and the events that a later load has replaced. Likewise, the table of a feature view
+        contains the rows of backfills that have failed or were undone.
 
         Args:
             view: The view's name, as "view" or "view@version".

@@ -187,6 +187,7 @@ class ViewSchema:
         is_stream: Whether it is an event stream, whose fields include the join keys of its views.
         fed_by: The name of the stream that feeds the view. Such a view accepts no writes.
         finite: The features or fields that have the check `finite`.
+        max_null_shares: The check of that name, for the features of a view that have it.
         is_ordered_by_write: Whether the last write of a key wins, whatever its event time.
         has_event_id: Whether it is a stream that counts events with the same id once.
         lookups: Those of a stream's `features` that Atoll looks up. Only a load can send them.
@@ -208,6 +209,7 @@ class ViewSchema:
     has_event_id: bool = False
     lookups: Mapping[str, FieldLookup] = field(default_factory=dict)
     expression_fields: frozenset[str] = frozenset()
+    max_null_shares: Mapping[str, float] = field(default_factory=dict)
 
     @property
     def kind(self) -> str:
@@ -286,6 +288,11 @@ class ViewSchema:
             tuple(active_names),
             takes_events=events is not None,
             finite=find_finite(features),
+            max_null_shares={
+                item["name"]: item["checks"]["max_null_share"]
+                for item in features
+                if "max_null_share" in item.get("checks", {})
+            },
             is_ordered_by_write=json.loads(view).get("order_by") == "write_time",
         )
 

@@ -324,6 +324,9 @@ def _read_arrow(array: Any) -> TableColumn:
     if pa.types.is_timestamp(kind):
         instants = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False)
         return TableColumn(instants.view(f"datetime64[{kind.unit}]"), nulls, zone=kind.tz)
+    if pa.types.is_date32(kind):
+        days = pc.fill_null(array.cast(pa.int32()), 0).to_numpy(zero_copy_only=False)
+        return TableColumn(days.astype("datetime64[D]"), nulls)
     if pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind):
         filled = pc.fill_null(array, pa.scalar(0, pa.int8()).cast(kind)) if array.null_count else array
         return TableColumn(filled.to_numpy(zero_copy_only=False), nulls)

@@ -30,7 +30,7 @@ class LoadResult:
     """The outcome of `Client.load`.
 
     Attributes:
-        accepted, expired, erased, restated: See `WriteResult`.
+        accepted, expired, erased, restated, backfill: See `WriteResult`.
         superseded: The number of rows and deletions that changed nothing, because Atoll already stored values
             with a later event time.
         deleted: The number of keys that an incremental load deleted, because they were removed from the Delta
@@ -62,6 +62,7 @@ class LoadResult:
     consistency_token: bytes = b""
     unknown: list[int] = field(default_factory=list, repr=False)
     erased: int = 0
+    backfill: int | None = None
     _accepted_deletions: int = field(default=0, repr=False, compare=False)
 
     def _count_rows(self) -> tuple[int, int]:
@@ -116,9 +117,12 @@ class Loader:
                 " stream",
                 argument="source",
             )
+        return self.load_batches(batches, format_position(source) if lake == "deltalake" else None)
+
+    def load_batches(self, batches: Iterable[pyarrow.RecordBatch], position: str | None = None) -> LoadResult:
         with self._reporting_errors():
             self._write_all(batches)
-        return self._finish(format_position(source) if lake == "deltalake" else None)
+        return self._finish(position)
 
     def _read_stream(self, source: Any) -> Iterable[pyarrow.RecordBatch]:
         import pyarrow as pa

@@ -147,6 +147,7 @@ class ArchivedEvents:
             is_kept &= written < load.written_before_us
             is_kept &= ~np.isin(_to_numbers(rows["_load_part"]), np.array(load.abandoned_parts, np.int64))
             known = np.maximum(times + load.known_after_us, _to_numbers(rows[KNOWN_TIME]))
+            known = np.maximum(known, load.known_at_us)
         self.copy.event_count += int(is_kept.sum())
         if self._stream.event_id:
             # An event whose id was erased has no other field either, and no load accepts it.

@@ -94,10 +94,22 @@ def cancel_replacement(core: Core, target: str) -> Operation[None]:
         yield from core.call(CANCEL_REPLACEMENT, request, REPLACEMENT_SECONDS)
 
 
-def undo_change(core: Core, view: str, timeout: float, *, break_readers: bool) -> Operation[None]:
+def undo_change(
+    core: Core, view: str, timeout: float, *, backfill: int | None, break_readers: bool
+) -> Operation[bool]:
+    """Returns whether it has taken back a backfill."""
     check_view(view)
     require_type("break_readers", break_readers, bool, "give True or False")
+    if backfill is not None and not (type(backfill) is int and 0 < backfill < 2**63):
+        message = f"backfill is {backfill!r}; give the attribute `backfill` of a backfill's result"
+        raise InvalidArgument(message, argument="backfill")
     request = messages.UndoReplacementRequest(
-        project=core.project, view=view, break_readers=break_readers, request_id=new_request_id()
+        project=core.project,
+        view=view,
+        backfill=backfill,
+        break_readers=break_readers,
+        request_id=new_request_id(),
     )
-    core.observe_revision((yield from core.call(UNDO_REPLACEMENT, request, timeout)).revision)
+    response = yield from core.call(UNDO_REPLACEMENT, request, timeout)
+    core.observe_revision(response.revision)
+    return response.HasField("undone_backfill")

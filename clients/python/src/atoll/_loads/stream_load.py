@@ -97,6 +97,7 @@ class StreamLoad:
         zone: ZoneInfo | None = None,
         known_time: str | None = None,
         first_pass: str = "",
+        is_synced: bool = False,
     ) -> None:
         require_type("allow_smaller", allow_smaller, bool, "give True or False")
         self._project = project
@@ -111,7 +112,8 @@ class StreamLoad:
                 raise InvalidArgument(
                     "give either known_after or known_time, but not both", argument="known_time"
                 )
-        self._may_leak_days = known_after is None and known_time is None
+        self._may_leak_days = known_after is None and known_time is None and not is_synced
+        self._is_synced = is_synced
         self._first_pass = first_pass
         self._period = None if period is None else parse_period(period, zone)
         self._zone = zone
@@ -214,6 +216,7 @@ class StreamLoad:
             known_after_us=self._known_after_us,
             has_known_times=self._options.known_time is not None,
             first_pass=self._first_pass,
+            is_synced=self._is_synced,
             copied_events=copy.event_count if copy else None,
             holes=copy.holes if copy else None,
             allow_smaller=self._allow_smaller,
@@ -288,6 +291,9 @@ class StreamLoad:
         name = self._time_column
         column = table.columns[name]
         times = read_times(name, column, self._time_unit, "event_time", self._zone)
+        if self._is_synced and column.has_only_dates:
+            # The delay of a live source would show the events of a whole day in its morning.
+            self._known_after_us = DAY_MICROS
         if self._may_leak_days and part.is_all_at_midnight:
             if column.has_only_dates:
                 raise self._new_dates_error("contains dates")

@@ -125,8 +125,9 @@ class SkewReport:
 
     When a served value differs from the value in a training set, the report assigns one of these causes:
 
-    - `backfill`: The training set uses a backfilled value, which lookups never return. To serve the same
-      values, also write them with `Client.write`.
+    - `backfill`: The training set uses a backfilled value, which lookups never return, or a synced one that
+      lookups had not got yet. Write backfilled values with `Client.write` too, and run `Client.sync` as soon
+      as a period is due.
     - `in_flight`: The served and the training value differ because of writes that were still in transit
       during the lookup. A write counts as in transit for the replication lag plus two seconds.
     - `unavailable`: A failure kept the lookup from reading the value.

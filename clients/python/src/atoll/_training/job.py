@@ -192,7 +192,7 @@ class TrainingJob:
     ) -> dict[int, RoundView]:
         """Computes the stored features in rounds, so that each example uses the keys of its own time."""
         used = list_used_columns(self.plan)
-        pinned_at = self.pinned.built_at if self.pinned and self.known != "served" else None
+        pinned = self.pinned if self.known != "served" else None
         finished = {}
         for numbers in list_rounds(self.plan):
             needed = {}
@@ -202,7 +202,7 @@ class TrainingJob:
                     needed[number] = (replace(reads[number], columns=columns), histories[number])
             if needed:
                 _compute_keys(engine, self.plan, [self.plan.views[number] for number in needed])
-                views = Round(engine, list(needed.values()), pinned_at)
+                views = Round(engine, list(needed.values()), pinned)
                 engine.compute(views)
                 finished |= zip(needed, views.views)
         return finished
@@ -354,11 +354,14 @@ class TrainingJob:
                 if self.known == "event":
                     has_pinned_loads = read.has_events and not was_converted
                     cause = "a late write" if has_pinned_loads else f"{cause} or a late write"
+                backfills = read.view.backfills
+                effect = "added or taken back" if backfills.void or backfills.periods else "added"
                 changes[read.view.name] = (
-                    f"{cause} has added {format_count(count, 'row')} for the examples' keys"
+                    f"{cause} has {effect} {format_count(count, 'row')} for the examples' keys"
                 )
             elif (
-                _count_backfilled_rows(engine, read, history, self.pinned)
+                not pinned_view.HasField("backfills")
+                and _count_backfilled_rows(engine, read, history, self.pinned)
                 > self.pinned.backfilled_rows[number]
             ):
                 changes[read.view.name] = "a backfill was still running when the manifest was written"

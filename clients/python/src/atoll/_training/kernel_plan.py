@@ -149,8 +149,14 @@ def _to_numbers(column: pyarrow.ChunkedArray, null: int = -1) -> list[int]:
 
 
 def describe_rows(
-    read: ViewRead, examples: Period, baselines: pyarrow.Table, *, has_replacements: bool
+    read: ViewRead,
+    examples: Period,
+    baselines: pyarrow.Table,
+    pinned: messages.TrainingView | None,
+    *,
+    has_replacements: bool,
 ) -> Json:
+    """`pinned` is the view as a manifest has it."""
     view = read.view
     names = ["generation", "origin", "shard", "end_time", "baseline_time"]
     numbers = [_to_numbers(baselines[name]) for name in names]
@@ -174,7 +180,20 @@ def describe_rows(
             index for index, key in enumerate(view.keys) if key.table_column in view.owner_columns
         ],
         "has_replacements": has_replacements,
+        "backfills": _describe_backfills(view.backfills),
+        "pinned_backfills": _describe_backfills(pinned.backfills)
+        if pinned and pinned.HasField("backfills")
+        else None,
         "folded_through": read.folded_through,
+    }
+
+
+def _describe_backfills(backfills: messages.TrainingBackfills) -> Json:
+    return {
+        "last_id": backfills.last_id,
+        "void": list(backfills.void),
+        "replacing": list(backfills.replacing),
+        "periods": [{"start": it.start_us, "end": it.end_us, "id": it.id} for it in backfills.periods],
     }
 
 
@@ -253,6 +272,7 @@ def _describe_supply(supply: Supply, loads: dict[int, messages.TrainingLoad]) ->
         "end": supply.end,
         "load": None if supply.load == LIVE else supply.load,
         "known_after": load.known_after_us,
+        "known_at": load.known_at_us,
         "written_before": load.written_before_us,
         "abandoned_parts": list(load.abandoned_parts),
     }

@@ -29,8 +29,8 @@ class Manifest:
         built_at: The server's time, in microseconds since 1970. Later backfills and loads were not included.
         period: The times of the first and the last example.
         tables: For each view, the ids of its Delta tables. A history that begins again has other ids.
-        backfilled_rows: For each view, how many rows its backfills had for that period. One that was still
-            running has more by the time of a rebuild.
+        backfilled_rows: For each view, how many rows its backfills had for that period. Before cluster
+            format 7, rows counted at once, so a backfill that was still running has more by now.
         definitions: The files with definitions that were tried without being applied.
         cluster: The id of the cluster whose history was read. Empty if the manifest does not record it.
         client_version: The version of the client that computed the values. It can be empty too.

@@ -20,7 +20,7 @@ def count_restated_rows(
     """Counts the earlier rows that share a key and an event time with a backfill, but no known time.
 
     Args:
-        backfill_time: When that backfill began, in microseconds since 1970.
+        backfill_time: The id of that backfill, which its rows have as their `_backfill_time`.
         event_times: Its first and its last event time.
     """
     identity = [*(key.table_column for key in view.keys), "event_time"]
@@ -31,10 +31,13 @@ def count_restated_rows(
     source = source.select([*identity, "_known_time", "_backfill_time", "_replaces"])
     columns = ", ".join(f'"{name}"' for name in identity)
     query = f"""
-        WITH versions AS MATERIALIZED (
+        WITH counted AS (
+          SELECT * REPLACE (coalesce(_replaces, epoch_us(_backfill_time) IN $replacing) AS _replaces)
+          FROM backfills WHERE _replaces IS NOT NULL OR coalesce(epoch_us(_backfill_time), 0) NOT IN $void),
+        versions AS MATERIALIZED (
           SELECT {columns}, coalesce(epoch_us(max(_backfill_time)), 0) AS _made,
             epoch_us(max(_backfill_time) FILTER (_replaces)) AS _replacing
-          FROM backfills GROUP BY {columns}, _known_time),
+          FROM counted GROUP BY {columns}, _known_time),
         touched AS (
           SELECT {columns}, coalesce(max(_replacing), 0) AS _replaced_before
           FROM versions GROUP BY {columns} HAVING count(*) > 1 AND bool_or(_made = {backfill_time}))
@@ -42,4 +45,5 @@ def count_restated_rows(
         WHERE _made >= _replaced_before AND _made < {backfill_time}"""
     with open_database() as database:
         database.register("backfills", source.to_stream())
-        return database.execute(query).fetchall()[0][0]
+        ids = {"void": list(view.backfills.void), "replacing": list(view.backfills.replacing)}
+        return database.execute(query, ids).fetchall()[0][0]

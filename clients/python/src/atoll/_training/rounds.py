@@ -20,6 +20,7 @@ from .._scans.view_read import ViewRead
 from . import kernel_plan, survey
 from .kernel import check_version, explain_kernel_errors
 from .kernel_plan import Json, ResultColumns
+from .manifest import Manifest
 
 if TYPE_CHECKING:
     import pyarrow
@@ -76,14 +77,15 @@ class Round:
     """Views whose keys are all known. A view that takes a key from a feature needs a later round.
 
     Args:
-        pinned_at: For the rebuild of a manifest, the time at which that was written.
+        pinned: The manifest whose past must not have changed.
     """
 
     def __init__(
-        self, engine: Engine, views: list[tuple[ViewRead, ViewHistory]], pinned_at: int | None = None
+        self, engine: Engine, views: list[tuple[ViewRead, ViewHistory]], pinned: Manifest | None = None
     ) -> None:
         self._engine = engine
-        self._pinned_at = pinned_at
+        self._pinned_at = pinned.built_at if pinned else None
+        self._pinned_views = {view.name: view for view in pinned.plan.views} if pinned else {}
         self.views = [self._read_small_inputs(read, history) for read, history in views]
         specs = json.dumps(list(map(self._describe, self.views)))
         self.plan = PortablePlan(_kernel.VERSION, specs, [view.erasures for view in self.views])
@@ -103,10 +105,14 @@ class Round:
             return spec | {"history": {"events": events}}
         has_replacements = False
         if read.visibility.known != "served":
+            # Before cluster format 7, each row said whether it replaces others.
             replacements = replace(history.select_changes([read], period), flag="_replaces").select([])
-            has_replacements = len(self._engine.read(replacements, limit=1)) > 0
+            has_replacements = bool(
+                read.view.backfills.replacing or len(self._engine.read(replacements, limit=1))
+            )
         baselines = history.read_baselines(read)
-        rows = kernel_plan.describe_rows(read, period, baselines, has_replacements=has_replacements)
+        pinned = self._pinned_views.get(read.view.name)
+        rows = kernel_plan.describe_rows(read, period, baselines, pinned, has_replacements=has_replacements)
         return spec | {"history": {"rows": rows}}
 
     def list_scans(self) -> list[Scan]:

@@ -17,10 +17,10 @@ from .._lookups.request import check_token
 from .._rpc.calls import Delivery, Method, Operation, new_request_id
 from .._rpc.core import Core, check_view
 from ..errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, require_type, warn
+from .backfill import BackfillRun
 from .requests import (
     WRITE_ROWS,
     Ack,
-    BackfillRun,
     WriteOptions,
     check_columns,
     check_keys,
@@ -59,7 +59,8 @@ class Writes:
     ) -> Operation[WriteResult]:
         """Writes all rows, and fails unless they are stored."""
         options = replace(options, fails_on_rejected=on_rejected == "fail")
-        return _require_stored(self.write_part(view, data, options, timeout), WriteRule(view, on_rejected))
+        rule = WriteRule(view, on_rejected, is_backfill=options.backfill is not None)
+        return _require_stored(self.write_part(view, data, options, timeout), rule)
 
     def write_part(
         self, view: str, data: object, options: WriteOptions, timeout: float
@@ -96,10 +97,15 @@ class Writes:
         only_first = options.value_region is None and not schema.combined.isdisjoint(table.columns)
         # All rows are encoded first, so that a bad one leaves nothing written.
         requests = encode_table(self._core.project, schema, table, options, self._core.zone)
+        call = self._core.call
+        if options.backfill is not None and requests:
+            call = (
+                yield from options.backfill.begin(self._core, schema.name, timeout, only_first=only_first)
+            ).call
 
         def send(request: messages.WriteRequest, delivery: Delivery) -> Operation[messages.WriteResponse]:
             method: Method[Any] = WRITE_STREAM if options.is_streamed else WRITE
-            reply = yield from self._core.call(
+            reply = yield from call(
                 method, request, timeout, is_bulk=is_bulk, only_first=only_first, delivery=delivery
             )
             return reply.response if options.is_streamed else reply
@@ -276,7 +282,9 @@ def _send_rows(
                 result.consistency_token, request, partial(send, request, delivery)
             )
         except Error as error:
-            if delivery.address is not None:
+            if backfill is not None:
+                error._reword(error.message.removesuffix(". The write may have been applied"))
+            elif delivery.address is not None:
                 error._reword(
                     f"{error.message}; it is safe to write the same rows with the same event times again"
                 )

@@ -26,6 +26,7 @@ from .._data.features import (
 )
 from .._data.tables import Table, TableColumn, is_scalar, with_nan_as_value
 from ..errors import InvalidArgument, renumber_rows, require_type
+from .backfill import BackfillRun
 
 Ack = Literal["region", "one_other", "all"]
 Nulls = Literal["value", "skip"]
@@ -35,38 +36,6 @@ WRITE_ROWS = 10_000
 
 # The server accepts 64 MiB. Smaller requests use less memory on both sides and are as fast.
 WRITE_BYTES = 8 * 1024 * 1024
-
-
-@dataclass
-class BackfillRun:
-    """One call of `Client.backfill`: its arguments, and what its requests so far have in common.
-
-    Attributes:
-        began_at: The server's time of the first request, which orders this backfill among others.
-        event_times: The first and the last event time of its rows.
-    """
-
-    known_after_us: int | None
-    deleted: str | None
-    replace: bool
-    request_count: int = 0
-    began_at: int | None = None
-    event_times: tuple[int, int] = (2**62, 0)
-
-    def number_request(self, request: messages.WriteRequest) -> None:
-        request.backfill.sequence = self.request_count
-        if self.began_at is not None:
-            request.backfill.backfill_time_us = self.began_at
-        self.request_count += 1
-
-    def add_response(self, request: messages.WriteRequest, response: messages.WriteResponse) -> None:
-        self.began_at = response.backfill_time_us or None
-        times = np.frombuffer(b"".join(request.writes[0].event_times_us), "<i8")
-        if len(times) > 1:
-            times = np.delete(times, [rejected.row for rejected in response.rejected])
-        if response.accepted:
-            first, last = self.event_times
-            self.event_times = (min(first, int(times.min())), max(last, int(times.max())))
 
 
 @dataclass(frozen=True)
@@ -234,9 +203,7 @@ def _new_write_request(
     backfill = None
     if (run := options.backfill) is not None:
         deleted_rows = [] if run.deleted is None else _find_deleted_rows(table, run.deleted)
-        backfill = messages.Backfill(
-            known_after_us=run.known_after_us, replace=run.replace, deleted_rows=deleted_rows
-        )
+        backfill = messages.Backfill(known_after_us=run.known_after_us, deleted_rows=deleted_rows)
     return messages.WriteRequest(
         project=project,
         writes=[rows],

@@ -53,6 +53,7 @@ class WriteResult:
             gave the same key and event time a different `known_after` or `known_time`. Some training examples
             still get the old values. To remove the old rows, backfill with `replace=True`. The count is None
             if the client cannot read the history.
+        backfill: The id of a backfill, with which `Client.undo` takes it back.
         uncounted: The number of accepted events that no view can count.
         first_uncounted: The first of those events with the reason, or None.
     """
@@ -70,6 +71,7 @@ class WriteResult:
     first_uncounted: RejectedRow | None = None
     erased: int = 0
     duplicates: int = 0
+    backfill: int | None = None
     _data: Any = field(default=None, repr=False)
     _kind: str = field(default="view", repr=False, compare=False)
     _has_events: bool = field(default=False, repr=False, compare=False)

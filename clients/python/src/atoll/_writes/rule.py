@@ -49,6 +49,7 @@ class WriteRule:
         kind: "view" or "stream".
         has_events: Whether the rows are events, which count again each time that they are written.
         unknown_advice: What to do about rows that Atoll did not confirm.
+        is_backfill: Whether the rows count only if the call succeeds.
     """
 
     name: str
@@ -56,6 +57,7 @@ class WriteRule:
     kind: str = "view"
     unknown_advice: str = REPEAT_ROWS_ADVICE
     has_events: bool = False
+    is_backfill: bool = False
 
     def __post_init__(self) -> None:
         check_on_rejected(self.on_rejected)
@@ -96,6 +98,8 @@ class WriteRule:
     def _describe_effect(self, written: int) -> str:
         if self._is_replacement:
             return f"has not replaced {self.target}"
+        if self.is_backfill:
+            return f"has not changed the history of {self.target}"
         return f"has written {format_count(written, 'row')} to {self.target}"
 
     def _describe_unknown(self, result: Outcome) -> str:
@@ -109,6 +113,11 @@ class WriteRule:
             return (
                 f"{self.target} was not replaced, because Atoll rejected rows; {rows}. Resolve these causes,"
                 " and repeat the replacement"
+            )
+        if self.is_backfill:
+            return (
+                f"Atoll rejected {format_count(rejected, 'row')}, and {self._describe_effect(written)};"
+                f" {rows}. Resolve these causes, and repeat the call"
             )
         if not written and not result.unknown:
             return (

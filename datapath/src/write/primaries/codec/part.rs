@@ -52,13 +52,15 @@ const BLANKED_EVENT: u16 = u16::MAX - 6;
 const EARLY_EVENT: u16 = u16::MAX - 7;
 /// Precedes the change of a row with [`RowWrite::is_new_upsert`].
 const NEW_UPSERT: u16 = u16::MAX - 8;
+/// Precedes the era of an event, and then [`EARLY_EVENT`] or one of the markers of events.
+const EVENT_OF_ERA: u16 = u16::MAX - 9;
 const HAS_READER: u8 = 1;
 const HAS_EVENT_ORIGIN: u8 = 2;
 const NULL: u32 = u32::MAX;
 /// Stands for a row without an event time.
 const NO_EVENT_TIME: u64 = u64::MAX;
 const FORMAT: &str = "part of a write";
-const _: () = assert!(FEATURES_PER_VIEW < NEW_UPSERT as usize && CELL_BYTES < NULL as usize);
+const _: () = assert!(FEATURES_PER_VIEW < EVENT_OF_ERA as usize && CELL_BYTES < NULL as usize);
 
 /// A part of a write as it is sent between nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -192,8 +194,12 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
             }
             encode_change(change, out);
         }
-        WriteContent::Event(EventWrite { fields, offset, accepted_at, blanking }) => {
+        WriteContent::Event(EventWrite { fields, offset, accepted_at, era, blanking }) => {
             encode_position(offset.map(|place| [place.partition.0.into(), place.offset]), out);
+            if *era > Revision(0) {
+                out.extend(EVENT_OF_ERA.to_le_bytes());
+                out.extend(era.0.to_le_bytes());
+            }
             if let Some(time) = accepted_at {
                 out.extend(EARLY_EVENT.to_le_bytes());
                 out.extend(time.micros().to_le_bytes());
@@ -342,6 +348,11 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
         _ => return Err(reader.malformed("a row neither has nor lacks a position")),
     };
     let mut marker = reader.u16()?;
+    let mut era = Revision(0);
+    if marker == EVENT_OF_ERA {
+        era = Revision(reader.u64()?);
+        marker = reader.u16()?;
+    }
     let mut accepted_at = None;
     if marker == EARLY_EVENT {
         accepted_at = Some(EventTime::saturating(reader.u64()?));
@@ -357,7 +368,7 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
             let fields = fields.collect::<Result<_, _>>()?;
             Some(Box::new(Blanking::Fields { fields, is_blocked }))
         }
-        _ if accepted_at.is_some() => {
+        _ if accepted_at.is_some() || era > Revision(0) => {
             return Err(reader.malformed("a row has the time of an event"));
         }
         count => {
@@ -375,7 +386,7 @@ fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteCon
     };
     let offset = position.map(to_offset).transpose()?;
     let fields = decode_cells(reader.u16()?, reader, bytes)?;
-    Ok(WriteContent::Event(EventWrite { fields, offset, accepted_at, blanking }))
+    Ok(WriteContent::Event(EventWrite { fields, offset, accepted_at, era, blanking }))
 }
 
 /// `count` is the number of cells, or the marker that takes its place.

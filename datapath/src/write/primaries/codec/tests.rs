@@ -131,6 +131,7 @@ fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
             fields: CellList::default(),
             offset,
             accepted_at: None,
+            era: Default::default(),
             blanking,
         })
     };
@@ -145,12 +146,14 @@ fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
             fields: CellList::default(),
             offset,
             accepted_at: None,
+            era: Default::default(),
             blanking: None,
         }),
         WriteContent::Event(EventWrite {
             fields: CellList::default(),
             offset,
             accepted_at: Some(EventTime::saturating(5)),
+            era: Revision(7),
             blanking: None,
         }),
         blanked(Blanking::All),

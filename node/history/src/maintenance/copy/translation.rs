@@ -2,13 +2,13 @@
 
 use super::share::Share;
 use crate::{
+    backfill::read_marks,
     data_file::{DataFileWriter, read_batches, read_column, times},
     delta::AddFile,
     maintenance::{files::generation_of, rows::Erasures},
     reading::Batches,
     table::{
-        BACKFILL_TIME, GENERATION, LOST_TIME, NULLS, ORIGIN, SHARD, TableDefinition, VALUE_REGION,
-        WRITE_TIME,
+        GENERATION, LOST_TIME, NULLS, ORIGIN, SHARD, TableDefinition, VALUE_REGION, WRITE_TIME,
     },
 };
 use arrow_array::{
@@ -20,6 +20,7 @@ use arrow_buffer::BooleanBuffer;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
+use proto::backfill::BackfillMark;
 use proto::{
     id::{RegionId, RowSetId, ViewId},
     name::KNOWN_TIME,
@@ -39,6 +40,8 @@ pub(super) struct Translation {
     widened: SchemaRef,
     erasures: Erasures,
     through_micros: i64,
+    /// See [`Backfills::restored_through`](registry::backfill::Backfills::restored_through).
+    last_backfill: i64,
     /// The write time of the last event in the backup, by origin and shard.
     last_events: BTreeMap<(i32, i32), i64>,
 }
@@ -73,6 +76,7 @@ impl Translation {
             shared: Arc::new(Schema::new(shared)),
             widened: Arc::new(Schema::new(widened)),
             erasures,
+            last_backfill: view.definition.backfills.restored_through.cast_signed(),
             through_micros: through_millis.cast_signed() * 1_000,
             last_events: last_events
                 .map(|event| {
@@ -123,17 +127,19 @@ impl Translation {
         Ok(())
     }
 
-    /// A backfill goes by the time when it was made. The changes of a region that joined after the backup are in a gap.
+    /// A backfill stays if the backup knows it. The changes of a region that joined after the backup are in a gap.
     fn find_rows_in_time(&self, batch: &RecordBatch) -> BooleanBuffer {
         let known = times(batch, KNOWN_TIME).expect("the table of a view has it");
-        let backfilled = batch.column_by_name(BACKFILL_TIME);
+        let mark_of = (!self.has_events).then(|| read_marks(batch));
         let origins = map_regions(&self.earlier, &batch[ORIGIN]);
         BooleanBuffer::collect_bool(batch.num_rows(), |row| {
-            let added_micros =
-                backfilled.filter(|times| times.is_valid(row)).map_or(known[row], |times| {
-                    times.as_primitive::<TimestampMicrosecondType>().value(row)
-                });
-            added_micros <= self.through_micros && origins.is_valid(row)
+            let is_in_time = match mark_of.as_ref().and_then(|mark_of| mark_of(row)) {
+                Some(BackfillMark::Registered(id)) => id <= self.last_backfill,
+                mark => {
+                    mark.and_then(BackfillMark::time).unwrap_or(known[row]) <= self.through_micros
+                }
+            };
+            is_in_time && origins.is_valid(row)
         })
     }
 

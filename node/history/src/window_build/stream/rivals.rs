@@ -10,7 +10,7 @@ use crate::{
     window_build::{Selection, duplicates::CopyKey},
 };
 use arrow_array::{RecordBatch, cast::AsArray as _, types::Int32Type};
-use columns::ColumnReader;
+use columns::{ColumnReader, put_value};
 use proto::{
     event_stream::{CopyRank, EventIdHash, LoadId},
     id::RegionId,
@@ -27,9 +27,10 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 /// Keeps the stand-in for a missing id apart from a real id with the same bytes.
 const STAND_IN_SEED: u64 = 1;
 
-/// Takes the key of a copy, and the encoded event. The event is empty if the copy is only a rival.
+/// Takes the key of a copy, and the encoded events of its views. There are none if the copy is only a rival.
 type CopySink<State> = fn(&mut State, CopyKey, &[u8]) -> anyhow::Result<()>;
 
+#[derive(Clone)]
 pub(super) struct Rivals {
     ids: EventIds,
     id_field: Name,
@@ -89,21 +90,24 @@ impl StreamSelection {
         // All events of a file have the same origin.
         let origins: &[i32] = batch[ORIGIN].as_primitive::<Int32Type>().values();
         let Some(origin) = origins.first().map(|id| RegionId(*id as u16)) else { return Ok(()) };
-        let EncodedEvents { records, places } = if origin == built_origin {
+        let EncodedEvents { records, mut places } = if origin == built_origin {
             self.encode_events(batch, load)
         } else {
             EncodedEvents::default()
         };
+        places.sort_by_key(|place| place.row);
         let mut places = places.into_iter().peekable();
+        let mut event = Vec::new();
         let Rivals { ids, id_field, visible } = self.rivals();
         let id_values = ColumnReader::new(&batch[id_field.as_str()]);
         let known_times = micros(batch, KNOWN_TIME);
         let logs = numbers(batch, LOG);
         let offsets = numbers(batch, OFFSET);
         for (row, event_time) in visible.list_rows(batch, load) {
-            let event = places
-                .next_if(|place| place.row == row)
-                .map_or_default(|place| &records[place.bytes]);
+            event.clear();
+            while let Some(place) = places.next_if(|place| place.row == row) {
+                put_value(Some(&records[place.bytes]), &mut event);
+            }
             let log = logs[row].cast_unsigned();
             let offset = offsets[row].cast_unsigned();
             let has_ids = load.is_some() || !precedes_ids(known_times[row], ids);
@@ -114,7 +118,7 @@ impl StreamSelection {
             };
             let accepted_micros = known_times[row].cast_unsigned();
             let rank = CopyRank { event_time, accepted_micros, origin };
-            visit(CopyKey { id, rank, log, offset }, event)?;
+            visit(CopyKey { id, rank, log, offset }, &event)?;
         }
         Ok(())
     }

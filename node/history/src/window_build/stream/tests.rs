@@ -7,15 +7,20 @@ use crate::{
     data_file::{DataFile, FileName, encode_rows},
     delta::{Action, DeltaTable, Metadata},
     gap::Gap,
+    stream_reader::completeness::Completeness,
     table::TableDefinition,
-    window_build::tests::{KEY_COUNT, NOW, Totals, finish, key_of},
+    window_build::{
+        BuiltView,
+        opening::BuildShare,
+        tests::{KEY_COUNT, NOW, Totals, finish, key_of},
+    },
 };
 use futures::FutureExt as _;
 use net::object_location::ObjectLocation;
 use object_store::memory::InMemory;
 use proto::{
     event_stream::KafkaOffset,
-    id::{SourceId, SourcePartition},
+    id::{RegionId, SourceId, SourcePartition},
 };
 use registry::{
     RegistryRequest,
@@ -61,6 +66,7 @@ fn complete_load(catalog: &Catalog) -> (Catalog, Arc<CatalogView>) {
         has_known_times: false,
         first_pass: None,
         holes: Vec::new(),
+        synced: None,
         event_count: KEY_COUNT.cast_unsigned(),
         region: RegionId(1),
         written_before: minutes_ago(0),
@@ -127,11 +133,15 @@ fn new_build(
     catalog: &Catalog,
     memory_bytes: usize,
 ) -> EarlierEvents {
-    let events = StreamSelection::new(reader, share, catalog, minutes_ago(0)).unwrap();
+    let time = minutes_ago(0);
+    let events = StreamSelection::new(Arc::new(reader), &share.views, &share.slices, catalog, time);
+    let stream = Arc::new(events.unwrap());
+    let selection =
+        Selection { origin: share.origin, time, max_bytes: memory_bytes, stream, patch: None };
     EarlierEvents {
-        lists_with_long_texts: BTreeSet::new(),
-        lacks_before_millis: 0,
-        selection: Arc::new(Selection::new(events, share, minutes_ago(0), memory_bytes)),
+        views: share.views.iter().map(|view| BuiltView::new(view, 0)).collect(),
+        obstacle: None,
+        selection: Arc::new(selection),
         blocking: BlockingExecutor::Inline,
         disk: Arc::new(FaultDisk::new(1)),
         reserve_bytes: 0,
@@ -143,7 +153,8 @@ fn new_build(
 /// Returns a build of all slices from these kinds of events.
 pub(crate) async fn build_from(kinds: &[Value], memory_bytes: usize) -> EarlierEvents {
     let (catalog, view) = begin_build();
-    let share = BuildShare { view, origin: RegionId(1), slices: (0..SLICE_COUNT).collect() };
+    let share =
+        BuildShare { views: vec![view], origin: RegionId(1), slices: (0..SLICE_COUNT).collect() };
     new_build(store_events(&catalog, kinds).await, &share, &catalog, memory_bytes)
 }
 
@@ -176,7 +187,7 @@ async fn shares_of_a_build_together_count_each_visible_event_once() {
     let mut totals = Totals::new();
     for first_slice in [0, 1] {
         let slices = (first_slice..SLICE_COUNT).step_by(2).collect();
-        let share = BuildShare { view: Arc::clone(&view), origin: RegionId(1), slices };
+        let share = BuildShare { views: vec![Arc::clone(&view)], origin: RegionId(1), slices };
         let reader = store_events(&catalog, &kinds).await;
         let mut build = new_build(reader, &share, &catalog, 1);
         assert!(!build.has_passed_slice(first_slice));
@@ -218,12 +229,11 @@ async fn scan_fails_if_the_history_has_got_a_gap_since_the_build_checked_it() {
     let table = TableDefinition::gaps();
     let folder = reader.roots[0].join(&table.path);
     let stream = view.definition.stream_id().unwrap();
-    let share = BuildShare { view, origin: RegionId(1), slices: [0].into() };
+    let share = BuildShare { views: vec![view], origin: RegionId(1), slices: [0].into() };
     let time = minutes_ago(0);
-    let events = StreamSelection::new(reader, &share, &catalog, time).unwrap();
-    let selection = Arc::new(Selection::new(events, &share, time, 1));
+    let selection = new_build(reader, &share, &catalog, 1).selection;
     let events = &selection.stream;
-    let scan = || events.scan(Arc::clone(&selection), (), |(), _, _, _| Ok(()));
+    let scan = || events.scan(Arc::clone(&selection), (), |(), _, _, _, _| Ok(()));
     scan().await.unwrap();
 
     let gap = Gap::until(stream, RegionId(1), time.micros() / 1_000, "files were lost");
@@ -256,7 +266,8 @@ fn gap_stops_a_build_unless_a_load_covers_it_or_the_windows_have_passed_it() {
     let millis = |minutes| minutes_ago(minutes).micros() / 1_000;
     let check = |start, end| {
         let gap = Gap::until(view.definition.id, RegionId(1), millis(end), "files were lost");
-        let mut completeness = Completeness::new(&view, minutes_ago(0));
+        let mut completeness =
+            Completeness::new(&view, &view.feed().unwrap().loads, minutes_ago(0));
         completeness.add_gap(&Gap { start_millis: Some(millis(start)), ..gap });
         completeness.check(|time| window_start(&view, time))
     };
@@ -271,15 +282,15 @@ async fn abandoned_part_does_not_hide_the_lost_files_of_a_load() {
     let (catalog, view) = begin_build();
     let origin = RegionId(1);
     let now = minutes_ago(0);
-    let share = BuildShare { view: Arc::clone(&view), origin, slices: [0].into() };
+    let share = BuildShare { views: vec![Arc::clone(&view)], origin, slices: [0].into() };
     for (part, is_complete) in [(0, true), (1, false)] {
         let original = json!({ "_load": 7, "_load_part": part, "_log": 0 });
         let copy = json!({ "_load": 7, "_load_part": part, "_log": 0, "_is_copy": true });
         let reader = store_events(&catalog, &[original, copy]).await;
         let files = reader.list_files().await.unwrap();
-        let events = StreamSelection::new(reader, &share, &catalog, now).unwrap();
+        let events = Arc::clone(&new_build(reader, &share, &catalog, 1).selection.stream);
         let surplus = events.reader.count_surplus_rows(origin, &events.visible, &files).await;
-        let mut completeness = Completeness::new(&view, now);
+        let mut completeness = Completeness::new(&view, &view.feed().unwrap().loads, now);
         completeness.add_lost_loads(origin, &events.visible, &files, &surplus.unwrap());
         assert_eq!(completeness.check(|time| window_start(&view, time)).is_ok(), is_complete);
     }

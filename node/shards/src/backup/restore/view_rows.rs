@@ -176,6 +176,7 @@ impl RestoreWriter {
                 fields: CellList::default(),
                 offset: None,
                 accepted_at: None,
+                era: Default::default(),
                 blanking: None,
             });
             route_stream_row(stream, &key, content, &sharding)

@@ -197,7 +197,7 @@ impl ShardDriver {
     fn fills_new_generation(&self, write: &PartWriteRequest) -> bool {
         write.part().rows.iter().all(|row| {
             self.catalog.view(row.row_set).is_some_and(|view| {
-                view.is_unfinished() && (view.feed().is_none() || is_from_build(write))
+                if view.feed().is_some() { is_from_build(write) } else { view.is_unfinished() }
             })
         })
     }

@@ -1,34 +1,29 @@
-//! Prepares the events that followers send to aggregate views, and the deletions of keys. All adjacent
-//! events of a key become one change.
+//! Prepares the events that followers send to aggregate views, the rows of patches, and the deletions of
+//! keys. All adjacent events of a key become one change.
 
 mod injected_bugs;
+mod stored_key;
 
 use super::{
     AdmittedRow, CurrentRows, IndexedRowKey, PreparedPart, SERVED, StoredRecord, ValidationContext,
-    damaged, decode_stored_row, encode_row, find_view, new_version, stream, too_large,
-    without_erased, wrong_kind,
+    damaged, encode_row, find_view, new_version, stream, too_large, wrong_kind,
 };
 use crate::event_stream::{KEY_IS_BLOCKED, KEY_WAS_DELETED};
-use aggregate::{
-    Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events,
-    limits::SMALL_PARTIAL_BYTES,
-};
+use aggregate::{Event, EventCounts, Layer, TopicOffset, UpdateContext, add_events, apply_patch};
 use datapath::write::writer::{EventOrigin, WriteRow};
 use proto::{
-    erasure::Erasure,
     event_stream::CHUNK_EVENTS,
-    merge::merge,
+    id::Revision,
     reason::{ErrorReason, RequestError},
-    record::RecordKind,
+    record::{RecordKind, RecordView},
     request::{RowRejection, RowSummary},
-    row::{EventWriter, Row},
-    time::EventTime,
-    version::CellVersion,
+    row::{EventWriter, PartialAggregate, Row},
 };
 use registry::catalog::{AggregateView, CatalogView};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
+use stored_key::StoredKey;
 
 /// The most events of one key in one entry. The rejections of so many always fit it.
 const MAX_EVENTS_PER_KEY: usize = CHUNK_EVENTS;
@@ -116,12 +111,18 @@ pub(super) fn prepare_keys(
     if has_split_key { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }
 
-/// Splits off the first events that have the same key, as many as one entry can take.
+fn era_of(row: &WriteRow) -> Revision {
+    row.content.as_event().map_or_default(|event| event.era)
+}
+
+/// Splits off the first events that have the same key and era, as many as one entry can take.
 fn take_events_of_key<'a>(rows: &mut &'a [WriteRow]) -> &'a [WriteRow] {
     let mut bytes = rows[0].content.value_bytes();
     let further = rows[1..].iter().take(MAX_EVENTS_PER_KEY - 1).take_while(|row| {
         bytes += row.content.value_bytes();
-        row.is_event_of_same_key(&rows[0]) && bytes <= MAX_EVENT_BYTES_PER_KEY
+        row.is_event_of_same_key(&rows[0])
+            && era_of(row) == era_of(&rows[0])
+            && bytes <= MAX_EVENT_BYTES_PER_KEY
     });
     let last = further.count();
     rows.split_off(..=last).expect("the rows were counted")
@@ -194,75 +195,28 @@ impl<'a> KeyEvents<'a> {
 
 fn change_key(
     events: KeyEvents<'_>,
-    [base, overlay]: [StoredRecord; 2],
+    records: [StoredRecord; 2],
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<KeyChange, RequestError> {
     let KeyEvents { writes, view, aggregate, writer, selected: mut events, outcome } = events;
     let first = &writes[0];
     let mut change = KeyChange::without_records(outcome);
-    let overlay_view = find_view(aggregate.stored.overlay, context.catalog)?;
-    let erasure = context.find_erasure(view, first.key.as_bytes(), current_rows)?;
-    if erasure.is_some_and(Erasure::blocks_writes) {
+    let Some(key) = StoredKey::decode(first, view, aggregate, records, context, current_rows)?
+    else {
         // This tells the follower which events to report to their writers as erased.
         return Ok(reject_all(writes, &RequestError::new(KEY_IS_BLOCKED, "the key is erased")));
-    }
-    let decode = |record: StoredRecord, view: &CatalogView| {
-        let Some(bytes) = record? else { return Ok(Row::default()) };
-        let row = decode_stored_row(&bytes, view)?;
-        let row = row.and_then(|row| without_erased(row, erasure, view.newest_schema()));
-        Ok::<_, RequestError>(row.unwrap_or_default())
     };
-    let base = decode(base, view)?;
-    let overlay = decode(overlay, overlay_view)?;
-    let erased_through = erasure.map(|erasure| erasure.through);
     let selected = events.len();
-    events.retain(|event| Some(event.existed_since()) > erased_through);
+    events.retain(|event| Some(event.existed_since()) > key.erased_through);
     let erased = (selected - events.len()) as u32;
-    let update_context = UpdateContext {
-        schema: &aggregate.stored.schema,
-        writer,
-        version: new_version(first, WriteOrder::WriteTime, context),
-        // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
-        now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
-        // Only the old layout has deletions to forget. Other windows may reach below the watermark.
-        expiry_watermark: match &aggregate.feed {
-            Some(feed) if !feed.build.has_old_layout => EventTime::default(),
-            Some(_) | None => view.expiry_watermark,
-        },
-        small_partial_bytes: SMALL_PARTIAL_BYTES,
-    };
-    // New totals must record that they began after the erasure, as they would after a tombstone.
-    let erased_base =
-        erasure.filter(|erasure| !erasure.is_inherited() || base.is_empty()).map(|erasure| {
-            let deletion = CellVersion { event_time: erasure.through, ..update_context.version };
-            Row { deletion: base.deletion.max(Some(deletion)), ..base.clone() }
-        });
-    let rows = KeyRows { base: erased_base.as_ref().unwrap_or(&base), overlay: &overlay };
-    // A deletion is dated ahead, and would hide totals with an earlier version.
-    if let Some(deletion) = rows.base.deletion.max(overlay.deletion) {
-        change.row.order =
-            WriteOrder::WriteTimeFrom(Erasure::dated(deletion.event_time).next_date());
-    }
-    let update = injected_bugs::add_events(&events, rows, &update_context, context)
-        .unwrap_or_else(|| add_events(&events, rows, &update_context))
+    let update_context =
+        UpdateContext { era: era_of(first), ..key.update_context(writer, context) };
+    let update = injected_bugs::add_events(&events, key.rows(), &update_context, context)
+        .unwrap_or_else(|| add_events(&events, key.rows(), &update_context))
         .map_err(damaged)?;
-    let records = &mut change.row.records;
     if let Some((layer, sent)) = update.change {
-        let (schema, current) = match layer {
-            Layer::Base => (view.newest_schema(), base),
-            Layer::Overlay => (overlay_view.newest_schema(), overlay),
-        };
-        let to_record = |row: &Row, kind| encode_row(row, kind, first.key.as_bytes(), schema);
-        let merged = merge(current, sent.clone(), schema);
-        if merged == sent {
-            records.push(to_record(&sent, RecordKind::ImageAndDelta)?);
-        } else {
-            records.extend([
-                to_record(&sent, RecordKind::Delta)?,
-                to_record(&merged, RecordKind::Image)?,
-            ]);
-        }
+        change.row = key.encode_change(layer, &sent)?;
     }
     let EventCounts { repeated, deleted, expired } = update.skipped;
     change.outcome.superseded = repeated + deleted + erased;
@@ -326,6 +280,48 @@ fn select_event<'a>(
         event = event.retracted();
     }
     event.is_selected(schema).then_some(event)
+}
+
+/// Returns what a patch has computed, if the record comes from one.
+pub(super) fn find_patch(
+    record: &[u8],
+    context: &ValidationContext<'_>,
+) -> Result<Option<PartialAggregate>, RequestError> {
+    // The rows of a backup can have such totals too, and are stored as they are.
+    if context.events.is_none() {
+        return Ok(None);
+    }
+    let record = RecordView::parse(record).map_err(damaged)?;
+    let partials = record.partials().map_err(damaged)?;
+    let patch =
+        partials.into_iter().find(|partial| matches!(partial.writer, EventWriter::Patch(_)));
+    Ok(patch.map(|PartialAggregate { writer, version, deleted_through, bytes }| PartialAggregate {
+        writer,
+        version,
+        deleted_through,
+        bytes: bytes.to_vec().into(),
+    }))
+}
+
+pub(super) fn admit_patch(
+    row: &WriteRow,
+    patch: &PartialAggregate,
+    view: &CatalogView,
+    aggregate: &AggregateView,
+    context: &ValidationContext<'_>,
+    current_rows: &impl CurrentRows,
+) -> Result<AdmittedRow, RequestError> {
+    let records = [view.row_set, aggregate.stored.overlay].map(|row_set| {
+        Ok(current_rows.read(IndexedRowKey::in_row_set(row, row_set))?.map(Into::into))
+    });
+    let mut prepared = PreparedRow { records: SmallVec::new(), order: WriteOrder::WriteTime };
+    if let Some(key) = StoredKey::decode(row, view, aggregate, records, context, current_rows)?
+        && let update_context = key.update_context(patch.writer, context)
+        && let Some(sent) = apply_patch(patch, key.rows(), &update_context).map_err(damaged)?
+    {
+        prepared = key.encode_change(Layer::Base, &sent)?;
+    }
+    Ok(AdmittedRow { row: prepared, effect: SERVED, max_write_time: None })
 }
 
 /// Deletes both rows of a key. Every deletion is an erasure, because no event can be taken out

@@ -1,16 +1,19 @@
 //! Explains a key of an aggregate view: its features, the share of each writer, and its tiles. Pure.
 
 use super::report::{ExplainContext, encode_version, region_name, render_value};
-use aggregate::{AggregateFunction, AggregateQuery, AggregateSchema, Window};
+use aggregate::{AggregateFunction, AggregateQuery, Window};
 use proto::{
     id::FeatureId,
     record::{RecordKind, RecordView, encode},
-    row::{CellValue, EventWriter, Row},
+    row::{Cell, CellValue, EventWriter, Row},
     time::EventTime,
     value::TypedValue,
 };
-use registry::{aggregation::Computation, catalog::CatalogView};
-use std::{collections::BTreeSet, sync::Arc};
+use registry::{
+    aggregation::{Computation, ViewAggregates},
+    catalog::CatalogView,
+};
+use std::collections::BTreeSet;
 use wire::v1;
 
 /// What one replica has of a key.
@@ -18,7 +21,7 @@ pub(super) struct ExplainedKey<'a> {
     /// The base and the overlay.
     pub layers: [Row; 2],
     pub view: &'a CatalogView,
-    pub schema: &'a Arc<AggregateSchema>,
+    pub aggregates: &'a ViewAggregates,
     pub context: &'a ExplainContext<'a>,
 }
 
@@ -26,13 +29,13 @@ impl ExplainedKey<'_> {
     /// For each feature, its value and then that of each writer. A single writer has the value itself.
     pub fn explain_cells(&self) -> anyhow::Result<Vec<v1::ExplainedCell>> {
         let partials = || self.layers.iter().flat_map(Row::partials);
-        let writers: BTreeSet<_> = partials().map(|partial| partial.writer).collect();
+        let writers: BTreeSet<_> = partials().map(|partial| partial.writer.settled()).collect();
         let all = (writers.len() > 1).then_some(None);
-        let query = AggregateQuery::for_all(Arc::clone(self.schema));
+        let query = self.aggregates.query_all();
         let mut cells = Vec::new();
         for writer in all.into_iter().chain(writers.into_iter().map(Some)) {
-            let own =
-                partials().filter(|partial| writer.is_none_or(|writer| partial.writer == writer));
+            let own = partials()
+                .filter(|partial| writer.is_none_or(|writer| partial.writer.settled() == writer));
             let version = own
                 .map(|partial| partial.version)
                 .max()
@@ -97,7 +100,7 @@ impl ExplainedKey<'_> {
             let window = Window::new(computation.window.duration())?;
             let ends = std::iter::successors(Some(self.now()), |end| Some(end.plus(window.hop())));
             let ends: Vec<_> = ends.take_while(|end| window.start(*end) <= self.now()).collect();
-            let query = AggregateQuery::new(Arc::clone(self.schema), [id]);
+            let query = self.aggregates.query([id]);
             let totals = self.evaluate(&query, None, &ends)?.concat().into_iter().flatten();
             let totals: Vec<_> = totals
                 .map(|bytes| match TypedValue::decode(feature.ty(), &bytes) {
@@ -125,8 +128,11 @@ impl ExplainedKey<'_> {
         ends: &[EventTime],
     ) -> anyhow::Result<Vec<Vec<Option<Vec<u8>>>>> {
         let to_record = |row: &Row| {
-            let own = row.partials().iter().find(|partial| Some(partial.writer) == writer).cloned();
-            let own = Row { deletion: row.deletion, ..own.map_or_default(Row::from_partial) };
+            let own =
+                row.partials().iter().filter(|partial| Some(partial.writer.settled()) == writer);
+            let own: Vec<_> = own.cloned().collect();
+            let cells = if own.is_empty() { Vec::new() } else { vec![Some(Cell::Aggregates(own))] };
+            let own = Row { deletion: row.deletion, deletion_mark: None, cells };
             let row = if writer.is_some() { &own } else { row };
             (!row.is_empty())
                 .then(|| encode(row, RecordKind::Image, &[], self.view.newest_schema()))
@@ -147,6 +153,9 @@ impl ExplainedKey<'_> {
 
     fn describe(&self, writer: EventWriter) -> String {
         match writer {
+            EventWriter::RecentOfRegion(_)
+            | EventWriter::RecentOfSource(_)
+            | EventWriter::Patch(_) => self.describe(writer.settled()),
             EventWriter::Region(region) => format!("region {}", region_name(region, self.context)),
             EventWriter::WindowBuild { origin, .. } if self.view.feed().is_some() => {
                 format!("history of region {}", region_name(origin, self.context))

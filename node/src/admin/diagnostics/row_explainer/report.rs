@@ -63,12 +63,8 @@ impl ExplainReport {
                     ViewKind::Stream(_) => {}
                     ViewKind::Aggregate(aggregate) => {
                         let layers = [row, decode_response(rows.overlay, view)?];
-                        let key = ExplainedKey {
-                            layers,
-                            view,
-                            schema: &aggregate.stored.schema,
-                            context,
-                        };
+                        let key =
+                            ExplainedKey { layers, view, aggregates: &aggregate.stored, context };
                         replica.cells = key.explain_cells()?;
                         if response.tiles.is_empty() {
                             response.tiles = key.explain_tiles()?;

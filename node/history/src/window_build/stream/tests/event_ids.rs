@@ -9,7 +9,7 @@ use proto::{
     name::Name,
 };
 use std::{collections::BTreeMap, future::ready};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 const MAX_LATE_MINUTES: i64 = 10;
 /// The stream got its id so many minutes ago.
@@ -148,7 +148,11 @@ async fn store(catalog: &Catalog, events: &[Archived]) -> StreamReader {
 
 async fn open_build(events: &[Archived], origin: u16, memory_bytes: usize) -> EarlierEvents {
     let (catalog, view) = begin_build_with_ids();
-    let share = BuildShare { view, origin: RegionId(origin), slices: (0..SLICE_COUNT).collect() };
+    let share = BuildShare {
+        views: vec![view],
+        origin: RegionId(origin),
+        slices: (0..SLICE_COUNT).collect(),
+    };
     new_build(store(&catalog, events).await, &share, &catalog, memory_bytes)
 }
 
@@ -198,7 +202,7 @@ async fn same_copies_win_with_little_memory_and_little_disk_space() {
         let mut build = open_build(&events, 1, memory_bytes).await;
         let free_bytes = build.disk.capacity().unwrap().free_bytes;
         build.reserve_bytes = free_bytes - disk_bytes * FREE_SPACE_DIVISOR;
-        let scan = build.scan(Vec::<Vec<u8>>::new(), |winners, hash, event, _| {
+        let scan = build.scan(Vec::<Vec<u8>>::new(), |winners, hash, event, _, _| {
             let header = EventHeader::decode(&mut ByteReader::new(event, "event"))?;
             assert_eq!(hash, xxh3_128(header.key));
             winners.push(event.to_vec());

@@ -1,0 +1,1 @@
+"""Batch sources: runs their queries in a warehouse, period by period."""

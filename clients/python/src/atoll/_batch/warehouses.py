@@ -1,0 +1,121 @@
+"""Runs a query with bound parameters through DuckDB or an ADBC driver, and streams its result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from datetime import datetime, time
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from .._data.tables import library_of
+from ..errors import InvalidArgument
+from .query import Query
+
+if TYPE_CHECKING:
+    import pyarrow
+
+# The values of `$start` and `$end`, in UTC.
+Bounds = Mapping[str, datetime]
+
+# Its last argument is the zone in which the database compares a bound with a time that has no zone.
+RunQuery = Callable[[Query, Bounds, str], AbstractContextManager["pyarrow.RecordBatchReader"]]
+
+BATCH_ROWS = 50_000
+
+
+def choose_runner(name: str, connection: Any) -> RunQuery:
+    if library_of(connection, among=["duckdb", "_duckdb"]) and hasattr(connection, "cursor"):
+        return partial(_run_in_duckdb, connection)
+    if not hasattr(connection, "adbc_get_info"):
+        kind = f"{type(connection).__module__}.{type(connection).__name__}"
+        raise InvalidArgument(
+            f"connection {name} is a {kind}; give a URI, a DuckDB connection, or an ADBC connection such as"
+            " adbc_driver_postgresql.dbapi.connect(uri)",
+            argument="connections",
+        )
+    runners = {"PostgreSQL": _run_in_postgresql, "SQLite": _run_in_sqlite}
+    return partial(runners.get(connection.adbc_get_info().get("vendor_name"), _run_with_adbc), connection)
+
+
+@contextmanager
+def _run_in_duckdb(
+    connection: Any, query: Query, bounds: Bounds, zone: str
+) -> Iterator[pyarrow.RecordBatchReader]:
+    [(own_zone,)] = connection.execute("SELECT current_setting('TimeZone')").fetchall()
+    connection.execute("SET TimeZone = ?", [zone])
+    try:
+        result = connection.sql(query.format(lambda name: f"${name}"), params=bounds or None)
+        if result is None:
+            raise InvalidArgument("batch.query returns no table; write a SELECT statement")
+        with closing(result.to_arrow_reader(BATCH_ROWS)) as reader:
+            yield reader
+    finally:
+        connection.execute("SET TimeZone = ?", [own_zone])
+
+
+@contextmanager
+def _run_in_postgresql(
+    connection: Any, query: Query, bounds: Bounds, zone: str
+) -> Iterator[pyarrow.RecordBatchReader]:
+    """The driver streams only statements without parameters, so the bounds are bound to settings instead."""
+    settings = {"TimeZone": zone, "transaction_read_only": "on"}
+    settings |= {f"atoll.period_{name}": bound.isoformat() for name, bound in bounds.items()}
+    with _roll_back_afterwards(connection), connection.cursor() as cursor:
+        for setting in settings.items():
+            cursor.execute("SELECT set_config($1, $2, true)", setting)
+            cursor.fetchall()
+        cursor.execute(query.format(lambda name: f"(current_setting('atoll.period_{name}')::timestamptz)"))
+        with closing(cursor.fetch_record_batch()) as reader:
+            yield reader
+
+
+@contextmanager
+def _roll_back_afterwards(connection: Any) -> Iterator[None]:
+    """Takes back the settings, but keeps any transaction that the connection's owner has begun."""
+    begin, end = ["SAVEPOINT atoll"], ["ROLLBACK TO SAVEPOINT atoll", "RELEASE SAVEPOINT atoll"]
+    if connection.adbc_connection.get_option("adbc.connection.autocommit") == "true":
+        begin, end = ["BEGIN"], ["ROLLBACK"]
+
+    def execute(statements: list[str]) -> None:
+        with connection.cursor() as cursor:
+            for statement in statements:
+                cursor.execute(statement)
+
+    execute(begin)
+    try:
+        yield
+    finally:
+        try:
+            execute(end)
+        except connection.Error:
+            # After a failed query, the driver accepts only a whole rollback. If the connection is broken
+            # too, the error that led here says more.
+            with suppress(connection.Error):
+                connection.rollback()
+
+
+def _run_in_sqlite(
+    connection: Any, query: Query, bounds: Bounds, zone: str
+) -> AbstractContextManager[pyarrow.RecordBatchReader]:
+    """SQLite compares times as text. A plain date sorts before every spelling of a time on that day."""
+    texts = {
+        name: str(bound.date() if bound.time() == time.min else bound.replace(tzinfo=None))
+        for name, bound in bounds.items()
+    }
+    # The driver takes the type of a column from the first batch.
+    return _run_with_adbc(connection, query, texts, zone, {"adbc.sqlite.query.batch_rows": str(BATCH_ROWS)})
+
+
+@contextmanager
+def _run_with_adbc(
+    connection: Any,
+    query: Query,
+    bounds: Mapping[str, object],
+    zone: str,
+    options: Mapping[str, str] | None = None,
+) -> Iterator[pyarrow.RecordBatchReader]:
+    with connection.cursor(adbc_stmt_kwargs=options) as cursor:
+        cursor.execute(query.format(lambda name: "?"), [bounds[name] for name in query.parameters] or None)
+        with closing(cursor.fetch_record_batch()) as reader:
+            yield reader
