@@ -1,11 +1,12 @@
 //! Converts Feast's objects into definitions, and notes what it could not convert.
 
+mod batch;
 mod on_demand;
 mod order;
 mod types;
 
 use super::registry::{
-    DataSource, EntitySpec, FeastRegistry, Field, Projection, ServiceSpec, ViewSpec,
+    DataSource, EntitySpec, FeastRegistry, Field, Projection, ServiceSpec, ViewMeta, ViewSpec,
 };
 use proto::name::Name;
 use serde::Serialize;
@@ -50,7 +51,8 @@ pub fn convert(registry: FeastRegistry, project: &str) -> ImportResult {
     conversion.note_unsupported_views(&registry, project);
     let streamed =
         registry.stream_feature_views.into_iter().filter_map(|view| view.spec).map(ViewSpec::from);
-    let views = registry.feature_views.into_iter().filter_map(|view| view.spec).chain(streamed);
+    let views = registry.feature_views.into_iter().filter_map(|view| Some((view.spec?, view.meta)));
+    let views = views.chain(streamed.map(|view| (view, None)));
     let entities = registry
         .entities
         .into_iter()
@@ -58,9 +60,11 @@ pub fn convert(registry: FeastRegistry, project: &str) -> ImportResult {
         .filter(|entity| entity.project == project);
     let specs: BTreeMap<String, EntitySpec> =
         entities.map(|entity| (entity.name.clone(), entity)).collect();
-    let views = views.filter(|view| view.project == project).collect();
-    for view in conversion.names.keep_distinct("feature view", views, |view| &view.name) {
-        conversion.convert_view(&view, &specs);
+    let views = views.filter(|(view, _)| view.project == project).collect();
+    for (view, meta) in
+        conversion.names.keep_distinct("feature view", views, |(view, _)| &view.name)
+    {
+        conversion.convert_view(&view, &meta.unwrap_or_default(), &specs);
     }
     let on_demand_views = registry.on_demand_feature_views.into_iter().filter_map(|view| view.spec);
     let on_demand_views = on_demand_views.filter(|view| view.project == project).collect();
@@ -133,7 +137,12 @@ impl Conversion {
         }
     }
 
-    fn convert_view(&mut self, view: &ViewSpec, specs: &BTreeMap<String, EntitySpec>) {
+    fn convert_view(
+        &mut self,
+        view: &ViewSpec,
+        meta: &ViewMeta,
+        specs: &BTreeMap<String, EntitySpec>,
+    ) {
         let object = format!("feature view {:?}", view.name);
         let Some(keys) = self.convert_keys(&object, view, specs) else {
             return;
@@ -144,6 +153,9 @@ impl Conversion {
                 .note(format!("{object} was not imported: none of its features could be imported"));
             return;
         }
+        let source = view.batch_source.as_ref().filter(|_| view.transformation.is_none());
+        let columns = keys.iter().map(|(key, _)| key).chain(&imported);
+        let batch = source.and_then(|source| batch::convert_batch_source(source, meta, columns));
         let entity = (!keys.is_empty()).then(|| self.convert_entity(view, specs, keys));
         let name = self.names.convert("feature view", &view.name);
         self.check_source(&object, view);
@@ -160,6 +172,10 @@ impl Conversion {
         let tags = record_name(&view.tags, &view.name);
         add_metadata(&mut definition, &view.owner, &view.description, &tags);
         definition.insert("features".into(), features.into());
+        if let Some(batch) = batch {
+            definition.insert("batch".into(), batch);
+            self.names.note(batch::ADVICE.to_owned());
+        }
         self.imported.insert(view.name.clone(), imported);
         self.views.insert(name, definition.into());
     }
@@ -198,7 +214,7 @@ impl Conversion {
     /// to the view itself.
     fn check_source(&mut self, object: &str, view: &ViewSpec) {
         let view_name = &view.name;
-        if let Some(DataSource { name }) = &view.stream_source
+        if let Some(DataSource { name, .. }) = &view.stream_source
             && !name.is_empty()
             && name != view_name
         {

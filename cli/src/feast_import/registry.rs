@@ -1,7 +1,8 @@
-//! The parts of Feast's registry that Atoll imports. Other protobuf fields, such as batch sources,
-//! permissions and saved datasets, are skipped.
+//! The parts of Feast's registry that Atoll imports. Other protobuf fields, such as permissions
+//! and saved datasets, are skipped.
 
 use prost::Message;
+use serde::Deserialize;
 use std::collections::BTreeMap;
 
 /// The registry that `feast apply` writes. It has the objects of all projects.
@@ -56,6 +57,29 @@ pub struct EntitySpec {
 pub struct FeatureView {
     #[prost(message, optional, tag = "1")]
     pub spec: Option<ViewSpec>,
+    #[prost(message, optional, tag = "2")]
+    pub meta: Option<ViewMeta>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ViewMeta {
+    #[prost(message, optional, tag = "1")]
+    pub created_at: Option<FeastTime>,
+    /// The periods that `feast materialize` has copied.
+    #[prost(message, repeated, tag = "3")]
+    pub materializations: Vec<Materialization>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Materialization {
+    #[prost(message, optional, tag = "1")]
+    pub start: Option<FeastTime>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct FeastTime {
+    #[prost(int64, tag = "1")]
+    pub seconds: i64,
 }
 
 /// A feature view, filled by batch jobs, pushes or a stream.
@@ -75,6 +99,8 @@ pub struct ViewSpec {
     /// The maximum age of a value. Zero means no limit.
     #[prost(message, optional, tag = "6")]
     pub ttl: Option<FeastDuration>,
+    #[prost(message, optional, tag = "7")]
+    pub batch_source: Option<DataSource>,
     /// The push source or stream of the view.
     #[prost(message, optional, tag = "9")]
     pub stream_source: Option<DataSource>,
@@ -85,6 +111,9 @@ pub struct ViewSpec {
     /// The join keys with their types.
     #[prost(message, repeated, tag = "12")]
     pub entity_columns: Vec<Field>,
+    /// If it is set, the source's columns are not the view's features.
+    #[prost(message, optional, tag = "15")]
+    pub transformation: Option<Transformation>,
 }
 
 /// A stream feature view with the metadata that `feast apply` adds.
@@ -147,6 +176,49 @@ pub struct FeastDuration {
 pub struct DataSource {
     #[prost(string, tag = "20")]
     pub name: String,
+    /// From the source's columns to the names in Feast.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub field_mapping: BTreeMap<String, String>,
+    #[prost(string, tag = "3")]
+    pub timestamp_field: String,
+    /// Decides between rows with the same key and time.
+    #[prost(string, tag = "5")]
+    pub created_timestamp_column: String,
+    #[prost(message, optional, tag = "12")]
+    pub bigquery: Option<SqlOptions>,
+    #[prost(message, optional, tag = "15")]
+    pub redshift: Option<SqlOptions>,
+    #[prost(message, optional, tag = "16")]
+    pub custom: Option<CustomOptions>,
+    #[prost(message, optional, tag = "19")]
+    pub snowflake: Option<SqlOptions>,
+    #[prost(message, optional, tag = "27")]
+    pub spark: Option<SqlOptions>,
+    #[prost(message, optional, tag = "30")]
+    pub trino: Option<SqlOptions>,
+    #[prost(message, optional, tag = "35")]
+    pub athena: Option<SqlOptions>,
+}
+
+/// A table or a query. Only Snowflake has a database under this tag, and only it, Redshift and Athena a schema.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default)]
+pub struct SqlOptions {
+    #[prost(string, optional, tag = "1")]
+    pub table: Option<String>,
+    #[prost(string, optional, tag = "2")]
+    pub query: Option<String>,
+    #[prost(string, optional, tag = "3")]
+    pub schema: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    pub database: Option<String>,
+}
+
+/// PostgreSQL and ClickHouse keep their [`SqlOptions`] here, as JSON.
+#[derive(Clone, PartialEq, Message)]
+pub struct CustomOptions {
+    #[prost(bytes = "vec", tag = "1")]
+    pub configuration: Vec<u8>,
 }
 
 /// A feature service with the metadata that `feast apply` adds.
@@ -285,6 +357,8 @@ impl From<StreamViewSpec> for ViewSpec {
             description: spec.description,
             owner: spec.owner,
             entity_columns: spec.entity_columns,
+            batch_source: None,
+            transformation: None,
         }
     }
 }

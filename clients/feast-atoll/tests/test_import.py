@@ -1,13 +1,14 @@
-"""On-demand feature views that `atoll import feast` converts return what Feast computes."""
+"""What `atoll import feast` converts returns what Feast computes, or reads the same table."""
 
 import itertools
 import math
 import subprocess
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import atoll
+import duckdb
 import numpy as np
 import pandas as pd
 import pytest
@@ -19,6 +20,7 @@ from feast import (
     FeatureView,
     Field,
     FileSource,
+    RedshiftSource,
     RequestSource,
     ValueType,
 )
@@ -166,3 +168,35 @@ def test_converted_views_return_what_feast_computes(address: str, tmp_path: Path
         expected = {name: to_expected(values[0]) for name, values in answer.items() if name not in request}
         actual = {name.partition(":")[2]: values[index] for name, values in found.items()}
         assert actual == expected, request
+
+
+@pytest.mark.parametrize("origin", [{"table": "cards", "schema": "main"}, {"query": "SELECT * FROM cards;"}])
+def test_table_or_query_of_a_batch_source_can_be_synced(address, tmp_path, origin):
+    source = RedshiftSource(
+        name="cards",
+        timestamp_field="day",
+        created_timestamp_column="created",
+        field_mapping={"total": "Spend"},
+        **origin,
+    )
+    view = FeatureView(
+        name="Cards", entities=[CARD], schema=fields(card_id=Int64, Spend=Float64), source=source
+    )
+    # `apply` would connect to Redshift.
+    create_repository(tmp_path).registry.apply_feature_view(view, "imported")
+    definitions, notes = run_import(tmp_path, "--skip-on-demand")
+    assert "set `ready_after`" in notes
+    assert [view["name"] for view in definitions["views"] if "batch" in view] == ["cards"]
+
+    day = datetime.now(UTC) - timedelta(days=3)
+    definitions["project"] = f"from_{next(iter(origin))}"
+    with duckdb.connect() as warehouse, atoll.Client(address, project=definitions["project"]) as client:
+        rows = "VALUES (1, 20.0, $1::TIMESTAMPTZ, 2), (1, 10.0, $1::TIMESTAMPTZ, 1)"
+        warehouse.execute(
+            f"CREATE TABLE cards AS FROM ({rows}) AS rows (card_id, total, day, created)", [day]
+        )
+        client.apply(definitions)
+        client.sync({"warehouse": warehouse}, period=day)
+        assert client.lookup(features=["cards:spend"], rows={"card_id": [1]}).to_dict() == {
+            "cards:spend": [20.0]
+        }

@@ -4,7 +4,7 @@
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::Value;
 
-const ORDER: [&str; 12] = [
+const ORDER: [&str; 16] = [
     "name",
     "type",
     "expression",
@@ -17,6 +17,10 @@ const ORDER: [&str; 12] = [
     "features",
     "request",
     "inputs",
+    "connection",
+    "query",
+    "event_time",
+    "start",
 ];
 
 /// Serializes definitions with their fields in that order.

@@ -123,9 +123,10 @@ fn unsupported_objects() -> FeastRegistry {
             project: "shop".into(),
             entities: entities.iter().map(|entity| (*entity).to_owned()).collect(),
             features,
-            stream_source: Some(DataSource { name: "clicks".into() }),
+            stream_source: Some(DataSource { name: "clicks".into(), ..Default::default() }),
             ..Default::default()
         }),
+        meta: None,
     };
     let user = EntitySpec {
         name: "user".into(),
