@@ -1,4 +1,4 @@
-"""The ranker and the fraud model of `examples/` train, beat their baselines, and serve."""
+"""The models of `examples/` train, beat their baselines, and serve."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import requests
+from postgres import execute, run_postgres
 from server import find_binary
 
 import atoll
@@ -27,9 +28,9 @@ UNKNOWN_CUSTOMER = 1
 
 
 @contextmanager
-def run_example(name: str, customers: int) -> Iterator[tuple[atoll.Client, str]]:
+def run_example(name: str, *options: str) -> Iterator[tuple[atoll.Client, str]]:
     """Runs an example until it serves, and yields a client of its Atoll and the model server's URL."""
-    command = [sys.executable, "-u", EXAMPLES / name / "main.py", f"--customers={customers}", "--port=0"]
+    command = [sys.executable, "-u", EXAMPLES / name / "main.py", *options, "--port=0"]
     # The threads of scikit-learn slow each other down while other tests use the cores.
     variables = os.environ | {"ATOLL_BINARY": str(find_binary()), "OMP_NUM_THREADS": "1"}
     with subprocess.Popen(
@@ -76,7 +77,7 @@ def check_lookup_equals_training_set(client: atoll.Client, service: str, rows: p
 @pytest.mark.slow
 def test_ranker_serves_the_features_that_it_was_trained_on() -> None:
     items = [str(code) for code in range(22000, 23500, 3)]
-    with run_example("ranker", customers=150) as (client, url):
+    with run_example("ranker", "--customers=150") as (client, url):
         pairs = [(customer, item) for customer in (REGULAR_CUSTOMER, UNKNOWN_CUSTOMER) for item in items]
         rows = pd.DataFrame([{"customer_id": customer, "item_id": item} for customer, item in pairs])
         check_lookup_equals_training_set(client, "ranker", rows)
@@ -95,7 +96,7 @@ def test_ranker_serves_the_features_that_it_was_trained_on() -> None:
 
 @pytest.mark.slow
 def test_fraud_model_serves_the_features_that_it_was_trained_on() -> None:
-    with run_example("fraud", customers=1000) as (client, url):
+    with run_example("fraud", "--customers=1000") as (client, url):
         customers = range(REGULAR_CUSTOMER, REGULAR_CUSTOMER + 500)
         rows = pd.DataFrame({"customer_id": customers, "amount": 250.0, "lines": 12})
         check_lookup_equals_training_set(client, "risk", rows)
@@ -108,3 +109,20 @@ def test_fraud_model_serves_the_features_that_it_was_trained_on() -> None:
         assert [result.duplicates for result in written] == [0, 1]
         found = client.lookup(features=["orders:count_24h"], shared={"customer_id": UNKNOWN_CUSTOMER})
         assert found.to_dict() == {"orders:count_24h": [1]}
+
+
+@pytest.mark.slow
+def test_warehouse_model_serves_the_newest_rows_of_its_table(monkeypatch):
+    folder = EXAMPLES / "warehouse"
+    with run_postgres() as uri:
+        monkeypatch.setenv("WAREHOUSE", uri)
+        subprocess.run([sys.executable, folder / "seed.py", "--days=120"], check=True)
+        # This is what `dbt run` does with the model.
+        execute(
+            uri, f"CREATE TABLE customer_stats AS {(folder / 'dbt/models/customer_stats.sql').read_text()}"
+        )
+        with run_example("warehouse") as (client, url):
+            regular = post(f"{url}/score", customer_id=REGULAR_CUSTOMER, amount=250)
+            unknown = post(f"{url}/score", customer_id=UNKNOWN_CUSTOMER, amount=250)
+            assert 0 < unknown["returns"] < regular["returns"] < 1
+            assert not client.status().warnings
