@@ -13,6 +13,7 @@ for benchmark in single ids memory; do
     "$venv/bin/python" benches/event_costs.py "$benchmark" "$ATOLL_BINARY" --events 1000
 done
 "$venv/bin/python" benches/derived_fields.py "$ATOLL_BINARY" --events 5000 --loaded 5000 --lookups 5
+"$venv/bin/python" benches/warehouse.py "$ATOLL_BINARY" --events 200000 --rows 2000
 deploy/dev/kafka.sh install
 for benchmark in local regions; do
     "$venv/bin/python" benches/event_delays.py "$benchmark" "$ATOLL_BINARY" --seconds 1

@@ -32,6 +32,7 @@ run benches/event_costs.py single "$ATOLL_BINARY"
 run benches/event_costs.py ids "$ATOLL_BINARY"
 run benches/event_costs.py memory "$ATOLL_BINARY"
 run benches/derived_fields.py "$ATOLL_BINARY"
+run benches/warehouse.py "$ATOLL_BINARY"
 run benches/event_delays.py local "$ATOLL_BINARY"
 run benches/event_delays.py regions "$ATOLL_BINARY"
 run benches/history.py "$ATOLL_BINARY" query
